@@ -14,8 +14,9 @@ const (
 	DefaultVoterGrace    = time.Minute
 	DefaultScrubInterval = 7 * 24 * time.Hour
 	DefaultCPUOvercommit = 4
-	// DefaultParallel is how many machines leave a drained server at once.
-	DefaultParallel = 2
+	// DefaultParallel is how many machines, and how many replicas, leave a drained server at once.
+	DefaultParallel  = 2
+	DefaultLinkMoves = 8
 )
 
 // CPUOvercommit is how many virtual CPUs one CPU of a server may be promised
@@ -25,8 +26,13 @@ func CPUOvercommit(s *argonv1.Settings) uint32 {
 	return cmp.Or(s.GetCpuOvercommit(), DefaultCPUOvercommit)
 }
 
-// Parallel is how many machines leave a server at once by the order to drain it.
+// Parallel is how many machines, and how many replicas, leave a server at once by the order to drain it.
 func Parallel(d *argonv1.Drain) int { return int(cmp.Or(d.GetParallel(), DefaultParallel)) }
+
+// LinkMoves is how many things may be on their way into or out of a zone at once.
+func LinkMoves(s *argonv1.Settings) int {
+	return int(cmp.Or(s.GetBalanceLinkMoves(), DefaultLinkMoves))
+}
 
 // Lease is how long a server may run workloads without renewing.
 func Lease(s *argonv1.Settings) time.Duration {

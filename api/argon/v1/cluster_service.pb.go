@@ -2016,11 +2016,15 @@ func (x *ShowBalanceResponse) GetLeft() *durationpb.Duration {
 // BalanceServer is how full a server is: each a part of the whole, from 0 to 1. CPUs may be
 // promised to more.
 type BalanceServer struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ServerName    string                 `protobuf:"bytes,1,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
-	Cpus          float64                `protobuf:"fixed64,2,opt,name=cpus,proto3" json:"cpus,omitempty"`
-	Memory        float64                `protobuf:"fixed64,3,opt,name=memory,proto3" json:"memory,omitempty"`
-	Disk          float64                `protobuf:"fixed64,4,opt,name=disk,proto3" json:"disk,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	ServerName string                 `protobuf:"bytes,1,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
+	Cpus       float64                `protobuf:"fixed64,2,opt,name=cpus,proto3" json:"cpus,omitempty"`
+	Memory     float64                `protobuf:"fixed64,3,opt,name=memory,proto3" json:"memory,omitempty"`
+	Disk       float64                `protobuf:"fixed64,4,opt,name=disk,proto3" json:"disk,omitempty"`
+	// As measured: of its processors, and what its workloads use of its memory and its network card.
+	CpusUsed      float64 `protobuf:"fixed64,5,opt,name=cpus_used,json=cpusUsed,proto3" json:"cpus_used,omitempty"`
+	MemoryUsed    float64 `protobuf:"fixed64,6,opt,name=memory_used,json=memoryUsed,proto3" json:"memory_used,omitempty"`
+	Network       float64 `protobuf:"fixed64,7,opt,name=network,proto3" json:"network,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2079,6 +2083,27 @@ func (x *BalanceServer) GetMemory() float64 {
 func (x *BalanceServer) GetDisk() float64 {
 	if x != nil {
 		return x.Disk
+	}
+	return 0
+}
+
+func (x *BalanceServer) GetCpusUsed() float64 {
+	if x != nil {
+		return x.CpusUsed
+	}
+	return 0
+}
+
+func (x *BalanceServer) GetMemoryUsed() float64 {
+	if x != nil {
+		return x.MemoryUsed
+	}
+	return 0
+}
+
+func (x *BalanceServer) GetNetwork() float64 {
+	if x != nil {
+		return x.Network
 	}
 	return 0
 }
@@ -2414,13 +2439,17 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x05moves\x18\x05 \x03(\v2\x15.argon.v1.BalanceMoveR\x05moves\x12\x14\n" +
 	"\x05waits\x18\x06 \x01(\tR\x05waits\x124\n" +
 	"\arunning\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\arunning\x12-\n" +
-	"\x04left\x18\b \x01(\v2\x19.google.protobuf.DurationR\x04left\"p\n" +
+	"\x04left\x18\b \x01(\v2\x19.google.protobuf.DurationR\x04left\"\xc8\x01\n" +
 	"\rBalanceServer\x12\x1f\n" +
 	"\vserver_name\x18\x01 \x01(\tR\n" +
 	"serverName\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\x01R\x04cpus\x12\x16\n" +
 	"\x06memory\x18\x03 \x01(\x01R\x06memory\x12\x12\n" +
-	"\x04disk\x18\x04 \x01(\x01R\x04disk\"\x9d\x02\n" +
+	"\x04disk\x18\x04 \x01(\x01R\x04disk\x12\x1b\n" +
+	"\tcpus_used\x18\x05 \x01(\x01R\bcpusUsed\x12\x1f\n" +
+	"\vmemory_used\x18\x06 \x01(\x01R\n" +
+	"memoryUsed\x12\x18\n" +
+	"\anetwork\x18\a \x01(\x01R\anetwork\"\x9d\x02\n" +
 	"\vBalanceMove\x12!\n" +
 	"\fmachine_name\x18\x01 \x01(\tR\vmachineName\x12\x1f\n" +
 	"\vvolume_name\x18\x02 \x01(\tR\n" +

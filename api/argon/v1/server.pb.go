@@ -893,7 +893,7 @@ type Drain struct {
 	Since *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=since,proto3" json:"since,omitempty"`
 	// Replicas and copies of images leave, too.
 	Evacuate bool `protobuf:"varint,2,opt,name=evacuate,proto3" json:"evacuate,omitempty"`
-	// How many machines are moved at once [2].
+	// How many machines, and how many replicas, are moved at once [2].
 	Parallel uint32 `protobuf:"varint,3,opt,name=parallel,proto3" json:"parallel,omitempty"`
 	// The server stops, or its host shuts down: it says so itself, and takes the
 	// drain back when it has started again.
@@ -1053,9 +1053,11 @@ type Usage struct {
 	// Kept free: writes wait before they would need it.
 	ReserveBytes uint64 `protobuf:"varint,7,opt,name=reserve_bytes,json=reserveBytes,proto3" json:"reserve_bytes,omitempty"`
 	// Of the machines and copies of programs that run there, as far as it can be told.
-	Workloads     []*WorkloadUsage `protobuf:"bytes,8,rep,name=workloads,proto3" json:"workloads,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Workloads []*WorkloadUsage `protobuf:"bytes,8,rep,name=workloads,proto3" json:"workloads,omitempty"`
+	// What the card with the server's address carries each way; 0 if it does not say.
+	LinkBytesPerSecond uint64 `protobuf:"varint,9,opt,name=link_bytes_per_second,json=linkBytesPerSecond,proto3" json:"link_bytes_per_second,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Usage) Reset() {
@@ -1144,14 +1146,27 @@ func (x *Usage) GetWorkloads() []*WorkloadUsage {
 	return nil
 }
 
+func (x *Usage) GetLinkBytesPerSecond() uint64 {
+	if x != nil {
+		return x.LinkBytesPerSecond
+	}
+	return 0
+}
+
 // WorkloadUsage is what a machine takes of its server.
 type WorkloadUsage struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	MachineId string                 `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
 	// How busy it keeps the processors, in hundredths of one, on average over some minutes.
-	CpuPercent    uint32 `protobuf:"varint,2,opt,name=cpu_percent,json=cpuPercent,proto3" json:"cpu_percent,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CpuPercent uint32 `protobuf:"varint,2,opt,name=cpu_percent,json=cpuPercent,proto3" json:"cpu_percent,omitempty"`
+	// The memory that it has touched, without what the host caches for it.
+	MemoryBytes uint64 `protobuf:"varint,3,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	// What its interfaces send and receive, and what it writes to its volumes, on average over some
+	// minutes.
+	NetworkBytesPerSecond uint64 `protobuf:"varint,4,opt,name=network_bytes_per_second,json=networkBytesPerSecond,proto3" json:"network_bytes_per_second,omitempty"`
+	WrittenBytesPerSecond uint64 `protobuf:"varint,5,opt,name=written_bytes_per_second,json=writtenBytesPerSecond,proto3" json:"written_bytes_per_second,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *WorkloadUsage) Reset() {
@@ -1194,6 +1209,27 @@ func (x *WorkloadUsage) GetMachineId() string {
 func (x *WorkloadUsage) GetCpuPercent() uint32 {
 	if x != nil {
 		return x.CpuPercent
+	}
+	return 0
+}
+
+func (x *WorkloadUsage) GetMemoryBytes() uint64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
+}
+
+func (x *WorkloadUsage) GetNetworkBytesPerSecond() uint64 {
+	if x != nil {
+		return x.NetworkBytesPerSecond
+	}
+	return 0
+}
+
+func (x *WorkloadUsage) GetWrittenBytesPerSecond() uint64 {
+	if x != nil {
+		return x.WrittenBytesPerSecond
 	}
 	return 0
 }
@@ -1284,7 +1320,7 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x06run_id\x18\x02 \x01(\tR\x05runId\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12+\n" +
 	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x1a\n" +
-	"\brevision\x18\x05 \x01(\x03R\brevision\"\xcf\x02\n" +
+	"\brevision\x18\x05 \x01(\x03R\brevision\"\x82\x03\n" +
 	"\x05Usage\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x126\n" +
 	"\bmeasured\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bmeasured\x122\n" +
@@ -1295,12 +1331,16 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\vtotal_bytes\x18\x06 \x01(\x04R\n" +
 	"totalBytes\x12#\n" +
 	"\rreserve_bytes\x18\a \x01(\x04R\freserveBytes\x125\n" +
-	"\tworkloads\x18\b \x03(\v2\x17.argon.v1.WorkloadUsageR\tworkloads\"O\n" +
+	"\tworkloads\x18\b \x03(\v2\x17.argon.v1.WorkloadUsageR\tworkloads\x121\n" +
+	"\x15link_bytes_per_second\x18\t \x01(\x04R\x12linkBytesPerSecond\"\xe4\x01\n" +
 	"\rWorkloadUsage\x12\x1d\n" +
 	"\n" +
 	"machine_id\x18\x01 \x01(\tR\tmachineId\x12\x1f\n" +
 	"\vcpu_percent\x18\x02 \x01(\rR\n" +
-	"cpuPercent*l\n" +
+	"cpuPercent\x12!\n" +
+	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x127\n" +
+	"\x18network_bytes_per_second\x18\x04 \x01(\x04R\x15networkBytesPerSecond\x127\n" +
+	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*l\n" +
 	"\tVoterRole\x12\x1a\n" +
 	"\x16VOTER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11VOTER_ROLE_CLIENT\x10\x01\x12\x16\n" +
