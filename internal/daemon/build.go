@@ -285,6 +285,7 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataPort {
 	return &dataPort{
 		config: s.member.ServerTLS(tls.RequireAndVerifyClientCert, wire.Protocol, network.ALPN, transport.ALPN),
 		allow:  m.allow,
+		barred: m.barred,
 		serve:  serve,
 		log:    s.Log,
 	}
@@ -301,6 +302,13 @@ func (m *memberParts) allow(ctx context.Context, state tls.ConnectionState) (str
 		return "", fmt.Errorf("looking whether the peer is a server of this cluster: %w", err)
 	}
 	return allowServer(m.view.State(), state)
+}
+
+// barred is allowServer for a peer that the view has known.
+func (m *memberParts) barred(state tls.ConnectionState) (bool, <-chan struct{}) {
+	changed := m.view.Changed()
+	_, err := allowServer(m.view.State(), state)
+	return err != nil, changed
 }
 
 // allowServer refuses whoever is not a server of this cluster any more.

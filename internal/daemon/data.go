@@ -22,6 +22,8 @@ type dataPort struct {
 	// allow refuses who is not a server of this cluster any more. It returns
 	// the peer's server id.
 	allow func(context.Context, tls.ConnectionState) (serverID string, err error)
+	// barred reports whether a peer that was let in would not be any more, and when to ask again.
+	barred func(tls.ConnectionState) (is bool, changed <-chan struct{})
 	// serve has one function per protocol. Each owns its connection, closes
 	// it, and returns soon after ctx ended.
 	serve map[string]func(ctx context.Context, conn *tls.Conn, serverID string)
@@ -71,5 +73,25 @@ func (d *dataPort) dispatch(ctx context.Context, conn *tls.Conn) {
 		_ = conn.Close()
 		return
 	}
-	serve(ctx, conn, serverID)
+	d.whileAllowed(ctx, state, func(ctx context.Context) { serve(ctx, conn, serverID) })
+}
+
+// whileAllowed ends what is served to a server when that is removed: one that was broken into does
+// not hang up by itself.
+func (d *dataPort) whileAllowed(ctx context.Context, peer tls.ConnectionState, serve func(context.Context)) {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	watching.Go(func() {
+		for is, changed := d.barred(peer); !is; is, changed = d.barred(peer) {
+			select {
+			case <-changed:
+			case <-ctx.Done():
+				return
+			}
+		}
+		cancel()
+	})
+	serve(ctx)
 }
