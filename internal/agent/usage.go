@@ -93,15 +93,17 @@ func worthTelling(known, now *argonv1.Usage) bool {
 }
 
 // busier reports whether workloads keep processors busy in another way than is known: by half of one,
-// and a quarter of what it was.
+// and a quarter of what it was; or whether one is not known at all. What else they use is never a
+// reason to tell: it goes with the rest.
 func busier(known, now []*argonv1.WorkloadUsage) bool {
 	was := map[string]uint32{}
 	for _, w := range known {
 		was[w.GetMachineId()] = w.GetCpuPercent()
 	}
 	return slices.ContainsFunc(now, func(w *argonv1.WorkloadUsage) bool {
-		a, b := was[w.GetMachineId()], w.GetCpuPercent()
-		return max(a, b)-min(a, b) > max(50, a/4)
+		a, told := was[w.GetMachineId()]
+		b := w.GetCpuPercent()
+		return !told || max(a, b)-min(a, b) > max(50, a/4)
 	})
 }
 

@@ -36,7 +36,7 @@ type attachment struct {
 func serveNBD(m volume.Attachment, disk hypervisor.Disk, hangUp bool, ln net.Listener, shown *metrics.Volume, forget func(), log *slog.Logger) (*attachment, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	server, err := nbd.Serve(ctx, nbd.Options{
-		Listener: ln, Device: m, Export: disk.Export, HangUp: hangUp, Took: shown.Took, Log: log.With("volume", disk.Export),
+		Listener: ln, Device: m, Export: disk.Export, HangUp: hangUp, Took: shown.Took, Wrote: shown.Wrote, Log: log.With("volume", disk.Export),
 	})
 	if err != nil {
 		stop()

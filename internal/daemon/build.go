@@ -143,7 +143,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		ServerID: id, Store: m.store, View: m.view, Gate: m.gate,
 		Volumes:    m.volumes,
 		Replicas:   replicas{stores, store, s.paths.leftovers()},
-		Space:      space{s.disk, stores, s.paths.images(), s.workloads()},
+		Space:      space{s.disk, stores, s.paths.images(), s.workloads(m)},
 		Images:     imageCopies{m.images, m.replicas, m.peers, s.paths, s.Log},
 		Ports:      guestPorts,
 		Networks:   m.networks,
@@ -197,11 +197,11 @@ func (s *server) newTransport(m *memberParts) *transport.Transport {
 	})
 }
 
-func (s *server) workloads() *workloads {
+func (s *server) workloads(m *memberParts) *workloads {
 	if s.guests == nil {
 		return nil
 	}
-	return &workloads{runner: s.guests}
+	return &workloads{serverID: m.serverID, runner: s.guests, state: m.view.State, volumes: m.volumes.metrics}
 }
 
 // newReport makes what keeps this server's record true.

@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"os"
@@ -10,16 +9,12 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/agent"
-	"github.com/argon-cluster/argon/internal/cgroup"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/rpc"
-	"github.com/argon-cluster/argon/internal/runtime"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
@@ -113,38 +108,6 @@ type space struct {
 	work   *workloads
 }
 
-// workloads measures what runs here. nil: nothing does.
-type workloads struct {
-	runner runtime.Runner
-	work   host.Work
-}
-
-// workTimeout bounds how long it is waited for the list of what runs.
-const workTimeout = time.Second
-
-func (w *workloads) measure() ([]*argonv1.WorkloadUsage, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), workTimeout)
-	defer cancel()
-	running, err := w.runner.List(ctx)
-	if err != nil {
-		return nil, err
-	}
-	pids := map[string]int{}
-	for _, r := range running {
-		pids[agent.MachineOf(strings.TrimPrefix(r.ID, ofCopies))] = r.PID
-	}
-	used, err := cgroup.Used(pids)
-	if err != nil {
-		return nil, err
-	}
-	var list []*argonv1.WorkloadUsage
-	percent := w.work.Percent(time.Now(), used)
-	for _, id := range slices.Sorted(maps.Keys(percent)) {
-		list = append(list, &argonv1.WorkloadUsage{MachineId: id, CpuPercent: percent[id]})
-	}
-	return list, nil
-}
-
 // Disk implements agent.Space.
 func (s space) Disk() *argonv1.Disk { return s.disk.State() }
 
@@ -172,6 +135,7 @@ func (s space) Measure() (*argonv1.Usage, error) {
 	}
 	var err error
 	if s.work != nil {
+		u.LinkBytesPerSecond = s.work.link()
 		if u.Workloads, err = s.work.measure(); err != nil {
 			return nil, err
 		}

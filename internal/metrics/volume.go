@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -44,6 +45,8 @@ type Volume struct {
 	id   string
 	took [volume.OpFlush + 1]prometheus.Histogram // by operation; nil: not measured
 
+	written atomic.Uint64
+
 	mu       sync.Mutex
 	attached Attached // nil until it is
 }
@@ -83,6 +86,19 @@ func (v *Volume) Took(op volume.Op, d time.Duration) {
 	if h := v.took[op]; h != nil {
 		h.Observe(d.Seconds())
 	}
+}
+
+// Wrote notes the size of a write.
+func (v *Volume) Wrote(bytes uint64) { v.written.Add(bytes) }
+
+// Written is how many bytes were written to a volume since it is served here.
+func (v *Volumes) Written(id string) uint64 {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if one := v.open[id]; one != nil {
+		return one.written.Load()
+	}
+	return 0
 }
 
 // Attach shows how an attachment does, too.

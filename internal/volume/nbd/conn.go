@@ -205,6 +205,9 @@ func (c *conn) handle(h proto.Request) error {
 		if h.Command == proto.CmdRead {
 			r.dev.Data = (*r.buf)[:h.Len]
 		}
+		if h.Command == proto.CmdWrite && c.server.opts.Wrote != nil {
+			c.server.opts.Wrote(uint64(h.Len))
+		}
 		if c.server.opts.Took != nil {
 			r.submitted = time.Now()
 		}

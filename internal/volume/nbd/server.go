@@ -51,7 +51,9 @@ type Options struct {
 	// Took is told how long the device took for a request. It is called for each
 	// one, from any goroutine, and must not wait. May be nil.
 	Took func(op volume.Op, d time.Duration)
-	Log  *slog.Logger
+	// Wrote is told the size of each write, in the same way. May be nil.
+	Wrote func(bytes uint64)
+	Log   *slog.Logger
 }
 
 // Server serves one export on one socket.

@@ -1,0 +1,88 @@
+package daemon
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cgroup"
+	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/metrics"
+	"github.com/argon-cluster/argon/internal/network/card"
+	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/runtime"
+)
+
+// workloads measures what runs here. nil: nothing does.
+type workloads struct {
+	serverID string
+	runner   runtime.Runner
+	state    func() *catalog.State
+	volumes  *metrics.Volumes
+
+	work            host.Work
+	network, writes host.Rates
+}
+
+// workTimeout bounds how long it is waited for the list of what runs.
+const workTimeout = time.Second
+
+func (w *workloads) measure() ([]*argonv1.WorkloadUsage, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), workTimeout)
+	defer cancel()
+	running, err := w.runner.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	pids := map[string]int{}
+	for _, r := range running {
+		pids[agent.MachineOf(strings.TrimPrefix(r.ID, ofCopies))] = r.PID
+	}
+	used, err := cgroup.Used(pids)
+	if err != nil {
+		return nil, err
+	}
+	devices, err := card.Carried()
+	if err != nil {
+		return nil, err
+	}
+	return w.usage(time.Now(), used, devices), nil
+}
+
+// usage makes averages of what was counted for each workload, and for each network device.
+func (w *workloads) usage(now time.Time, used map[string]cgroup.Use, devices map[string]uint64) (list []*argonv1.WorkloadUsage) {
+	worked, carried, written := map[string]time.Duration{}, map[string]uint64{}, map[string]uint64{}
+	for id, u := range used {
+		worked[id] = u.CPU
+		spec := w.state().Machines.Get(id).GetSpec()
+		for _, i := range spec.GetNetworks() {
+			carried[id] += devices[layout.TapName(id, i.GetMac())]
+		}
+		for _, volumeID := range spec.GetVolumeIds() {
+			written[id] += w.volumes.Written(volumeID)
+		}
+	}
+	percent, network, writes := w.work.Percent(now, worked), w.network.PerSecond(now, carried), w.writes.PerSecond(now, written)
+	for _, id := range slices.Sorted(maps.Keys(percent)) {
+		list = append(list, &argonv1.WorkloadUsage{
+			MachineId: id, CpuPercent: percent[id], MemoryBytes: used[id].MemoryBytes,
+			NetworkBytesPerSecond: uint64(network[id]), WrittenBytesPerSecond: uint64(writes[id]),
+		})
+	}
+	return list
+}
+
+// link is the speed of the card that has the server's address; 0 if that is not known.
+func (w *workloads) link() uint64 {
+	for _, c := range w.state().Servers.Get(w.serverID).GetCards() {
+		if c.GetOwn() {
+			return card.Speed(c.GetName())
+		}
+	}
+	return 0
+}
