@@ -19,6 +19,21 @@ const balanceReplicas = "replicas"
 
 func balanceWord(b argonv1.Balance) string { return cmp.Or(record.Word(b), balanceReplicas) }
 
+// balanceSettings says what moves by itself, and the limits that were set for that.
+func balanceSettings(s *argonv1.Settings) string {
+	text := balanceWord(s.GetBalance())
+	if hours := s.GetBalanceHours(); hours != "" {
+		text += ", in the hours " + hours + " UTC"
+	}
+	if rate := s.GetBalanceBytesPerSecond(); rate > 0 {
+		text += ", " + formatBytes(rate) + "/s to a server"
+	}
+	if n := s.GetBalanceLinkMoves(); n > 0 {
+		text += fmt.Sprintf(", %d at once into or out of a zone", n)
+	}
+	return text
+}
+
 func (a *app) balanceCommand() *cobra.Command {
 	return group("balance", "How evenly full servers are, and what moves for that",
 		"  argon balance show\n  argon balance run --dry-run\n  argon cluster set --balance auto",
@@ -82,6 +97,9 @@ var balanceServerColumns = []column[*argonv1.BalanceServer]{
 	{"cpus", func(s *argonv1.BalanceServer) cell { return percent(s.GetCpus()) }},
 	{"memory", func(s *argonv1.BalanceServer) cell { return percent(s.GetMemory()) }},
 	{"disk", func(s *argonv1.BalanceServer) cell { return percent(s.GetDisk()) }},
+	{"cpus used", func(s *argonv1.BalanceServer) cell { return percent(s.GetCpusUsed()) }},
+	{"memory used", func(s *argonv1.BalanceServer) cell { return percent(s.GetMemoryUsed()) }},
+	{"network", func(s *argonv1.BalanceServer) cell { return percent(s.GetNetwork()) }},
 }
 
 var balanceMoveColumns = []column[*argonv1.BalanceMove]{

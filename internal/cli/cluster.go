@@ -184,7 +184,8 @@ makes each failover slower by as much.`,
 // settingFlags are the cluster's settings.
 type settingFlags struct {
 	lease, replicas, voters, scrub time.Duration
-	overcommit                     uint32
+	rate                           byteSize
+	overcommit, linkMoves          uint32
 	balance, hours, cpu            string
 }
 
@@ -198,6 +199,8 @@ func (s *settingFlags) add(flags *pflag.FlagSet, usual settingFlags) {
 	flags.StringVar(&s.cpu, "cpu", "auto", "what machines on KVM find as `PROCESSOR`: auto (what all servers have), v1 to v4 (levels of x86-64), or host (all of their server's: they move only to the same)")
 	flags.StringVar(&s.balance, "balance", usual.balance, "`WHAT` moves so that servers are evenly full: replicas, auto (machines, too), propose or off")
 	flags.StringVar(&s.hours, "balance-hours", "", "`HOURS` of the day in which that begins, by UTC, such as 22-6; empty: always")
+	flags.Var(&s.rate, "balance-rate", "how much is moved to one server for that in a second, on average; 0: as much as it takes")
+	flags.Uint32Var(&s.linkMoves, "balance-link-moves", 0, fmt.Sprintf("how many things may be on their way into or out of a zone at once; 0: %d", record.DefaultLinkMoves))
 }
 
 // read asks for what the flags say of which has is true.
@@ -225,6 +228,14 @@ func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*ar
 	if has("balance-hours") {
 		set.BalanceHours = s.hours
 		mask.Paths = append(mask.Paths, "balance_hours")
+	}
+	if has("balance-rate") {
+		set.BalanceBytesPerSecond = uint64(s.rate)
+		mask.Paths = append(mask.Paths, "balance_bytes_per_second")
+	}
+	if has("balance-link-moves") {
+		set.BalanceLinkMoves = s.linkMoves
+		mask.Paths = append(mask.Paths, "balance_link_moves")
 	}
 	if has("scrub-interval") {
 		set.ScrubOff = s.scrub == 0
@@ -275,7 +286,7 @@ var clusterFields = []column[*argonv1.Cluster]{
 	{"cpu", func(c *argonv1.Cluster) cell {
 		return plain(cmp.Or(record.Word(c.GetSettings().GetProcessor()), "auto"))
 	}},
-	{"balance", func(c *argonv1.Cluster) cell { return plain(balanceWord(c.GetSettings().GetBalance())) }},
+	{"balance", func(c *argonv1.Cluster) cell { return plain(balanceSettings(c.GetSettings())) }},
 	{"incarnation", func(c *argonv1.Cluster) cell { return number(c.GetIncarnation()) }},
 	{"created", func(c *argonv1.Cluster) cell { return plain(formatTime(c.GetCreated())) }},
 	{"id", func(c *argonv1.Cluster) cell { return plain(c.GetId()) }},

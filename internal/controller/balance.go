@@ -1,7 +1,6 @@
 package controller
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -27,23 +26,49 @@ const (
 	movesOfCluster = 8
 )
 
+// balancer is what Balance keeps from one time to the next. A new leader does without it.
+type balancer struct {
+	// looked is when something was last looked for to move.
+	looked time.Time
+	search balance.Search
+	pace   balance.Pace
+	// asked is the order to move all once that the search is for.
+	asked time.Time
+}
+
 // Balance says what to move now so that servers are evenly full, as far as the cluster's
 // settings let it move. Call it after a plan in which nothing was to be done.
 func (p *Planner) Balance() []Action {
-	if p.now.Before(p.balanced.Add(balanceEvery)) || !balance.May(p.st) || p.anyMissing() || balance.Waits(p.st, p.now) != "" {
+	if p.now.Before(p.balancer.looked.Add(balanceEvery)) || !balance.May(p.st) || p.anyMissing() || balance.Waits(p.st, p.now) != "" {
 		return nil
 	}
-	p.balanced, p.actions, p.subject = p.now, nil, catalog.Ref{Kind: catalog.KindCluster}
-	under := balance.UnderWay(p.st)
-	most := max(2, p.st.Leases.Len()/movesOfCluster) - len(under)
-	moves := balance.Find(p.ledger.Fork(), balance.Options{
-		Most: most, AtOnce: movesOfServer, Replicas: true,
-		Stays: func(m *argonv1.Machine) string { return cmp.Or(balance.Stays(p.st, m, p.now), p.programStays(m)) },
+	p.balancer.looked, p.actions, p.subject = p.now, nil, catalog.Ref{Kind: catalog.KindCluster}
+	most := max(2, p.st.Leases.Len()/movesOfCluster) - len(balance.UnderWay(p.st))
+	if asked := p.st.Cluster.GetBalancing().AsTime(); !asked.Equal(p.balancer.asked) {
+		p.balancer.asked, p.balancer.search = asked, balance.Search{} // what it passed over may move now
+	}
+	set := p.st.Cluster.GetSettings()
+	programs := map[string]string{} // one may have thousands of copies to count
+	p.ledger.Settle()
+	moves, even := p.balancer.search.Step(p.ledger.Fork(), balance.Options{
+		Most: most, Replicas: true, Limits: balance.Limits{OfServer: movesOfServer, OfLink: record.LinkMoves(set)},
+		Resting: p.balancer.pace.Resting(p.now, set.GetBalanceBytesPerSecond()),
+		Stays: func(m *argonv1.Machine) string {
+			if why := balance.Stays(p.st, m, p.now); why != "" {
+				return why
+			}
+			id := m.GetCopyOf().GetProgramId()
+			if _, known := programs[id]; !known {
+				programs[id] = p.programStays(m)
+			}
+			return programs[id]
+		},
 	})
 	for _, m := range moves {
+		p.balancer.pace.Add(m)
 		p.move(m)
 	}
-	if len(moves)+len(under) == 0 && p.st.Cluster.GetBalancing() != nil {
+	if even && p.st.Cluster.GetBalancing() != nil {
 		p.endBalancing()
 	}
 	return p.actions

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
+	"pgregory.net/rapid"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -20,7 +21,7 @@ import (
 
 // balanced is a cluster whose servers do at once what they are told.
 type balanced struct {
-	*testing.T
+	rapid.TB
 	fixture
 	planner *Planner
 	now     time.Time
@@ -30,7 +31,7 @@ type balanced struct {
 	moved map[string]int
 }
 
-func newBalanced(t *testing.T, b argonv1.Balance) *balanced {
+func newBalanced(t rapid.TB, b argonv1.Balance) *balanced {
 	f := newFixture("a", "b", "c")
 	f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{Balance: b, ScrubOff: true}}
 	for i := range 12 {
@@ -40,7 +41,7 @@ func newBalanced(t *testing.T, b argonv1.Balance) *balanced {
 		m := f.machine("m"+name, home, wantsRun, isRunning)
 		m.Spec.MemoryBytes, m.Spec.VolumeIds = 3*gib, []string{"v" + name}
 	}
-	return &balanced{T: t, fixture: f, planner: NewPlanner(), now: noon, seen: f.watched(noon), changes: catalog.Changes{All: true}, moved: map[string]int{}}
+	return &balanced{TB: t, fixture: f, planner: NewPlanner(), now: noon, seen: f.watched(noon), changes: catalog.Changes{All: true}, moved: map[string]int{}}
 }
 
 // settle lets time pass until nothing happens any more.
@@ -255,4 +256,47 @@ func TestBalanceMovesWhatItMay(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A new server is filled no faster than is set, and an order to move all outlasts the pauses.
+func TestBalanceKeepsThePace(t *testing.T) {
+	b := newBalanced(t, argonv1.Balance_BALANCE_PROPOSE)
+	b.Cluster.Balancing, b.Cluster.Settings.BalanceBytesPerSecond = timestamppb.New(b.now), 64<<20
+	b.grow("d")
+	got := func() uint64 { return b.Servers.Get("d").GetUsed().GetDiskBytes() }
+	for b.Cluster.GetBalancing() != nil {
+		b.settle()
+		if passed := b.now.Sub(noon); got() > uint64(passed.Seconds())*64<<20+movesOfServer*8*gib {
+			t.Fatalf("it has %d GiB after %v", got()/gib, passed)
+		}
+	}
+	if got() < 40*gib {
+		t.Errorf("it has %d GiB in the end", got()/gib)
+	}
+}
+
+// In whatever cluster that grows and shrinks, no order leaves a volume with fewer replicas in sync
+// than are wanted: carry looks at each.
+func TestBalanceKeepsReplicas(t *testing.T) {
+	rapid.Check(t, func(r *rapid.T) {
+		b := newBalanced(r, argonv1.Balance_BALANCE_AUTO)
+		for v := range b.Volumes.Values() {
+			v.SizeBytes = rapid.Uint64Range(1, 7).Draw(r, "size") * gib
+		}
+		b.grow([]string{"d", "e", "f"}[:rapid.IntRange(1, 3).Draw(r, "added")]...)
+		for s := range b.Servers.Values() {
+			s.Zone = rapid.SampledFrom([]string{"", "x/1", "x/2", "y"}).Draw(r, "zone")
+		}
+		b.Cluster.Settings.BalanceLinkMoves = rapid.Uint32Max(2).Draw(r, "link")
+		b.settle()
+		id := rapid.SampledFrom([]string{"a", "d"}).Draw(r, "leaves")
+		s := proto.CloneOf(b.Servers.Get(id))
+		s.KeepsNothing = true
+		b.Servers.Put(id, s)
+		b.changed(catalog.KindServer, id)
+		b.settle()
+		for v := range b.VolumesOn(id) {
+			r.Errorf("%s is left on %s", v.GetMeta().GetId(), id)
+		}
+	})
 }

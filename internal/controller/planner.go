@@ -45,8 +45,7 @@ type Planner struct {
 	// told are the servers that the cluster was told are lost.
 	told map[string]bool
 
-	// balanced is when something was last looked for to move (Balance).
-	balanced time.Time
+	balancer balancer
 
 	waiting map[catalog.Ref]struct{}
 	times   *btree.BTreeG[appointment]

@@ -32,7 +32,10 @@ func (s clusterService) ShowBalance(ctx context.Context, _ *connect.Request[argo
 	}
 	for _, l := range loads {
 		if l.Runs || l.Keeps {
-			res.Servers = append(res.Servers, &argonv1.BalanceServer{ServerName: l.Server.GetMeta().GetName(), Cpus: l.CPUs, Memory: l.Memory, Disk: l.Disk})
+			res.Servers = append(res.Servers, &argonv1.BalanceServer{
+				ServerName: l.Server.GetMeta().GetName(), Cpus: l.CPUs, Memory: l.Memory, Disk: l.Disk,
+				CpusUsed: l.Busy, MemoryUsed: l.Resident, Network: l.Network,
+			})
 		}
 	}
 	for _, m := range balance.UnderWay(st) {
@@ -41,19 +44,21 @@ func (s clusterService) ShowBalance(ctx context.Context, _ *connect.Request[argo
 		res.Moves = append(res.Moves, move)
 	}
 	moves, after := balance.Preview(ledger, balance.Options{Most: mostMoves, Replicas: true})
-	var bytes uint64
+	var coming []balance.Move
 	for _, m := range moves {
-		bytes += m.Bytes
 		move := moveView(st, m)
 		if !balance.May(st) {
 			move.Stays = "nothing moves by itself: see `argon cluster set --balance`"
 		} else if m.Machine != nil {
 			move.Stays = balance.Stays(st, m.Machine, p.Now())
 		}
+		if move.GetStays() == "" {
+			coming = append(coming, m)
+		}
 		res.Moves = append(res.Moves, move)
 	}
 	res.ScoreAfter = after
-	if left := balance.Left(st, bytes, p.Now()); left > 0 {
+	if left := balance.Left(st, coming, p.Now()); left > 0 {
 		res.Left = durationpb.New(left)
 	}
 	return answer(res, nil)

@@ -73,6 +73,9 @@ func checkNewServer(name, zone string) error {
 // maxCPUOvercommit leaves guests at least a hundredth of a CPU.
 const maxCPUOvercommit = 100
 
+// leastBalanceRate catches a rate whose unit was forgotten.
+const leastBalanceRate = 1 << 20
+
 const maxScrubInterval = 100 * 365 * 24 * time.Hour
 
 func checkSettings(set *argonv1.Settings) error {
@@ -92,6 +95,9 @@ func checkSettings(set *argonv1.Settings) error {
 	}
 	if _, _, err := balance.ParseHours(set.GetBalanceHours()); err != nil {
 		return invalid("when things move so that servers are evenly full: %w", err)
+	}
+	if rate := set.GetBalanceBytesPerSecond(); rate > 0 && rate < leastBalanceRate {
+		return invalid("servers filled by %d bytes a second: give 1 MiB at least, or 0 for no limit", rate)
 	}
 	if p := set.GetProcessor(); !known(p) {
 		return invalid("processors %d: give auto, v1, v2, v3, v4 or host", p)

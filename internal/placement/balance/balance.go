@@ -2,12 +2,10 @@ package balance
 
 import (
 	"cmp"
-	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/placement"
-	"github.com/argon-cluster/argon/internal/record"
 )
 
 const (
@@ -16,8 +14,6 @@ const (
 	Least = 0.05
 	// distance is what it is worth that a machine is where its volumes are.
 	distance = 0.1
-	// mostTries bounds how many servers are looked at for the next move, from the fullest on.
-	mostTries = 64
 )
 
 // Move is what would be better elsewhere: a machine, a replica of a volume, or a copy of an image. The
@@ -38,9 +34,11 @@ type Move struct {
 type Options struct {
 	// Most is how many moves are looked for.
 	Most int
-	// AtOnce is how many things may be on their way from or to a server at the same time; 0:
-	// any. What is on its way counts.
-	AtOnce int
+	// Limits are for moves that begin together; what is on its way counts. With them, nothing is moved
+	// twice.
+	Limits
+	// Resting are the servers that nothing is to go to now: see Pace.
+	Resting []string
 	// Stays says in one line why a machine does not move now; empty: it may. nil: all may.
 	Stays func(*argonv1.Machine) string
 	// Replicas: they are looked at, too, and copies of images.
@@ -58,16 +56,8 @@ func Find(l *placement.Ledger, o Options) []Move {
 // Preview is Find, and says what the Score is after the moves.
 func Preview(l *placement.Ledger, o Options) (found []Move, score float64) {
 	b := newBalance(l, o)
-	var moves []Move
-	for len(moves) < o.Most {
-		m, found := b.next()
-		if !found {
-			break
-		}
-		b.carry(m)
-		moves = append(moves, m)
-	}
-	return moves, Score(b.loads)
+	found, _ = b.search(&Search{}, previewEffort)
+	return found, Score(b.loads)
 }
 
 // balance is what is known while moves are looked for.
@@ -76,14 +66,21 @@ type balance struct {
 	ledger *placement.Ledger
 	st     *catalog.State
 	// loads are by the servers' places, as they are once all that is on its way has
-	// arrived; exhausted are those that nothing was found for.
-	loads     []placement.Load
-	place     map[string]int
-	exhausted []bool
-	// work is that of machines, see workOf.
-	work map[string]float64
-	// underWay has how many things are on their way from or to each server.
-	underWay map[string]int
+	// arrived.
+	loads []placement.Load
+	place map[string]int
+	// recounted are the servers that recount has seen.
+	recounted []bool
+	// work and usage are those of machines, see workOf and usageOf.
+	work    map[string]float64
+	usage   map[string]*argonv1.WorkloadUsage
+	traffic *Traffic
+	// barred has, by the zone that something comes from, the places of servers that it can't go to now.
+	barred map[string][]int
+	// begun are the things that a move was found for, and the programs of those that are copies.
+	begun map[string]bool
+	// spent is the effort so far.
+	spent int
 	// lowest is the least share of each kind that a server has.
 	lowest share
 }
@@ -102,14 +99,20 @@ const (
 	cpus = iota
 	busy
 	memory
+	resident
+	network
 	disk
 	promised
 	kinds
 )
 
 func newBalance(l *placement.Ledger, o Options) *balance {
-	b := &balance{Options: o, ledger: l, st: l.State(), loads: l.Loads(), place: map[string]int{}, underWay: map[string]int{}, work: map[string]float64{}}
-	b.exhausted = make([]bool, len(b.loads))
+	loads := l.Loads()
+	b := &balance{
+		Options: o, ledger: l, st: l.State(), loads: loads, place: make(map[string]int, len(loads)), recounted: make([]bool, len(loads)),
+		work: map[string]float64{}, usage: map[string]*argonv1.WorkloadUsage{},
+		traffic: NewTraffic(l.State()), barred: map[string][]int{}, begun: map[string]bool{},
+	}
 	for i := range b.loads {
 		b.place[b.loads[i].Server.GetMeta().GetId()] = i
 	}
@@ -120,34 +123,20 @@ func newBalance(l *placement.Ledger, o Options) *balance {
 // arrive takes what is on its way off the servers that it leaves: it counts there and where
 // it goes to.
 func (b *balance) arrive() {
-	for m := range b.st.MachinesMigrating() {
-		b.underWay[m.GetAssignment().GetServerId()]++
-		b.underWay[m.GetAssignment().GetMigration().GetToServerId()]++
-		b.add(m.GetAssignment().GetServerId(), b.ofMachine(m, m.GetAssignment().GetServerId()), -1)
-	}
-	for v := range b.st.VolumesMoving() {
-		for _, r := range v.GetReplicas() {
-			if r.GetMoving() || !record.InSync(r) {
-				b.underWay[r.GetServerId()]++
-			}
-			if r.GetMoving() {
-				b.add(r.GetServerId(), b.ofReplica(v, r, r.GetServerId()), -1)
-			}
+	for _, m := range UnderWay(b.st) {
+		b.traffic.Add(m)
+		switch {
+		case m.Machine != nil:
+			b.add(m.From, b.ofMachine(m.Machine, m.From), -1)
+			comes := b.ofMachine(m.Machine, m.To)
+			comes[cpus], comes[memory] = 0, 0 // set aside already; what it uses can't be measured there yet
+			b.add(m.To, comes, 1)
+		case m.Volume != nil:
+			b.add(m.From, b.ofReplica(m.Volume, m.Replica, m.From), -1)
+		case m.Image != nil:
+			b.add(m.From, b.ofImage(m.Image, m.From), -1)
 		}
 	}
-}
-
-// full reports whether nothing more is to leave a server, or to go there, now.
-func (b *balance) full(serverID string) bool { return b.AtOnce > 0 && b.underWay[serverID] >= b.AtOnce }
-
-// fullServers are those.
-func (b *balance) fullServers() (ids []string) {
-	for id := range b.underWay {
-		if b.full(id) {
-			ids = append(ids, id)
-		}
-	}
-	return ids
 }
 
 func (b *balance) add(serverID string, s share, sign float64) {
@@ -159,11 +148,15 @@ func (b *balance) add(serverID string, s share, sign float64) {
 	l.CPUs += sign * s[cpus]
 	l.Busy += sign * s[busy]
 	l.Memory += sign * s[memory]
+	l.Resident += sign * s[resident]
+	l.Network += sign * s[network]
 	l.Disk += sign * s[disk]
 	l.Promised += sign * s[promised]
 }
 
-func sharesOf(l *placement.Load) share { return share{l.CPUs, l.Busy, l.Memory, l.Disk, l.Promised} }
+func sharesOf(l *placement.Load) share {
+	return share{l.CPUs, l.Busy, l.Memory, l.Resident, l.Network, l.Disk, l.Promised}
+}
 
 // workOf is how many processors a machine keeps busy. Where that isn't measured yet, it is its part,
 // by virtual ones, of what its server does.
@@ -176,11 +169,8 @@ func (b *balance) workOf(m *argonv1.Machine) float64 {
 	if !known {
 		return 0
 	}
-	for _, w := range b.st.Usage.Get(m.GetAssignment().GetServerId()).GetWorkloads() {
-		if w.GetMachineId() == id {
-			b.work[id] = float64(w.GetCpuPercent()) / 100
-			return b.work[id]
-		}
+	if w := b.usageOf(m); w != nil {
+		return float64(w.GetCpuPercent()) / 100
 	}
 	l := &b.loads[i]
 	given := 0.0
@@ -194,7 +184,9 @@ func (b *balance) workOf(m *argonv1.Machine) float64 {
 // ofMachine is what a machine takes of a server, and ofReplica what a replica does.
 func (b *balance) ofMachine(m *argonv1.Machine, serverID string) (s share) {
 	s[cpus], s[memory] = b.ledger.ShareOf(placement.NeedOf(m), serverID)
-	s[busy] = b.workOf(m) / float64(max(1, b.st.Servers.Get(serverID).GetCapacity().GetCpus()))
+	server := b.st.Servers.Get(serverID)
+	s[busy] = b.workOf(m) / float64(max(1, server.GetCapacity().GetCpus()))
+	s[resident], s[network] = placement.UsedOf(b.st, server, b.usageOf(m))
 	return s
 }
 
@@ -222,62 +214,20 @@ func gain(from, to, leaves, comes share) (gain, size float64) {
 	return gain, size
 }
 
-// next is the best move off the fullest server that has one.
-func (b *balance) next() (Move, bool) {
-	order := b.fullestFirst()
-	for _, i := range order[:min(len(order), mostTries)] {
-		var found []Move
-		from := b.loads[i].Server.GetMeta().GetId()
-		found = append(found, b.machines(from)...)
-		if b.Replicas {
-			found = append(found, b.replicas(from)...)
-			found = append(found, b.images(from)...)
-		}
-		if len(found) > 0 {
-			return slices.MaxFunc(found, func(x, y Move) int { return cmp.Compare(x.Worth, y.Worth) }), true
-		}
-		b.exhausted[i] = true
-	}
-	return Move{}, false
-}
-
-// fullestFirst are the places of the servers that something might leave, and finds the
-// lowest shares.
-func (b *balance) fullestFirst() (order []int) {
-	b.lowest = share{1e9, 1e9, 1e9, 1e9, 1e9}
-	for i := range b.loads {
-		l := &b.loads[i]
-		if id := l.Server.GetMeta().GetId(); !l.Runs && !l.Keeps || b.full(id) {
-			continue
-		}
-		for k, x := range sharesOf(l) {
-			b.lowest[k] = min(b.lowest[k], x)
-		}
-		if !b.exhausted[i] {
-			order = append(order, i)
-		}
-	}
-	fullness := func(i int) (most float64) {
-		for k, x := range sharesOf(&b.loads[i]) {
-			most = max(most, x-b.lowest[k])
-		}
-		return most
-	}
-	slices.SortStableFunc(order, func(x, y int) int { return cmp.Compare(fullness(y), fullness(x)) })
-	return order
-}
-
-// hopeless reports whether no server is so much emptier that it is worth to look for one.
-func (b *balance) hopeless(from, leaves share, bonus float64) bool {
+// hope is what a move would be worth to a server that is the emptiest in everything. It takes no
+// choice of a server to know that.
+func (b *balance) hope(from, leaves share) float64 {
 	g, size := gain(from, b.lowest, leaves, leaves)
-	return g+bonus*size < Least*size
+	return g / max(size, 1e-9)
 }
 
 // carry takes a move for made.
 func (b *balance) carry(m Move) {
-	for _, id := range []string{m.From, m.To} { // other things may be worth it now
-		b.exhausted[b.place[id]] = false
-		b.underWay[id]++
+	b.traffic.Add(m)
+	clear(b.barred)
+	if b.Limits != (Limits{}) {
+		// The ledger is about to have a record that is not true yet: no order may be made of that.
+		b.begun[cmp.Or(unitOf(m.Machine), m.Volume.GetMeta().GetId(), m.Image.GetMeta().GetId())] = true
 	}
 	switch {
 	case m.Machine != nil:

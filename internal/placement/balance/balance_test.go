@@ -43,6 +43,13 @@ func (w world) machine(name, on string, memory uint64, volumes ...string) *argon
 	return m
 }
 
+// uses has a machine's server tell what it uses.
+func (w world) uses(m *argonv1.Machine, u *argonv1.WorkloadUsage) {
+	on := m.GetAssignment().GetServerId()
+	u.MachineId = m.GetMeta().GetId()
+	w.Usage.Put(on, &argonv1.Usage{Workloads: append(w.Usage.Get(on).GetWorkloads(), u)})
+}
+
 // volume is one that is as large as what lies in it.
 func (w world) volume(name string, size uint64, on ...string) *argonv1.Volume {
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: size, ReplicasWanted: uint32(len(on)), Epoch: 1, Clean: true}
@@ -72,6 +79,11 @@ func (w world) apply(m Move) {
 		next := proto.CloneOf(w.Machines.Get(m.Machine.GetMeta().GetId()))
 		next.Assignment.ServerId, next.Status.ServerId = m.To, m.To
 		w.Machines.Put(next.GetMeta().GetId(), next)
+		told := w.Usage.Get(m.From).GetWorkloads()
+		if i := slices.IndexFunc(told, func(u *argonv1.WorkloadUsage) bool { return u.GetMachineId() == next.GetMeta().GetId() }); i >= 0 {
+			w.uses(next, told[i])
+			w.Usage.Put(m.From, &argonv1.Usage{Workloads: slices.Delete(told, i, i+1)})
+		}
 		return
 	}
 	size := m.Volume.GetSizeBytes() + m.Image.GetSizeBytes()
@@ -172,8 +184,24 @@ func TestMachinesGoToTheirData(t *testing.T) {
 	}
 }
 
+// The data of a machine that stays comes to it, though another server is emptier.
+func TestDataGoesToItsMachine(t *testing.T) {
+	w := newWorld()
+	for _, s := range []string{"a", "b", "c", "d"} {
+		w.server(s, "")
+	}
+	w.volume("v", gib, "a", "b")
+	w.volume("other", gib, "d")
+	w.machine("m", "d", 8*gib, "v")
+	o := all(5)
+	o.Stays = func(*argonv1.Machine) string { return "it is pinned" }
+	if moves := Find(w.ledger(), o); len(moves) != 1 || moves[0].Volume.GetMeta().GetId() != "v" || moves[0].To != "d" {
+		t.Errorf("want a replica of v to go to d: %v", moves)
+	}
+}
+
 // In whatever cluster: each move makes servers more even or brings a machine nearer to its
-// data, all rules for places are kept, and it comes to an end.
+// data, all rules for places are kept, no volume has fewer replicas for it, and it comes to an end.
 func TestBalanceEnds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld()
@@ -181,12 +209,20 @@ func TestBalanceEnds(t *testing.T) {
 		for i := range rapid.IntRange(2, 7).Draw(t, "servers") {
 			s := w.server(fmt.Sprintf("s%d", i), rapid.SampledFrom([]string{"", "x", "x/1", "x/2", "y"}).Draw(t, "zone"))
 			s.Capacity.MemoryBytes = rapid.Uint64Range(8, 64).Draw(t, "memory") * gib
+			role := rapid.IntRange(0, 7).Draw(t, "role")
+			s.RunsNothing, s.KeepsNothing = role == 6, role == 7
 			names = append(names, s.GetMeta().GetId())
 		}
 		on := rapid.SampledFrom(names)
 		for i := range rapid.IntRange(0, 12).Draw(t, "volumes") {
 			homes := rapid.SliceOfNDistinct(on, 1, min(3, len(names)), rapid.ID[string]).Draw(t, "replicas")
-			w.volume(fmt.Sprintf("v%d", i), rapid.Uint64Range(1, 80).Draw(t, "size")*gib, homes...)
+			v := w.volume(fmt.Sprintf("v%d", i), rapid.Uint64Range(1, 80).Draw(t, "size")*gib, homes...)
+			switch rapid.IntRange(0, 7).Draw(t, "health") {
+			case 6:
+				v.ReplicasWanted++
+			case 7:
+				v.Replicas[0].State = argonv1.ReplicaState_REPLICA_STATE_REMOVING
+			}
 		}
 		for i := range rapid.IntRange(0, 3).Draw(t, "images") {
 			homes := rapid.SliceOfNDistinct(on, 1, min(2, len(names)), rapid.ID[string]).Draw(t, "copies")
@@ -197,13 +233,30 @@ func TestBalanceEnds(t *testing.T) {
 			if id := fmt.Sprintf("v%d", i); w.Volumes.Has(id) {
 				disks = append(disks, id)
 			}
-			w.machine(fmt.Sprintf("m%d", i), on.Draw(t, "on"), rapid.Uint64Range(1, 12).Draw(t, "size")*gib, disks...)
+			m := w.machine(fmt.Sprintf("m%d", i), on.Draw(t, "on"), rapid.Uint64Range(1, 12).Draw(t, "size")*gib, disks...)
+			switch rapid.IntRange(0, 5).Draw(t, "rule") {
+			case 3:
+				m.Spec.Moves = argonv1.Moves_MOVES_NEVER
+			case 4:
+				m.Spec.Apart = "a"
+			case 5:
+				m.Spec.Together = "t"
+			}
+			w.uses(m, &argonv1.WorkloadUsage{
+				MemoryBytes:           rapid.Uint64Max(m.GetSpec().GetMemoryBytes()).Draw(t, "used"),
+				NetworkBytesPerSecond: rapid.Uint64Max(9).Draw(t, "network") * 1e8,
+				WrittenBytesPerSecond: rapid.Uint64Max(9).Draw(t, "written") * 1e8,
+			})
 		}
 		if rapid.Bool().Draw(t, "drained") {
 			w.Servers.Get(names[0]).Drain = &argonv1.Drain{}
 		}
+		w.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{Balance: argonv1.Balance_BALANCE_AUTO}}
 		for n := 0; ; n++ {
-			moves := Find(w.ledger(), all(rapid.IntRange(1, 4).Draw(t, "at once")))
+			o := all(rapid.IntRange(1, 4).Draw(t, "at once"))
+			o.Limits = Limits{OfServer: rapid.IntRange(0, 2).Draw(t, "of a server"), OfLink: rapid.IntRange(0, 2).Draw(t, "of a link")}
+			o.Stays = func(m *argonv1.Machine) string { return Stays(w.State, m, time.Time{}) }
+			moves := Find(w.ledger(), o)
 			if len(moves) == 0 {
 				return
 			}
@@ -214,6 +267,9 @@ func TestBalanceEnds(t *testing.T) {
 				w.check(t, m)
 				was := w.potential()
 				w.apply(m)
+				if v := w.Volumes.Get(m.Volume.GetMeta().GetId()); len(record.InSyncSet(v)) < int(v.GetReplicasWanted()) {
+					t.Fatalf("%+v leaves too few replicas", m)
+				}
 				if is := w.potential(); is >= was {
 					t.Fatalf("%+v makes it worse: %v, then %v", m, was, is)
 				}
@@ -226,13 +282,14 @@ func TestBalanceEnds(t *testing.T) {
 func (w world) check(t *rapid.T, m Move) {
 	st := w.Relink()
 	to := w.Servers.Get(m.To)
-	if !placement.Runs(st, m.To) || m.From == m.To {
+	if m.Machine != nil && !placement.Runs(st, m.To) || m.Machine == nil && !placement.Keeps(st, m.To) || m.From == m.To {
 		t.Fatalf("%+v goes to a server that takes nothing", m)
 	}
 	if m.Machine != nil {
 		if free := placement.Free(st, m.To); free.GetMemoryBytes() < placement.NeedOf(m.Machine).MemoryOn(to) {
 			t.Fatalf("%+v has no room there", m)
 		}
+		w.checkWishes(t, m)
 		return
 	}
 	homes := record.ReplicaServers(w.Volumes.Get(m.Volume.GetMeta().GetId()))
@@ -251,6 +308,27 @@ func (w world) check(t *rapid.T, m Move) {
 		if is < was {
 			t.Fatalf("%+v leaves %d zones of %d", m, is, was)
 		}
+	}
+}
+
+// checkWishes fails if a move is against what a machine's spec says.
+func (w world) checkWishes(t *rapid.T, m Move) {
+	spec, others := m.Machine.GetSpec(), map[string]int{}
+	var zones []string
+	for id, o := range w.Machines.All() {
+		if on := o.GetAssignment().GetServerId(); id != m.Machine.GetMeta().GetId() && o.GetSpec().GetApart() == spec.GetApart() && o.GetSpec().GetTogether() == spec.GetTogether() {
+			others[on]++
+			zones = append(zones, w.Servers.Get(on).GetZone())
+		}
+	}
+	was, is := record.Crowding(w.Servers.Get(m.From).GetZone(), zones), record.Crowding(w.Servers.Get(m.To).GetZone(), zones)
+	switch {
+	case spec.GetMoves() == argonv1.Moves_MOVES_NEVER:
+		t.Fatalf("%+v is pinned", m)
+	case spec.GetTogether() != "" && others[m.To] < others[m.From]:
+		t.Fatalf("%+v leaves those that it is to be with", m)
+	case spec.GetApart() != "" && (is > was || is == was && others[m.To] > others[m.From]):
+		t.Fatalf("%+v comes nearer to those that it is to be apart from", m)
 	}
 }
 
@@ -280,7 +358,7 @@ func (w world) potential() (sum float64) {
 	for m := range w.Machines.Values() {
 		on := m.GetAssignment().GetServerId()
 		s := b.ofMachine(m, on)
-		sum += distance * b.away(m, on) * (s[cpus] + s[memory])
+		sum += distance * b.away(m, on) * s.sum()
 	}
 	return sum
 }

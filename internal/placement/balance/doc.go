@@ -6,11 +6,13 @@
 //
 // # When a move counts
 //
-// Each server has a share taken of its CPUs, its memory and its disk. The sum of the squares
+// Each server has a share taken of its CPUs, its memory and its disk, each as promised and as
+// used, and of its network card. The sum of the squares
 // of all shares is the least when all servers are evenly full. A move makes that sum smaller
 // by a gain; beside it counts whether a machine gets nearer to its data. A move is worth as
 // much as it gains for each part of a server that is moved, so a machine of twice the memory
-// has to gain twice as much. One that is worth less than [Least] is not made.
+// has to gain twice as much, and more if it writes much meanwhile.
+// One that is worth less than [Least] is not made.
 //
 // So nothing thrashes: to go back would be worth as much less than nothing, and as each move
 // makes the same sum smaller, they come to an end.

@@ -9,23 +9,27 @@ import (
 	"github.com/argon-cluster/argon/internal/placement"
 )
 
-// images are the moves of images' copies that are worth it off a server. A copy that replicas there
+// images are the images' copies that may leave a server. A copy that replicas there
 // read from stays.
-func (b *balance) images(from string) (found []Move) {
+func (b *balance) images(from string) (found []chance) {
 	here := sharesOf(&b.loads[b.place[from]])
 	for i := range b.st.ImagesOn(from) {
+		b.spent += thingEffort
 		settled := !slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return !c.GetReady() || c.GetMoving() })
-		if i.GetRemoving() || !settled || b.hopeless(here, b.ofImage(i, from), 0) || placement.ImageRead(b.st, i.GetMeta().GetId(), from) {
+		if i.GetRemoving() || !settled || b.begun[i.GetMeta().GetId()] {
 			continue
 		}
-		if m, ok := b.anotherCopy(i, from); ok {
-			found = append(found, m)
-		}
+		found = append(found, chance{b.hope(here, b.ofImage(i, from)), func() (Move, bool) { return b.anotherCopy(i, from) }})
 	}
 	return found
 }
 
 func (b *balance) anotherCopy(i *argonv1.Image, from string) (Move, bool) {
+	if placement.ImageRead(b.st, i.GetMeta().GetId(), from) {
+		return Move{}, false
+	}
+	defer b.ledger.Bar(b.barredFor(from))()
+	b.spent += 2 * len(b.loads)
 	var stay, never []string
 	for _, c := range i.GetCopies() {
 		if never = append(never, c.GetServerId()); c.GetServerId() != from {
@@ -34,7 +38,7 @@ func (b *balance) anotherCopy(i *argonv1.Image, from string) (Move, bool) {
 	}
 	size := i.GetSizeBytes()
 	to, _ := b.ledger.PlaceReplicas(placement.Replicas{
-		Count: 1, NeedBytes: size, SizeBytes: size, Stay: stay, Never: append(never, b.fullServers()...),
+		Count: 1, NeedBytes: size, SizeBytes: size, Stay: stay, Never: never,
 		Near: placement.ImageUsers(b.st, i.GetMeta().GetId()),
 	})
 	if len(to) == 0 || b.crowded(to[0], from, stay) {

@@ -1,6 +1,8 @@
 package balance
 
 import (
+	"cmp"
+
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -9,33 +11,48 @@ import (
 	"github.com/argon-cluster/argon/internal/workload/machines"
 )
 
-// machines are the moves that are worth it off a server.
-func (b *balance) machines(from string) (found []Move) {
-	here := sharesOf(&b.loads[b.place[from]])
+// machines are those that may leave a server.
+func (b *balance) machines(from string) (found []chance) {
+	here := b.recount(from)
 	for m := range b.st.MachinesOn(from) {
+		b.spent += thingEffort
 		a := m.GetAssignment()
 		if a.GetServerId() != from || a.GetMigration() != nil || a.GetMove() != nil || !record.Running(m) || !record.ToRun(m) ||
-			m.GetCopyOf().GetServerId() != "" || b.hopeless(here, b.ofMachine(m, from), b.away(m, from)*distance) ||
-			b.Stays != nil && b.Stays(m) != "" {
+			m.GetCopyOf().GetServerId() != "" || b.begun[unitOf(m)] {
 			continue
 		}
-		if best, ok := b.elsewhere(m, from); ok {
-			found = append(found, best)
-		}
+		hope := b.hope(here, b.ofMachine(m, from)) + b.away(m, from)*distance
+		found = append(found, chance{hope, func() (Move, bool) { return b.elsewhere(m, from) }})
 	}
 	return found
 }
 
+// unitOf is what begins one move at a time: a machine, or a program, which may have only one copy to spare.
+func unitOf(m *argonv1.Machine) string {
+	return cmp.Or(m.GetCopyOf().GetProgramId(), m.GetMeta().GetId())
+}
+
 // elsewhere is the best move of one machine. It looks at the server that the machine would be
-// placed on, which is near its volumes, and at the emptiest one.
+// placed on, which is near its volumes, at the emptiest one, and at the idlest.
 func (b *balance) elsewhere(m *argonv1.Machine, from string) (best Move, ok bool) {
-	for _, even := range []bool{false, true} {
-		d := machines.ElsewhereDemand(b.st, m)
-		d.Even = even
-		d.Not = append(d.Not, b.fullServers()...)
+	if b.Stays != nil && b.Stays(m) != "" {
+		return best, false
+	}
+	barred := b.barredFor(from)
+	defer b.ledger.Bar(barred)()
+	near := machines.ElsewhereDemand(b.st, m)
+	even := near
+	even.Even = true
+	demands := []placement.Demand{near, even}
+	if b.usageOf(m) != nil {
+		even.First = b.idlest(m, from, barred)
+		demands = append(demands, even)
+	}
+	for _, d := range demands {
+		b.spent += len(b.loads)
 		to, err := b.ledger.Place(d)
 		if err != nil {
-			return best, ok // then the other one fails, too
+			return best, ok // then the others fail, too
 		}
 		if to == best.To || b.ledger.Closer(d, to, from) {
 			continue
@@ -49,7 +66,10 @@ func (b *balance) elsewhere(m *argonv1.Machine, from string) (best Move, ok bool
 
 func (b *balance) worthOfMachine(m *argonv1.Machine, from, to string) float64 {
 	leaves, comes := b.ofMachine(m, from), b.ofMachine(m, to)
-	g, size := gain(sharesOf(&b.loads[b.place[from]]), sharesOf(&b.loads[b.place[to]]), leaves, comes)
+	g, size := gain(b.recount(from), b.recount(to), leaves, comes)
+	if m.GetCopyOf() == nil { // a copy is started anew, whatever it writes
+		size /= max(b.headway(m, from, to), 1e-9)
+	}
 	return (g + distance*(b.away(m, from)*leaves.sum()-b.away(m, to)*comes.sum())) / max(size, 1e-9)
 }
 

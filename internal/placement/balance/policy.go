@@ -115,9 +115,20 @@ func ParseHours(text string) (from, to int, err error) {
 	return from, to % 24, nil
 }
 
-// Left is how long it takes to copy so many bytes, and what is on its way, at the pace of now; 0 if
-// nothing is being copied.
-func Left(st *catalog.State, bytes uint64, now time.Time) time.Duration {
+// Left is how long it takes to make some moves, and those on their way: at the pace of now, and no
+// faster than the settings allow. 0 if neither says anything.
+func Left(st *catalog.State, moves []Move, now time.Time) time.Duration {
+	var bytes, most uint64
+	to := map[string]uint64{}
+	for _, m := range moves {
+		bytes += m.Bytes
+		to[m.To] += m.Bytes
+		most = max(most, to[m.To])
+	}
+	var seconds float64
+	if rate := st.Cluster.GetSettings().GetBalanceBytesPerSecond(); rate > 0 {
+		seconds = float64(most) / float64(rate)
+	}
 	var pace float64 // bytes a second
 	for v := range st.VolumesMoving() {
 		for _, r := range st.VolumeStatus.Get(v.GetMeta().GetId()).GetResyncs() {
@@ -127,8 +138,8 @@ func Left(st *catalog.State, bytes uint64, now time.Time) time.Duration {
 			}
 		}
 	}
-	if pace < 1 {
-		return 0
+	if pace >= 1 {
+		seconds = max(seconds, float64(bytes)/pace)
 	}
-	return time.Duration(float64(bytes) / pace * float64(time.Second)).Round(time.Second)
+	return time.Duration(seconds * float64(time.Second)).Round(time.Second)
 }

@@ -11,22 +11,19 @@ import (
 	"github.com/argon-cluster/argon/internal/record"
 )
 
-// replicas are the moves that are worth it off a server. Only volumes with all that they
+// replicas are those that may leave a server. Only volumes with all that they
 // should have are looked at.
-func (b *balance) replicas(from string) (found []Move) {
+func (b *balance) replicas(from string) (found []chance) {
 	here := sharesOf(&b.loads[b.place[from]])
 	for v := range b.st.VolumesOn(from) {
+		b.spent += thingEffort
 		i := slices.IndexFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == from })
-		if i < 0 || !healthy(v) || record.Local(v) {
+		if i < 0 || !healthy(v) || record.Local(v) || b.begun[v.GetMeta().GetId()] {
 			continue
 		}
 		r := v.GetReplicas()[i]
-		if b.tied(v, r) || b.hopeless(here, b.ofReplica(v, r, from), b.missed(v)) {
-			continue
-		}
-		if m, ok := b.another(v, r); ok {
-			found = append(found, m)
-		}
+		hope := b.hope(here, b.ofReplica(v, r, from)) + b.missed(v)
+		found = append(found, chance{hope, func() (Move, bool) { return b.another(v, r) }})
 	}
 	return found
 }
@@ -45,23 +42,43 @@ func (b *balance) tied(v *argonv1.Volume, r *argonv1.Replica) bool {
 		placement.ParentNeeded(b.st, v.GetMeta().GetId(), r.GetServerId())
 }
 
-// another is the move of one replica to where a new one would be placed, if that is no nearer to
-// the others than now.
-func (b *balance) another(v *argonv1.Volume, r *argonv1.Replica) (Move, bool) {
+// another is the best move of one replica: to where a new one would be placed, or to where its machine
+// runs, if that is no nearer to the others than now.
+func (b *balance) another(v *argonv1.Volume, r *argonv1.Replica) (best Move, ok bool) {
+	if b.tied(v, r) {
+		return best, false
+	}
 	from := r.GetServerId()
-	want := placement.Another(b.st, v, from)
-	want.Never = append(want.Never, b.fullServers()...)
-	found, _ := b.ledger.PlaceReplicas(want)
-	if len(found) == 0 {
-		return Move{}, false
+	best = Move{Volume: v, Replica: r, From: from, Bytes: bytesOf(b.st, v, r)}
+	defer b.ledger.Bar(b.barredFor(best.sender()))()
+	wishes := []placement.Replicas{placement.Another(b.st, v, from)}
+	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
+		if want, on := wishes[0], m.GetAssignment().GetServerId(); on != "" && !slices.Contains(want.Never, on) && m.GetAssignment().GetMigration() == nil {
+			want.Near, want.OnlyNear = []string{on}, true
+			wishes = append(wishes, want)
+		}
 	}
-	to := found[0]
-	if b.crowded(to, from, want.Stay) {
-		return Move{}, false
+	for _, want := range wishes {
+		b.spent += 2 * len(b.loads)
+		to, _ := b.ledger.PlaceReplicas(want)
+		if len(to) == 0 || b.crowded(to[0], from, want.Stay) {
+			continue
+		}
+		if worth := b.worthOfReplica(v, r, to[0]); worth >= Least && worth > best.Worth {
+			best.To, best.Worth, ok = to[0], worth, true
+		}
 	}
+	return best, ok
+}
+
+func (b *balance) worthOfReplica(v *argonv1.Volume, r *argonv1.Replica, to string) float64 {
+	from := r.GetServerId()
 	g, size := gain(sharesOf(&b.loads[b.place[from]]), sharesOf(&b.loads[b.place[to]]), b.ofReplica(v, r, from), b.ofReplica(v, r, to))
 	worth := (g + b.nearer(v, to) - b.nearer(v, from)) / max(size, 1e-9)
-	return Move{Volume: v, Replica: r, From: from, To: to, Worth: worth, Bytes: bytesOf(b.st, v, r)}, worth >= Least
+	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
+		worth *= b.headway(m, m.GetAssignment().GetServerId(), to)
+	}
+	return worth
 }
 
 // crowded reports whether a server is nearer to some others than another one is.
@@ -94,7 +111,7 @@ func (b *balance) nearer(v *argonv1.Volume, serverID string) (worth float64) {
 	return worth
 }
 
-func (b *balance) zone(serverID string) string { return b.st.Servers.Get(serverID).GetZone() }
+func (b *balance) zone(serverID string) string { return b.traffic.zone(serverID) }
 
 func (b *balance) carryReplica(m Move) {
 	b.add(m.From, b.ofReplica(m.Volume, m.Replica, m.From), -1)

@@ -1,0 +1,102 @@
+package balance
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func TestLinks(t *testing.T) {
+	for _, tt := range [][3]string{{"", "", ""}, {"h/1", "h/1", ""}, {"h/1", "h/10", "h/1 h/10"}, {"h/1", "g/1", "h/1 h g/1 g"}, {"h", "h/1", "h/1"}, {"", "h", "h"}} {
+		if got := strings.Join(links(tt[0], tt[1]), " "); got != tt[2] {
+			t.Errorf("from %q to %q: %q, want %q", tt[0], tt[1], got, tt[2])
+		}
+	}
+}
+
+// A new hall is filled by no more moves at once than its link is to carry, those on their way included.
+func TestLinkLimit(t *testing.T) {
+	w := newWorld()
+	for i := range 6 {
+		old := w.server(fmt.Sprint("old", i), fmt.Sprint("hall", i)).GetMeta().GetId()
+		w.server(fmt.Sprint("new", i), fmt.Sprint("new/rack", i))
+		for j := range 4 {
+			w.machine(fmt.Sprint(old, j), old, 8*gib)
+			w.volume(fmt.Sprint("v", old, j), 100*gib, old)
+		}
+	}
+	w.Machines.Get("old00").Assignment.Migration = &argonv1.Migration{ToServerId: "new0"}
+	o := all(100)
+	o.Limits = Limits{OfServer: 2, OfLink: 4}
+	if moves := Find(w.ledger(), o); len(moves) != 3 {
+		t.Errorf("%d moves begin beside the one, want 3", len(moves))
+	}
+}
+
+// A second order for a volume would be made of a record that says that the first has arrived.
+func TestOneMoveOfAThingAtATime(t *testing.T) {
+	w := newWorld()
+	for _, s := range []string{"a", "b", "c", "d"} {
+		w.server(s, "")
+	}
+	w.volume("v", 100*gib, "a", "b")
+	w.volume("stays", 400*gib, "a", "b").Snapshots = []*argonv1.Snapshot{{ReplicaIds: []uint32{1, 2}}}
+	o := all(5)
+	o.OfServer = 2
+	if moves := Find(w.ledger(), o); len(moves) != 1 {
+		t.Errorf("%d moves of one volume begin together", len(moves))
+	}
+}
+
+func TestLeftAtASetRate(t *testing.T) {
+	w := newWorld()
+	w.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{BalanceBytesPerSecond: gib}}
+	moves := []Move{{To: "a", Bytes: 20 * gib}, {To: "b", Bytes: 50 * gib}, {To: "a", Bytes: 40 * gib}}
+	if left := Left(w.Relink(), moves, time.Time{}); left != time.Minute {
+		t.Errorf("60 GiB to one server take %v", left)
+	}
+}
+
+// A step looks at some servers only, and the next goes on from there: many full ones that nothing can
+// leave do not hide another.
+func TestSearchGoesOn(t *testing.T) {
+	w := newWorld()
+	const servers, each = 500, 10
+	for i := range servers {
+		on := w.server(fmt.Sprintf("s%03d", i), "").GetMeta().GetId()
+		for j := range each {
+			w.machine(fmt.Sprint(on, j), on, 4*gib)
+		}
+	}
+	w.server("empty", "")
+	asked, o := 0, all(5)
+	o.Stays = func(m *argonv1.Machine) string {
+		if asked++; m.GetMeta().GetId() == "s4990" {
+			return ""
+		}
+		return "it is pinned"
+	}
+	var s Search
+	moved := 0
+	for range 20 {
+		asked = 0
+		moves, even := s.Step(w.ledger(), o)
+		if asked > servers*each/2 {
+			t.Fatalf("one step looks at %d machines", asked)
+		}
+		for _, m := range moves {
+			w.apply(m)
+			moved++
+		}
+		if even {
+			if moved != 1 {
+				t.Errorf("even after %d moves, want 1", moved)
+			}
+			return
+		}
+	}
+	t.Error("it does not get through")
+}
