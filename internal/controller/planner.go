@@ -45,7 +45,8 @@ type Planner struct {
 	// told are the servers that the cluster was told are lost.
 	told map[string]bool
 
-	balancer balancer
+	balancer   balancer
+	evacuation evacuation
 
 	waiting map[catalog.Ref]struct{}
 	times   *btree.BTreeG[appointment]

@@ -118,7 +118,8 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 	if missing <= 0 {
 		return nil
 	}
-	if !p.copyable(v) {
+	leaves := p.unhurried(given, missing)
+	if !p.copyable(v) || p.heldBack(leaves) {
 		p.wait()
 		return nil
 	}
@@ -130,6 +131,10 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 	})
 	if len(found) < missing {
 		p.wait()
+	}
+	if !p.takeTurn(v, leaves, found) {
+		p.wait()
+		return nil
 	}
 	var events []*argonv1.Event
 	for i, serverID := range found {
