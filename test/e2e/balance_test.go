@@ -2,7 +2,9 @@ package e2e_test
 
 import (
 	"fmt"
+	"os/exec"
 	"strings"
+	"sync"
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -12,8 +14,12 @@ import (
 )
 
 // A cluster that is in use gets two servers more: machines and replicas go there by
-// themselves, while a guest counts and hashes its disk. Nothing moves twice. Then they leave.
+// themselves, while a guest counts and hashes its disk, and fio writes and verifies the volumes
+// that no machine has. Nothing moves twice. Then they leave.
 func TestBalance(t *testing.T) {
+	if _, err := exec.LookPath("fio"); err != nil {
+		t.Skip("needs fio")
+	}
 	c := harness.Up(t, devcluster.Options{Servers: 5})
 	s := c.S(1)
 	for _, n := range []int{4, 5} { // as if they were not there yet
@@ -23,9 +29,11 @@ func TestBalance(t *testing.T) {
 	for i := range 4 { // the cap keeps them idle: what is busy is not worth a move between servers of one host
 		c.Argon(s, "machine", "create", fmt.Sprintf("idle%d", i), "--image", "tiny", "--memory", "128MiB", "--cpus", "4", "--cpu-cap", "5%", "--replicas", "2")
 	}
-	for i := range 6 { // thin: nothing lies in them
+	var ends []func()
+	for i := range 6 { // thin: little lies in them
 		c.Argon(s, "volume", "create", fmt.Sprintf("data%d", i), "--size", "40GiB", "--replicas", "2")
 		c.Healthy(s, fmt.Sprintf("data%d", i))
+		ends = append(ends, verified(t, c, c.S(1+i%3), fmt.Sprintf("data%d", i)))
 	}
 	w := c.Watch(port, c.Servers()...)
 	counts(c, w, 5)
@@ -35,7 +43,7 @@ func TestBalance(t *testing.T) {
 		c.Argon(s, "server", "activate", c.S(n).Name)
 	}
 	before := balanceOf(c)
-	c.Argon(s, "cluster", "set", "--balance", "auto")
+	c.Argon(s, "cluster", "set", "--balance", "auto", "--balance-rate", "64MiB")
 	var now *argonv1.ShowBalanceResponse
 	c.Eventually("servers are more even, and nothing is left to move", func() bool {
 		now = balanceOf(c)
@@ -48,6 +56,7 @@ func TestBalance(t *testing.T) {
 		t.Errorf("the guest was restarted, or read what it had not written: %+v", got)
 	}
 	movedOnce(t, c)
+	measured(t, c)
 
 	for _, n := range []int{4, 5} {
 		c.Argon(s, "server", "drain", c.S(n).Name, "--evacuate", "--yes", "--timeout", "2m")
@@ -56,6 +65,65 @@ func TestBalance(t *testing.T) {
 	if lastBoot(t, w) != boot {
 		t.Error("the guest was restarted when the servers left")
 	}
+	var ending sync.WaitGroup
+	for _, end := range ends {
+		ending.Go(end)
+	}
+	ending.Wait()
+}
+
+// verified has fio write one MiB of a volume after the other, slowly, and verify each. end has it
+// verify all of them again: what the replicas that are left have of it was copied to them.
+func verified(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume string) (end func()) {
+	t.Helper()
+	uri, _, err := c.Connect(s, volume)
+	must(t, err)
+	dir := t.TempDir()
+	pass := func(from, mib int, how string) bool {
+		out, err := exec.CommandContext(t.Context(), "fio", "--name="+volume, "--ioengine=nbd", "--uri="+uri, "--thread=1", "--aux-path="+dir,
+			"--bs=32k", fmt.Sprintf("--offset=%dm", from), fmt.Sprintf("--size=%dm", mib), "--verify=crc32c", "--verify_fatal=1",
+			"--rate_iops=,6", "--rw="+how).CombinedOutput()
+		if err != nil && t.Context().Err() == nil {
+			t.Errorf("fio on volume %s: %v\n%s", volume, err, out)
+		}
+		return err == nil
+	}
+	var writer sync.WaitGroup
+	enough, written := make(chan struct{}), 0
+	writer.Go(func() {
+		for pass(written, 1, "write") {
+			written++
+			select {
+			case <-enough:
+				pass(0, written, "read")
+				return
+			default:
+			}
+		}
+	})
+	t.Cleanup(writer.Wait)
+	return func() {
+		close(enough)
+		writer.Wait()
+	}
+}
+
+// measured waits until a server has told what the guest that hashes uses, if servers can tell that here.
+func measured(t *testing.T, c *harness.Cluster) {
+	t.Helper()
+	c.Eventually("a guest's memory and writes are measured", func() bool {
+		told := 0
+		for s, err := range client.All(t.Context(), c.API(c.S(1)).Servers.ListServers, &argonv1.ListServersRequest{}, (*argonv1.ListServersResponse).GetServers) {
+			must(t, err)
+			for _, w := range s.GetUsage().GetWorkloads() {
+				if told++; w.GetMemoryBytes() > 0 && w.GetWrittenBytesPerSecond() > 0 {
+					t.Logf("measured: %v", w)
+					return true
+				}
+			}
+		}
+		return told == 0
+	})
 }
 
 func balanceOf(c *harness.Cluster) *argonv1.ShowBalanceResponse {
