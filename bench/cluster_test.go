@@ -1,11 +1,14 @@
 package bench_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"runtime/pprof"
 	"slices"
 	"testing"
@@ -14,7 +17,11 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/devcluster"
 	"github.com/argon-cluster/argon/internal/sim"
+	"github.com/argon-cluster/argon/test/harness"
 )
 
 // BenchmarkCluster runs whole clusters of made-up servers (internal/sim) and prints what they cost,
@@ -32,83 +39,160 @@ func BenchmarkCluster(b *testing.B) {
 	}
 }
 
+// scaleRun is one cluster's.
+type scaleRun struct {
+	*sim.World
+	b       *testing.B
+	ctx     context.Context
+	servers int
+}
+
 func runCluster(b *testing.B, n int) {
 	ctx, cancel := context.WithTimeout(b.Context(), 20*time.Minute)
 	defer cancel()
-	row := func(what, format string, args ...any) {
-		fmt.Fprintf(os.Stderr, "| %d | %s | %s |\n", n, what, fmt.Sprintf(format, args...)) // at once: the largest takes minutes
-	}
 	settings := &argonv1.Settings{}
 	if n > 1000 { // as docs/operations.md advises
 		settings.Lease = durationpb.New(6 * time.Second)
 	}
+	harness.Binary(b) // not while leases need the processors
 	began := time.Now()
 	w, err := sim.Start(ctx, sim.Options{
-		Dir: b.TempDir(), Network: "127.77.2.", Servers: n, Voters: *voters, Settings: settings,
-		Log: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError})),
+		Dir: b.TempDir(), Network: "127.77.2.", Servers: n, Agents: min(50, 50_000/n), Voters: *voters, Settings: settings,
+		Log: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.Level(*level)})),
 	})
 	must(b, err)
 	defer w.Close()
-	row("made up", "%.0f s", time.Since(began).Seconds())
-
-	load, err := w.Measure(ctx, 15*time.Second)
-	must(b, err)
-	row("at rest: etcd, the leader, and what the others are told", "%.2f cores", load.Voters)
-	row("at rest: the made-up servers, and the runtime", "%.2f cores", load.Servers+load.Rest)
-	row("at rest: writes", "%.1f/s", load.Writes)
-	for _, kind := range slices.Sorted(maps.Keys(load.Keys)) {
-		row("at rest: changes below "+kind, "%.1f/s", load.Keys[kind])
-	}
-	all, voter := sim.Heap()
-	row("memory of all of it, and of the voter", "%d MiB, %d MiB", all>>20, voter>>20)
-
-	size, err := w.CatalogSize(ctx)
-	must(b, err)
-	row("the catalog in etcd", "%d MiB", size>>20)
-
-	several := func(n int) (ids []string) {
-		for i := range n {
-			ids = append(ids, sim.ID("s", i))
-		}
-		return ids
-	}
-	since := func(began time.Time, what string, good func(sim.Tally) bool) {
-		at, err := w.Until(ctx, what, good)
-		must(b, err)
-		row(what, "%.1f s, at most %d writes/s", at.Sub(began).Seconds(), w.Peak())
-	}
-	if *profiles != "" {
-		f, err := os.Create(*profiles)
-		must(b, err)
-		must(b, pprof.StartCPUProfile(f))
-		defer func() { pprof.StopCPUProfile(); _ = f.Close() }()
-	}
-	w.Peak()
-	lost := several(min(100, n/10))
-	began = time.Now()
-	w.Kill(lost...)
-	since(began, fmt.Sprintf("%d servers lost: all machines have another", len(lost)), sim.Tally.Housed)
-	since(began, fmt.Sprintf("%d servers lost: all machines run", len(lost)), sim.Tally.Up)
-	began = time.Now()
-	w.Restore(lost...)
-	since(began, fmt.Sprintf("%d servers back: all replicas in sync", len(lost)), sim.Tally.Well)
-
-	began = time.Now()
-	run := w.Begun()
-	together := min(max(1, n/50), 20)
-	for some := range slices.Chunk(several(n), together) {
-		must(b, w.Restart(ctx, some...))
-	}
-	row(fmt.Sprintf("all servers restarted, %d at a time", together), "%.1f s, and %d machines were started again", time.Since(began).Seconds(), w.Begun()-run)
-
-	joining := max(1, n/10)
-	began = time.Now()
-	must(b, w.Join(ctx, joining))
-	row(fmt.Sprintf("%d servers join", joining), "%.1f s", time.Since(began).Seconds())
+	r := scaleRun{w, b, ctx, n}
+	r.row("made up", "%.0f s", time.Since(began).Seconds())
+	r.atRest()
 	if *voters > 1 {
-		took, err := w.KillLeader(ctx)
-		must(b, err)
-		row("the leader lost: another has planned", "%.1f s", took.Seconds())
+		r.step("leader", r.loseLeader)
+	} else {
+		r.step("loss", r.loseServers)
+		r.step("restart", r.restart)
+		r.realServer()
+		r.step("join", r.join)
 	}
 	must(b, w.Check())
+	r.row("memory that a voter has in use", "%d MiB", w.VoterHeap()>>20)
+}
+
+// row prints at once: the largest cluster takes minutes.
+func (r scaleRun) row(what, format string, args ...any) {
+	fmt.Fprintf(os.Stderr, "| %d | %s | %s |\n", r.servers, what, fmt.Sprintf(format, args...))
+}
+
+func (r scaleRun) step(name string, do func()) {
+	if *profiles != "" {
+		var profile bytes.Buffer
+		must(r.b, pprof.StartCPUProfile(&profile))
+		defer func() { pprof.StopCPUProfile(); r.keep(name, profile.Bytes()) }()
+	}
+	do()
+	r.row("… leases that servers have lost by now, though they lived", "%d", r.Lapses())
+}
+
+func (r scaleRun) keep(name string, profile []byte) {
+	if *profiles != "" {
+		must(r.b, os.WriteFile(filepath.Join(*profiles, fmt.Sprintf("%s-%d.pprof", name, r.servers)), profile, 0o644))
+	}
+}
+
+func (r scaleRun) atRest() {
+	time.Sleep(10 * time.Second) // the leader's first plan and check are no rest
+	load, err := r.Measure(r.ctx, 20*time.Second)
+	must(r.b, err)
+	r.keep("rest", load.Profile)
+	r.row("at rest: etcd and the leader", "%.2f cores", load.Voters)
+	r.row("at rest: relays", "%.2f cores", load.Relays)
+	r.row("at rest: the made-up servers; Go's runtime for all", "%.2f; %.2f cores", load.Servers, load.Rest)
+	r.row("at rest: writes", "%.0f/s", load.Writes)
+	for _, kind := range slices.Sorted(maps.Keys(load.Keys)) {
+		r.row("… changes below "+kind, "%.0f/s", load.Keys[kind])
+	}
+	load, err = r.MeasureLeases(r.ctx, 10*time.Second)
+	must(r.b, err)
+	r.row("nothing but leases: etcd and the leader", "%.2f cores", load.Voters)
+	size, err := r.CatalogSize(r.ctx)
+	must(r.b, err)
+	r.row("the catalog in etcd", "%d MiB", size>>20)
+	volumes, networks := r.Peers()
+	r.row("peers of a server, at most: for volumes; for networks", "%d; %d", volumes, networks)
+}
+
+// some are so many servers, from one on.
+func some(from, n int) (ids []string) {
+	for i := range n {
+		ids = append(ids, sim.ID("s", from+i))
+	}
+	return ids
+}
+
+func (r scaleRun) since(began time.Time, what string, good func(sim.Tally) bool) {
+	at, err := r.Until(r.ctx, what, good)
+	must(r.b, err)
+	r.row(what, "%.1f s, at most %d writes/s", at.Sub(began).Seconds(), r.Peak())
+}
+
+// loseServers loses some racks, and a relay with them.
+func (r scaleRun) loseServers() {
+	lost := some(max(0, catalog.RelaysWanted(r.servers+*voters)-1), min(100, r.servers/10))
+	r.Peak()
+	began := time.Now()
+	r.Kill(lost...)
+	r.since(began, fmt.Sprintf("%d servers lost: all machines have another", len(lost)), sim.Tally.Housed)
+	r.since(began, "… all machines run", sim.Tally.Up)
+	began = time.Now()
+	r.Restore(lost...)
+	r.since(began, "… they are back at once: all replicas in sync", sim.Tally.Well)
+	must(r.b, r.AtRest(r.ctx))
+}
+
+func (r scaleRun) restart() {
+	began, run, together := time.Now(), r.Begun(), min(max(1, r.servers/50), 20)
+	all := some(0, r.servers)
+	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] }) // the first ones are the relays
+	for ids := range slices.Chunk(all, together) {
+		must(r.b, r.Restart(r.ctx, ids...))
+	}
+	must(r.b, r.AtRest(r.ctx))
+	r.row(fmt.Sprintf("all servers restarted, %d at a time", together), "%.0f s, and %d machines with them", time.Since(began).Seconds(), r.Begun()-run)
+}
+
+func (r scaleRun) join() {
+	began, n := time.Now(), r.servers/10
+	must(r.b, r.Join(r.ctx, n))
+	r.row(fmt.Sprintf("%d servers join", n), "%.1f s", time.Since(began).Seconds())
+}
+
+func (r scaleRun) loseLeader() {
+	took, err := r.KillLeader(r.ctx)
+	must(r.b, err)
+	r.row("the leader lost: another is elected; from then it has planned", "%.1f; %.1f s", took.Elected.Seconds(), took.Planned.Seconds())
+}
+
+// realServer has a whole argon join, without workloads, and then be a relay that nobody follows: that
+// shows what its loops make of a catalog of this size.
+func (r scaleRun) realServer() {
+	c := harness.Up(r.b, devcluster.Options{Servers: 1, Unformed: true})
+	s := c.S(1)
+	defer func() { must(r.b, s.Kill(r.ctx)) }()
+	address, token, err := r.Invite(r.ctx, 1)
+	must(r.b, err)
+	joined, err := client.Call(r.ctx, c.API(s).Cluster.Join, &argonv1.JoinRequest{Address: address, Token: token, ServerName: "real", Witness: true})
+	must(r.b, err)
+	measure := func(what string) {
+		const wait = 15 * time.Second
+		time.Sleep(wait)
+		before, _ := cost(r.b, s)
+		time.Sleep(wait)
+		after, memory := cost(r.b, s)
+		r.row(what, "%.2f cores, %d MiB", (after-before).Seconds()/wait.Seconds(), memory>>20)
+	}
+	measure("a real server among them")
+	relay, err := r.MakeRelay(r.ctx, joined.GetServer().GetMeta().GetId())
+	must(r.b, err)
+	if relay {
+		measure("… as a relay")
+	}
 }

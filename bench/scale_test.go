@@ -3,6 +3,7 @@ package bench_test
 import (
 	"flag"
 	"fmt"
+	"log/slog"
 	"runtime"
 	"strings"
 	"testing"
@@ -21,8 +22,9 @@ import (
 
 var (
 	largest  = flag.Int("largest", 5000, "servers of the largest cluster that BenchmarkScale and BenchmarkCluster make up")
+	level    = flag.Int("level", int(slog.LevelError), "what BenchmarkCluster logs; 0: all but details")
 	voters   = flag.Int("voters", 1, "voters of BenchmarkCluster")
-	profiles = flag.String("profile", "", "where to write a CPU profile of losses")
+	profiles = flag.String("profiles", "", "a directory for CPU profiles of BenchmarkCluster's steps")
 )
 
 // BenchmarkScale measures what the planning functions take in clusters that exist only

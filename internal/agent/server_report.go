@@ -11,12 +11,12 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 const (
 	// reportEvery is how often a server looks at what it has and uses, and
-	// reportAtLeast how often it tells even when little has changed: each time all
-	// servers hear of it.
+	// reportAtLeast how often it tells even when little has changed.
 	reportEvery   = 5 * time.Second
 	reportAtLeast = 10 * time.Minute
 	// busyDiffers is by how many hundredths processors have to be busier to tell.
@@ -45,7 +45,7 @@ func (r *ServerReport) Run(ctx context.Context) error {
 	defer tick.Stop()
 	var told time.Time
 	for {
-		if err := r.tell(ctx, time.Since(told) >= reportAtLeast); err == nil {
+		if err := r.tell(ctx, time.Since(told)); err == nil {
 			told = time.Now()
 		} else if ctx.Err() == nil && !errors.Is(err, catalog.ErrUnchanged) {
 			r.Log.Warn("what this server uses was not recorded", "err", err)
@@ -60,14 +60,16 @@ func (r *ServerReport) Run(ctx context.Context) error {
 	}
 }
 
-// tell returns catalog.ErrUnchanged when there is nothing to tell.
-func (r *ServerReport) tell(ctx context.Context, anyway bool) error {
+// tell returns catalog.ErrUnchanged when there is nothing to tell. untold is how long ago it last did.
+func (r *ServerReport) tell(ctx context.Context, untold time.Duration) error {
 	now, err := r.Observe()
 	if err != nil {
 		return err
 	}
-	known := r.View.State().Servers.Get(r.ServerID)
-	if known == nil || !reportDiffers(known, now) && (!anyway || proto.Equal(known.GetUsed(), now.GetUsed())) {
+	st := r.View.State()
+	known := st.Servers.Get(r.ServerID)
+	if known == nil || untold < record.ReportPause(st.Servers.Len()) && !factsDiffer(known, now) ||
+		!reportDiffers(known, now) && (untold < reportAtLeast || proto.Equal(known.GetUsed(), now.GetUsed())) {
 		return catalog.ErrUnchanged
 	}
 	ctx, cancel := context.WithTimeout(ctx, reportEvery)
@@ -107,6 +109,11 @@ func reportDiffers(known, now *argonv1.Server) bool {
 		max(known.GetBusyPercent(), now.GetBusyPercent())-min(known.GetBusyPercent(), now.GetBusyPercent()) > busyDiffers {
 		return true
 	}
+	return factsDiffer(known, now)
+}
+
+// factsDiffer reports whether a record is wrong in anything but how much there is and is used.
+func factsDiffer(known, now *argonv1.Server) bool {
 	next := proto.CloneOf(known)
 	report(next, now)
 	next.Capacity, next.Used, next.BusyPercent = known.GetCapacity(), known.GetUsed(), known.GetBusyPercent()

@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/placement"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // This file keeps it in the catalog what lies on this server's disk, and tells
@@ -48,7 +49,8 @@ func (a *Agent) measure(ctx context.Context, known *argonv1.Usage, server *argon
 	now := a.Now()
 	u.ServerId, u.Measured = a.ServerID, timestamppb.New(now)
 	a.tell(ctx, a.judge(server, u))
-	if !worthTelling(known, u) {
+	tooSoon := now.Sub(known.GetMeasured().AsTime()).Abs() < record.ReportPause(a.View.State().Servers.Len())
+	if tooSoon || !worthTelling(known, u) {
 		return nil
 	}
 	if err := a.Store.PutUsage(ctx, u); err != nil {

@@ -38,7 +38,7 @@ func (v *View) listen() *listener {
 	l := &listener{got: Changes{All: true}, wake: make(chan struct{}, 1)}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.audience.all[l], v.audience.open[l] = struct{}{}, struct{}{}
+	v.audience.all[l] = struct{}{}
 	return l
 }
 
@@ -60,6 +60,16 @@ func (v *View) news(l *listener) (*State, Changes) {
 	return v.state, got
 }
 
+// noNews is the newest state if nothing in it is new to a listener; else nil.
+func (v *View) noNews(l *listener) *State {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if !l.got.None() {
+		return nil
+	}
+	return v.state
+}
+
 // seated says what concerns a listener from now on.
 func (v *View) seated(l *listener, told concerns) {
 	v.mu.Lock()
@@ -71,6 +81,7 @@ func (v *View) seated(l *listener, told concerns) {
 // seat takes as long as there is that concerns the listener, if it is not what it was.
 func (a audience) seat(l *listener, told concerns) {
 	was := l.told
+	told.st = nil // a listener without news would keep an old state from being collected
 	if l.told = told; told.version == was.version {
 		return
 	}
@@ -113,11 +124,28 @@ func (a audience) tell(was, is *State, changes Changes) {
 		l.add(changes)
 	}
 	for r := range changes.Refs {
-		one := Changes{Refs: map[Ref]struct{}{r: {}}}
+		one, waits := Changes{Refs: map[Ref]struct{}{r: {}}}, len(a.all) > crowd && mayWait(was, is, r)
 		for l := range a.concerned(was, is, r) {
-			l.add(one)
+			if waits && !slices.Contains(a.near[r], l) {
+				l.got.Add(one)
+			} else {
+				l.add(one)
+			}
 		}
 	}
+}
+
+// crowd is from how many listeners on it is worth not to wake them all.
+const crowd = 50
+
+// mayWait reports whether a change may go out with whatever a server is told next, which is within a
+// second. That of another server may, unless it revokes a certificate.
+func mayWait(was, is *State, r Ref) bool {
+	if r.Kind != KindServer {
+		return false
+	}
+	before, now := was.Servers.Get(r.ID), is.Servers.Get(r.ID)
+	return before == nil || now != nil && before.GetCertificateSerial() == now.GetCertificateSerial()
 }
 
 func (l *listener) add(c Changes) {
@@ -128,10 +156,18 @@ func (l *listener) add(c Changes) {
 	}
 }
 
+// newsToAll reports whether every server is told of a change.
+func newsToAll(was, is *State, r Ref) bool {
+	if r.Kind == KindServer {
+		return !proto.Equal(briefServer(was.Servers.Get(r.ID)), briefServer(is.Servers.Get(r.ID)))
+	}
+	k := kindOf(r)
+	return k == nil || concernsAll(was, r, k.record(was, r.ID)) || concernsAll(is, r, k.record(is, r.ID))
+}
+
 // concerned are those whom the change of one record may concern.
 func (a audience) concerned(was, is *State, r Ref) map[*listener]struct{} {
-	k := kindOf(r)
-	if k == nil || k.record(was, r.ID) != nil && concernsAll(was, r) || k.record(is, r.ID) != nil && concernsAll(is, r) {
+	if newsToAll(was, is, r) {
 		return a.all
 	}
 	found := map[*listener]struct{}{}
@@ -141,11 +177,11 @@ func (a audience) concerned(was, is *State, r Ref) map[*listener]struct{} {
 		}
 	}
 	add(a.near[r])
-	if r.Kind == KindVolumeStatus || r.Kind == KindUsage || r.Kind == KindLease {
-		return found // they lead nowhere
+	if leadsNowhere(r) {
+		return found
 	}
 	for _, st := range []*State{was, is} {
-		for _, link := range k.links(st, r.ID) {
+		for _, link := range kindOf(r).links(st, r.ID) {
 			add(a.linked[link])
 		}
 	}

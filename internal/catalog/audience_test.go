@@ -41,6 +41,9 @@ func TestAudience(t *testing.T) {
 		{"a machine that comes", Ref{KindMachine, "on a"}, change("on a", func(m *argonv1.Machine) { m.Assignment.ServerId = "c" }), "abc"},
 		{"a volume", Ref{KindVolume, "disk of c"}, func(st *State) { st.Volumes.Put("disk of c", &argonv1.Volume{}) }, "bc"},
 		{"the lease of who has a disk in common", Ref{KindLease, "c"}, func(st *State) { st.Leases.Delete("c") }, "bc"},
+		{"how busy a server is", Ref{KindServer, "c"}, func(st *State) {
+			st.Servers.Put("c", &argonv1.Server{Meta: &argonv1.Meta{Id: "c", Name: "c", Revision: 2}, BusyPercent: 50})
+		}, "c"},
 		{"a server", Ref{KindServer, "c"}, func(st *State) { st.Servers.Delete("c") }, "abc"},
 	} {
 		everybody, names := newAudience(), map[*listener]string{}
@@ -63,5 +66,24 @@ func TestAudience(t *testing.T) {
 				t.Errorf("%s: server %s hears of it: %v", c.what, id, got)
 			}
 		}
+	}
+}
+
+// A crowd is not woken for a server that joins, but it is for one that must be refused from now on.
+func TestCrowd(t *testing.T) {
+	without, with := NewState(), NewState()
+	with.Servers.Put("new", &argonv1.Server{})
+	everybody := newAudience()
+	var l *listener
+	for range crowd + 1 {
+		l = &listener{wake: make(chan struct{}, 1)}
+		everybody.all[l] = struct{}{}
+	}
+	changes := Changes{Refs: map[Ref]struct{}{{KindServer, "new"}: {}}}
+	if everybody.tell(without, with, changes); len(l.wake) > 0 || l.got.None() {
+		t.Errorf("a server joins: woken %d times for %v", len(l.wake), l.got)
+	}
+	if everybody.tell(with, without, changes); len(l.wake) == 0 {
+		t.Error("a server is removed, and nobody is woken")
 	}
 }

@@ -176,15 +176,15 @@ func (t traits[T]) apply(st *State, put bool, id string, kv *mvccpb.KeyValue) er
 }
 
 func (t traits[T]) record(st *State, id string) proto.Message {
-	if r := t.records(st); r.Has(id) {
-		return r.Get(id)
+	if r, there := t.records(st).byID.Get(id); there {
+		return r
 	}
 	return nil
 }
 
 func (t traits[T]) links(st *State, id string) []string {
-	if r := t.records(st); t.linksOf != nil && r.Has(id) {
-		return t.linksOf(r.Get(id))
+	if r, there := t.records(st).byID.Get(id); there && t.linksOf != nil {
+		return t.linksOf(r)
 	}
 	return nil
 }

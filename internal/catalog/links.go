@@ -31,10 +31,7 @@ func toMembers(networkID string) string          { return "members/" + networkID
 func toMAC(mac string) string                    { return "mac/" + mac }
 func toAddress(networkID, address string) string { return "address/" + networkID + "/" + address }
 func toZone(zone string) string                  { return "zone/" + zone }
-func toPort(port uint32) string                  { return anyPort + strconv.FormatUint(uint64(port), 10) }
-
-// anyPort is what the links to ports begin with.
-const anyPort = "port/"
+func toPort(port uint32) string                  { return "port/" + strconv.FormatUint(uint64(port), 10) }
 
 // What leads to nothing, but is true of few at a time.
 const (
@@ -44,11 +41,23 @@ const (
 	lowPriority  = "low-priority"
 	toBeScrubbed = "to-be-scrubbed"
 	everywhere   = "everywhere"
+	published    = "published"
+	seated       = "seated"
+	ofCard       = "of-card"
 	anyProgram   = "program" // but this: of all programs
 )
 
 func serverLinks(s *argonv1.Server) []string {
-	return []string{toName(s.GetMeta().GetName()), toZone(s.GetZone())}
+	links := []string{toName(s.GetMeta().GetName()), toZone(s.GetZone())}
+	if hasSeat(s) {
+		links = append(links, seated)
+	}
+	return links
+}
+
+// hasSeat reports whether a server votes, or learns to.
+func hasSeat(s *argonv1.Server) bool {
+	return s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER || s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
 func imageLinks(i *argonv1.Image) []string {
@@ -97,6 +106,9 @@ func machineLinks(m *argonv1.Machine) []string {
 			links = append(links, toServer(id))
 		}
 	}
+	if len(m.GetSpec().GetPorts()) > 0 {
+		links = append(links, published)
+	}
 	for _, p := range m.GetSpec().GetPorts() {
 		links = append(links, toPort(p.GetClusterPort()))
 	}
@@ -142,7 +154,13 @@ func machineLinks(m *argonv1.Machine) []string {
 	return links
 }
 
-func networkLinks(n *argonv1.Network) []string { return []string{toName(n.GetMeta().GetName())} }
+func networkLinks(n *argonv1.Network) []string {
+	links := []string{toName(n.GetMeta().GetName())}
+	if n.GetSpec().GetLan().GetCard() {
+		links = append(links, ofCard)
+	}
+	return links
+}
 
 func addressLinks(a *argonv1.Address) []string {
 	return []string{toName(a.GetMeta().GetName()), toNetwork(a.GetSpec().GetNetworkId()), toMachine(a.GetSpec().GetTo().GetMachineId())}
@@ -300,9 +318,8 @@ func (st *State) MachinesAt(port uint32) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toPort(port))
 }
 
-// published are the machines that ports are published for; one of several ports is
-// there several times.
-func (st *State) published() iter.Seq[*argonv1.Machine] { return st.Machines.linkedFrom(anyPort) }
+// MachinesPublished are those with published ports.
+func (st *State) MachinesPublished() iter.Seq[*argonv1.Machine] { return st.Machines.Linked(published) }
 
 // VolumesOn are the volumes that a server has a replica of, in whatever state, or has
 // attached.
@@ -352,6 +369,16 @@ func (st *State) CheckpointsWith(volumeID string) iter.Seq[*argonv1.Checkpoint] 
 // CheckpointsOn are the checkpoints that a server takes, or has taken.
 func (st *State) CheckpointsOn(serverID string) iter.Seq[*argonv1.Checkpoint] {
 	return st.Checkpoints.Linked(toServer(serverID))
+}
+
+// Voters are the servers that vote, by id.
+func (st *State) Voters() (list []*argonv1.Server) {
+	for s := range st.Servers.Linked(seated) {
+		if s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER {
+			list = append(list, s)
+		}
+	}
+	return list
 }
 
 // ServersIn are the servers of a zone; those without one have the zone "".

@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"slices"
-	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -36,7 +35,7 @@ type concerns struct {
 // volumeIDs are volumes that its users want, wherever they lie.
 func concerning(st *State, serverID string, volumeIDs []string) concerns {
 	c := concerns{
-		st: st, refs: map[Ref]struct{}{{KindUsage, serverID}: {}, {KindLease, serverID}: {}}, followed: map[Ref]struct{}{},
+		st: st, refs: map[Ref]struct{}{{KindServer, serverID}: {}, {KindUsage, serverID}: {}, {KindLease, serverID}: {}}, followed: map[Ref]struct{}{},
 		links: map[string]struct{}{}, networks: map[string]struct{}{},
 	}
 	for _, link := range []string{toServer(serverID), toOrigin(serverID), toLast(serverID)} {
@@ -177,17 +176,26 @@ const (
 	whole
 )
 
-// extent is how much the server is told of a record.
-func (c concerns) extent(r Ref) extent {
-	k := kindOf(r)
-	if c.st == nil || k == nil || k.record(c.st, r.ID) == nil {
-		return nothing
+// record is one of the state; nil if there is none.
+func (c concerns) record(r Ref) proto.Message {
+	if k := kindOf(r); k != nil && c.st != nil {
+		return k.record(c.st, r.ID)
 	}
-	if _, own := c.refs[r]; own || concernsAll(c.st, r) {
+	return nil
+}
+
+// extent is how much the server is told of a record, which may be nil.
+func (c concerns) extent(r Ref, record proto.Message) extent {
+	switch _, own := c.refs[r]; {
+	case record == nil:
+		return nothing
+	case !own && r.Kind == KindServer:
+		return inBrief
+	case own || concernsAll(c.st, r, record):
 		return whole
 	}
-	if r.Kind == KindMachine {
-		for _, n := range c.st.Machines.Get(r.ID).GetSpec().GetNetworks() {
+	if m, is := record.(*argonv1.Machine); is {
+		for _, n := range m.GetSpec().GetNetworks() {
 			if _, near := c.networks[n.GetNetworkId()]; near {
 				return inBrief
 			}
@@ -229,6 +237,9 @@ func members(before, now concerns, afresh bool) map[Ref]struct{} {
 func (c concerns) leading(st *State, changes Changes) Changes {
 	rest := Changes{All: changes.All, Refs: map[Ref]struct{}{}}
 	for r := range changes.Refs {
+		if leadsNowhere(r) {
+			continue
+		}
 		k, follows := kindOf(r), false
 		if _, follows = c.followed[r]; follows {
 			follows = !leadsWhereItDid(k.record(c.st, r.ID), k.record(st, r.ID))
@@ -238,6 +249,11 @@ func (c concerns) leading(st *State, changes Changes) Changes {
 		}
 	}
 	return rest
+}
+
+// leadsNowhere reports whether no other record ever concerns a server because of this one.
+func leadsNowhere(r Ref) bool {
+	return r.Kind == KindVolumeStatus || r.Kind == KindUsage || r.Kind == KindLease || r.Kind == KindServer
 }
 
 // leadsWhereItDid reports whether a record that leads to others by more than its links can't have come
@@ -260,8 +276,8 @@ func leadsWhereItDid(was, is proto.Message) bool {
 func (c concerns) changedBy(st *State, changes Changes) bool {
 	for r := range changes.Refs {
 		k := kindOf(r)
-		if k == nil || r.Kind == KindVolumeStatus || r.Kind == KindUsage || r.Kind == KindLease {
-			continue // they lead nowhere
+		if k == nil || leadsNowhere(r) {
+			continue
 		}
 		if _, own := c.refs[r]; own {
 			return true
@@ -275,42 +291,56 @@ func (c concerns) changedBy(st *State, changes Changes) bool {
 	return false
 }
 
-// concernsAll reports whether a record that is there is one of a small table.
-func concernsAll(st *State, r Ref) bool {
-	switch r.Kind {
-	case KindServer, KindClient:
+// concernsAll reports whether a record, which may be nil, is one of a small table.
+func concernsAll(st *State, r Ref, record proto.Message) bool {
+	switch record := record.(type) {
+	case *argonv1.Server, *argonv1.ClientCertificate:
 		return true
-	case KindLease: // who tells the catalog, and leads
-		role := st.Servers.Get(r.ID).GetVoterRole()
-		return role == argonv1.VoterRole_VOTER_ROLE_VOTER || role == argonv1.VoterRole_VOTER_ROLE_LEARNER
-	case KindMachine:
-		return len(st.Machines.Get(r.ID).GetSpec().GetPorts()) > 0
-	case KindNetwork:
-		return st.Networks.Get(r.ID).GetSpec().GetLan().GetCard()
+	case *argonv1.Lease: // who tells the catalog, and leads
+		return hasSeat(st.Servers.Get(r.ID))
+	case *argonv1.Machine:
+		return len(record.GetSpec().GetPorts()) > 0
+	case *argonv1.Network:
+		return record.GetSpec().GetLan().GetCard()
 	}
 	return false
 }
 
-// tables are the records that concern all servers.
+// without are those of some records that are not among others.
+func without(some, others map[Ref]struct{}) map[Ref]struct{} {
+	rest := map[Ref]struct{}{}
+	for r := range some {
+		if _, both := others[r]; !both {
+			rest[r] = struct{}{}
+		}
+	}
+	return rest
+}
+
+// tables are the records that concern all servers, but for the servers themselves.
 func tables(st *State) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
-	for id := range st.Servers.All() {
-		refs[Ref{KindServer, id}] = struct{}{}
-	}
-	for id := range st.Leases.All() {
-		if r := (Ref{KindLease, id}); concernsAll(st, r) {
-			refs[r] = struct{}{}
-		}
+	for s := range st.Servers.Linked(seated) {
+		refs[Ref{KindLease, s.GetMeta().GetId()}] = struct{}{}
 	}
 	for id := range st.Clients.All() {
 		refs[Ref{KindClient, id}] = struct{}{}
 	}
-	for m := range st.published() {
+	for m := range st.MachinesPublished() {
 		refs[Ref{KindMachine, m.GetMeta().GetId()}] = struct{}{}
 	}
-	for id := range st.Networks.All() { // there are few, and few of all servers' cards
-		if r := (Ref{KindNetwork, id}); concernsAll(st, r) {
-			refs[r] = struct{}{}
+	for n := range st.Networks.Linked(ofCard) {
+		refs[Ref{KindNetwork, n.GetMeta().GetId()}] = struct{}{}
+	}
+	return refs
+}
+
+// serversOf are the servers that any of some states has.
+func serversOf(states ...*State) map[Ref]struct{} {
+	refs := map[Ref]struct{}{}
+	for _, st := range states {
+		for id := range st.Servers.All() {
+			refs[Ref{KindServer, id}] = struct{}{}
 		}
 	}
 	return refs
@@ -333,40 +363,15 @@ type portion struct {
 	// volumeIDs are those that the server's users want.
 	volumeIDs []string
 	told      concerns
-	// encoded is shared by all who are told; nil: nothing is.
-	encoded *encodings
-}
-
-// encodings are the servers' records as they are told, made once for everybody: after the loss of a
-// voter thousands ask another one at once. Safe for concurrent use.
-type encodings struct {
-	mu sync.Mutex
-	of map[string]encoding
-}
-
-type encoding struct {
-	record proto.Message
-	value  []byte
-}
-
-func (e *encodings) encode(r Ref, record proto.Message) ([]byte, error) {
-	if e == nil || r.Kind != KindServer {
-		return proto.Marshal(record)
-	}
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if known := e.of[r.ID]; known.record == record {
-		return known.value, nil
-	}
-	value, err := proto.Marshal(record)
-	e.of[r.ID] = encoding{record, value}
-	return value, err
+	// kept are the servers that it knew before it was told anything; nil: none.
+	kept   *argonv1.KnownServers
+	roster *roster
 }
 
 // advance is what the server is to be told of a newer state, changes being all that
 // differ in it from the one before. It takes as long as there are of them, and, if
 // they concern the server, as there is of what does.
-func (p *portion) advance(st *State, changes Changes, volumeIDs []string) ([]*argonv1.CatalogRecord, error) {
+func (p *portion) advance(st *State, changes Changes, volumeIDs []string) (news []*argonv1.CatalogRecord, err error) {
 	before := p.told
 	now := before
 	now.st = st
@@ -374,16 +379,18 @@ func (p *portion) advance(st *State, changes Changes, volumeIDs []string) ([]*ar
 	if before.st == nil || changes.All || !slices.Equal(volumeIDs, p.volumeIDs) || before.changedBy(st, before.leading(st, changes)) {
 		now = concerning(st, p.serverID, volumeIDs)
 		now.version = before.version + 1
-		look = append(look, before.refs, now.refs, members(before, now, changes.All))
+		look = append(look, without(before.refs, now.refs), without(now.refs, before.refs), members(before, now, changes.All))
 	}
-	if before.st == nil || changes.All {
+	switch {
+	case before.st == nil:
 		look = append(look, tables(st))
-		if before.st != nil {
-			look = append(look, tables(before.st))
+		if news, err = p.otherServers(st); err != nil {
+			return nil, err
 		}
+	case changes.All:
+		look = append(look, now.refs, tables(st), tables(before.st), serversOf(st, before.st))
 	}
 	look = append(look, leasesOf(changes))
-	var news []*argonv1.CatalogRecord
 	seen := map[Ref]struct{}{}
 	for _, refs := range look {
 		for r := range refs {
@@ -391,7 +398,7 @@ func (p *portion) advance(st *State, changes Changes, volumeIDs []string) ([]*ar
 				continue
 			}
 			seen[r] = struct{}{}
-			rec, err := differs(before, now, r, p.encoded)
+			rec, err := differs(before, now, r, p.roster)
 			if err != nil {
 				return nil, err
 			}
@@ -405,25 +412,32 @@ func (p *portion) advance(st *State, changes Changes, volumeIDs []string) ([]*ar
 }
 
 // differs is what there is to tell of one record; nil if nothing.
-func differs(before, now concerns, r Ref, encoded *encodings) (*argonv1.CatalogRecord, error) {
-	was, is := before.extent(r), now.extent(r)
+func differs(before, now concerns, r Ref, servers *roster) (*argonv1.CatalogRecord, error) {
+	old, record := before.record(r), now.record(r)
+	was, is := before.extent(r, old), now.extent(r, record)
 	if is == nothing {
 		if was == nothing {
 			return nil, nil
 		}
 		return &argonv1.CatalogRecord{Kind: r.Kind, Id: r.ID}, nil
 	}
-	record := kindOf(r).record(now.st, r.ID)
-	if was == is && record == kindOf(r).record(before.st, r.ID) {
+	if was == is && record == old {
 		return nil, nil
 	}
+	if s, server := record.(*argonv1.Server); server && is == inBrief {
+		return servers.record(r.ID, s)
+	}
 	if is == inBrief {
-		record = brief(now.st.Machines.Get(r.ID))
-		if was == inBrief && proto.Equal(record, brief(before.st.Machines.Get(r.ID))) {
+		record = brief(record.(*argonv1.Machine))
+		if was == inBrief && proto.Equal(record, brief(old.(*argonv1.Machine))) {
 			return nil, nil
 		}
 	}
-	value, err := encoded.encode(r, record)
+	return encodeRecord(r, record)
+}
+
+func encodeRecord(r Ref, record proto.Message) (*argonv1.CatalogRecord, error) {
+	value, err := proto.Marshal(record)
 	if value == nil {
 		value = []byte{} // there is one, without anything in it
 	}

@@ -80,7 +80,7 @@ func TestPartFollows(t *testing.T) {
 		perhaps := rapid.SampledFrom([]string{"", "", "a", "b", "c", "d"})
 		server := rapid.SampledFrom([]string{"", "s1", "s2", "s3"})
 		st, kept := NewState(), NewState()
-		p := &portion{serverID: "s1"}
+		p := &portion{serverID: "s1", roster: &roster{}}
 		everybody, l := newAudience(), &listener{got: Changes{All: true}, wake: make(chan struct{}, 1)}
 		everybody.all[l] = struct{}{}
 		var volumeIDs []string
@@ -169,11 +169,13 @@ func TestPartFollows(t *testing.T) {
 			want := refsOf(st)
 			fresh := concerning(st, "s1", volumeIDs)
 			for r := range want {
-				switch fresh.extent(r) {
+				switch fresh.extent(r, want[r]) {
 				case nothing:
 					delete(want, r)
 				case inBrief:
-					want[r] = brief(st.Machines.Get(r.ID))
+					if want[r] = brief(st.Machines.Get(r.ID)); r.Kind == KindServer {
+						want[r] = briefServer(st.Servers.Get(r.ID))
+					}
 				}
 			}
 			if got := refsOf(kept); !maps.EqualFunc(got, want, proto.Equal) {
@@ -217,7 +219,7 @@ func TestConcerning(t *testing.T) {
 	}
 	machine("published", &argonv1.Assignment{ServerId: "other"}).Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 80}}
 	st.Relink()
-	p := &portion{serverID: "me"}
+	p := &portion{serverID: "me", roster: &roster{}}
 	news, err := p.advance(st, Changes{All: true}, nil)
 	got := words(told(t, NewState(), news, err))
 	const want = "[address leads to me checkpoint checkpoint of me image image of me " +
@@ -324,7 +326,7 @@ func BenchmarkPart(b *testing.B) {
 		b.Run(fmt.Sprintf("servers=%d", servers), func(b *testing.B) {
 			var size, small int
 			for b.Loop() {
-				news, err := (&portion{serverID: id("s", 0)}).advance(st, Changes{All: true}, nil)
+				news, err := (&portion{serverID: id("s", 0), roster: &roster{}}).advance(st, Changes{All: true}, nil)
 				if err != nil {
 					b.Fatal(err)
 				}
@@ -353,7 +355,7 @@ func TestBusNeedsPrograms(t *testing.T) {
 	next.Programs.Put("new", &argonv1.Program{Meta: &argonv1.Meta{Id: "new", Name: "new"}})
 	for server, want := range map[string]bool{"s1": true, "s2": false} {
 		near := concerning(st, server, nil)
-		if has := near.extent(Ref{KindProgram, "web"}) == whole; has != want {
+		if has := near.extent(Ref{KindProgram, "web"}, st.Programs.Get("web")) == whole; has != want {
 			t.Errorf("%s is told of a program: %v", server, has)
 		}
 		if has := near.changedBy(next, Changes{Refs: map[Ref]struct{}{{KindProgram, "new"}: {}}}); has != want {

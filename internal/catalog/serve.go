@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/backoff"
 )
 
 // ErrPart: this server holds only a part of the catalog.
@@ -61,7 +63,7 @@ func (v *View) Serve(ctx context.Context, serverID string, requests Requests, an
 	}()
 	l := v.listen()
 	defer v.leave(l)
-	s := &service{view: v, listener: l, answers: answers, portion: portion{serverID: serverID, encoded: &v.encoded}}
+	s := &service{view: v, listener: l, answers: answers, portion: portion{serverID: serverID, roster: &v.roster}}
 	var news <-chan struct{} // nil: it has not said yet what it knows
 	for {
 		var req *argonv1.FollowCatalogRequest
@@ -86,6 +88,9 @@ type service struct {
 	portion  portion
 	cluster  *argonv1.Cluster
 	full     bool
+	// assuring tell the follower that it has to wait, one at a time.
+	assuring sync.WaitGroup
+	sending  sync.Mutex
 }
 
 // answer tells what is new; where that is nothing, only if it was asked.
@@ -97,16 +102,12 @@ func (s *service) answer(ctx context.Context, req *argonv1.FollowCatalogRequest)
 			return nil // the call ends
 		}
 	}
-	st, changes := s.view.news(s.listener)
-	if st == nil || st.Of != "" {
-		return ErrPart
+	st, records, err := s.news(ctx, volumeIDs, req.GetKnownServers())
+	if s.assuring.Wait(); st == nil {
+		return err
 	}
-	records, err := s.portion.advance(st, changes, volumeIDs)
-	if err != nil {
-		return fmt.Errorf("catalog: for server %s: %w", s.portion.serverID, err)
-	}
-	s.view.seated(s.listener, s.portion.told)
-	last := &argonv1.FollowCatalogResponse{Revision: st.Revision, Full: st.Full, Behind: durationpb.New(s.view.Behind())}
+	kept := s.portion.kept != nil
+	last := &argonv1.FollowCatalogResponse{Revision: st.Revision, Full: st.Full, Behind: durationpb.New(s.view.Behind()), ServersKept: kept}
 	if st.Cluster != s.cluster {
 		last.Cluster = st.Cluster
 	}
@@ -123,13 +124,71 @@ func (s *service) answer(ctx context.Context, req *argonv1.FollowCatalogRequest)
 		if n == len(records) {
 			break
 		}
-		if err := s.answers.Send(&argonv1.FollowCatalogResponse{Revision: st.Revision, Records: records[:n], More: true}); err != nil {
+		if err := s.answers.Send(&argonv1.FollowCatalogResponse{Revision: st.Revision, Records: records[:n], More: true, ServersKept: kept}); err != nil {
 			return err
 		}
 		records = records[n:]
 	}
 	last.Records = records
 	return s.answers.Send(last)
+}
+
+// news is the newest state, and what the follower has not been told of it; nil if the call ends.
+func (s *service) news(ctx context.Context, volumeIDs []string, known *argonv1.KnownServers) (*State, []*argonv1.CatalogRecord, error) {
+	if st := s.view.noNews(s.listener); st != nil && slices.Equal(volumeIDs, s.portion.volumeIDs) {
+		s.portion.told.st = st
+		return st, nil, nil
+	}
+	queues := []chan struct{}{s.view.turns}
+	if s.portion.told.st == nil {
+		queues = []chan struct{}{s.view.firstTurns, s.view.turns}
+	}
+	for _, turns := range queues {
+		if !s.await(ctx, turns) {
+			return nil, nil, nil
+		}
+		defer func() { <-turns }()
+	}
+	st, changes := s.view.news(s.listener)
+	if st == nil || st.Of != "" {
+		return nil, nil, ErrPart
+	}
+	if stillThere(known, st) {
+		s.portion.kept = known
+	}
+	records, err := s.portion.advance(st, changes, volumeIDs)
+	if err != nil {
+		return nil, nil, fmt.Errorf("catalog: for server %s: %w", s.portion.serverID, err)
+	}
+	s.view.seated(s.listener, s.portion.told)
+	return st, records, nil
+}
+
+// await takes a turn, and reports false if the call ends first. After a loss thousands of followers have
+// news at once, and the leases that this server renews must not wait behind them for a processor. One
+// that waits is told so: else it would begin anew elsewhere, which is more work.
+func (s *service) await(ctx context.Context, turns chan<- struct{}) bool {
+	select {
+	case turns <- struct{}{}:
+		return true
+	default:
+	}
+	// Apart from the waiting, which would lose its place in the queue.
+	waiting, over := context.WithCancel(ctx)
+	defer over()
+	s.assuring.Go(func() {
+		for backoff.Sleep(waiting, s.view.silence/2) == nil {
+			s.sending.Lock()
+			_ = s.answers.Send(&argonv1.FollowCatalogResponse{More: true}) // if the call is broken, the answer shows it
+			s.sending.Unlock()
+		}
+	})
+	select {
+	case turns <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // Include has a view that holds only a part also hold a volume, until release is

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"time"
 
@@ -25,9 +24,8 @@ type Source struct {
 	// until it has the new one.
 	Whole func(*State) bool
 	// Follow begins to follow the catalog at another server. It ends with ctx.
-	Follow func(ctx context.Context, at *argonv1.Server) Stream
-	// failed is the server that ceased to tell last.
-	failed string
+	Follow  func(ctx context.Context, at *argonv1.Server) Stream
+	tellers Tellers
 	// refused counts the tries in a row in which nobody began to tell, and alone is
 	// until when everything is held for that.
 	refused int
@@ -53,6 +51,7 @@ var errOtherSource = errors.New("catalog: it is to be followed elsewhere")
 
 // From has the view get the catalog from there. Call it before Run.
 func (v *View) From(s Source) *View {
+	s.tellers.ServerID = s.ServerID
 	v.source = &s
 	return v
 }
@@ -126,7 +125,7 @@ func (v *View) followSource(ctx context.Context, patience time.Duration) (follow
 	if v.source == nil || v.needsAll() {
 		return v.follow(ctx, patience)
 	}
-	at, err := v.voter(ctx, patience)
+	at, large, err := v.teller(ctx, patience)
 	if errors.Is(err, ErrNotFound) { // the whole tells what became of this server
 		return v.follow(ctx, patience)
 	}
@@ -145,8 +144,9 @@ func (v *View) followSource(ctx context.Context, patience time.Duration) (follow
 	if errors.Is(err, errOtherSource) {
 		return followed, err
 	}
-	v.source.failed = at.GetMeta().GetId()
-	if v.source.refused++; followed {
+	v.source.tellers.Failed(at.GetMeta().GetId(), time.Now())
+	// Hundreds of servers that all read everything would be the end of voters that are only busy.
+	if v.source.refused++; followed || large {
 		v.source.refused = 0
 	}
 	if v.source.refused >= refusals {
@@ -167,50 +167,6 @@ func (v *View) wantNewest(ctx context.Context, patience time.Duration) error {
 	return nil
 }
 
-// outdated is how long a view may have heard nothing until it does not look for the
-// voters any more where they were.
-const outdated = 10 * time.Second
-
-// voter chooses one, each time another, so that none has all followers, and not the
-// one that has just failed if there are others. ErrNotFound: the cluster does not
-// know this server any more.
-func (v *View) voter(ctx context.Context, patience time.Duration) (*argonv1.Server, error) {
-	var servers []*argonv1.Server
-	if st := v.State(); st != nil && v.Behind() < outdated {
-		servers = slices.Collect(st.Servers.Values())
-	} else {
-		ctx, cancel := context.WithTimeout(ctx, patience)
-		defer cancel()
-		var err error
-		if servers, err = v.store.Servers.List(ctx); err != nil {
-			return nil, err
-		}
-	}
-	var voters []*argonv1.Server
-	var failed *argonv1.Server
-	known := false
-	for _, s := range servers {
-		switch id := s.GetMeta().GetId(); {
-		case id == v.source.ServerID:
-			known = true
-		case s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER:
-		case id == v.source.failed:
-			failed = s
-		default:
-			voters = append(voters, s)
-		}
-	}
-	switch {
-	case !known:
-		return nil, fmt.Errorf("server %s: %w", v.source.ServerID, ErrNotFound)
-	case len(voters) > 0:
-		return voters[rand.IntN(len(voters))], nil
-	case failed != nil:
-		return failed, nil
-	}
-	return nil, errors.New("catalog: no voter is known yet")
-}
-
 // followAt follows the catalog at a voter until something breaks.
 func (v *View) followAt(ctx context.Context, at *argonv1.Server, patience time.Duration) (followed bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -219,7 +175,7 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, patience time.D
 	defer cancel()
 	p := &pupil{view: v, stream: v.source.Follow(ctx, at), cancel: cancel}
 	answers, broken := make(chan *argonv1.FollowCatalogResponse), make(chan error, 1)
-	if err := p.ask(patience); err != nil {
+	if err := p.ask(patience, v.State().knownServers()); err != nil {
 		return false, err
 	}
 	reading.Go(func() {
@@ -255,7 +211,7 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, patience time.D
 				followed = true
 				v.setToldBy(at.GetMeta().GetId())
 			}
-			if v.needsAll() {
+			if v.needsAll() || v.source.tellers.Leaves(v.State(), at.GetMeta().GetId(), time.Now()) {
 				return followed, errOtherSource
 			}
 		case err := <-broken:
@@ -264,7 +220,7 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, patience time.D
 			if v.needsAll() {
 				return followed, errOtherSource
 			}
-			if err := p.ask(v.silence); err != nil {
+			if err := p.ask(v.silence, nil); err != nil {
 				return followed, err
 			}
 			continue
@@ -272,7 +228,7 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, patience time.D
 			if asked {
 				return followed, fmt.Errorf("catalog: nothing came for %s", v.silence)
 			}
-			if err := p.ask(v.silence); err != nil {
+			if err := p.ask(v.silence, nil); err != nil {
 				return followed, err
 			}
 			asked = true
@@ -294,7 +250,7 @@ type pupil struct {
 }
 
 // ask asks how far the catalog is. A stream that can't be written to for so long ends.
-func (p *pupil) ask(patience time.Duration) error {
+func (p *pupil) ask(patience time.Duration, known *argonv1.KnownServers) error {
 	v := p.view
 	v.mu.Lock()
 	revision := v.wanted
@@ -304,7 +260,7 @@ func (p *pupil) ask(patience time.Duration) error {
 	v.mu.Unlock()
 	late := time.AfterFunc(patience, p.cancel)
 	defer late.Stop()
-	err := p.stream.Send(&argonv1.FollowCatalogRequest{Revision: revision, VolumeIds: v.included()})
+	err := p.stream.Send(&argonv1.FollowCatalogRequest{Revision: revision, VolumeIds: v.included(), KnownServers: known})
 	if err != nil && !errors.Is(err, io.EOF) { // after which Receive says why
 		return fmt.Errorf("catalog: can't be asked: %w", err)
 	}
@@ -314,6 +270,9 @@ func (p *pupil) ask(patience time.Duration) error {
 // take takes an answer up; whole: the state is shown.
 func (p *pupil) take(res *argonv1.FollowCatalogResponse) (whole bool, err error) {
 	v := p.view
+	if res.GetMore() && len(res.GetRecords()) == 0 {
+		return false, nil // the teller is busy
+	}
 	if p.next == nil {
 		p.changes = Changes{Refs: map[Ref]struct{}{}}
 		if p.began {
@@ -321,6 +280,9 @@ func (p *pupil) take(res *argonv1.FollowCatalogResponse) (whole bool, err error)
 		} else {
 			p.next = NewState()
 			p.next.Of = v.source.ServerID
+			if res.GetServersKept() {
+				p.next.Servers = v.State().Servers.clone()
+			}
 		}
 	}
 	for _, r := range res.GetRecords() {

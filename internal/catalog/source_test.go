@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -58,11 +59,12 @@ func next[M any](c *call, from chan M) (m M, err error) {
 
 // voters serve the catalog to those that do not vote.
 type voters struct {
-	views  map[string]*catalog.View
-	silent sync.Map // names of those that answer nothing any more
-	old    bool     // they know no such call
-	begun  atomic.Int64
-	calls  sync.WaitGroup
+	views   map[string]*catalog.View
+	silent  sync.Map // names of those that answer nothing any more
+	old     bool     // they know no such call
+	begun   atomic.Int64
+	servers atomic.Int64 // counts the records of servers that were told
+	calls   sync.WaitGroup
 }
 
 func (v *voters) follow(serverID string) func(context.Context, *argonv1.Server) catalog.Stream {
@@ -91,6 +93,11 @@ type muted struct {
 func (m muted) Send(r *argonv1.FollowCatalogResponse) error {
 	if _, silent := m.voters.silent.Load(m.name); silent {
 		return nil
+	}
+	for _, told := range r.GetRecords() {
+		if told.GetKind() == catalog.KindServer {
+			m.voters.servers.Add(1)
+		}
 	}
 	return answering{m.call}.Send(r)
 }
@@ -302,4 +309,35 @@ func TestIncludedVolume(t *testing.T) {
 	}
 	release()
 	await(w.view, func(st *catalog.State) bool { return st.Volumes.Len() == 0 }) // nobody wants it any more
+}
+
+// Who goes to another teller is not told the servers that it knows, and misses no change of them.
+func TestPartKeepsServers(t *testing.T) {
+	w := newPartWorld(t)
+	extra := &argonv1.Server{Meta: &argonv1.Meta{Name: "extra"}}
+	for _, c := range []struct {
+		what      string
+		change    func(context.Context, *argonv1.Server) error
+		has, told int
+	}{
+		{"joined", w.store.Servers.Create, 4, 2}, // that one, and its own
+		{"was removed", w.store.Servers.Delete, 3, 3},
+	} {
+		for w.view.ToldBy() == "" {
+			runtime.Gosched()
+		}
+		w.silent.Clear()
+		w.silent.Store(w.view.State().Servers.Get(w.view.ToldBy()).GetMeta().GetName(), true)
+		w.servers.Store(0)
+		begun := w.begun.Load()
+		if err := c.change(t.Context(), extra); err != nil {
+			t.Fatal(err)
+		}
+		if has := synced(t, w.view).Servers.Len(); has != c.has {
+			t.Errorf("a server %s: it knows %d, want %d", c.what, has, c.has)
+		}
+		if told, calls := w.servers.Load(), w.begun.Load()-begun; told > int64(c.told)*calls {
+			t.Errorf("a server %s: it was told %d in %d calls, want %d in each", c.what, told, calls, c.told)
+		}
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -24,8 +25,9 @@ const (
 	// askEvery is how often a watch is asked again how far it is: the answer
 	// is left out while it is behind.
 	askEvery = 20 * time.Millisecond
-	// pageSize is how many records are read at once.
-	pageSize = 2000
+	// pageSize is how many records are read at first, and laterPages how many once etcd has answered: for
+	// each page it counts all that is left.
+	pageSize, laterPages = 2000, 10_000
 )
 
 // pauses are those between the tries to follow the catalog.
@@ -56,12 +58,17 @@ type View struct {
 	heard time.Time
 	// advanced is closed when state is replaced, changed when a record is.
 	advanced, changed chan struct{}
+	// among are closed when a record of their kinds is.
+	among []kindsWaiter
 	// ended is closed when Run has.
 	ended chan struct{}
 	feeds map[*Feed]struct{}
 	// audience are those whom Serve tells.
 	audience audience
-	encoded  encodings
+	roster   roster
+	// turns bounds for how many of them it is found out at once what is new. Those who begin, which takes
+	// longest, queue for firstTurns before: the others wait behind few of them.
+	turns, firstTurns chan struct{}
 	// wanted is the highest revision that somebody waits for, volumes counts who wants
 	// which volumes (Include), and whole who needs everything (HoldWhole).
 	wanted  int64
@@ -72,11 +79,12 @@ type View struct {
 
 // NewView makes a view; it is empty until Run has read the catalog.
 func NewView(s *Store, log *slog.Logger) *View {
+	turns := max(1, runtime.GOMAXPROCS(0)/2)
 	return &View{
 		store: s, log: log, silence: silence, ask: make(chan struct{}, 1), heard: time.Now(),
 		ended: make(chan struct{}), volumes: map[string]int{},
 		advanced: make(chan struct{}), changed: make(chan struct{}), feeds: map[*Feed]struct{}{},
-		audience: newAudience(), encoded: encodings{of: map[string]encoding{}},
+		audience: newAudience(), turns: make(chan struct{}, turns), firstTurns: make(chan struct{}, turns),
 	}
 }
 
@@ -92,6 +100,23 @@ func (v *View) Changed() <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.changed
+}
+
+// ChangedAmong is Changed for a loop that works from records of some kinds only. In a large cluster
+// something changes hundreds of times a second.
+func (v *View) ChangedAmong(kinds ...string) <-chan struct{} {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	i := slices.IndexFunc(v.among, func(w kindsWaiter) bool { return slices.Equal(w.kinds, kinds) })
+	if i < 0 {
+		i, v.among = len(v.among), append(v.among, kindsWaiter{kinds, make(chan struct{})})
+	}
+	return v.among[i].changed
+}
+
+type kindsWaiter struct {
+	kinds   []string
+	changed chan struct{}
 }
 
 // Behind is for how long the catalog has told nothing: State may be as old. Up to a
@@ -334,14 +359,14 @@ func (v *View) advance(st *State, res clientv3.WatchResponse) (*State, error) {
 	return next, v.publish(next, changesOf(res.Events))
 }
 
-// load reads everything as it is at one revision. Each page may take for so long.
+// load reads everything as it is at one revision. The first page may take for so long.
 func (v *View) load(ctx context.Context, patience time.Duration) (*State, error) {
 	from, end := statePrefix, clientv3.GetPrefixRangeEnd(statePrefix)
 	var st *State
 	for {
 		opts := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(pageSize)}
 		if st != nil {
-			opts = append(opts, clientv3.WithRev(st.Revision))
+			opts, patience = append(opts, clientv3.WithRev(st.Revision), clientv3.WithLimit(laterPages)), answerTimeout
 		}
 		page, cancel := context.WithTimeout(ctx, patience)
 		res, err := v.store.etcd.Get(page, from, opts...)
@@ -390,6 +415,12 @@ func (v *View) publish(st *State, changes Changes) error {
 		}
 		close(v.changed)
 		v.changed = make(chan struct{})
+		for i, w := range v.among {
+			if changes.Any(w.kinds...) {
+				close(w.changed)
+				v.among[i].changed = make(chan struct{})
+			}
+		}
 	}
 	return nil
 }

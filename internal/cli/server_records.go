@@ -135,7 +135,7 @@ func (a *app) serverColumns() []column[*argonv1.ServerView] {
 		}},
 		{"address", func(v view) cell { return plain(v.GetServer().GetAddress()) }},
 		{"zone", func(v view) cell { return plain(v.GetServer().GetZone()) }},
-		{"role", func(v view) cell { return plain(serverRole(v.GetServer())) }},
+		{"role", func(v view) cell { return plain(serverRole(v)) }},
 		{"machines", func(v view) cell { return number(v.GetMachines()) }},
 		{"replicas", func(v view) cell { return number(v.GetReplicas()) }},
 		{"cpus", func(v view) cell {
@@ -214,8 +214,12 @@ func volumesOn(u *argonv1.Usage) string {
 	return formatBytes(used) + ", of that " + formatBytes(snapshots) + " for snapshots only"
 }
 
-func serverRole(s *argonv1.Server) string {
+func serverRole(v *argonv1.ServerView) string {
+	s := v.GetServer()
 	role := record.Word(s.GetVoterRole())
+	if v.GetRelay() {
+		role = "relay"
+	}
 	if s.GetWitness() {
 		return role + ", witness"
 	}

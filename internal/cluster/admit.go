@@ -34,6 +34,13 @@ func (m *Member) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1
 	if err != nil {
 		return nil, err
 	}
+	// Admissions meet at one record. Of hundreds at once, each would make all others begin anew.
+	select {
+	case m.admitting <- struct{}{}:
+		defer func() { <-m.admitting }()
+	case <-ctx.Done():
+		return nil, fmt.Errorf("wait for the servers that join before this one: %w", ctx.Err())
+	}
 	for try := 1; ; try++ {
 		res, err := m.admit(ctx, p, tok, req)
 		if errors.Is(err, catalog.ErrConflict) && try < admitTries {

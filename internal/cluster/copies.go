@@ -32,6 +32,9 @@ const (
 	// copyPause is the least time between two copies, whatever changes; a change
 	// of the servers is copied after it.
 	copyPause = 10 * time.Second
+	// copyLook is how long each server of the cluster puts that off: in a large one some server's
+	// record always changes, and a copy has hundreds of MiB.
+	copyLook = 100 * time.Millisecond
 	// keptHourly newest copies are kept, and the newest of each of keptDaily days;
 	// no more than keptBytes, but two at least.
 	keptHourly, keptDaily = 24, 7
@@ -51,7 +54,7 @@ func (d directory) copies() string { return d.path("catalog-copies") }
 // hold only a part of the catalog take turns; see copiesHourly.
 func (m *Member) KeepCopies(ctx context.Context, view *catalog.View) error {
 	trouble := logLimiter{log: m.opts.Log, about: "the catalog can't be copied; trying again"}
-	copied := ""
+	copied, pause := "", copyPause
 	for ctx.Err() == nil {
 		st := view.State()
 		if st != nil && st.Of != "" && copied == "" {
@@ -63,9 +66,9 @@ func (m *Member) KeepCopies(ctx context.Context, view *catalog.View) error {
 			if trouble.tell(ctx, m.copyCatalog(ctx)) {
 				now = ""
 			}
-			copied = now
+			copied, pause = now, max(copyPause, time.Duration(st.Servers.Len())*copyLook)
 		}
-		if err := backoff.Sleep(ctx, copyPause); err != nil {
+		if err := backoff.Sleep(ctx, pause); err != nil {
 			return nil
 		}
 		if copied != "" {
@@ -89,8 +92,9 @@ func untilDifferent(ctx context.Context, view *catalog.View, copied string, most
 	t := time.NewTimer(most)
 	defer t.Stop()
 	for {
-		changed := view.Changed()
-		if st := view.State(); st == nil || serversIn(st) != copied {
+		changed := view.ChangedAmong(catalog.KindServer, catalog.KindCluster)
+		st := view.State()
+		if st == nil || serversIn(st) != copied {
 			return
 		}
 		select {
@@ -100,6 +104,7 @@ func untilDifferent(ctx context.Context, view *catalog.View, copied string, most
 		case <-ctx.Done():
 			return
 		}
+		_ = backoff.Sleep(ctx, time.Duration(st.Servers.Len())*copyLook)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/url"
 	"strconv"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -73,7 +74,9 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 		return nil, err
 	}
 	streams, stopping := context.WithCancel(context.WithoutCancel(ctx))
-	cfg.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainStreamInterceptor(endStreams(streams))}
+	var started atomic.Pointer[etcdServer]
+	steering := newSteering(func() bool { s := started.Load(); return s != nil && s.leads() })
+	cfg.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainStreamInterceptor(endStreams(streams), steering.stream)}
 	if c.confinement != nil {
 		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.confinement.options()...)
 	}
@@ -90,6 +93,7 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 		return nil, fmt.Errorf("start etcd in %s: %w", c.data, err)
 	}
 	s := &etcdServer{etcd: e, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
+	started.Store(s)
 	go s.watch(log)
 	return s, nil
 }
@@ -119,6 +123,9 @@ func (s *etcdServer) watch(log *slog.Logger) {
 
 // id is the member's id in etcd.
 func (s *etcdServer) id() uint64 { return uint64(s.etcd.Server.MemberID()) }
+
+// leads reports whether it leads the other members.
+func (s *etcdServer) leads() bool { return uint64(s.etcd.Server.Leader()) == s.id() }
 
 // close stops etcd; its leadership goes to another member if there is one.
 func (s *etcdServer) close() {

@@ -251,13 +251,15 @@ func (m *Member) startKnownKeys(ctx context.Context, st *catalog.State, config e
 	if running != 0 && !m.keys.alone() {
 		return nil
 	}
+	if known, err := hasEtcd(config.data); err != nil || !known {
+		return err
+	}
 	urls := map[string]string{}
 	for id, s := range st.Servers.All() {
 		urls[id] = urlString(s.GetAddress(), KeysPeerPort)
 	}
-	known, err := hasEtcd(config.data)
-	if err != nil || !known || running != 0 && maps.Equal(urls, m.keysURLs) {
-		return err
+	if running != 0 && maps.Equal(urls, m.keysURLs) {
+		return nil
 	}
 	m.keys.stop()
 	if err := readdressMembers(config.data, urls); err != nil {

@@ -23,6 +23,8 @@ const (
 	voterTick = 5 * time.Second
 	// learnerTick is how often a learner is asked whether it has caught up.
 	learnerTick = 200 * time.Millisecond
+	// voterLook is by how much each server puts the next look off: a look goes through all of them.
+	voterLook = 500 * time.Microsecond
 	// memberTimeout bounds one change of etcd's membership.
 	memberTimeout = 5 * time.Second
 )
@@ -77,7 +79,7 @@ func (m *Member) newVoterLeader(p *parts, view *catalog.View) *voterLeader {
 func (l *voterLeader) run(ctx context.Context) {
 	trouble := logLimiter{log: l.member.opts.Log, about: "the voters can't be changed; trying again"}
 	for ctx.Err() == nil {
-		changed := l.view.Changed()
+		changed := l.view.ChangedAmong(catalog.KindServer, catalog.KindLease, catalog.KindCluster)
 		again, err := l.pass(ctx)
 		trouble.tell(ctx, err)
 		// Not at each change of some record, of which there may be many.
@@ -85,6 +87,7 @@ func (l *voterLeader) run(ctx context.Context) {
 		if again {
 			continue
 		}
+		_ = backoff.Sleep(ctx, time.Duration(l.view.State().Servers.Len())*voterLook)
 		t := time.NewTimer(voterTick)
 		select {
 		case <-changed:

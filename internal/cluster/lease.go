@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"sync"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -77,8 +79,18 @@ func timesOf(s *argonv1.Settings) leaseTimes {
 	return leaseTimes{ttl: ttl, interval: ttl / 6, attempt: ttl / 4, margin: ttl / 10}
 }
 
-// leaseRetry is the pause after a renewal that failed at once.
-const leaseRetry = 50 * time.Millisecond
+const (
+	// leaseRetry is the least pause after a renewal that failed at once.
+	leaseRetry = 50 * time.Millisecond
+	// retrySpread is by how much each server of the cluster spreads the tries of all: when a voter is
+	// lost, all fail at the same moment.
+	retrySpread = 200 * time.Microsecond
+)
+
+// retry is the pause after a failure in a cluster of so many servers.
+func (t leaseTimes) retry(servers int) time.Duration {
+	return leaseRetry + rand.N(1+min(t.interval, time.Duration(servers)*retrySpread))
+}
 
 // KeepLease holds this server's lease until ctx ends. After each renewal it
 // calls onRenewed with the instant, on CLOCK_BOOTTIME, until which this server
@@ -104,6 +116,12 @@ func (m *Member) KeepLease(ctx context.Context, view *catalog.View, limit func(u
 		}
 		return timesOf(p.cluster.GetSettings())
 	}
+	k.servers = func() int {
+		if st := view.State(); st != nil {
+			return st.Servers.Len()
+		}
+		return 0
+	}
 	k.keep(ctx)
 	return nil
 }
@@ -114,8 +132,9 @@ type Tenant struct {
 	// Client and Store are of the cluster's catalog.
 	Client *clientv3.Client
 	Store  *catalog.Store
-	// Settings are the cluster's.
+	// Settings are the cluster's, and Servers how many it has.
 	Settings *argonv1.Settings
+	Servers  int
 	Log      *slog.Logger
 }
 
@@ -126,6 +145,7 @@ func KeepLeaseOf(ctx context.Context, t Tenant, onRenewed func(until time.Durati
 		client: t.Client, store: t.Store, lease: &leaseState{}, boottime: boottime.Now, now: time.Now, log: t.Log,
 		times: timesOf(t.Settings), onRenewed: onRenewed, record: &argonv1.Lease{ServerId: t.ServerID, RunId: catalog.NewID()},
 		trouble: logLimiter{log: t.Log, about: "the server's lease is not held; trying again"},
+		servers: func() int { return t.Servers },
 	}
 	k.keep(ctx)
 }
@@ -163,6 +183,7 @@ type leaseKeeper struct {
 
 	times     leaseTimes
 	wanted    func() leaseTimes // those of the next lease; may be nil: as they are
+	servers   func() int        // of the cluster
 	record    *argonv1.Lease
 	limit     func(until time.Duration) error // may be nil
 	onRenewed func(until time.Duration)
@@ -185,7 +206,7 @@ func (k *leaseKeeper) keep(ctx context.Context) {
 		if k.trouble.tell(ctx, k.hold(ctx)) {
 			k.lease.set(clientv3.NoLease, 0)
 		}
-		_ = backoff.Sleep(ctx, leaseRetry)
+		_ = backoff.Sleep(ctx, k.times.retry(k.servers()))
 	}
 }
 
@@ -211,7 +232,7 @@ func (k *leaseKeeper) hold(ctx context.Context) error {
 		pause = k.times.interval
 		if err != nil {
 			k.log.Debug("the server's lease was not renewed", "err", err)
-			pause = leaseRetry
+			pause = k.times.retry(k.servers())
 		}
 	}
 	return nil
@@ -277,7 +298,11 @@ type renewals struct {
 }
 
 func (k *leaseKeeper) openRenewals(ctx context.Context) (*renewals, error) {
-	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
+	mark := unhurried
+	if _, until, _ := k.lease.get(); until-k.boottime() < k.times.ttl/2 {
+		mark = inAHurry
+	}
+	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(clientv3.WithRequireLeader(ctx), renewalKey, mark))
 	late := time.AfterFunc(k.times.attempt, cancel)
 	defer late.Stop()
 	stream, err := etcdserverpb.NewLeaseClient(k.client.ActiveConnection()).LeaseKeepAlive(ctx)

@@ -90,6 +90,8 @@ type Member struct {
 
 	// setup is held during init, join, Start and Stop.
 	setup sync.Mutex
+	// admitting is taken while another server is admitted.
+	admitting chan struct{}
 
 	mu       sync.Mutex
 	identity *identity
@@ -147,7 +149,7 @@ func Open(opts Options) (*Member, error) {
 	if opts.Boottime == nil {
 		opts.Boottime = boottime.Now
 	}
-	m := &Member{opts: opts, dir: directory(opts.Dir)}
+	m := &Member{opts: opts, dir: directory(opts.Dir), admitting: make(chan struct{}, 1)}
 	m.seat.log, m.seat.data, m.keys.log, m.confinement.log = opts.Log, m.dir.etcd(), opts.Log, opts.Log
 	if err := errors.Join(m.dir.settleStaged(), m.dir.clearCopying()); err != nil {
 		return nil, err
@@ -437,6 +439,14 @@ func (m *Member) Stop() error {
 	m.keys.stop()
 	m.seat.stop()
 	return err
+}
+
+// Crash stops the catalog's etcd without handing its lead to another member, for simulations. Stop
+// must follow.
+func (m *Member) Crash() {
+	if e := m.seat.leading(); e != nil {
+		e.etcd.Server.HardStop()
+	}
 }
 
 // running is what there is between Start and Stop. ErrNotRunning.

@@ -197,15 +197,12 @@ func (a *assembly) join(ctx context.Context, p *parts, members []*etcdserverpb.M
 // followVoters leads the client to the voters, and keeps in server.json where
 // they are, for the next start.
 func (m *Member) followVoters(p *parts, st *catalog.State) error {
-	servers := slices.Collect(st.Servers.Values()) // by id
 	var voters []string
-	for _, s := range servers {
-		if s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER {
-			voters = append(voters, urlString(s.GetAddress(), int(s.GetEtcdPort())))
-		}
+	for _, s := range st.Voters() {
+		voters = append(voters, urlString(s.GetAddress(), int(s.GetEtcdPort())))
 	}
 	if len(voters) > 0 && !slices.Equal(voters, p.client.Endpoints()) {
 		p.client.SetEndpoints(voters...)
 	}
-	return m.remember(remembered(servers))
+	return m.remember(remembered(slices.Collect(st.Servers.Values())))
 }

@@ -60,7 +60,7 @@ func (m *Member) KeepCertificate(ctx context.Context, view *catalog.View) error 
 	trouble := logLimiter{log: m.opts.Log, about: "this server's certificate can't be renewed; trying again"}
 	begun := m.opts.Boottime()
 	for failures, told := 0, false; ctx.Err() == nil; {
-		changed, now := view.Changed(), p.creds.now()
+		changed, now := view.ChangedAmong(catalog.KindServer, catalog.KindCluster), p.creds.now()
 		wait := renewIn(now.who.Expires, m.opts.Now(), m.opts.Boottime()-begun)
 		st := view.State()
 		if now.signer != now.ca() || st != nil && confinedBy(now.own.Leaf) != record.Confined(st.Servers.Get(p.id.ServerID)) {

@@ -99,7 +99,7 @@ func (m *Member) LeadAuthorities(ctx context.Context, view *catalog.View) error 
 	}
 	trouble := logLimiter{log: m.opts.Log, about: "the authority can't be changed; trying again"}
 	for ctx.Err() == nil {
-		changed := view.Changed()
+		changed := view.ChangedAmong(catalog.KindServer, catalog.KindClient, catalog.KindCluster)
 		if st := view.State(); st != nil && st.Cluster.GetAuthorityChange() != nil {
 			trouble.tell(ctx, m.stepAuthority(ctx, p, st))
 		}

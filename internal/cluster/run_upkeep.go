@@ -183,15 +183,7 @@ func (u *upkeeper) look(ctx context.Context, st *catalog.State) (load, error) {
 
 // aloneVotes reports whether there is one voter. Where there are others they go on
 // without one whose disk is full.
-func aloneVotes(st *catalog.State) bool {
-	n := 0
-	for s := range st.Servers.Values() {
-		if s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER {
-			n++
-		}
-	}
-	return n == 1
-}
+func aloneVotes(st *catalog.State) bool { return len(st.Voters()) == 1 }
 
 // others asks the other members of etcd.
 func (u *upkeeper) others(ctx context.Context, own uint64) ([]memberLoad, error) {

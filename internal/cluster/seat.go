@@ -138,7 +138,7 @@ func (s *seat) member() (id uint64, failed bool) {
 func (s *seat) leading() *etcdServer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.etcd == nil || uint64(s.etcd.etcd.Server.Leader()) != s.etcd.id() {
+	if s.etcd == nil || !s.etcd.leads() {
 		return nil
 	}
 	return s.etcd

@@ -46,8 +46,8 @@ type sighting struct {
 func (o Observation) Observe(st *catalog.State, now time.Time) Observation {
 	next := Observation{
 		Lost:        map[string]time.Time{},
-		servers:     map[string]sighting{},
-		leases:      map[string]sighting{},
+		servers:     make(map[string]sighting, st.Servers.Len()),
+		leases:      make(map[string]sighting, st.Leases.Len()),
 		checkpoints: map[string]sighting{},
 	}
 	settled := false
@@ -177,14 +177,20 @@ func (o *Observer) take() sight {
 func (o *Observer) look() (*catalog.State, time.Time) {
 	st, changes := o.feed.Take()
 	now := o.now()
-	if st != nil && (observable(changes) || now.Sub(o.at) >= observeEvery) {
+	if st != nil && (o.seen.changedBy(st, changes) || now.Sub(o.at) >= observeEvery) {
 		o.seen, o.at = o.seen.Observe(st, now), now
 	}
 	o.changes.Add(changes)
 	return st, now
 }
 
-// observable reports whether any of the changes shows in an Observation.
-func observable(c catalog.Changes) bool {
-	return c.Any(catalog.KindServer, catalog.KindLease, catalog.KindCheckpoint, catalog.KindCluster)
+// changedBy reports whether any of the changes that led to st shows in an Observation. Of a server's
+// record only shows whether there is one.
+func (o Observation) changedBy(st *catalog.State, c catalog.Changes) bool {
+	for r := range c.Refs {
+		if _, seen := o.servers[r.ID]; r.Kind == catalog.KindServer && seen != st.Servers.Has(r.ID) {
+			return true
+		}
+	}
+	return c.Any(catalog.KindLease, catalog.KindCheckpoint, catalog.KindCluster)
 }

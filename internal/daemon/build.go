@@ -171,7 +171,7 @@ func (s *server) newPorts(m *memberParts, guestPorts *publish.Guests) *network.P
 	return network.NewPorts(network.Options{
 		Address: s.Address, ServerID: s.member.ID(),
 		Published: func() ([]network.Publication, <-chan struct{}) {
-			changed := m.view.Changed()
+			changed := m.view.ChangedAmong(catalog.KindMachine)
 			return publish.Publications(m.view.State()), changed
 		},
 		LocalPort: guestPorts.Lookup,

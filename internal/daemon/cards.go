@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/network/card"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
@@ -24,7 +25,7 @@ func (n *networks) runCards(ctx context.Context) error {
 }
 
 func (n *networks) wantedCards() (card.Wanted, <-chan struct{}) {
-	changed, st := n.view.Changed(), n.view.State()
+	changed, st := n.view.ChangedAmong(catalog.KindNetwork, catalog.KindServer), n.view.State()
 	w := card.Wanted{Bridges: layout.CardBridges(st)}
 	if len(w.Bridges) == 0 {
 		return w, changed

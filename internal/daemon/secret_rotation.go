@@ -18,7 +18,7 @@ import (
 // leadSecretKey does one step after the other.
 func (m *memberParts) leadSecretKey(ctx context.Context, log *slog.Logger) error {
 	for failures := 0; ; {
-		changed := m.view.Changed()
+		changed := m.view.ChangedAmong(catalog.KindCluster, catalog.KindServer, catalog.KindSecret)
 		st := m.view.State()
 		r := secret.RotationOf(st.Cluster, st.Servers.Values(), st.Secrets.Values())
 		if err := m.stepSecretKey(ctx, st, r); err != nil {

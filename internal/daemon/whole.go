@@ -3,6 +3,7 @@ package daemon
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -24,6 +25,11 @@ const (
 // holdsWhole reports whether this server is to hold all of the catalog, and not only
 // what concerns it. st is nil before anything was read.
 func (s *server) holdsWhole(st *catalog.State) bool {
+	return s.atTheCentre(st) || st != nil && slices.Contains(st.Cluster.GetRelayIds(), s.member.ID())
+}
+
+// atTheCentre reports whether this server votes, or may have to next.
+func (s *server) atTheCentre(st *catalog.State) bool {
 	if s.member.Confined() {
 		return false
 	}
@@ -39,7 +45,7 @@ func (s *server) holdsWhole(st *catalog.State) bool {
 
 // mayLead reports whether this server may stand for election. The records may be
 // wrong about who votes: those of a cluster that was recovered are, until one leads.
-func (s *server) mayLead(st *catalog.State) bool { return s.holdsWhole(st) || s.member.KeepsCatalog() }
+func (s *server) mayLead(st *catalog.State) bool { return s.atTheCentre(st) || s.member.KeepsCatalog() }
 
 // leadWhole stands for election while this server may lead, and has it hold all of the
 // catalog for that long.

@@ -46,6 +46,8 @@ type Options struct {
 	// VolumeDisk gives the volumes of each server a disk of so many bytes, which can
 	// hang and fail. 0: none has. Not with Disk. Needs root.
 	VolumeDisk int64
+	// Unformed leaves them without a cluster, for who has one that they are to join.
+	Unformed bool
 	// Zones puts each server into a zone of its own.
 	Zones bool
 	// Binary is the argon to run; empty means this program.
@@ -84,7 +86,7 @@ func Up(ctx context.Context, o Options) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := c.up(ctx, o.Settings); err != nil {
+	if err := c.up(ctx, o); err != nil {
 		stop := context.WithoutCancel(ctx)
 		return nil, errors.Join(fmt.Errorf("dev cluster in %s: %w", c.state.Dir, err), c.Down(stop, KeepData))
 	}
@@ -137,7 +139,7 @@ func (c *Cluster) Server(name string) (*Server, error) {
 	return nil, fmt.Errorf("dev cluster in %s: no server %q: there are s1 to s%d", c.state.Dir, name, len(c.servers))
 }
 
-func (c *Cluster) up(ctx context.Context, settings *argonv1.Settings) error {
+func (c *Cluster) up(ctx context.Context, o Options) error {
 	if err := c.save(func() {}); err != nil {
 		return err
 	}
@@ -164,10 +166,10 @@ func (c *Cluster) up(ctx context.Context, settings *argonv1.Settings) error {
 		}
 	}
 	c.progress("starting servers")
-	if err := c.each(ctx, func(ctx context.Context, s *Server) error { return s.Start(ctx) }); err != nil {
+	if err := c.each(ctx, func(ctx context.Context, s *Server) error { return s.Start(ctx) }); err != nil || o.Unformed {
 		return err
 	}
-	if err := c.form(ctx, settings); err != nil {
+	if err := c.form(ctx, o.Settings); err != nil {
 		return err
 	}
 	return c.WaitReady(ctx)

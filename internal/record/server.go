@@ -73,3 +73,7 @@ func Crowding(zone string, others []string) (sum uint64) {
 	}
 	return sum
 }
+
+// ReportPause is the least time between two reports of a server's load in a cluster of so many: all
+// together make 25 of a kind in a second at most.
+func ReportPause(servers int) time.Duration { return time.Duration(servers) * time.Second / 25 }

@@ -160,12 +160,7 @@ func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 // the one that tells it the catalog: it answers now, and each server has chosen its own.
 // A witness, which keeps no data, comes last.
 func votersFor(st *catalog.State, toldBy string) []*argonv1.Server {
-	var voters []*argonv1.Server
-	for id, s := range st.Servers.All() {
-		if s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER && st.Leases.Has(id) {
-			voters = append(voters, s)
-		}
-	}
+	voters := slices.DeleteFunc(st.Voters(), func(s *argonv1.Server) bool { return !st.Leases.Has(s.GetMeta().GetId()) })
 	rank := func(s *argonv1.Server) int {
 		switch {
 		case s.GetWitness():

@@ -43,6 +43,7 @@ func serverName(st *catalog.State, id string) string {
 func serverView(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 	id := s.GetMeta().GetId()
 	v := &argonv1.ServerView{Server: s, Alive: placement.Alive(st, id), Allocated: placement.Allocated(st, id), Usage: st.Usage.Get(id)}
+	v.Relay = slices.Contains(st.Cluster.GetRelayIds(), id)
 	for m := range st.MachinesOn(id) {
 		if m.GetAssignment().GetServerId() == id {
 			v.Machines++

@@ -2,12 +2,10 @@ package sim
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -106,49 +104,37 @@ func (s *server) heal(ctx context.Context, v *argonv1.Volume) error {
 	return err
 }
 
-// removeReplica deletes this server's replica of a volume.
-func (s *server) removeReplica(ctx context.Context, volumeID string) error {
+// keepReplica makes or deletes this server's replica of a volume.
+func (s *server) keepReplica(ctx context.Context, volumeID string) error {
 	_, err := s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error {
 		v.Replicas = slices.DeleteFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 			return r.GetServerId() == s.id && record.BeingRemoved(r)
 		})
+		for _, r := range v.GetReplicas() {
+			if r.GetServerId() == s.id && record.BeingMade(r) {
+				r.State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
+			}
+		}
 		return nil
 	})
 	return err
 }
 
-// roll advances the generations of the volumes that machines write to here: of all, one after the other.
-func (s *server) roll(ctx context.Context) {
-	every := mirror.RollEvery(s.w.opts.Servers)
-	for backoff.Sleep(ctx, rand.N(2*every/MachinesEach)) == nil {
-		id := s.oneHeld()
-		if id == "" {
-			continue
-		}
-		_, err := s.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
-			if v.GetAttachment().GetServerId() != s.id {
-				return catalog.ErrUnchanged
-			}
-			p := mirror.Proposal{Epoch: v.GetEpoch(), Generation: v.GetGeneration() + 1}
-			for _, r := range record.InSyncSet(v) {
-				p.InSync = append(p.InSync, mirror.Member{ID: r.GetId(), Incarnation: r.GetIncarnation()})
-			}
-			return mirror.Apply(v, p, time.Now())
-		})
-		if err != nil && ctx.Err() == nil {
-			s.w.opts.Log.Debug("a volume's generation did not advance", "volume", id, "err", err)
-		}
+// roll advances the generation of one of the volumes that machines write to here.
+func (s *server) roll(ctx context.Context) error {
+	id := s.actor.oneHeld()
+	if id == "" {
+		return nil
 	}
-}
-
-// oneHeld is a disk of one of the machines that run here; empty if none does.
-func (s *server) oneHeld() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for id := range s.guests { // in any order
-		for _, v := range s.machines[id].GetSpec().GetVolumeIds() {
-			return v
+	_, err := s.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+		if v.GetAttachment().GetServerId() != s.id {
+			return catalog.ErrUnchanged
 		}
-	}
-	return ""
+		p := mirror.Proposal{Epoch: v.GetEpoch(), Generation: v.GetGeneration() + 1}
+		for _, r := range record.InSyncSet(v) {
+			p.InSync = append(p.InSync, mirror.Member{ID: r.GetId(), Incarnation: r.GetIncarnation()})
+		}
+		return mirror.Apply(v, p, time.Now())
+	})
+	return err
 }

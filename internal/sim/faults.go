@@ -2,13 +2,21 @@ package sim
 
 import (
 	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // Kill has servers lose their power, all at once.
@@ -36,7 +44,7 @@ func (w *World) down(ids []string, dead bool) {
 
 // Restore starts servers again that Kill or Cut have stopped.
 func (w *World) Restore(ids ...string) {
-	as(serversPart, func() {
+	as(w.running, serversPart, func() {
 		for _, id := range ids {
 			w.servers[id].start()
 		}
@@ -55,7 +63,7 @@ func (w *World) Restart(ctx context.Context, ids ...string) error {
 	for _, id := range ids {
 		w.servers[id].loops.Wait()
 	}
-	as(serversPart, func() {
+	as(w.running, serversPart, func() {
 		for _, id := range ids {
 			w.servers[id].start()
 		}
@@ -67,24 +75,67 @@ func (w *World) Restart(ctx context.Context, ids ...string) error {
 			}
 		}
 	}
-	return nil
+	return w.allLive(ctx, ids)
 }
 
-// Join adds new servers without workloads, one after the other, and waits until all have their lease.
-// What admits them, and certifies them, is left out.
+// Invite is where so many servers can join, and with which token.
+func (w *World) Invite(ctx context.Context, servers int) (address, token string, err error) {
+	member := w.firstVoter().member
+	address, _ = member.Address()
+	token, _, err = member.CreateToken(ctx, uint32(servers), time.Hour)
+	return address, token, err
+}
+
+// Join has new servers ask all at once to be admitted and certified, and waits until they have their leases.
 func (w *World) Join(ctx context.Context, n int) error {
-	for range n {
-		i := len(w.servers)
-		meta := &argonv1.Meta{Id: ID("s", i), Name: ID("s", i)}
-		if err := w.store().Servers.Create(ctx, madeServer(meta, i, w.opts.Servers)); err != nil {
-			return err
-		}
-		if _, err := w.add(meta.GetId()); err != nil {
-			return err
-		}
-		w.Restore(meta.GetId())
+	_, token, err := w.Invite(ctx, n)
+	if err != nil {
+		return err
 	}
-	return w.allLive(ctx, w.up())
+	ids := make([]string, n)
+	var g errgroup.Group
+	for i := range ids {
+		g.Go(func() (err error) {
+			ids[i], err = w.admit(ctx, token, len(w.servers)+i)
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	for _, id := range ids {
+		if _, err := w.add(id, catalog.NewState(), false); err != nil {
+			return err
+		}
+	}
+	w.Restore(ids...)
+	return w.allLive(ctx, ids)
+}
+
+// admit returns the id of the n-th server.
+func (w *World) admit(ctx context.Context, token string, n int) (string, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return "", err
+	}
+	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
+	if err != nil {
+		return "", err
+	}
+	res, err := w.firstVoter().member.Admit(ctx, &argonv1.AdmitRequest{
+		Token: token, CertificateRequest: request, Server: madeServer(&argonv1.Meta{Name: ID("s", n)}, n, w.opts.Servers),
+	})
+	return res.GetServer().GetMeta().GetId(), err
+}
+
+// MakeRelay has a server take the place of a relay, if there are any.
+func (w *World) MakeRelay(ctx context.Context, serverID string) (is bool, err error) {
+	_, err = w.store().ChangeCluster(ctx, func(c *argonv1.Cluster) {
+		if is = len(c.RelayIds) > 0; is {
+			c.RelayIds[0] = serverID
+		}
+	})
+	return is, err
 }
 
 // upset has everybody look at who answers now, as broken connections would.
@@ -101,54 +152,50 @@ func (w *World) upset() {
 type reign struct {
 	mu      sync.Mutex
 	leader  *voter
+	elected time.Time
 	planned time.Time // zero: not yet
-	longest time.Duration
 }
 
 func (w *World) leads(v *voter) {
 	w.reign.mu.Lock()
 	defer w.reign.mu.Unlock()
-	w.reign.leader, w.reign.planned = v, time.Time{}
+	w.reign.leader, w.reign.elected, w.reign.planned = v, time.Now(), time.Time{}
 }
 
-func (w *World) planned(took time.Duration) {
+func (w *World) planned(time.Duration) {
 	w.reign.mu.Lock()
 	defer w.reign.mu.Unlock()
-	w.reign.longest = max(w.reign.longest, took)
 	if w.reign.planned.IsZero() {
 		w.reign.planned = time.Now()
 	}
 }
 
-// KillLeader has the leader lose its power, with its etcd, and returns how long it took until another
-// one had planned. It needs three voters.
-func (w *World) KillLeader(ctx context.Context) (time.Duration, error) {
+// Takeover is how long it took from the loss of a leader until another was elected, and from then until
+// that one had made its first plan.
+type Takeover struct{ Elected, Planned time.Duration }
+
+// KillLeader has the leader lose its power, with its etcd. It needs three voters.
+func (w *World) KillLeader(ctx context.Context) (Takeover, error) {
+	if len(w.voters) < 3 {
+		return Takeover{}, errors.New("the other voters would be no majority")
+	}
 	w.reign.mu.Lock()
 	old := w.reign.leader
 	w.reign.mu.Unlock()
 	w.mu.Lock()
-	var left []*voter
-	for _, v := range w.voters {
-		if v != old {
-			left = append(left, v)
-		}
-	}
-	w.voters = left
+	w.voters = slices.DeleteFunc(w.voters, func(v *voter) bool { return v == old })
 	w.mu.Unlock()
-	if len(left) == 0 {
-		return 0, errors.New("there is no other voter")
-	}
 	began := time.Now()
 	old.crash()
 	for {
 		w.reign.mu.Lock()
-		leader, planned := w.reign.leader, w.reign.planned
+		leader, elected, planned := w.reign.leader, w.reign.elected, w.reign.planned
 		w.reign.mu.Unlock()
 		if leader != old && !planned.IsZero() {
-			return planned.Sub(began), nil
+			return Takeover{elected.Sub(began), planned.Sub(elected)}, nil
 		}
 		if err := backoff.Sleep(ctx, look); err != nil {
-			return 0, err
+			return Takeover{}, fmt.Errorf("wait for another leader: %w", err)
 		}
 	}
 }

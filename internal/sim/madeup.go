@@ -68,8 +68,8 @@ func MadeUp(servers, networkSize int) *catalog.State {
 // madeServer is the s-th of so many.
 func madeServer(meta *argonv1.Meta, s, servers int) *argonv1.Server {
 	return &argonv1.Server{
-		Meta: meta, Networks: true, Zone: fmt.Sprintf("rack-%d", s/RackOf(servers)),
-		Address: netip.AddrFrom4([4]byte{10, 0, byte(s >> 8), byte(s)}).String(), ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
+		Meta: meta, Networks: true, Renewals: true, Zone: fmt.Sprintf("rack-%d", s/RackOf(servers)),
+		Address: netip.AddrFrom4([4]byte{127, 10, byte(s >> 8), byte(s)}).String(), ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
 		Capacity: &argonv1.Resources{Cpus: 64, MemoryBytes: 256 << 30, DiskBytes: 16 << 40},
 	}
 }

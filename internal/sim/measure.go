@@ -7,11 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
+	"net/netip"
 	"path"
 	"runtime"
 	"runtime/pprof"
-	"strings"
 	"syscall"
 	"time"
 
@@ -19,6 +18,8 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // partLabel tells in a CPU profile whose work something is. Goroutines have the labels of who began
@@ -26,26 +27,29 @@ import (
 const partLabel = "part"
 
 // as does something, and whatever it begins, as a part of the simulation.
-func as(part string, do func()) {
-	pprof.Do(context.Background(), pprof.Labels(partLabel, part), func(context.Context) { do() })
+func as(ctx context.Context, part string, do func()) {
+	pprof.Do(ctx, pprof.Labels(partLabel, part), func(context.Context) { do() })
 }
 
 const (
 	votersPart  = "voters"
+	relaysPart  = "relays"
 	serversPart = "servers"
 )
 
 // Load is what a cluster costs while it runs.
 type Load struct {
-	// Voters is what etcd, the leader, and telling the others take, Servers what the made-up servers
-	// do with their clients, and Rest the collector of garbage and the like; in cores.
-	Voters, Servers, Rest float64
+	// Voters is what etcd and the leader take, with telling the others where no Relays do. Servers is what
+	// the made-up ones do with their clients, and Rest Go's scheduler and collector, for all; in cores.
+	Voters, Relays, Servers, Rest float64
 	// Process is all of it by the kernel's account.
 	Process float64
 	// Writes are those to the catalog, in a second; Keys are how many keys each kind of them changed,
 	// by what the keys have in common.
 	Writes float64
 	Keys   map[string]float64
+	// Profile is what the cores were counted by, for go tool pprof.
+	Profile []byte
 }
 
 // Measure looks on for so long.
@@ -66,6 +70,7 @@ func (w *World) Measure(ctx context.Context, d time.Duration) (Load, error) {
 	if err := errors.Join(err, errAfter); err != nil {
 		return Load{}, err
 	}
+	whole := profile.Bytes()
 	parts, err := cpuByPart(&profile)
 	if err != nil {
 		return Load{}, err
@@ -78,8 +83,42 @@ func (w *World) Measure(ctx context.Context, d time.Duration) (Load, error) {
 	for kind, n := range changed {
 		l.Keys[kind] = float64(n) / d.Seconds()
 	}
-	l.Voters, l.Servers, l.Rest = parts[votersPart].Seconds()/d.Seconds(), parts[serversPart].Seconds()/d.Seconds(), parts[""].Seconds()/d.Seconds()
+	cores := func(part string) float64 { return parts[part].Seconds() / d.Seconds() }
+	l.Voters, l.Relays, l.Servers, l.Rest = cores(votersPart), cores(relaysPart), cores(serversPart), cores("")
+	l.Profile = whole
 	return l, nil
+}
+
+// MeasureLeases is Measure while servers write nothing, and only renew their leases.
+func (w *World) MeasureLeases(ctx context.Context, d time.Duration) (Load, error) {
+	w.quiet.Store(true)
+	defer w.quiet.Store(false)
+	return w.Measure(ctx, d)
+}
+
+// Peers counts the other servers that a server sends to, for the one of fifty with the most: for the volumes that
+// it holds, and by what it makes of its networks.
+func (w *World) Peers() (volumes, networks int) {
+	st := w.firstVoter().view.State()
+	for i := 0; i < w.opts.Servers; i += max(1, w.opts.Servers/50) {
+		id, replicas, tunnels := ID("s", i), map[string]bool{}, map[netip.Addr]bool{}
+		for v := range st.VolumesOn(id) {
+			for _, on := range record.ReplicaServers(v) {
+				if v.GetAttachment().GetServerId() == id && on != id {
+					replicas[on] = true
+				}
+			}
+		}
+		for _, n := range layout.Of(st, id) {
+			for _, m := range n.Members {
+				if m.At.IsValid() {
+					tunnels[m.At] = true
+				}
+			}
+		}
+		volumes, networks = max(volumes, len(replicas)), max(networks, len(tunnels))
+	}
+	return volumes, networks
 }
 
 func (w *World) revision(ctx context.Context) (int64, error) {
@@ -129,42 +168,14 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// Heap is how much memory is in use, in bytes: by everything, and without the records that the made-up
-// servers hold. The second is by samples.
-func Heap() (all, voters int64) {
+// VoterHeap ends all that is made up, and says how much memory is still in use for each voter, in
+// bytes. Only Close may follow.
+func (w *World) VoterHeap() int64 {
+	w.endServers()
 	runtime.GC()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	var samples []runtime.MemProfileRecord
-	for n, ok := runtime.MemProfile(nil, false); !ok; n, ok = runtime.MemProfile(samples, false) {
-		samples = make([]runtime.MemProfileRecord, n+n/10+50)
-	}
-	var sum, theirs float64
-	for _, s := range samples {
-		if s.InUseObjects() <= 0 {
-			continue
-		}
-		size, objects := float64(s.InUseBytes()), float64(s.InUseObjects())
-		size /= 1 - math.Exp(-size/objects/float64(runtime.MemProfileRate)) // small ones are sampled less often
-		if sum += size; toldTo(s.Stack()) {
-			theirs += size
-		}
-	}
-	return int64(m.HeapAlloc), int64(float64(m.HeapAlloc) * (1 - theirs/max(sum, 1)))
-}
-
-// toldTo reports whether something was made by a made-up server when it was told records.
-func toldTo(stack []uintptr) bool {
-	frames := runtime.CallersFrames(stack)
-	for {
-		f, more := frames.Next()
-		if strings.HasSuffix(f.Function, "sim.(*told).Send") {
-			return true
-		}
-		if !more {
-			return false
-		}
-	}
+	return int64(m.HeapAlloc+m.StackInuse) / int64(len(w.voters))
 }
 
 // The fields that matter of a profile (profile.proto of github.com/google/pprof).

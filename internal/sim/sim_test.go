@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -27,16 +28,7 @@ func TestFaults(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute) // a hang, not a measure
 	defer cancel()
 	const servers = 20
-	w, err := Start(ctx, Options{
-		Dir: t.TempDir(), Network: fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256)), Servers: servers, Voters: 3,
-		Settings:  &argonv1.Settings{ReplicaGrace: durationpb.New(4 * time.Second)},
-		Heartbeat: 150 * time.Millisecond, Election: 1500 * time.Millisecond,
-		Log: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError})),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer w.Close()
+	w := start(ctx, t, Options{Servers: servers, Agents: servers / 2, Settings: &argonv1.Settings{ReplicaGrace: durationpb.New(4 * time.Second)}})
 	until := func(what string, good func(Tally) bool) {
 		t.Helper()
 		if _, err := w.Until(ctx, what, good); err != nil {
@@ -71,12 +63,17 @@ func TestFaults(t *testing.T) {
 	w.Cut(half...)
 	_ = backoff.Sleep(ctx, 5*time.Second) // longer than the lease
 	w.Restore(append(half, lost...)...)
-	until("all is well again", Tally.Well)
+	if err := w.AtRest(ctx); err != nil {
+		t.Fatal(err)
+	}
 	run := w.Begun()
 	for i := range servers / 10 {
 		if err := w.Restart(ctx, ID("s", i), ID("s", i+servers/2)); err != nil {
 			t.Fatal(err)
 		}
+	}
+	if err := errors.Join(w.Join(ctx, 30), w.AtRest(ctx)); err != nil {
+		t.Fatal(err)
 	}
 	if n := w.Begun() - run; n > 0 {
 		t.Errorf("daemons were restarted, and %d machines with them", n)
@@ -84,4 +81,35 @@ func TestFaults(t *testing.T) {
 	if err := w.Check(); err != nil {
 		t.Error(err)
 	}
+}
+
+// The loss of the leader, whose etcd leads too, stops no guest: also where there are more servers than
+// the other voters hand renewals on for.
+func TestLeaderIsLost(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // a hang, not a measure
+	defer cancel()
+	w := start(ctx, t, Options{Servers: 4, Settings: &argonv1.Settings{Lease: durationpb.New(12 * time.Second), Balance: argonv1.Balance_BALANCE_OFF}})
+	if err := w.Join(ctx, 120); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := w.KillLeader(ctx); err != nil { // which takes longer than a lease
+		t.Fatal(err)
+	}
+	if n := w.Lapses(); n > 0 {
+		t.Errorf("%d servers had to stop their guests", n)
+	}
+}
+
+// start makes a world with three voters.
+func start(ctx context.Context, t *testing.T, o Options) *World {
+	t.Helper()
+	o.Dir, o.Network, o.Voters = t.TempDir(), fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256)), 3
+	o.Heartbeat, o.Election = 150*time.Millisecond, 1500*time.Millisecond
+	o.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
+	w, err := Start(ctx, o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(w.Close)
+	return w
 }

@@ -51,10 +51,8 @@ func (w *World) newVoter(ctx context.Context) (*voter, error) {
 	if n == 1 {
 		_, err = member.Init(ctx, &argonv1.InitRequest{ClusterName: "sim", ServerName: name, Witness: true, Settings: w.opts.Settings})
 	} else {
-		first := w.voters[0].member
-		var token string
-		if token, _, err = first.CreateToken(ctx, 1, time.Hour); err == nil {
-			at, _ := first.Address()
+		var at, token string
+		if at, token, err = w.Invite(ctx, 1); err == nil {
 			_, err = member.Join(ctx, &argonv1.JoinRequest{Address: at, Token: token, ServerName: name, Witness: true})
 		}
 	}
@@ -76,10 +74,11 @@ func (v *voter) run(w *World, address string) error {
 	}
 	mux := http.NewServeMux()
 	mux.Handle(argonv1connect.NewClusterServiceHandler(admission{member: v.member}))
-	api := &http.Server{Handler: mux, ReadHeaderTimeout: time.Minute, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0)}
+	mux.Handle(argonv1connect.NewCatalogServiceHandler(telling{v.view}))
+	api := &http.Server{Handler: withCaller(mux), ReadHeaderTimeout: time.Minute, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0)}
 	v.loops.Go(func() { <-ctx.Done(); _ = api.Close() })
 	v.loops.Go(func() {
-		_ = api.Serve(tls.NewListener(listener, v.member.ServerTLS(tls.VerifyClientCertIfGiven, "http/1.1")))
+		_ = api.Serve(tls.NewListener(listener, v.member.ServerTLS(tls.VerifyClientCertIfGiven, "h2")))
 	})
 	seated, stand := context.WithCancel(ctx)
 	stood := make(chan struct{})
@@ -110,6 +109,9 @@ func (w *World) lead(ctx context.Context, v *voter) error {
 		return ctx.Err()
 	}
 	w.leads(v)
+	var beside sync.WaitGroup
+	defer beside.Wait()
+	beside.Go(func() { _ = v.member.LeadRelays(ctx, v.view) })
 	return controller.Run(ctx, controller.Options{
 		ServerID: v.member.ID(), Store: v.member.Store(), Observer: v.observer, Planned: w.planned, Log: w.opts.Log,
 	})
@@ -122,7 +124,8 @@ func (v *voter) endLoops() {
 
 // crash ends it as a power cut does: nobody is told.
 func (v *voter) crash() {
-	v.unseat()          // it would start its etcd again
+	v.unseat() // it would start its etcd again
+	v.member.Crash()
 	_ = v.member.Stop() // first: it can't resign
 	v.endLoops()
 }
@@ -141,6 +144,22 @@ func (a admission) Admit(ctx context.Context, req *connect.Request[argonv1.Admit
 	return connect.NewResponse(res), nil
 }
 
+// telling is the part of the API that a real server needs once it has joined.
+type telling struct{ view *catalog.View }
+
+type callerKey struct{}
+
+func withCaller(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		who, _ := cluster.PeerIdentity(*r.TLS) // one that joins is nobody yet
+		h.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, who.ID)))
+	})
+}
+
+func (t telling) FollowCatalog(ctx context.Context, s *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
+	return t.view.Serve(ctx, ctx.Value(callerKey{}).(string), s, s)
+}
+
 // formVoters waits until all voters vote, and have everything.
 func (w *World) formVoters(ctx context.Context) error {
 	for range w.opts.Voters {
@@ -153,16 +172,8 @@ func (w *World) formVoters(ctx context.Context) error {
 		}
 	}
 	for {
-		if st := w.voters[0].view.State(); st != nil {
-			voting := 0
-			for s := range st.Servers.Values() {
-				if s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER {
-					voting++
-				}
-			}
-			if voting == w.opts.Voters {
-				return nil
-			}
+		if st := w.voters[0].view.State(); st != nil && len(st.Voters()) == w.opts.Voters {
+			return nil
 		}
 		if err := backoff.Sleep(ctx, look); err != nil {
 			return errors.Join(errors.New("the voters don't come to vote"), err)

@@ -8,9 +8,11 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net"
+	"runtime/pprof"
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -29,6 +31,8 @@ type Options struct {
 	Network string
 	// Servers are the made-up ones, Voters the real ones beside them: 1 or 3.
 	Servers, Voters int
+	// Agents is how many of the servers run the real agent, evenly among them; the others have stand-ins.
+	Agents int
 	// Settings are the cluster's. Nothing is scrubbed.
 	Settings *argonv1.Settings
 	// Heartbeat and Election are as in cluster.Options.
@@ -60,9 +64,15 @@ type World struct {
 	end     context.CancelFunc
 
 	clients []*clientv3.Client
-	guests  guests
-	watch   *watch
-	reign   reign
+	// relayed is what the relays hold; nil: there are none. relaying runs it.
+	relayed  *catalog.View
+	relaying sync.WaitGroup
+	// quiet: servers write nothing by themselves.
+	quiet  atomic.Bool
+	lapses atomic.Int64
+	guests guests
+	watch  *watch
+	reign  reign
 
 	mu      sync.RWMutex
 	voters  []*voter
@@ -77,7 +87,7 @@ func Start(ctx context.Context, o Options) (*World, error) {
 	o.Settings.ScrubOff = true
 	w := &World{opts: o, filled: make(chan struct{}), servers: map[string]*server{}, guests: guests{at: map[string]*server{}}}
 	w.settled, w.settle = context.WithCancel(context.Background())
-	w.running, w.end = context.WithCancel(context.Background())
+	w.running, w.end = context.WithCancel(pprof.WithLabels(context.Background(), pprof.Labels(partLabel, serversPart)))
 	if err := w.begin(ctx); err != nil {
 		w.Close()
 		return nil, err
@@ -91,7 +101,7 @@ func (w *World) begin(ctx context.Context) error {
 		w.opts.Log.Info("made up", "what", what, "after", time.Since(began))
 	}
 	var err error
-	as(votersPart, func() { err = w.formVoters(ctx) })
+	as(ctx, votersPart, func() { err = w.formVoters(ctx) })
 	if err != nil {
 		return err
 	}
@@ -102,41 +112,80 @@ func (w *World) begin(ctx context.Context) error {
 		return err
 	}
 	step("records")
-	for id := range st.Servers.All() {
-		if _, err := w.add(id); err != nil {
+	for i := range w.opts.Servers {
+		s, err := w.add(ID("s", i), st, i*w.opts.Agents%w.opts.Servers < w.opts.Agents)
+		if err != nil {
 			return err
 		}
-	}
-	for m := range st.Machines.Values() { // they run already
-		id := m.GetMeta().GetId()
-		s := w.servers[m.GetAssignment().GetServerId()]
-		s.guests[id], w.guests.at[id] = m.GetAssignment().GetEpoch(), s
 		s.until.Store(int64(boottime.Now() + time.Hour)) // as if it had a lease
 	}
 	if err := w.tellVolumes(ctx, st); err != nil {
 		return err
 	}
 	step("volumes' status")
-	w.watch = startWatch(w)
+	if err := w.startRelays(ctx); err != nil {
+		return err
+	}
+	step("relays")
+	as(ctx, serversPart, func() { w.watch = startWatch(w) })
 	for _, s := range w.servers { // nobody is to take those for lost that come up a moment later
 		s.up.Store(true)
 	}
-	started := 0
 	for ids := range slices.Chunk(slices.Sorted(maps.Keys(w.servers)), atOnce) {
-		as(serversPart, func() {
+		as(w.running, serversPart, func() {
 			for _, id := range ids {
 				w.servers[id].start()
 			}
 		})
-		started += len(ids)
-		if err := w.allLive(ctx, started); err != nil {
+		if err := w.allLive(ctx, ids); err != nil {
 			return err
 		}
 	}
 	step("leases")
 	close(w.filled)
-	_, err = w.Until(ctx, "all is at rest", Tally.Well)
-	return err
+	return w.AtRest(ctx)
+}
+
+// startRelays has the first servers be relays, as in a cluster that has grown for a while.
+func (w *World) startRelays(ctx context.Context) error {
+	var ids []string
+	for i := range catalog.RelaysWanted(w.opts.Servers + w.opts.Voters) {
+		ids = append(ids, ID("s", i))
+		w.servers[ID("s", i)].life.Store(&w.running)
+	}
+	if len(ids) > 0 {
+		if _, err := w.store().ChangeCluster(ctx, func(c *argonv1.Cluster) { c.RelayIds = ids }); err != nil {
+			return err
+		}
+		w.relayed = catalog.NewView(w.servers[ids[0]].store, w.opts.Log)
+		as(ctx, relaysPart, func() { w.relaying.Go(func() { _ = w.relayed.Run(w.running) }) })
+		if err := w.relayed.Sync(ctx); err != nil {
+			return err
+		}
+	}
+	return w.firstVoter().view.Sync(ctx)
+}
+
+// AtRest waits until all is well by the records, and each machine's guest runs where they say.
+func (w *World) AtRest(ctx context.Context) error {
+	for {
+		if _, err := w.Until(ctx, "all is at rest", Tally.Well); err != nil {
+			return err
+		}
+		forgotten := ""
+		for id, m := range w.firstVoter().view.State().Machines.All() {
+			if s := w.server(m.GetAssignment().GetServerId()); s == nil || !s.runs(id) {
+				forgotten = id
+				break
+			}
+		}
+		if forgotten == "" {
+			return nil
+		}
+		if err := backoff.Sleep(ctx, 10*look); err != nil {
+			return fmt.Errorf("machine %s has no guest: %w", forgotten, err)
+		}
+	}
 }
 
 // tellVolumes writes what the volumes' holders see.
@@ -155,13 +204,13 @@ func (w *World) tellVolumes(ctx context.Context, st *catalog.State) error {
 	return nil
 }
 
-// add makes a server that is not started yet.
-func (w *World) add(id string) (*server, error) {
+// add makes a server that is not started yet, with what a state has on it.
+func (w *World) add(id string, st *catalog.State, realAgent bool) (*server, error) {
 	n := len(w.servers)
 	if n/sharing >= len(w.clients) {
 		var cli *clientv3.Client
 		var err error
-		as(serversPart, func() { cli, err = w.anyVoter().member.NewClient() })
+		as(w.running, serversPart, func() { cli, err = w.anyVoter().member.NewClient() })
 		if err != nil {
 			return nil, err
 		}
@@ -173,9 +222,11 @@ func (w *World) add(id string) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &server{
-		w: w, id: id, cli: cli, store: store, nudge: make(chan struct{}, 1),
-		guests: map[string]uint64{}, busy: map[string]bool{},
+	s := &server{w: w, id: id, cli: cli, store: store, nudge: make(chan struct{}, 1)}
+	if realAgent {
+		s.actor = newHost(s, st)
+	} else {
+		s.actor = newStandIn(s, st)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -192,38 +243,20 @@ func (w *World) endpoints() (urls []string) {
 	return urls
 }
 
-// allLive waits until so many servers have their lease, in a voter's eyes.
-func (w *World) allLive(ctx context.Context, servers int) error {
-	for {
-		st, live := w.anyVoter().view.State(), 0
-		for id := range st.Leases.All() {
-			if w.reaches(id) {
-				live++
+// allLive waits until servers have their leases, in a voter's eyes, and have been told the catalog.
+func (w *World) allLive(ctx context.Context, ids []string) error {
+	for _, id := range ids {
+		for !w.firstVoter().view.State().Leases.Has(id) || !w.servers[id].actor.informed() {
+			if err := backoff.Sleep(ctx, look); err != nil {
+				return fmt.Errorf("wait for server %s to come up: %w", id, err)
 			}
 		}
-		if live == servers {
-			return nil
-		}
-		if err := backoff.Sleep(ctx, look); err != nil {
-			return fmt.Errorf("%d of %d servers have a lease: %w", live, servers, err)
-		}
 	}
+	return nil
 }
 
-// up is how many servers run.
-func (w *World) up() (n int) {
-	w.mu.RLock()
-	defer w.mu.RUnlock()
-	for _, s := range w.servers {
-		if s.up.Load() {
-			n++
-		}
-	}
-	return n
-}
-
-// Close ends everything.
-func (w *World) Close() {
+// endServers ends all that is made up.
+func (w *World) endServers() {
 	w.end()
 	if w.watch != nil {
 		w.watch.loop.Wait()
@@ -231,9 +264,16 @@ func (w *World) Close() {
 	for _, s := range w.servers {
 		s.loops.Wait()
 	}
+	w.relaying.Wait()
 	for _, cli := range w.clients {
 		_ = cli.Close()
 	}
+	w.servers, w.clients, w.relayed, w.guests.at = nil, nil, nil, nil
+}
+
+// Close ends everything.
+func (w *World) Close() {
+	w.endServers()
 	for _, v := range w.voters {
 		v.endLoops()
 	}
@@ -259,11 +299,25 @@ func (w *World) firstVoter() *voter {
 	return w.voters[0]
 }
 
-// reaches reports whether a server answers others.
-func (w *World) reaches(serverID string) bool {
+// voter is the one of an id if it runs, and server the made-up one; nil if there is none.
+func (w *World) voter(id string) *voter {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
-	s := w.servers[serverID]
+	if i := slices.IndexFunc(w.voters, func(v *voter) bool { return v.member.ID() == id }); i >= 0 {
+		return w.voters[i]
+	}
+	return nil
+}
+
+func (w *World) server(id string) *server {
+	w.mu.RLock()
+	defer w.mu.RUnlock()
+	return w.servers[id]
+}
+
+// reaches reports whether a server answers others.
+func (w *World) reaches(serverID string) bool {
+	s := w.server(serverID)
 	return s != nil && s.up.Load()
 }
 
@@ -287,11 +341,22 @@ func (g *guests) begin(s *server, machineID string) {
 	g.begun++
 }
 
-// Begun counts the guests that were started, since those that were there from the beginning.
+// Begun counts the guests that were ever started.
 func (w *World) Begun() int {
 	w.guests.mu.Lock()
 	defer w.guests.mu.Unlock()
 	return w.guests.begun
+}
+
+// Lapses counts how often a server that was not killed has lost its right to run guests.
+func (w *World) Lapses() int {
+	n := int(w.lapses.Load())
+	for _, s := range w.servers {
+		if s.until.Load() != 0 && !s.mayRun() {
+			n++
+		}
+	}
+	return n
 }
 
 // Check is what must hold all the while: no machine ran on two servers at once.

@@ -30,7 +30,9 @@ type FollowCatalogRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision int64                  `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The volumes that users of the server want, beside those that concern it anyway.
-	VolumeIds     []string `protobuf:"bytes,2,rep,name=volume_ids,json=volumeIds,proto3" json:"volume_ids,omitempty"`
+	VolumeIds []string `protobuf:"bytes,2,rep,name=volume_ids,json=volumeIds,proto3" json:"volume_ids,omitempty"`
+	// Of the first one: the records of servers that the caller has already. Absent: none.
+	KnownServers  *KnownServers `protobuf:"bytes,3,opt,name=known_servers,json=knownServers,proto3" json:"known_servers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -79,6 +81,66 @@ func (x *FollowCatalogRequest) GetVolumeIds() []string {
 	return nil
 }
 
+func (x *FollowCatalogRequest) GetKnownServers() *KnownServers {
+	if x != nil {
+		return x.KnownServers
+	}
+	return nil
+}
+
+// KnownServers are all servers that there were at a revision.
+type KnownServers struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Revision      int64                  `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Count         uint32                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KnownServers) Reset() {
+	*x = KnownServers{}
+	mi := &file_argon_v1_catalog_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KnownServers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KnownServers) ProtoMessage() {}
+
+func (x *KnownServers) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_catalog_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KnownServers.ProtoReflect.Descriptor instead.
+func (*KnownServers) Descriptor() ([]byte, []int) {
+	return file_argon_v1_catalog_service_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *KnownServers) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *KnownServers) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
 type FollowCatalogResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Everything that concerns the server and was written up to it has been told.
@@ -91,14 +153,16 @@ type FollowCatalogResponse struct {
 	// The catalog takes nothing that makes it larger.
 	Full bool `protobuf:"varint,5,opt,name=full,proto3" json:"full,omitempty"`
 	// For how long the server that answers has heard nothing of the catalog itself.
-	Behind        *durationpb.Duration `protobuf:"bytes,6,opt,name=behind,proto3" json:"behind,omitempty"`
+	Behind *durationpb.Duration `protobuf:"bytes,6,opt,name=behind,proto3" json:"behind,omitempty"`
+	// Of the first one: the known servers are all still there, and are told only if they changed.
+	ServersKept   bool `protobuf:"varint,7,opt,name=servers_kept,json=serversKept,proto3" json:"servers_kept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FollowCatalogResponse) Reset() {
 	*x = FollowCatalogResponse{}
-	mi := &file_argon_v1_catalog_service_proto_msgTypes[1]
+	mi := &file_argon_v1_catalog_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -110,7 +174,7 @@ func (x *FollowCatalogResponse) String() string {
 func (*FollowCatalogResponse) ProtoMessage() {}
 
 func (x *FollowCatalogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_catalog_service_proto_msgTypes[1]
+	mi := &file_argon_v1_catalog_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -123,7 +187,7 @@ func (x *FollowCatalogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowCatalogResponse.ProtoReflect.Descriptor instead.
 func (*FollowCatalogResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_catalog_service_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_catalog_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *FollowCatalogResponse) GetRevision() int64 {
@@ -168,6 +232,13 @@ func (x *FollowCatalogResponse) GetBehind() *durationpb.Duration {
 	return nil
 }
 
+func (x *FollowCatalogResponse) GetServersKept() bool {
+	if x != nil {
+		return x.ServersKept
+	}
+	return false
+}
+
 // CatalogRecord is one that is new or has changed, or that does not concern the
 // server any more.
 type CatalogRecord struct {
@@ -182,7 +253,7 @@ type CatalogRecord struct {
 
 func (x *CatalogRecord) Reset() {
 	*x = CatalogRecord{}
-	mi := &file_argon_v1_catalog_service_proto_msgTypes[2]
+	mi := &file_argon_v1_catalog_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -194,7 +265,7 @@ func (x *CatalogRecord) String() string {
 func (*CatalogRecord) ProtoMessage() {}
 
 func (x *CatalogRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_catalog_service_proto_msgTypes[2]
+	mi := &file_argon_v1_catalog_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -207,7 +278,7 @@ func (x *CatalogRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CatalogRecord.ProtoReflect.Descriptor instead.
 func (*CatalogRecord) Descriptor() ([]byte, []int) {
-	return file_argon_v1_catalog_service_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_catalog_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CatalogRecord) GetKind() string {
@@ -235,18 +306,23 @@ var File_argon_v1_catalog_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_catalog_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/catalog_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x1egoogle/protobuf/duration.proto\"Q\n" +
+	"\x1eargon/v1/catalog_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x1egoogle/protobuf/duration.proto\"\x8e\x01\n" +
 	"\x14FollowCatalogRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x1d\n" +
 	"\n" +
-	"volume_ids\x18\x02 \x03(\tR\tvolumeIds\"\xee\x01\n" +
+	"volume_ids\x18\x02 \x03(\tR\tvolumeIds\x12;\n" +
+	"\rknown_servers\x18\x03 \x01(\v2\x16.argon.v1.KnownServersR\fknownServers\"@\n" +
+	"\fKnownServers\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\rR\x05count\"\x91\x02\n" +
 	"\x15FollowCatalogResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x121\n" +
 	"\arecords\x18\x02 \x03(\v2\x17.argon.v1.CatalogRecordR\arecords\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12+\n" +
 	"\acluster\x18\x04 \x01(\v2\x11.argon.v1.ClusterR\acluster\x12\x12\n" +
 	"\x04full\x18\x05 \x01(\bR\x04full\x121\n" +
-	"\x06behind\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x06behind\"X\n" +
+	"\x06behind\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x06behind\x12!\n" +
+	"\fservers_kept\x18\a \x01(\bR\vserversKept\"X\n" +
 	"\rCatalogRecord\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x19\n" +
@@ -267,25 +343,27 @@ func file_argon_v1_catalog_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_catalog_service_proto_rawDescData
 }
 
-var file_argon_v1_catalog_service_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_argon_v1_catalog_service_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_argon_v1_catalog_service_proto_goTypes = []any{
 	(*FollowCatalogRequest)(nil),  // 0: argon.v1.FollowCatalogRequest
-	(*FollowCatalogResponse)(nil), // 1: argon.v1.FollowCatalogResponse
-	(*CatalogRecord)(nil),         // 2: argon.v1.CatalogRecord
-	(*Cluster)(nil),               // 3: argon.v1.Cluster
-	(*durationpb.Duration)(nil),   // 4: google.protobuf.Duration
+	(*KnownServers)(nil),          // 1: argon.v1.KnownServers
+	(*FollowCatalogResponse)(nil), // 2: argon.v1.FollowCatalogResponse
+	(*CatalogRecord)(nil),         // 3: argon.v1.CatalogRecord
+	(*Cluster)(nil),               // 4: argon.v1.Cluster
+	(*durationpb.Duration)(nil),   // 5: google.protobuf.Duration
 }
 var file_argon_v1_catalog_service_proto_depIdxs = []int32{
-	2, // 0: argon.v1.FollowCatalogResponse.records:type_name -> argon.v1.CatalogRecord
-	3, // 1: argon.v1.FollowCatalogResponse.cluster:type_name -> argon.v1.Cluster
-	4, // 2: argon.v1.FollowCatalogResponse.behind:type_name -> google.protobuf.Duration
-	0, // 3: argon.v1.CatalogService.FollowCatalog:input_type -> argon.v1.FollowCatalogRequest
-	1, // 4: argon.v1.CatalogService.FollowCatalog:output_type -> argon.v1.FollowCatalogResponse
-	4, // [4:5] is the sub-list for method output_type
-	3, // [3:4] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	1, // 0: argon.v1.FollowCatalogRequest.known_servers:type_name -> argon.v1.KnownServers
+	3, // 1: argon.v1.FollowCatalogResponse.records:type_name -> argon.v1.CatalogRecord
+	4, // 2: argon.v1.FollowCatalogResponse.cluster:type_name -> argon.v1.Cluster
+	5, // 3: argon.v1.FollowCatalogResponse.behind:type_name -> google.protobuf.Duration
+	0, // 4: argon.v1.CatalogService.FollowCatalog:input_type -> argon.v1.FollowCatalogRequest
+	2, // 5: argon.v1.CatalogService.FollowCatalog:output_type -> argon.v1.FollowCatalogResponse
+	5, // [5:6] is the sub-list for method output_type
+	4, // [4:5] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_catalog_service_proto_init() }
@@ -294,14 +372,14 @@ func file_argon_v1_catalog_service_proto_init() {
 		return
 	}
 	file_argon_v1_cluster_proto_init()
-	file_argon_v1_catalog_service_proto_msgTypes[2].OneofWrappers = []any{}
+	file_argon_v1_catalog_service_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_catalog_service_proto_rawDesc), len(file_argon_v1_catalog_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -118,8 +118,11 @@ type Cluster struct {
 	Balancing *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=balancing,proto3" json:"balancing,omitempty"`
 	// The change of the authority that is under way; absent: there is none.
 	AuthorityChange *AuthorityChange `protobuf:"bytes,51,opt,name=authority_change,json=authorityChange,proto3" json:"authority_change,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The servers that tell the others the catalog in the voters' place. The leader chooses them;
+	// a cluster of less than some hundred servers has none.
+	RelayIds      []string `protobuf:"bytes,60,rep,name=relay_ids,json=relayIds,proto3" json:"relay_ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Cluster) Reset() {
@@ -267,6 +270,13 @@ func (x *Cluster) GetBalancing() *timestamppb.Timestamp {
 func (x *Cluster) GetAuthorityChange() *AuthorityChange {
 	if x != nil {
 		return x.AuthorityChange
+	}
+	return nil
+}
+
+func (x *Cluster) GetRelayIds() []string {
+	if x != nil {
+		return x.RelayIds
 	}
 	return nil
 }
@@ -821,7 +831,7 @@ var File_argon_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xac\x06\n" +
+	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc9\x06\n" +
 	"\aCluster\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
@@ -840,7 +850,8 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\x18forgotten_secret_key_ids\x18\x16 \x03(\tR\x15forgottenSecretKeyIds\x12D\n" +
 	"\x12programs_authority\x18\x17 \x01(\v2\x15.argon.v1.SecretValueR\x11programsAuthority\x128\n" +
 	"\tbalancing\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\tbalancing\x12D\n" +
-	"\x10authority_change\x183 \x01(\v2\x19.argon.v1.AuthorityChangeR\x0fauthorityChange\"\x9c\x01\n" +
+	"\x10authority_change\x183 \x01(\v2\x19.argon.v1.AuthorityChangeR\x0fauthorityChange\x12\x1b\n" +
+	"\trelay_ids\x18< \x03(\tR\brelayIds\"\x9c\x01\n" +
 	"\x0fAuthorityChange\x124\n" +
 	"\astarted\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x127\n" +
 	"\x18other_ca_certificate_pem\x18\x02 \x01(\tR\x15otherCaCertificatePem\x12\x1a\n" +

@@ -319,7 +319,9 @@ type ServerView struct {
 	// What its removal by force would cost; one line each.
 	RemovalCosts []string `protobuf:"bytes,7,rep,name=removal_costs,json=removalCosts,proto3" json:"removal_costs,omitempty"`
 	// What is on its disk, as it measured it.
-	Usage         *Usage `protobuf:"bytes,8,opt,name=usage,proto3" json:"usage,omitempty"`
+	Usage *Usage `protobuf:"bytes,8,opt,name=usage,proto3" json:"usage,omitempty"`
+	// It tells others the catalog (Cluster.relay_ids).
+	Relay         bool `protobuf:"varint,9,opt,name=relay,proto3" json:"relay,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -408,6 +410,13 @@ func (x *ServerView) GetUsage() *Usage {
 		return x.Usage
 	}
 	return nil
+}
+
+func (x *ServerView) GetRelay() bool {
+	if x != nil {
+		return x.Relay
+	}
+	return false
 }
 
 // Whereabouts is where a server is reached.
@@ -1585,7 +1594,7 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x10DiagnoseResponse\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"\x9f\x02\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xb5\x02\n" +
 	"\n" +
 	"ServerView\x12(\n" +
 	"\x06server\x18\x01 \x01(\v2\x10.argon.v1.ServerR\x06server\x12\x14\n" +
@@ -1595,7 +1604,8 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\tallocated\x18\x05 \x01(\v2\x13.argon.v1.ResourcesR\tallocated\x12\x1a\n" +
 	"\bdraining\x18\x06 \x03(\tR\bdraining\x12#\n" +
 	"\rremoval_costs\x18\a \x03(\tR\fremovalCosts\x12%\n" +
-	"\x05usage\x18\b \x01(\v2\x0f.argon.v1.UsageR\x05usage\"\xe0\x01\n" +
+	"\x05usage\x18\b \x01(\v2\x0f.argon.v1.UsageR\x05usage\x12\x14\n" +
+	"\x05relay\x18\t \x01(\bR\x05relay\"\xe0\x01\n" +
 	"\vWhereabouts\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +

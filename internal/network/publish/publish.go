@@ -102,11 +102,11 @@ func Publications(st *catalog.State) []network.Publication {
 	if st == nil {
 		return nil
 	}
-	for id, m := range st.Machines.All() {
+	for m := range st.MachinesPublished() {
 		for _, p := range m.GetSpec().GetPorts() {
 			all = append(all, network.Publication{
 				Port:      uint16(p.GetClusterPort()),
-				Target:    network.Target{MachineID: id, GuestPort: uint16(p.GetGuestPort()), UDP: p.GetUdp()},
+				Target:    network.Target{MachineID: m.GetMeta().GetId(), GuestPort: uint16(p.GetGuestPort()), UDP: p.GetUdp()},
 				Machine:   m.GetMeta().GetName(),
 				ServerID:  m.GetAssignment().GetServerId(),
 				Placement: m.GetAssignment().GetEpoch(),

@@ -1,0 +1,57 @@
+package catalog
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// thousand are so many servers, of which 0, 1 and 2 vote.
+func thousand(relays ...string) *State {
+	st := NewState()
+	st.Cluster = &argonv1.Cluster{RelayIds: relays}
+	for i := range 1000 {
+		s := &argonv1.Server{Meta: &argonv1.Meta{Id: fmt.Sprint(i)}}
+		if i < 3 {
+			s.VoterRole = argonv1.VoterRole_VOTER_ROLE_VOTER
+		}
+		st.Servers.Put(fmt.Sprint(i), s)
+	}
+	return st
+}
+
+func TestTellersShareEvenly(t *testing.T) {
+	for name, c := range map[string]struct{ relays, failed, want []string }{
+		"no relays":      {want: []string{"0", "1", "2"}},
+		"too few relays": {relays: []string{"7"}, want: []string{"0", "1", "2", "7"}},
+		"relays":         {relays: []string{"7", "8", "9"}, want: []string{"7", "8", "9"}},
+		"one has failed": {relays: []string{"7", "8", "9"}, failed: []string{"8"}, want: []string{"7", "9"}},
+		"all have":       {relays: []string{"7", "8"}, failed: []string{"7", "8"}, want: []string{"0", "1", "2"}},
+	} {
+		st, now, told := thousand(c.relays...), time.Now(), map[string]int{}
+		for i := 100; i < 1000; i++ {
+			tellers := Tellers{ServerID: fmt.Sprint(i)}
+			for _, id := range c.failed {
+				tellers.Failed(id, now)
+			}
+			told[tellers.Choose(st, now).GetMeta().GetId()]++
+		}
+		if len(told) != len(c.want) || slices.ContainsFunc(c.want, func(id string) bool { return told[id] < 750/len(c.want) }) {
+			t.Errorf("%s: of 900 they tell %v", name, told)
+		}
+	}
+}
+
+func TestFollowerGoesToANewRelay(t *testing.T) {
+	tellers, now, relayed := Tellers{ServerID: "500"}, time.Now(), thousand("7", "8")
+	voter := tellers.Choose(thousand(), now).GetMeta().GetId()
+	if tellers.Leaves(relayed, voter, now) || !tellers.Leaves(relayed, voter, now.Add(reconsider)) {
+		t.Error("it leaves its voter at once, as all others would, or never")
+	}
+	if relay := tellers.Choose(relayed, now).GetMeta().GetId(); tellers.Leaves(relayed, relay, now.Add(time.Hour)) {
+		t.Error("it leaves its relay")
+	}
+}

@@ -1,0 +1,83 @@
+package cluster
+
+import (
+	"context"
+	"io"
+	"sync/atomic"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+)
+
+// This file steers the renewals of a large cluster to the voter whose etcd leads. Any other one hands
+// each of them on by an HTTP request of its own, and makes a TLS connection for each that is under way
+// at the same time: after an election, thousands.
+
+const (
+	// renewalKey marks the stream on which a server renews its lease, with whether it has time to look
+	// for the leader.
+	renewalKey          = "argon-renewal"
+	unhurried, inAHurry = "unhurried", "in-a-hurry"
+	// handedOn is for how many servers a voter hands renewals on without sending any away, and how many
+	// renewals it has under way at once.
+	handedOn = 32
+	// hurriedRenewals is how many it hands on for a server in a hurry, whose link to the leader may be cut.
+	hurriedRenewals = 10
+)
+
+// steering is one voter's. Safe for concurrent use.
+type steering struct {
+	leads   func() bool
+	streams atomic.Int64
+	turns   chan struct{}
+}
+
+func newSteering(leads func() bool) *steering {
+	return &steering{leads: leads, turns: make(chan struct{}, handedOn)}
+}
+
+// stream is a grpc.StreamServerInterceptor.
+func (s *steering) stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	mark := metadata.ValueFromIncomingContext(ss.Context(), renewalKey)
+	if len(mark) == 0 {
+		return handler(srv, ss)
+	}
+	r := &steered{ServerStream: ss, steering: s}
+	if mark[0] == inAHurry {
+		r.owed = hurriedRenewals
+	}
+	s.streams.Add(1)
+	defer s.streams.Add(-1)
+	return handler(srv, r)
+}
+
+// steered is one server's stream of renewals. etcd receives and sends on it by turns.
+type steered struct {
+	grpc.ServerStream
+	*steering
+	// owed is how many more are handed on in any case.
+	owed int
+	// keepsTurn undoes that the turn ends with the stream; nil: it has none.
+	keepsTurn func() bool
+}
+
+// RecvMsg implements grpc.ServerStream. Where it ends the stream, the server asks the next voter.
+func (r *steered) RecvMsg(m any) error {
+	if r.keepsTurn != nil && r.keepsTurn() {
+		<-r.turns
+	}
+	r.keepsTurn = nil
+	if err := r.ServerStream.RecvMsg(m); err != nil || r.leads() {
+		return err
+	}
+	if r.owed--; r.owed < 0 && r.streams.Load() > handedOn {
+		return io.EOF
+	}
+	select {
+	case r.turns <- struct{}{}:
+		r.keepsTurn = context.AfterFunc(r.Context(), func() { <-r.turns })
+		return nil
+	case <-r.Context().Done():
+		return io.EOF
+	}
+}

@@ -1,0 +1,202 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/boottime"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/fake"
+	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+)
+
+// host is a server with the real agent, view and gate, over guests and disks that are entries in
+// tables. Those outlive a run of the agent.
+type host struct {
+	*server
+	guests   fake.Hypervisor
+	replicas replicas
+	view     *catalog.View // of the last run
+
+	mu   sync.Mutex
+	held map[string]*attachment // by volume
+}
+
+// newHost begins with the replicas that a state has on the server. Its agent starts the guests.
+func newHost(on *server, st *catalog.State) *host {
+	h := &host{server: on, replicas: replicas{of: map[string][]uint32{}}, held: map[string]*attachment{}}
+	for v := range st.VolumesOn(h.id) {
+		for _, r := range v.GetReplicas() {
+			if r.GetServerId() == h.id {
+				h.replicas.of[v.GetMeta().GetId()] = []uint32{r.GetId()}
+			}
+		}
+	}
+	return h
+}
+
+func (h *host) start(ctx context.Context) func(time.Duration) {
+	log, gate := h.w.opts.Log.With("server", h.id), cluster.NewGate(boottime.Now)
+	view := catalog.NewView(h.store, log).From(catalog.Source{ServerID: h.id, Whole: func(*catalog.State) bool { return false }, Follow: h.call})
+	h.view = view
+	a := agent.New(agent.Options{
+		ServerID: h.id, Store: h.store, View: view, Gate: gate, Hypervisor: watched{&h.guests, h.server},
+		Volumes: h, Replicas: &h.replicas, Space: bare{}, Images: noImages{}, Ports: bare{}, Networks: bare{}, Dirs: bare{},
+		Seeds: bare{}, Transport: noWay{}, StartLimit: jobsAtOnce, Now: time.Now, Log: log,
+	})
+	h.loops.Go(func() { _ = view.Run(ctx) })
+	h.loops.Go(func() { _ = gate.Run(ctx, view) })
+	h.loops.Go(func() { _ = a.Run(ctx) })
+	h.loops.Go(func() { h.hold(ctx, view) })
+	return func(until time.Duration) { gate.Renewed(until) }
+}
+
+func (h *host) informed() bool { return h.view.State() != nil }
+
+func (h *host) has(machineID string) bool {
+	return slices.ContainsFunc(h.guests.Guests(), func(g *fake.Guest) bool { return agent.MachineOf(g.ID()) == machineID })
+}
+
+func (h *host) endGuests() { h.guests.KillAll() }
+
+func (h *host) oneHeld() string {
+	for _, a := range h.attachments() {
+		return a.id
+	}
+	return ""
+}
+
+// watched is a hypervisor whose starts the world is told of. Without a lease the guard starts nothing.
+type watched struct {
+	*fake.Hypervisor
+	on *server
+}
+
+func (h watched) Start(ctx context.Context, spec hypervisor.Spec) (hypervisor.Guest, error) {
+	if !h.on.mayRun() {
+		return nil, errors.New("the server's lease has ended")
+	}
+	h.on.w.guests.begin(h.on, agent.MachineOf(spec.ID))
+	return h.Hypervisor.Start(ctx, spec)
+}
+
+// Attach implements agent.Volumes.
+func (h *host) Attach(ctx context.Context, req agent.AttachRequest) (agent.Attachment, error) {
+	v, err := h.store.Volumes.Update(ctx, req.VolumeID, func(v *argonv1.Volume) error {
+		if v.GetEpoch() != req.Epoch {
+			return agent.ErrOvertaken
+		}
+		_, err := mirror.Take(v, volume.Holder{ServerID: h.id, MachineID: req.MachineID}, time.Now())
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	a := &attachment{on: h.server, id: req.VolumeID, epoch: v.GetEpoch(), ready: make(chan struct{})}
+	a.over, a.end = context.WithCancelCause(context.Background())
+	close(a.ready)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.held[a.id] = a
+	h.wake()
+	return a, nil
+}
+
+// Instant implements agent.Volumes.
+func (*host) Instant(context.Context, string, int, func(context.Context) error) error {
+	return errors.ErrUnsupported
+}
+
+// StandBy implements agent.Volumes.
+func (*host) StandBy(context.Context, string, string, int64) (agent.Attachment, error) {
+	return nil, errors.ErrUnsupported
+}
+
+// attachments are those that are not over, in any order.
+func (h *host) attachments() []*attachment {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	maps.DeleteFunc(h.held, func(_ string, a *attachment) bool { return a.over.Err() != nil })
+	return slices.Collect(maps.Values(h.held))
+}
+
+// hold does what the holders of the attached volumes would.
+func (h *host) hold(ctx context.Context, view *catalog.View) {
+	for ctx.Err() == nil {
+		changed := view.Changed()
+		var again <-chan time.Time
+		for _, a := range h.attachments() {
+			if st := view.State(); st != nil && a.follow(ctx, st.Volumes.Get(a.id)) != nil {
+				again = time.After(retryAfter)
+			}
+		}
+		select {
+		case <-changed:
+		case <-again:
+		case <-h.nudge:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// attachment implements agent.Attachment.
+type attachment struct {
+	on    *server
+	id    string
+	epoch uint64
+	ready chan struct{}
+	over  context.Context
+	end   context.CancelCauseFunc
+}
+
+func (a *attachment) Disk() hypervisor.Disk         { return hypervisor.Disk{Export: a.id} }
+func (a *attachment) Device() volume.Device         { return nil }
+func (a *attachment) Ready() <-chan struct{}        { return a.ready }
+func (a *attachment) Done() <-chan struct{}         { return a.over.Done() }
+func (a *attachment) Status() *argonv1.VolumeStatus { return serving(a.id) }
+func (a *attachment) Abandon()                      { a.end(nil) }
+
+func (a *attachment) Err() error {
+	if err := context.Cause(a.over); errors.Is(err, volume.ErrDeposed) {
+		return err
+	}
+	return nil
+}
+
+func (a *attachment) Detach(ctx context.Context) error {
+	defer a.end(nil)
+	if !a.on.up.Load() || a.on.w.running.Err() != nil {
+		return nil // nobody hears of it
+	}
+	return a.settle(ctx, true)
+}
+
+// follow does what the volume's record calls for.
+func (a *attachment) follow(ctx context.Context, v *argonv1.Volume) error {
+	switch {
+	case v.GetEpoch() > a.epoch:
+		a.end(volume.ErrDeposed)
+	case unsettled(v, a.on.w.reaches):
+		return a.settle(ctx, false)
+	}
+	return nil
+}
+
+func (a *attachment) settle(ctx context.Context, release bool) error {
+	_, err := a.on.store.Volumes.Update(ctx, a.id, func(v *argonv1.Volume) error {
+		if v.GetEpoch() != a.epoch || v.GetAttachment() == nil {
+			return catalog.ErrUnchanged
+		}
+		return settle(v, a.on.w.reaches, release, time.Now())
+	})
+	return err
+}

@@ -1,0 +1,93 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"sync"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/volume"
+)
+
+// This file has the parts of a host that no other server sees.
+
+// replicas implements agent.Replicas. Nothing is in them, and their disk never fails.
+type replicas struct {
+	mu sync.Mutex
+	of map[string][]uint32 // by volume
+}
+
+func (r *replicas) List() map[string][]uint32 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	list := map[string][]uint32{}
+	for id, some := range r.of {
+		list[id] = slices.Clone(some)
+	}
+	return list
+}
+
+func (r *replicas) Create(spec volume.ReplicaSpec) (volume.Made, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.of[spec.VolumeID] = append(r.of[spec.VolumeID], spec.ReplicaID)
+	return volume.Made{Incarnation: 1}, nil
+}
+
+func (r *replicas) Remove(volumeID string, replicaID uint32) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.of[volumeID] = slices.DeleteFunc(r.of[volumeID], func(id uint32) bool { return id == replicaID })
+	return nil
+}
+
+func (*replicas) Leave(string, uint32) error                            { return errors.ErrUnsupported }
+func (*replicas) Leftovers() (map[string][]uint32, error)               { return nil, nil }
+func (*replicas) RemoveLeftover(string, uint32) error                   { return nil }
+func (*replicas) Inside(string, uint32) (volume.Inside, error)          { return volume.Inside{}, nil }
+func (*replicas) Forget(string, uint32, uint32) error                   { return nil }
+func (*replicas) Compact(context.Context, string, uint32) (bool, error) { return false, nil }
+func (*replicas) Flatten(context.Context, string, uint32) (bool, error) { return false, nil }
+
+// bare is the space, ports, networks, directories and seeds of guests that need none.
+type bare struct{}
+
+func (bare) Measure() (*argonv1.Usage, error) { return &argonv1.Usage{}, nil }
+func (bare) Disk() *argonv1.Disk              { return &argonv1.Disk{} }
+func (bare) Close(string)                     {}
+func (bare) Release(*argonv1.Machine) error   { return nil }
+func (bare) Make(string) (string, error)      { return "", nil }
+func (bare) Remove(string, string)            {}
+func (bare) Kept() []string                   { return nil }
+func (bare) Forget(string)                    {}
+
+func (bare) Write(context.Context, string, *argonv1.Machine) (string, error) { return "", nil }
+
+func (bare) Open(context.Context, *argonv1.Machine, string) ([]hypervisor.Port, error) {
+	return nil, nil
+}
+
+func (bare) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {
+	return hypervisor.Network{MAC: i.GetMac()}, nil
+}
+
+// noImages implements agent.Images.
+type noImages struct{}
+
+func (noImages) List(context.Context) ([]string, error)    { return nil, nil }
+func (noImages) Has(context.Context, string) (bool, error) { return false, nil }
+func (noImages) Remove(context.Context, string) error      { return nil }
+
+func (noImages) Fetch(context.Context, *argonv1.Image, []*argonv1.Server, func(int64, int64)) error {
+	return errors.ErrUnsupported
+}
+
+// noWay implements agent.Transport: machines of a world don't migrate.
+type noWay struct{}
+
+func (noWay) Open(context.Context, string, string) (net.Conn, error) {
+	return nil, errors.ErrUnsupported
+}

@@ -1,0 +1,205 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
+)
+
+// standIn takes the agent's place on most servers of a large world: two cores have no room for 5,000
+// agents that each know all servers. It writes about its workloads what an agent writes.
+type standIn struct {
+	*server
+
+	mu       sync.Mutex
+	machines map[string]*argonv1.Machine
+	volumes  map[string]*argonv1.Volume
+	// guests are those that run here, with their epochs.
+	guests map[string]uint64
+	// busy is what is being worked on, by id, and whether it was due again meanwhile.
+	busy map[string]bool
+}
+
+// newStandIn begins with the guests that a state has on the server.
+func newStandIn(on *server, st *catalog.State) *standIn {
+	s := &standIn{server: on, guests: map[string]uint64{}, busy: map[string]bool{}}
+	for m := range st.MachinesOn(s.id) {
+		s.guests[m.GetMeta().GetId()] = m.GetAssignment().GetEpoch()
+		s.w.guests.begin(on, m.GetMeta().GetId())
+	}
+	return s
+}
+
+func (s *standIn) start(ctx context.Context) func(time.Duration) {
+	s.machines, s.volumes = nil, nil
+	s.loops.Go(func() { s.follow(ctx) })
+	s.loops.Go(func() { s.work(ctx) })
+	return func(time.Duration) {}
+}
+
+func (s *standIn) informed() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.machines != nil
+}
+
+func (s *standIn) has(machineID string) bool {
+	_, here := s.epochOf(machineID)
+	return here
+}
+
+func (s *standIn) endGuests() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	clear(s.guests)
+}
+
+func (s *standIn) oneHeld() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for id := range s.guests { // in any order
+		for _, v := range s.machines[id].GetSpec().GetVolumeIds() {
+			return v
+		}
+	}
+	return ""
+}
+
+// work does what the records say, whenever something has changed.
+func (s *standIn) work(ctx context.Context) {
+	var jobs sync.WaitGroup
+	defer jobs.Wait()
+	turns := make(chan struct{}, jobsAtOnce)
+	for {
+		select {
+		case <-s.nudge:
+		case <-ctx.Done():
+			return
+		}
+		for _, j := range s.due() {
+			jobs.Go(func() {
+				turns <- struct{}{}
+				err := j.run(ctx)
+				<-turns
+				s.mu.Lock()
+				missed := s.busy[j.id]
+				delete(s.busy, j.id)
+				s.mu.Unlock()
+				if err != nil && ctx.Err() == nil {
+					s.w.opts.Log.Debug("a server's job is tried again", "server", s.id, "job", j.id, "err", err)
+					_ = backoff.Sleep(ctx, retryAfter)
+				}
+				if err != nil || missed {
+					s.wake()
+				}
+			})
+		}
+	}
+}
+
+// jobsAtOnce is how many machines are started, or volumes healed, at once: a real server starts few
+// guests at a time, too.
+const jobsAtOnce = 4
+
+// retryAfter is the pause after a write that was refused: news is on its way.
+const retryAfter = 100 * time.Millisecond
+
+type job struct {
+	id  string
+	run func(context.Context) error
+}
+
+// due is what there is to do that is not being done.
+func (s *standIn) due() (jobs []job) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.mayRun() || s.machines == nil {
+		return nil // the lease comes first, and the records
+	}
+	add := func(id string, run func(context.Context) error) {
+		_, busy := s.busy[id]
+		if s.busy[id] = busy; !busy {
+			jobs = append(jobs, job{id: id, run: run})
+		}
+	}
+	for id := range s.guests {
+		if m := s.machines[id]; m.GetAssignment().GetServerId() != s.id || !record.ToRunHere(m) {
+			delete(s.guests, id)
+		}
+	}
+	for id, m := range s.machines {
+		if m.GetAssignment().GetServerId() == s.id && record.ToRunHere(m) && (s.guests[id] != m.GetAssignment().GetEpoch() || !record.Running(m)) {
+			add(id, func(ctx context.Context) error { return s.run(ctx, m) })
+		}
+	}
+	for id, v := range s.volumes {
+		switch {
+		case slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+			return r.GetServerId() == s.id && (record.BeingRemoved(r) || record.BeingMade(r))
+		}):
+			add(id, func(ctx context.Context) error { return s.keepReplica(ctx, id) })
+		case s.heals(v):
+			add(id, func(ctx context.Context) error { return s.heal(ctx, v) })
+		}
+	}
+	return jobs
+}
+
+// run starts a machine's guest: its volumes are attached first.
+func (s *standIn) run(ctx context.Context, m *argonv1.Machine) error {
+	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
+	if _, adopted := s.epochOf(id); !adopted || m.GetStatus().GetEpoch() != epoch {
+		if m = s.report(ctx, m, argonv1.MachineState_MACHINE_STATE_STARTING); m == nil {
+			return errOvertaken
+		}
+		for _, v := range m.GetSpec().GetVolumeIds() {
+			if err := s.attach(ctx, v, id); err != nil {
+				return err
+			}
+		}
+	}
+	if had, here := s.epochOf(id); !here || had != epoch { // else its state could not be reported before
+		s.w.guests.begin(s.server, id)
+	}
+	s.mu.Lock()
+	s.guests[id] = epoch
+	s.mu.Unlock()
+	if m = s.report(ctx, m, argonv1.MachineState_MACHINE_STATE_RUNNING); m == nil {
+		return errOvertaken
+	}
+	return nil
+}
+
+var errOvertaken = errors.New("the record has changed since")
+
+func (s *standIn) epochOf(machineID string) (epoch uint64, here bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	epoch, here = s.guests[machineID]
+	return epoch, here
+}
+
+// report writes how a machine does, and returns the record as it is then; nil if it was refused.
+func (s *standIn) report(ctx context.Context, m *argonv1.Machine, state argonv1.MachineState) *argonv1.Machine {
+	next := proto.CloneOf(m)
+	next.Status = &argonv1.MachineStatus{
+		State: state, ServerId: s.id, Epoch: m.GetAssignment().GetEpoch(), Starts: m.GetStatus().GetStarts(), Since: timestamppb.Now(),
+	}
+	if state == argonv1.MachineState_MACHINE_STATE_RUNNING {
+		next.Status.Starts++
+	}
+	if s.store.Machines.Put(ctx, next) != nil {
+		return nil
+	}
+	return next
+}
