@@ -54,7 +54,9 @@ func runCluster(b *testing.B, n int) {
 	if n > 1000 { // as docs/operations.md advises
 		settings.Lease = durationpb.New(6 * time.Second)
 	}
-	harness.Binary(b) // not while leases need the processors
+	if *joins {
+		harness.Binary(b) // not while leases need the processors
+	}
 	began := time.Now()
 	w, err := sim.Start(ctx, sim.Options{
 		Dir: b.TempDir(), Network: "127.77.2.", Servers: n, Agents: min(50, 50_000/n), Voters: *voters, Settings: settings,
@@ -70,7 +72,9 @@ func runCluster(b *testing.B, n int) {
 	} else {
 		r.step("loss", r.loseServers)
 		r.step("restart", r.restart)
-		r.realServer()
+		if *joins {
+			r.realServer()
+		}
 		r.step("join", r.join)
 	}
 	must(b, w.Check())
@@ -129,7 +133,9 @@ func some(from, n int) (ids []string) {
 }
 
 func (r scaleRun) since(began time.Time, what string, good func(sim.Tally) bool) {
-	at, err := r.Until(r.ctx, what, good)
+	ctx, cancel := context.WithTimeout(r.ctx, time.Minute)
+	defer cancel()
+	at, err := r.Until(ctx, what, good)
 	must(r.b, err)
 	r.row(what, "%.1f s, at most %d writes/s", at.Sub(began).Seconds(), r.Peak())
 }

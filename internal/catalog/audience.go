@@ -62,8 +62,8 @@ func (v *View) news(l *listener) (*State, Changes) {
 
 // noNews is the newest state if nothing in it is new to a listener; else nil.
 func (v *View) noNews(l *listener) *State {
-	v.mu.Lock()
-	defer v.mu.Unlock()
+	v.mu.RLock()
+	defer v.mu.RUnlock()
 	if !l.got.None() {
 		return nil
 	}
@@ -138,8 +138,8 @@ func (a audience) tell(was, is *State, changes Changes) {
 // crowd is from how many listeners on it is worth not to wake them all.
 const crowd = 50
 
-// mayWait reports whether a change may go out with whatever a server is told next, which is within a
-// second. That of another server may, unless it revokes a certificate.
+// mayWait reports whether a change may go out with whatever a server is told next, which is within
+// seconds. That of another server may, unless it revokes a certificate.
 func mayWait(was, is *State, r Ref) bool {
 	if r.Kind != KindServer {
 		return false
@@ -159,7 +159,7 @@ func (l *listener) add(c Changes) {
 // newsToAll reports whether every server is told of a change.
 func newsToAll(was, is *State, r Ref) bool {
 	if r.Kind == KindServer {
-		return !proto.Equal(briefServer(was.Servers.Get(r.ID)), briefServer(is.Servers.Get(r.ID)))
+		return !OnlyLoad(was.Servers.Get(r.ID), is.Servers.Get(r.ID))
 	}
 	k := kindOf(r)
 	return k == nil || concernsAll(was, r, k.record(was, r.ID)) || concernsAll(is, r, k.record(is, r.ID))

@@ -13,6 +13,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -95,7 +97,11 @@ func (e *Events) append(ctx context.Context, events []*argonv1.Event) error {
 	if before := e.appended.Add(n) - n; before%trimEvery != 0 && before/trimEvery == (before+n-1)/trimEvery {
 		return nil
 	}
-	return e.trim(ctx, MaxEvents)
+	// A confined server may not: it could wipe out what others have told. The leader's next events do it.
+	if err := e.trim(ctx, MaxEvents); status.Code(err) != codes.PermissionDenied {
+		return err
+	}
+	return nil
 }
 
 // eventID makes an id that sorts by revision, then as the events of one transaction do, and is of one

@@ -103,6 +103,8 @@ func (p permits) put(r *etcdserverpb.PutRequest) error {
 	key := string(r.GetKey())
 	kind, id, _ := strings.Cut(strings.TrimPrefix(key, statePrefix), "/")
 	switch {
+	case !p.st.Servers.Has(p.serverID):
+		return fmt.Errorf("server %s was removed, or %w", p.serverID, ErrBehind)
 	case strings.HasPrefix(key, eventsPrefix):
 		return nil
 	case !strings.HasPrefix(key, statePrefix):

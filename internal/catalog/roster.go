@@ -25,6 +25,9 @@ func briefServer(s *argonv1.Server) *argonv1.Server {
 	return b
 }
 
+// OnlyLoad reports whether two records of a server differ in no more than its load.
+func OnlyLoad(was, is *argonv1.Server) bool { return proto.Equal(briefServer(was), briefServer(is)) }
+
 // roster has the brief records of servers, encoded once for all who are told. The zero value is ready;
 // safe for concurrent use.
 type roster struct {

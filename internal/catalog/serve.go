@@ -130,7 +130,10 @@ func (s *service) answer(ctx context.Context, req *argonv1.FollowCatalogRequest)
 		records = records[n:]
 	}
 	last.Records = records
-	return s.answers.Send(last)
+	if err := s.answers.Send(last); err != nil || st.Servers.Has(s.portion.serverID) {
+		return err
+	}
+	return fmt.Errorf("server %s: %w", s.portion.serverID, ErrNotFound) // that was the last that it is told
 }
 
 // news is the newest state, and what the follower has not been told of it; nil if the call ends.

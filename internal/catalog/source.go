@@ -220,20 +220,20 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, patience time.D
 			if v.needsAll() {
 				return followed, errOtherSource
 			}
-			if err := p.ask(v.silence, nil); err != nil {
+			if err := p.ask(v.quietFor(), nil); err != nil {
 				return followed, err
 			}
 			continue
 		case <-quiet.C:
 			if asked {
-				return followed, fmt.Errorf("catalog: nothing came for %s", v.silence)
+				return followed, fmt.Errorf("catalog: nothing came for %s", v.quietFor())
 			}
-			if err := p.ask(v.silence, nil); err != nil {
+			if err := p.ask(v.quietFor(), nil); err != nil {
 				return followed, err
 			}
 			asked = true
 		}
-		quiet.Reset(v.silence)
+		quiet.Reset(v.quietFor())
 	}
 }
 
@@ -310,7 +310,7 @@ func (p *pupil) take(res *argonv1.FollowCatalogResponse) (whole bool, err error)
 		p.changes.Refs[Ref{Kind: KindFull}] = struct{}{}
 	}
 	st.Revision = res.GetRevision()
-	if res.GetBehind().AsDuration() > 2*v.silence {
+	if res.GetBehind().AsDuration() > 2*v.quietFor() {
 		return false, errors.New("catalog: the server that tells it hears nothing itself")
 	}
 	heard := time.Now().Add(-res.GetBehind().AsDuration())

@@ -52,7 +52,7 @@ type View struct {
 	// vain counts the tries to go on from what is known; see known.
 	vain int
 
-	mu    sync.Mutex
+	mu    sync.RWMutex
 	state *State
 	// heard is when the catalog last told anything, if only that there is no news.
 	heard time.Time
@@ -97,8 +97,8 @@ func (v *View) State() *State {
 // Changed is closed when a record in State changes next. Take it before State:
 // then no change is missed.
 func (v *View) Changed() <-chan struct{} {
-	v.mu.Lock()
-	defer v.mu.Unlock()
+	v.mu.RLock()
+	defer v.mu.RUnlock()
 	return v.changed
 }
 
@@ -120,10 +120,10 @@ type kindsWaiter struct {
 }
 
 // Behind is for how long the catalog has told nothing: State may be as old. Up to a
-// second is normal.
+// second is normal, and longer as Lenient says.
 func (v *View) Behind() time.Duration {
-	v.mu.Lock()
-	defer v.mu.Unlock()
+	v.mu.RLock()
+	defer v.mu.RUnlock()
 	return time.Since(v.heard)
 }
 
@@ -135,16 +135,14 @@ func (v *View) hear(at time.Time) {
 
 // now is the state, and what is closed when there is a newer one.
 func (v *View) now() (*State, <-chan struct{}) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
+	v.mu.RLock()
+	defer v.mu.RUnlock()
 	return v.state, v.advanced
 }
 
 // WaitFor waits until the view has everything up to the revision. Run must be
 // running. Only ctx bounds it.
 func (v *View) WaitFor(ctx context.Context, revision int64) error {
-	again := time.NewTimer(askEvery)
-	defer again.Stop()
 	for {
 		st, advanced := v.now()
 		if st != nil && st.Revision >= revision {
@@ -152,10 +150,9 @@ func (v *View) WaitFor(ctx context.Context, revision int64) error {
 		}
 		// What was written last may be no record: then nothing comes unasked.
 		v.askFor(revision)
-		again.Reset(askEvery)
 		select {
 		case <-advanced:
-		case <-again.C:
+		case <-time.After(askEvery):
 		case <-ctx.Done():
 			return fmt.Errorf("catalog: wait for revision %d: %w", revision, ctx.Err())
 		}
@@ -224,6 +221,21 @@ func (v *View) Run(ctx context.Context) error {
 	}
 }
 
+// Lenient is how long a server of a cluster of so many waits for an answer that it would give d in a small
+// one. Thousands that all give up on a voter that is busy for a moment keep it busy for good.
+func Lenient(d time.Duration, servers int) time.Duration {
+	const twiceFrom = 1500
+	return d * time.Duration(1+servers/twiceFrom)
+}
+
+// quietFor is silence as the cluster's size calls for.
+func (v *View) quietFor() time.Duration {
+	if st := v.State(); st != nil {
+		return Lenient(v.silence, st.Servers.Len())
+	}
+	return v.silence
+}
+
 // patience is how long a page of everything may take to read: short at first, as
 // another try may find another etcd.
 func patience(failures int) time.Duration {
@@ -248,14 +260,14 @@ func (v *View) follow(ctx context.Context, patience time.Duration) (followed boo
 	// the stream is up to date.
 	ctx = metadata.AppendToOutgoingContext(clientv3.WithRequireLeader(ctx), "argon-watch", "view")
 	// Watch returns when etcd has answered, however long that takes.
-	late := time.AfterFunc(v.silence, cancel)
+	late := time.AfterFunc(v.quietFor(), cancel)
 	// From the revision that is known: where nothing was written since, a watch that waits for the
 	// next one is not told how far it is.
 	watch := v.store.etcd.Watch(ctx, statePrefix, clientv3.WithPrefix(), clientv3.WithRev(st.Revision))
 	if !late.Stop() {
-		return false, fmt.Errorf("catalog: the watch did not begin within %s", v.silence)
+		return false, fmt.Errorf("catalog: the watch did not begin within %s", v.quietFor())
 	}
-	quiet := time.NewTimer(v.silence)
+	quiet := time.NewTimer(v.quietFor())
 	defer quiet.Stop()
 	v.askProgress(ctx)
 	asked := true
@@ -281,12 +293,12 @@ func (v *View) follow(ctx context.Context, patience time.Duration) (followed boo
 			continue
 		case <-quiet.C:
 			if asked {
-				return followed, fmt.Errorf("catalog: the watch has been silent for %s", v.silence)
+				return followed, fmt.Errorf("catalog: the watch has been silent for %s", v.quietFor())
 			}
 			v.askProgress(ctx)
 			asked = true
 		}
-		quiet.Reset(v.silence)
+		quiet.Reset(v.quietFor())
 	}
 }
 

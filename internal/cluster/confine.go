@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	grpctls "google.golang.org/grpc/credentials"
@@ -19,7 +20,8 @@ import (
 )
 
 // This file: a server that never votes is confined (docs/decisions/0053). Its certificate says so: no
-// voter's etcd lets it be a peer, and to the catalog it may do what catalog.State.Permits says.
+// voter's etcd lets it be a peer, and to the catalog it may do what catalog.State.Permits says. So is one
+// that was removed, whatever its certificate says.
 
 // confinedBy reports whether a server's certificate does.
 func confinedBy(cert *x509.Certificate) bool { return !slices.Contains(cert.DNSNames, serverHostname) }
@@ -36,15 +38,17 @@ type confinement struct {
 	log *slog.Logger
 	// view is nil until this server has one.
 	view atomic.Pointer[catalog.View]
+	// etcd is the one that is guarded; nil until it has started.
+	etcd atomic.Pointer[etcdServer]
 }
 
 // options are the guards in etcd's own server.
 func (c *confinement) options() []grpc.ServerOption {
-	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(c.unary), grpc.ChainStreamInterceptor(c.stream)}
+	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(c.unary, queueWrites()), grpc.ChainStreamInterceptor(c.stream)}
 }
 
 func (c *confinement) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	if who := confinedPeer(ctx); who != "" {
+	if who := c.peer(ctx); who != "" {
 		if err := c.check(ctx, who, info.FullMethod, req); err != nil {
 			return nil, err
 		}
@@ -52,8 +56,8 @@ func (c *confinement) unary(ctx context.Context, req any, info *grpc.UnaryServer
 	return handler(ctx, req)
 }
 
-// confinedPeer is the confined server at the other end; empty: it is not one.
-func confinedPeer(ctx context.Context) string {
+// peer is the confined server at the other end; empty: it is not one.
+func (c *confinement) peer(ctx context.Context) string {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
 		return "somebody"
@@ -63,13 +67,24 @@ func confinedPeer(ctx context.Context) string {
 		return "somebody"
 	}
 	cert := info.State.PeerCertificates[0]
-	if !confinedBy(cert) {
-		return ""
-	}
-	if who, err := identityOf(cert); err == nil {
+	who, err := identityOf(cert)
+	switch {
+	case err != nil:
+		return "somebody"
+	case confinedBy(cert) || c.unknown(who.ID):
 		return who.ID
 	}
-	return "somebody"
+	return ""
+}
+
+// unknown reports whether a server is in the records no more, or not yet. One that is still a member of
+// etcd is known: it may have to see to its successor.
+func (c *confinement) unknown(serverID string) bool {
+	view, e := c.view.Load(), c.etcd.Load()
+	if view == nil || e == nil || view.State() == nil || view.State().Servers.Has(serverID) {
+		return false
+	}
+	return !slices.ContainsFunc(e.etcd.Server.Cluster().Members(), func(m *membership.Member) bool { return m.Name == serverID })
 }
 
 // check refuses a request by the newest records, if it takes those.
@@ -79,27 +94,29 @@ func (c *confinement) check(ctx context.Context, who, method string, req any) er
 		return status.Error(codes.Unavailable, "this voter has just started")
 	}
 	err := view.State().Permits(who, req)
-	if errors.Is(err, catalog.ErrBehind) {
+	if errors.Is(err, catalog.ErrBehind) || err != nil && c.unknown(who) {
 		if err := view.Sync(ctx); err != nil {
 			return status.Error(codes.Unavailable, "this voter does not know the newest records")
 		}
 		err = view.State().Permits(who, req)
 	}
-	if err == nil {
+	if err == nil || c.peer(ctx) == "" { // it had only just joined
 		return nil
 	}
 	return c.refuse(who, method, err)
 }
 
 func (c *confinement) refuse(who, method string, err error) error {
-	c.log.Warn("a server that never votes was refused at the catalog", "server", who, "method", method, "err", err)
+	c.log.Warn("a server that never votes, or was removed, was refused at the catalog", "server", who, "method", method, "err", err)
 	return status.Error(codes.PermissionDenied, err.Error())
 }
 
 // stream lets leases be renewed, and the catalog be watched but for secrets.
 func (c *confinement) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	who := confinedPeer(ss.Context())
+	who := c.peer(ss.Context())
 	switch {
+	case who == "" && info.FullMethod == etcdserverpb.Watch_Watch_FullMethodName:
+		return handler(srv, trustedWatch{ss, c})
 	case who == "" || info.FullMethod == etcdserverpb.Lease_LeaseKeepAlive_FullMethodName:
 		return handler(srv, ss)
 	case info.FullMethod == etcdserverpb.Watch_Watch_FullMethodName:
@@ -124,4 +141,19 @@ func (w watchOf) RecvMsg(m any) error {
 		return w.confinement.check(w.Context(), w.who, etcdserverpb.Watch_Watch_FullMethodName, r.GetCreateRequest())
 	}
 	return nil
+}
+
+// trustedWatch is a stream of watches that nobody has checked. It tells nothing more once its server is
+// removed: that one then begins another, which is checked.
+type trustedWatch struct {
+	grpc.ServerStream
+	confinement *confinement
+}
+
+// SendMsg implements grpc.ServerStream.
+func (w trustedWatch) SendMsg(m any) error {
+	if w.confinement.peer(w.Context()) != "" {
+		return status.Error(codes.PermissionDenied, ErrRemoved.Error())
+	}
+	return w.ServerStream.SendMsg(m)
 }

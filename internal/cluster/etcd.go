@@ -94,6 +94,9 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 	}
 	s := &etcdServer{etcd: e, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
 	started.Store(s)
+	if c.confinement != nil {
+		c.confinement.etcd.Store(s)
+	}
 	go s.watch(log)
 	return s, nil
 }
@@ -237,10 +240,11 @@ const (
 	pingTimeout = 3 * time.Second
 )
 
-// newEtcdClient makes a client of etcd that survives the loss of servers.
-func newEtcdClient(creds *credentials, endpoints []string) (*clientv3.Client, error) {
+// newEtcdClient makes a client of etcd that survives the loss of servers. servers counts
+// those of the cluster, and may be nil.
+func newEtcdClient(creds *credentials, endpoints []string, servers *atomic.Int64) (*clientv3.Client, error) {
 	config := creds.client("", nil)
-	silence := &silenceWatch{config: config, silent: silentFor, answers: answersWithin}
+	silence := &silenceWatch{config: config, servers: servers, silent: silentFor, answers: answersWithin}
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints:            endpoints,
 		TLS:                  config,

@@ -84,7 +84,7 @@ func (m *Member) init(ctx context.Context, req *argonv1.InitRequest, address str
 	}
 	server.MemberId = m.seat.id
 	p := &parts{id: id, creds: creds, cluster: cluster}
-	if p.client, err = newEtcdClient(creds, id.Endpoints); err != nil {
+	if p.client, err = newEtcdClient(creds, id.Endpoints, nil); err != nil {
 		return nil, err
 	}
 	if p.store, err = fillCatalog(ctx, p, ca.key, server); err != nil {

@@ -64,7 +64,7 @@ func (k *keysClient) at(creds *credentials, endpoints []string) (_ *clientv3.Cli
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.client == nil {
-		k.client, err = newEtcdClient(creds, endpoints)
+		k.client, err = newEtcdClient(creds, endpoints, nil)
 	} else if !slices.Equal(k.client.Endpoints(), endpoints) {
 		k.client.SetEndpoints(endpoints...)
 	}

@@ -10,9 +10,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -68,7 +66,7 @@ var errLeaseLost = errors.New("the lease has ended")
 type leaseTimes struct {
 	ttl      time.Duration
 	interval time.Duration // between renewals
-	attempt  time.Duration // for one renewal
+	attempt  time.Duration // until a renewal is tried elsewhere, too
 	// margin is kept between what this server believes and what others may:
 	// for clocks that run at different speeds, and for guests to be ended in.
 	margin time.Duration
@@ -86,6 +84,18 @@ const (
 	// lost, all fail at the same moment.
 	retrySpread = 200 * time.Microsecond
 )
+
+// manyServers is beyond how many their renewals are most of what etcd does.
+const manyServers = 1000
+
+// pause is the time from one renewal to the next in a cluster of so many servers. Many renew half as often,
+// as far as that leaves them the time for another try that the default lease does.
+func (t leaseTimes) pause(servers int) time.Duration {
+	if servers > manyServers && t.ttl > record.DefaultLease {
+		return 2 * t.interval
+	}
+	return t.interval
+}
 
 // retry is the pause after a failure in a cluster of so many servers.
 func (t leaseTimes) retry(servers int) time.Duration {
@@ -116,12 +126,7 @@ func (m *Member) KeepLease(ctx context.Context, view *catalog.View, limit func(u
 		}
 		return timesOf(p.cluster.GetSettings())
 	}
-	k.servers = func() int {
-		if st := view.State(); st != nil {
-			return st.Servers.Len()
-		}
-		return 0
-	}
+	k.servers = func() int { return int(m.servers.Load()) }
 	k.keep(ctx)
 	return nil
 }
@@ -142,7 +147,8 @@ type Tenant struct {
 // is told instants on boottime.Now's clock.
 func KeepLeaseOf(ctx context.Context, t Tenant, onRenewed func(until time.Duration)) {
 	k := &leaseKeeper{
-		client: t.Client, store: t.Store, lease: &leaseState{}, boottime: boottime.Now, now: time.Now, log: t.Log,
+		client: t.Client, leases: etcdserverpb.NewLeaseClient(t.Client.ActiveConnection()),
+		store: t.Store, lease: &leaseState{}, boottime: boottime.Now, now: time.Now, log: t.Log,
 		times: timesOf(t.Settings), onRenewed: onRenewed, record: &argonv1.Lease{ServerId: t.ServerID, RunId: catalog.NewID()},
 		trouble: logLimiter{log: t.Log, about: "the server's lease is not held; trying again"},
 		servers: func() int { return t.Servers },
@@ -175,6 +181,7 @@ const holdTime = time.Second
 
 type leaseKeeper struct {
 	client   *clientv3.Client
+	leases   etcdserverpb.LeaseClient
 	store    *catalog.Store
 	lease    *leaseState
 	boottime func() time.Duration
@@ -187,13 +194,15 @@ type leaseKeeper struct {
 	record    *argonv1.Lease
 	limit     func(until time.Duration) error // may be nil
 	onRenewed func(until time.Duration)
-	renewals  *renewals // nil: there are none now
+	renewals  *renewals     // nil: there are none now
+	sent      time.Duration // the last renewal that succeeded
 	trouble   logLimiter
 }
 
 func (m *Member) keeper(p *parts, times leaseTimes, onRenewed func(until time.Duration)) *leaseKeeper {
 	return &leaseKeeper{
-		client: p.client, store: p.store, lease: &m.lease, boottime: m.opts.Boottime, now: m.opts.Now, log: m.opts.Log,
+		client: p.client, leases: etcdserverpb.NewLeaseClient(p.client.ActiveConnection()),
+		store: p.store, lease: &m.lease, boottime: m.opts.Boottime, now: m.opts.Now, log: m.opts.Log,
 		times: times, onRenewed: onRenewed, record: &argonv1.Lease{ServerId: p.id.ServerID, RunId: catalog.NewID()},
 		trouble: logLimiter{log: m.opts.Log, about: "the server's lease is not held; trying again"},
 	}
@@ -220,19 +229,12 @@ func (k *leaseKeeper) hold(ctx context.Context) error {
 		return err
 	}
 	defer k.endRenewals()
-	pause := k.times.interval
 	for k.wanted == nil || k.wanted() == k.times {
-		if err := backoff.Sleep(ctx, pause); err != nil {
+		if err := backoff.Sleep(ctx, k.sent+k.times.pause(k.servers())-k.boottime()); err != nil {
 			return err
 		}
-		err := k.renew(ctx, id)
-		if errors.Is(err, errLeaseLost) {
+		if err := k.renew(ctx, id); err != nil {
 			return err
-		}
-		pause = k.times.interval
-		if err != nil {
-			k.log.Debug("the server's lease was not renewed", "err", err)
-			pause = k.times.retry(k.servers())
 		}
 	}
 	return nil
@@ -263,76 +265,9 @@ func (k *leaseKeeper) grant(ctx context.Context) (clientv3.LeaseID, error) {
 	return res.ID, nil
 }
 
-// renew renews the lease once. errLeaseLost if there is nothing to renew. The client's own
-// keep-alive does not tell when it sent.
-func (k *leaseKeeper) renew(ctx context.Context, id clientv3.LeaseID) error {
-	if k.renewals == nil {
-		r, err := k.openRenewals(ctx)
-		if err != nil {
-			return fmt.Errorf("renew the server's lease: %w", err)
-		}
-		k.renewals = r
-	}
-	sent := k.boottime()
-	ttl, err := k.renewals.renew(id, k.times.attempt)
-	if err != nil {
-		k.endRenewals() // the next goes elsewhere
-	}
-	switch {
-	case errors.Is(rpctypes.Error(err), rpctypes.ErrLeaseNotFound):
-		return errLeaseLost
-	case err != nil:
-		return fmt.Errorf("renew the server's lease: %w", err)
-	case ttl <= 0:
-		return errLeaseLost
-	}
-	k.held(id, sent)
-	return nil
-}
-
-// renewals is a stream on which a lease is renewed as long as that goes well: one for each renewal
-// costs the voters several times as much.
-type renewals struct {
-	stream etcdserverpb.Lease_LeaseKeepAliveClient
-	end    context.CancelFunc
-}
-
-func (k *leaseKeeper) openRenewals(ctx context.Context) (*renewals, error) {
-	mark := unhurried
-	if _, until, _ := k.lease.get(); until-k.boottime() < k.times.ttl/2 {
-		mark = inAHurry
-	}
-	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(clientv3.WithRequireLeader(ctx), renewalKey, mark))
-	late := time.AfterFunc(k.times.attempt, cancel)
-	defer late.Stop()
-	stream, err := etcdserverpb.NewLeaseClient(k.client.ActiveConnection()).LeaseKeepAlive(ctx)
-	if err != nil {
-		cancel()
-		return nil, err
-	}
-	return &renewals{stream, cancel}, nil
-}
-
-func (k *leaseKeeper) endRenewals() {
-	if k.renewals != nil {
-		k.renewals.end()
-		k.renewals = nil
-	}
-}
-
-// renew returns how many seconds the lease has from now on. After an error the stream is of no use.
-func (r *renewals) renew(id clientv3.LeaseID, timeout time.Duration) (ttl int64, err error) {
-	late := time.AfterFunc(timeout, r.end)
-	defer late.Stop()
-	if err := r.stream.Send(&etcdserverpb.LeaseKeepAliveRequest{ID: int64(id)}); err != nil {
-		return 0, err
-	}
-	res, err := r.stream.Recv()
-	return res.GetTTL(), err
-}
-
 // held tells everybody that a renewal that was sent then has succeeded.
 func (k *leaseKeeper) held(id clientv3.LeaseID, sent time.Duration) {
+	k.sent = sent
 	k.lease.set(id, k.until(sent))
 	k.onRenewed(k.until(sent))
 }

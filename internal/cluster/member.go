@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -87,6 +88,8 @@ type Member struct {
 	opts  Options
 	dir   directory
 	lease leaseState
+	// servers is how many the cluster has, as far as is known.
+	servers atomic.Int64
 
 	// setup is held during init, join, Start and Stop.
 	setup sync.Mutex
@@ -285,7 +288,7 @@ func (m *Member) start(ctx context.Context) (err error) {
 	m.mu.Lock()
 	endpoints := m.endpointsLocked()
 	m.mu.Unlock()
-	cli, err := newEtcdClient(creds, endpoints)
+	cli, err := newEtcdClient(creds, endpoints, &m.servers)
 	if err != nil {
 		return err
 	}
@@ -481,7 +484,7 @@ func (m *Member) NewClient() (*clientv3.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return newEtcdClient(p.creds, p.client.Endpoints())
+	return newEtcdClient(p.creds, p.client.Endpoints(), &m.servers)
 }
 
 // Server reads this server's record.

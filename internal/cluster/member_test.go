@@ -323,6 +323,15 @@ func TestRemovedServer(t *testing.T) {
 	if err := a.member.Store().Servers.Delete(t.Context(), rec); err != nil {
 		t.Fatal(err)
 	}
+	if err := a.view.Sync(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := b.member.Store().GetSecret(t.Context(), authoritySecret); err == nil {
+		t.Error("it reads the authority's key")
+	}
+	if err := b.member.Store().Servers.Create(t.Context(), rec); err == nil {
+		t.Error("it puts itself back")
+	}
 	// It finds out while it runs, and after.
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
@@ -434,7 +443,7 @@ func TestClientCertificate(t *testing.T) {
 	papers, creds := *a.member.creds.now(), &credentials{superseded: newSupersession()}
 	papers.own = own
 	creds.present.Store(&papers)
-	cli, err := newEtcdClient(creds, []string{urlString(a.options.Address, 7443)})
+	cli, err := newEtcdClient(creds, []string{urlString(a.options.Address, 7443)}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

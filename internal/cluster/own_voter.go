@@ -42,6 +42,7 @@ func (m *Member) RunVoters(ctx context.Context, view *catalog.View) error {
 		changed := view.Changed()
 		wait := time.Duration(-1)
 		if st, changes := feed.Take(); st != nil {
+			m.servers.Store(int64(st.Servers.Len()))
 			elsewhere = elsewhere || changes.Any(catalog.KindServer)
 			removed := p.belongs(st.Servers.Get(p.id.ServerID))
 			if removed != nil && !m.stillMember(ctx, p) {
@@ -204,5 +205,14 @@ func (m *Member) followVoters(p *parts, st *catalog.State) error {
 	if len(voters) > 0 && !slices.Equal(voters, p.client.Endpoints()) {
 		p.client.SetEndpoints(voters...)
 	}
-	return m.remember(remembered(slices.Collect(st.Servers.Values())))
+	enough := st.Voters()
+	for s := range st.Servers.Values() {
+		if len(enough) == len(voters)+maxRemembered {
+			break
+		}
+		if s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER {
+			enough = append(enough, s)
+		}
+	}
+	return m.remember(remembered(enough))
 }

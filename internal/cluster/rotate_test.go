@@ -114,7 +114,7 @@ func TestAuthorityIsChanged(t *testing.T) {
 	if err := handshake(t, a.member.ServerTLS(0), d.member.ClientTLS("")); err != nil {
 		t.Error(err)
 	}
-	cli, err := newEtcdClient(stranger, []string{urlString(a.options.Address, 7443)})
+	cli, err := newEtcdClient(stranger, []string{urlString(a.options.Address, 7443)}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

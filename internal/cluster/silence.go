@@ -5,7 +5,10 @@ import (
 	"crypto/tls"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 const (
@@ -27,8 +30,18 @@ const (
 // A server that lives answers its first message, whatever its disk does.
 type silenceWatch struct {
 	config *tls.Config
+	// servers counts those of the cluster; nil: few.
+	servers *atomic.Int64
 	// For tests.
 	silent, answers time.Duration
+}
+
+// lenient is a time as long as the cluster's size calls for.
+func (w *silenceWatch) lenient(d time.Duration) time.Duration {
+	if w.servers == nil {
+		return d
+	}
+	return catalog.Lenient(d, int(w.servers.Load()))
 }
 
 // dial makes a connection that is watched, for gRPC.
@@ -46,7 +59,7 @@ func (w *silenceWatch) dial(ctx context.Context, address string) (net.Conn, erro
 
 // alive reports whether somebody at an address finishes a handshake.
 func (w *silenceWatch) alive(ctx context.Context, address string) bool {
-	ctx, cancel := context.WithTimeout(ctx, w.answers)
+	ctx, cancel := context.WithTimeout(ctx, w.lenient(w.answers))
 	defer cancel()
 	conn, err := (&tls.Dialer{Config: w.config}).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -65,6 +78,7 @@ type watchedConn struct {
 	// asking ends when the connection is closed.
 	asking context.Context
 	cancel context.CancelFunc
+	reads  atomic.Int64
 
 	mu    sync.Mutex
 	timer *time.Timer
@@ -83,7 +97,7 @@ func (c *watchedConn) Write(p []byte) (int, error) {
 	c.sent = true
 	if !c.unanswered && !c.closed {
 		c.unanswered = true
-		c.timer.Reset(c.watch.silent)
+		c.timer.Reset(c.watch.lenient(c.watch.silent))
 	}
 	c.mu.Unlock()
 	return c.Conn.Write(p)
@@ -93,6 +107,7 @@ func (c *watchedConn) Write(p []byte) (int, error) {
 func (c *watchedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if n > 0 {
+		c.reads.Add(1)
 		c.answered()
 	}
 	return n, err
@@ -109,6 +124,7 @@ func (c *watchedConn) answered() {
 
 // suspect asks whether anybody is there, and ends the connection if nobody is.
 func (c *watchedConn) suspect() {
+	reads := c.reads.Load()
 	c.mu.Lock()
 	doubtful := c.unanswered && !c.closed
 	if doubtful {
@@ -122,7 +138,7 @@ func (c *watchedConn) suspect() {
 	defer c.asked.Done()
 	switch alive := c.watch.alive(c.asking, c.address); {
 	case c.asking.Err() != nil:
-	case alive:
+	case alive || c.reads.Load() != reads: // a busy server may answer late, and greet later
 		c.goOn()
 	default:
 		_ = c.Conn.Close() // whoever reads or writes learns of it
@@ -135,7 +151,7 @@ func (c *watchedConn) goOn() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.unanswered && c.sent && !c.closed {
-		c.timer.Reset(c.watch.silent)
+		c.timer.Reset(c.watch.lenient(c.watch.silent))
 		return
 	}
 	c.unanswered = false

@@ -55,7 +55,10 @@ func Run(ctx context.Context, o Options) error {
 		if s := o.Observer.take(); s.st != nil {
 			began := time.Now()
 			plan := p.Plan(s.st, s.changes, s.now, s.seen)
-			o.Planned(time.Since(began))
+			took := time.Since(began)
+			if o.Planned(took); c.next.IsZero() { // the first plan is of everything, as a check is
+				c.next = began.Add(checkShare * took)
+			}
 			if !slices.ContainsFunc(plan, func(a Action) bool { return !a.OnlyNews }) {
 				if plan = append(plan, c.missed(p, s)...); len(plan) == 0 {
 					plan = p.Balance()

@@ -35,6 +35,9 @@ func (p *Planner) todo(st *catalog.State, changes catalog.Changes, now time.Time
 		return t
 	}
 	for r := range changes.Refs { // what it was linked to may have waited for it
+		if was, is := p.last.Servers.Get(r.ID), st.Servers.Get(r.ID); r.Kind == catalog.KindServer && was != is && catalog.OnlyLoad(was, is) {
+			continue // what waits for room is planned each time
+		}
 		t.changed(p.last, r)
 		t.changed(st, r)
 	}

@@ -4,6 +4,8 @@ import (
 	"maps"
 	"sync"
 
+	"google.golang.org/protobuf/proto"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/record"
@@ -14,12 +16,26 @@ import (
 func Touched(was, is *catalog.State, changes catalog.Changes) map[string]struct{} {
 	t := touched{}
 	for r := range changes.Refs {
+		if r.Kind == catalog.KindVolume && onlyClock(was.Volumes.Get(r.ID), is.Volumes.Get(r.ID)) {
+			continue
+		}
 		for _, st := range []*catalog.State{was, is} {
 			t.by(st, r)
 		}
 	}
 	delete(t, "")
 	return t
+}
+
+// onlyClock reports whether a volume's generation has advanced, and nothing else has happened to it. In a
+// cluster at rest that is nearly all that does.
+func onlyClock(was, is *argonv1.Volume) bool {
+	if was == nil || was.GetGeneration() >= is.GetGeneration() {
+		return false
+	}
+	then := proto.CloneOf(is)
+	then.Meta, then.Generation, then.EqualBefore = was.GetMeta(), was.GetGeneration(), was.GetEqualBefore()
+	return proto.Equal(was, then)
 }
 
 type touched map[string]struct{}

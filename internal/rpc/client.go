@@ -158,7 +158,7 @@ func untilRevoked(ctx context.Context, p *Parts, c Caller) bool {
 		return false
 	}
 	for {
-		changed := p.View.Changed()
+		changed := p.View.ChangedAmong(catalog.KindClient)
 		if p.View.State().Clients.Get(c.Serial).GetRevoked() != nil {
 			return true
 		}

@@ -17,6 +17,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // Kill has servers lose their power, all at once.
@@ -39,7 +40,7 @@ func (w *World) down(ids []string, dead bool) {
 		})
 	}
 	all.Wait()
-	w.upset()
+	w.upset(ids)
 }
 
 // Restore starts servers again that Kill or Cut have stopped.
@@ -49,7 +50,7 @@ func (w *World) Restore(ids ...string) {
 			w.servers[id].start()
 		}
 	})
-	w.upset()
+	w.upset(ids)
 }
 
 // Restart has the daemons of servers be started again, as an upgrade does: their guests run on. It
@@ -138,12 +139,17 @@ func (w *World) MakeRelay(ctx context.Context, serverID string) (is bool, err er
 	return is, err
 }
 
-// upset has everybody look at who answers now, as broken connections would.
-func (w *World) upset() {
-	w.watch.afresh()
-	for _, s := range w.servers {
-		if s.up.Load() {
-			s.wake()
+// upset has the peers of servers look at who answers now, as broken connections would.
+func (w *World) upset(ids []string) {
+	w.watch.afresh(ids)
+	st := w.firstVoter().view.State()
+	for _, id := range ids {
+		for v := range st.VolumesOn(id) {
+			for _, peer := range append(record.ReplicaServers(v), v.GetAttachment().GetServerId()) {
+				if s := w.server(peer); s != nil {
+					s.wake()
+				}
+			}
 		}
 	}
 }

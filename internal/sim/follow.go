@@ -18,9 +18,10 @@ import (
 
 // This file has made-up servers told the catalog, by the real code, but without a network in between.
 
-// askEvery is how long a server hears nothing until it asks who tells it the catalog, as catalog.View
-// does.
-const askEvery = time.Second
+// askEvery is how long a stand-in hears nothing until it asks who tells it the catalog. A view waits as long.
+func (w *World) askEvery() time.Duration {
+	return catalog.Lenient(time.Second, w.opts.Servers)
+}
 
 // serve has a voter or a relay tell a server, until either ends. All relays have one view: each would
 // hold the same, and there is no room for a dozen.
@@ -91,7 +92,7 @@ func (s *standIn) follow(ctx context.Context) {
 		t.revision.Store(st.Revision)
 		_ = s.w.serve(ctx, at, s.id, t, t) // whatever it was, another is asked
 		tellers.Failed(at, time.Now())
-		_ = backoff.Sleep(ctx, rand.N(askEvery))
+		_ = backoff.Sleep(ctx, rand.N(time.Second))
 	}
 }
 
@@ -110,12 +111,12 @@ type told struct {
 // Receive implements catalog.Requests: it asks when there was no news for a while.
 func (t *told) Receive() (*argonv1.FollowCatalogRequest, error) {
 	if t.asked {
-		quiet := time.NewTimer(askEvery)
+		quiet := time.NewTimer(t.server.w.askEvery())
 		defer quiet.Stop()
 		for waiting := true; waiting; {
 			select {
 			case <-t.heard:
-				quiet.Reset(askEvery)
+				quiet.Reset(t.server.w.askEvery())
 			case <-quiet.C:
 				waiting = false
 			case <-t.ctx.Done():

@@ -82,7 +82,7 @@ func madeVolume(meta *argonv1.Meta, v, servers int) *argonv1.Volume {
 	}
 	for i, on := range []int{v, v + servers/2 + v/servers%max(1, servers/4)} {
 		r.Replicas = append(r.Replicas, &argonv1.Replica{
-			Id: uint32(i + 1), ServerId: ID("s", on%servers), State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, Since: meta.GetCreated(),
+			Id: uint32(i + 1), ServerId: ID("s", on%servers), State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, Since: meta.GetCreated(), Incarnation: 1,
 		})
 	}
 	if v < servers*MachinesEach {

@@ -37,6 +37,7 @@ type watch struct {
 	changed chan struct{}
 	// upsets counts how often servers have come or gone, and tallied up to which of those the tally is.
 	upsets, tallied int
+	upset           []string // those that have since the last look
 	// peak is the most writes in a second since it was asked for.
 	peak int64
 }
@@ -50,10 +51,11 @@ func startWatch(w *World) *watch {
 	return t
 }
 
-// afresh has everything looked at again.
-func (t *watch) afresh() {
+// afresh has everything on some servers looked at again.
+func (t *watch) afresh(serverIDs []string) {
 	t.mu.Lock()
 	t.upsets++
+	t.upset = append(t.upset, serverIDs...)
 	t.mu.Unlock()
 	select {
 	case t.anew <- struct{}{}:
@@ -76,10 +78,11 @@ func (t *watch) run() {
 		}
 		changed := view.Changed()
 		t.mu.Lock()
-		upsets := t.upsets
+		upsets, upset := t.upsets, t.upset
+		t.upset = nil
 		t.mu.Unlock()
 		if st, changes := feed.Take(); st != nil {
-			t.look(st, changes, upsets)
+			t.look(st, changes, upsets, upset)
 		}
 		select {
 		case <-changed:
@@ -100,8 +103,16 @@ func (t *watch) run() {
 }
 
 // look counts as of after so many upsets.
-func (t *watch) look(st *catalog.State, changes catalog.Changes, upsets int) {
-	if upsets != t.tallied || changes.All {
+func (t *watch) look(st *catalog.State, changes catalog.Changes, upsets int, upset []string) {
+	for _, id := range upset {
+		for m := range st.MachinesOn(id) {
+			t.machine(m.GetMeta().GetId(), m)
+		}
+		for v := range st.VolumesOn(id) {
+			t.volume(v.GetMeta().GetId(), v)
+		}
+	}
+	if changes.All {
 		clear(t.homeless)
 		clear(t.down)
 		clear(t.thin)

@@ -48,7 +48,7 @@ const (
 	// networkSize is how many machines are in each network.
 	networkSize = 20
 	// atOnce is how many servers come up at once at the beginning.
-	atOnce = 25
+	atOnce = 50
 )
 
 // World is a cluster in this process. Its methods are for one goroutine.
@@ -127,7 +127,8 @@ func (w *World) begin(ctx context.Context) error {
 		return err
 	}
 	step("relays")
-	as(ctx, serversPart, func() { w.watch = startWatch(w) })
+	w.quiet.Store(true)
+	defer w.quiet.Store(false)
 	for _, s := range w.servers { // nobody is to take those for lost that come up a moment later
 		s.up.Store(true)
 	}
@@ -142,6 +143,7 @@ func (w *World) begin(ctx context.Context) error {
 		}
 	}
 	step("leases")
+	as(ctx, serversPart, func() { w.watch = startWatch(w) })
 	close(w.filled)
 	return w.AtRest(ctx)
 }

@@ -1,0 +1,66 @@
+package cluster
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+
+	"github.com/argon-cluster/argon/internal/backoff"
+)
+
+// slowVoters answer a renewal after so long, each in its turn.
+type slowVoters struct {
+	etcdserverpb.LeaseClient
+	after []time.Duration
+	asked atomic.Int64
+}
+
+func (v *slowVoters) LeaseKeepAlive(ctx context.Context, _ ...grpc.CallOption) (etcdserverpb.Lease_LeaseKeepAliveClient, error) {
+	return slowVoter{ctx: ctx, after: v.after[int(v.asked.Add(1)-1)%len(v.after)]}, nil
+}
+
+type slowVoter struct {
+	grpc.ClientStream
+	ctx   context.Context
+	after time.Duration
+}
+
+func (slowVoter) Send(*etcdserverpb.LeaseKeepAliveRequest) error { return nil }
+
+func (v slowVoter) Recv() (*etcdserverpb.LeaseKeepAliveResponse, error) {
+	return &etcdserverpb.LeaseKeepAliveResponse{TTL: 3}, backoff.Sleep(v.ctx, v.after)
+}
+
+// The first answer counts, from when its own try was sent.
+func TestLateRenewal(t *testing.T) {
+	const ms = time.Millisecond
+	for name, c := range map[string]struct {
+		after    []time.Duration
+		at, sent time.Duration
+	}{
+		"all is well":     {[]time.Duration{ms}, ms, 0},
+		"a voter is lost": {[]time.Duration{time.Hour, ms}, 751 * ms, 750 * ms},
+		"all are slow":    {[]time.Duration{1000 * ms}, 1000 * ms, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			began, until := time.Now(), time.Duration(0)
+			k := &leaseKeeper{
+				leases: &slowVoters{after: c.after}, lease: &leaseState{}, times: timesOf(nil), log: slog.New(slog.DiscardHandler),
+				boottime: func() time.Duration { return time.Since(began) }, servers: func() int { return 3 },
+				onRenewed: func(u time.Duration) { until = u },
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			defer k.endRenewals()
+			if err := k.renew(ctx, 1); err != nil || k.boottime() != c.at || until != k.until(c.sent) {
+				t.Errorf("%s: renewed at %v until %v, %v; want at %v until %v", name, k.boottime(), until, err, c.at, k.until(c.sent))
+			}
+		})
+	}
+}
