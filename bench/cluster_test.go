@@ -9,6 +9,8 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"runtime"
+	"runtime/debug"
 	"runtime/pprof"
 	"slices"
 	"testing"
@@ -72,10 +74,10 @@ func runCluster(b *testing.B, n int) {
 	} else {
 		r.step("loss", r.loseServers)
 		r.step("restart", r.restart)
-		if *joins {
-			r.realServer()
-		}
 		r.step("join", r.join)
+		if *joins {
+			r.step("real", r.realServer)
+		}
 	}
 	must(b, w.Check())
 	r.row("memory that a voter has in use", "%d MiB", w.VoterHeap()>>20)
@@ -86,7 +88,17 @@ func (r scaleRun) row(what, format string, args ...any) {
 	fmt.Fprintf(os.Stderr, "| %d | %s | %s |\n", r.servers, what, fmt.Sprintf(format, args...))
 }
 
+// collect has garbage collected while the cluster is at rest, so that it need not be in a step. The heaps
+// of 5,000 servers are one here: to go through it takes both cores for half a lease, from the voters, too.
+func collect() {
+	time.Sleep(time.Second)
+	runtime.GC()
+	time.Sleep(2 * time.Second)
+}
+
 func (r scaleRun) step(name string, do func()) {
+	defer debug.SetGCPercent(debug.SetGCPercent(400))
+	collect()
 	if *profiles != "" {
 		var profile bytes.Buffer
 		must(r.b, pprof.StartCPUProfile(&profile))
@@ -104,6 +116,7 @@ func (r scaleRun) keep(name string, profile []byte) {
 
 func (r scaleRun) atRest() {
 	time.Sleep(10 * time.Second) // the leader's first plan and check are no rest
+	r.row("a new leader has planned for everything", "%.2f s", r.FirstPlan().Seconds())
 	load, err := r.Measure(r.ctx, 20*time.Second)
 	must(r.b, err)
 	r.keep("rest", load.Profile)
@@ -133,7 +146,7 @@ func some(from, n int) (ids []string) {
 }
 
 func (r scaleRun) since(began time.Time, what string, good func(sim.Tally) bool) {
-	ctx, cancel := context.WithTimeout(r.ctx, time.Minute)
+	ctx, cancel := context.WithTimeout(r.ctx, 2*time.Minute)
 	defer cancel()
 	at, err := r.Until(ctx, what, good)
 	must(r.b, err)
@@ -158,8 +171,11 @@ func (r scaleRun) restart() {
 	began, run, together := time.Now(), r.Begun(), min(max(1, r.servers/50), 20)
 	all := some(0, r.servers)
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] }) // the first ones are the relays
-	for ids := range slices.Chunk(all, together) {
-		must(r.b, r.Restart(r.ctx, ids...))
+	for part := range slices.Chunk(all, 1700) {
+		for ids := range slices.Chunk(part, together) {
+			must(r.b, r.Restart(r.ctx, ids...))
+		}
+		collect()
 	}
 	must(r.b, r.AtRest(r.ctx))
 	r.row(fmt.Sprintf("all servers restarted, %d at a time", together), "%.0f s, and %d machines with them", time.Since(began).Seconds(), r.Begun()-run)

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -64,21 +65,32 @@ func (v *View) Serve(ctx context.Context, serverID string, requests Requests, an
 	l := v.listen()
 	defer v.leave(l)
 	s := &service{view: v, listener: l, answers: answers, portion: portion{serverID: serverID, roster: &v.roster}}
-	var news <-chan struct{} // nil: it has not said yet what it knows
+	var news <-chan struct{} // nil: it has not said yet what it knows, or news is being gathered
+	var gathered <-chan time.Time
 	for {
 		var req *argonv1.FollowCatalogRequest
 		select {
 		case req = <-asked:
 		case <-news:
+		case <-gathered:
+			news, gathered = l.wake, nil
+			continue
 		case <-ctx.Done():
 			return nil
 		}
-		news = l.wake
+		version := s.portion.told.version
 		if err := s.answer(ctx, req); err != nil {
 			return err
 		}
+		if news = l.wake; s.portion.told.version != version {
+			news, gathered = nil, time.After(time.Duration(s.portion.told.st.Servers.Len())*gatherEach)
+		}
 	}
 }
+
+// gatherEach is how long news waits, for each server of the cluster, once it was found out anew what
+// concerns a follower. That takes a millisecond, and where one machine has come, more are coming.
+const gatherEach = 100 * time.Microsecond
 
 // service is one follower's.
 type service struct {

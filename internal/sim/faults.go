@@ -176,6 +176,13 @@ func (w *World) planned(time.Duration) {
 	}
 }
 
+// FirstPlan is how long the leader took from its election until it had planned.
+func (w *World) FirstPlan() time.Duration {
+	w.reign.mu.Lock()
+	defer w.reign.mu.Unlock()
+	return w.reign.planned.Sub(w.reign.elected)
+}
+
 // Takeover is how long it took from the loss of a leader until another was elected, and from then until
 // that one had made its first plan.
 type Takeover struct{ Elected, Planned time.Duration }
