@@ -9,8 +9,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"runtime"
-	"runtime/debug"
 	"runtime/pprof"
 	"slices"
 	"testing"
@@ -54,7 +52,7 @@ func runCluster(b *testing.B, n int) {
 	defer cancel()
 	settings := &argonv1.Settings{}
 	if n > 1000 { // as docs/operations.md advises
-		settings.Lease = durationpb.New(6 * time.Second)
+		settings.Lease = durationpb.New(7 * time.Second)
 	}
 	if *joins {
 		harness.Binary(b) // not while leases need the processors
@@ -88,17 +86,7 @@ func (r scaleRun) row(what, format string, args ...any) {
 	fmt.Fprintf(os.Stderr, "| %d | %s | %s |\n", r.servers, what, fmt.Sprintf(format, args...))
 }
 
-// collect has garbage collected while the cluster is at rest, so that it need not be in a step. The heaps
-// of 5,000 servers are one here: to go through it takes both cores for half a lease, from the voters, too.
-func collect() {
-	time.Sleep(time.Second)
-	runtime.GC()
-	time.Sleep(2 * time.Second)
-}
-
 func (r scaleRun) step(name string, do func()) {
-	defer debug.SetGCPercent(debug.SetGCPercent(400))
-	collect()
 	if *profiles != "" {
 		var profile bytes.Buffer
 		must(r.b, pprof.StartCPUProfile(&profile))
@@ -115,8 +103,8 @@ func (r scaleRun) keep(name string, profile []byte) {
 }
 
 func (r scaleRun) atRest() {
-	time.Sleep(10 * time.Second) // the leader's first plan and check are no rest
-	r.row("a new leader has planned for everything", "%.2f s", r.FirstPlan().Seconds())
+	time.Sleep(10 * time.Second) // the leader's first plans are no rest
+	r.row("a new leader has made its first plan", "%.2f s", r.FirstPlan().Seconds())
 	load, err := r.Measure(r.ctx, 20*time.Second)
 	must(r.b, err)
 	r.keep("rest", load.Profile)
@@ -171,11 +159,9 @@ func (r scaleRun) restart() {
 	began, run, together := time.Now(), r.Begun(), min(max(1, r.servers/50), 20)
 	all := some(0, r.servers)
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] }) // the first ones are the relays
-	for part := range slices.Chunk(all, 1700) {
-		for ids := range slices.Chunk(part, together) {
-			must(r.b, r.Restart(r.ctx, ids...))
-		}
-		collect()
+	for ids := range slices.Chunk(all, together) {
+		must(r.b, r.Restart(r.ctx, ids...))
+		time.Sleep(200 * time.Millisecond) // real daemons take longer
 	}
 	must(r.b, r.AtRest(r.ctx))
 	r.row(fmt.Sprintf("all servers restarted, %d at a time", together), "%.0f s, and %d machines with them", time.Since(began).Seconds(), r.Begun()-run)

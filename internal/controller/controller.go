@@ -37,6 +37,12 @@ type Options struct {
 	Log     *slog.Logger
 }
 
+// planSlice is how many records a plan takes from the backlog, and slicePause the time until the next.
+const (
+	planSlice  = 2000
+	slicePause = 20 * time.Millisecond
+)
+
 // Run plans and acts until ctx ends, whose error it returns. Call it only
 // while this server is the elected leader.
 func Run(ctx context.Context, o Options) error {
@@ -49,6 +55,7 @@ func Run(ctx context.Context, o Options) error {
 	tick := time.NewTicker(o.Tick)
 	defer tick.Stop()
 	p, c := NewPlanner(), &check{log: o.Log}
+	p.slice = planSlice
 	defer c.running.Wait()
 	for {
 		changed := o.Observer.view.Changed()
@@ -56,10 +63,10 @@ func Run(ctx context.Context, o Options) error {
 			began := time.Now()
 			plan := p.Plan(s.st, s.changes, s.now, s.seen)
 			took := time.Since(began)
-			if o.Planned(took); c.next.IsZero() { // the first plan is of everything, as a check is
+			if o.Planned(took); c.next.IsZero() { // a new leader plans everything anyway
 				c.next = began.Add(checkShare * took)
 			}
-			if !slices.ContainsFunc(plan, func(a Action) bool { return !a.OnlyNews }) {
+			if len(p.backlog) == 0 && !slices.ContainsFunc(plan, func(a Action) bool { return !a.OnlyNews }) {
 				if plan = append(plan, c.missed(p, s)...); len(plan) == 0 {
 					plan = p.Balance()
 				}
@@ -68,7 +75,12 @@ func Run(ctx context.Context, o Options) error {
 				o.Log.Warn("the catalog did not take a change; it is planned again", "err", err)
 			}
 		}
+		var more <-chan time.Time
+		if len(p.backlog) > 0 {
+			changed, more = nil, time.After(slicePause)
+		}
 		select {
+		case <-more:
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-changed:

@@ -48,6 +48,11 @@ type Planner struct {
 	balancer   balancer
 	evacuation evacuation
 
+	// backlog is what is still to be planned anew, slice records with each plan; 0: all at once. All of a
+	// large cluster takes seconds, which the machines of a lost server must not wait for.
+	backlog []catalog.Ref
+	slice   int
+
 	waiting map[catalog.Ref]struct{}
 	times   *btree.BTreeG[appointment]
 	// turns are the volumes that are to be scrubbed, one after the other.
@@ -75,8 +80,9 @@ func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time
 	todo := p.todo(st, changes, now, seen)
 	p.now, p.seen, p.actions = now, seen, nil
 	p.st = st.Clone()
-	if todo.all {
+	if todo.anew {
 		p.ledger = placement.NewLedger(p.st)
+		p.ledger.Settle() // now, and not when a server is lost
 	} else {
 		p.ledger.Follow(p.st, maps.Keys(placement.Touched(p.last, st, changes)))
 	}

@@ -1,6 +1,8 @@
 package controller
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -10,6 +12,8 @@ import (
 type todo struct {
 	// all: everything, and the rest says nothing.
 	all bool
+	// anew: nothing counts that was known before. What is not among the records is in the backlog.
+	anew bool
 	// records are the ids by kind. A volume's status goes with the volume.
 	records map[string]map[string]struct{}
 }
@@ -28,11 +32,23 @@ func (p *Planner) todo(st *catalog.State, changes catalog.Changes, now time.Time
 	_, settings := changes.Refs[catalog.Ref{Kind: catalog.KindCluster}]
 	// By a clock that was set, other things are due.
 	set := now.Round(0).Sub(p.now.Round(0)) - now.Sub(p.now)
-	if t.all = p.last == nil || changes.All || settings || set.Abs() > time.Second; t.all {
+	if t.anew = p.last == nil || changes.All || settings || set.Abs() > time.Second; t.anew {
+		waiting := slices.Collect(maps.Keys(p.waiting))
 		clear(p.waiting)
 		p.times.Clear()
 		p.turns.Clear()
-		return t
+		p.backlog = nil
+		if t.all = p.slice == 0 || st.Machines.Len()+st.Volumes.Len() <= p.slice; t.all {
+			return t
+		}
+		p.backlog, p.missing, changes = append(waiting, everything(st)...), nil, catalog.Changes{}
+	}
+	n := min(p.slice, len(p.backlog))
+	for _, r := range p.backlog[:n] {
+		t.add(r.Kind, r.ID)
+	}
+	if p.backlog = p.backlog[n:]; len(p.backlog) == 0 {
+		p.backlog = nil
 	}
 	for r := range changes.Refs { // what it was linked to may have waited for it
 		if was, is := p.last.Servers.Get(r.ID), st.Servers.Get(r.ID); r.Kind == catalog.KindServer && was != is && catalog.OnlyLoad(was, is) {
@@ -60,6 +76,23 @@ func (p *Planner) todo(st *catalog.State, changes catalog.Changes, now time.Time
 		t.add(next.record.Kind, next.record.ID)
 	}
 	return t
+}
+
+// everything are all records that are planned for.
+func everything(st *catalog.State) []catalog.Ref {
+	return slices.Concat(
+		refs(catalog.KindServer, &st.Servers), refs(catalog.KindProgram, &st.Programs), refs(catalog.KindMachine, &st.Machines),
+		refs(catalog.KindCheckpoint, &st.Checkpoints), refs(catalog.KindVolume, &st.Volumes),
+		slices.DeleteFunc(refs(catalog.KindVolume, &st.VolumeStatus), func(r catalog.Ref) bool { return st.Volumes.Has(r.ID) }),
+		refs(catalog.KindUsage, &st.Usage), refs(catalog.KindImage, &st.Images))
+}
+
+func refs[T any](kind string, records *catalog.Records[T]) []catalog.Ref {
+	all := make([]catalog.Ref, 0, records.Len())
+	for id := range records.All() {
+		all = append(all, catalog.Ref{Kind: kind, ID: id})
+	}
+	return all
 }
 
 func (t todo) add(kind, id string) {

@@ -2,14 +2,13 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"sync/atomic"
 	"time"
-
-	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backoff"
@@ -23,21 +22,25 @@ func (w *World) askEvery() time.Duration {
 	return catalog.Lenient(time.Second, w.opts.Servers)
 }
 
-// serve has a voter or a relay tell a server, until either ends. All relays have one view: each would
-// hold the same, and there is no room for a dozen.
+// serve has a voter or a relay tell a server, until either ends. Relays tell from a voter's view: each
+// would hold the same, and there is no room for a dozen.
 func (w *World) serve(ctx context.Context, tellerID, serverID string, requests catalog.Requests, answers catalog.Answers) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	view, part := w.relayed, relaysPart
-	if v := w.voter(tellerID); v != nil {
-		view, part = v.view, votersPart
-	} else if s := w.server(tellerID); s == nil || s.life.Load() == nil || view == nil {
+	view, part := w.viewOf(tellerID), relaysPart
+	if w.voter(tellerID) != nil {
+		part = votersPart
+	} else if s := w.server(tellerID); s == nil || s.life.Load() == nil {
 		return fmt.Errorf("server %s does not answer", tellerID)
 	} else {
 		defer context.AfterFunc(*s.life.Load(), cancel)()
 	}
 	as(ctx, part, func() { err = view.Serve(ctx, serverID, requests, answers) })
 	return err
+}
+
+func (w *World) viewOf(tellerID string) *catalog.View {
+	return cmp.Or(w.voter(tellerID), w.firstVoter()).view
 }
 
 // end is one of the ends of a FollowCatalog.
@@ -88,7 +91,7 @@ func (s *standIn) follow(ctx context.Context) {
 	for ctx.Err() == nil {
 		st := s.w.firstVoter().view.State()
 		at := tellers.Choose(st, time.Now()).GetMeta().GetId()
-		t := &told{server: s, ctx: ctx, heard: make(chan struct{}, 1)}
+		t := &told{server: s, from: s.w.viewOf(at), ctx: ctx, heard: make(chan struct{}, 1)}
 		t.revision.Store(st.Revision)
 		_ = s.w.serve(ctx, at, s.id, t, t) // whatever it was, another is asked
 		tellers.Failed(at, time.Now())
@@ -100,6 +103,7 @@ func (s *standIn) follow(ctx context.Context) {
 type told struct {
 	server   *standIn
 	ctx      context.Context
+	from     *catalog.View
 	heard    chan struct{}
 	asked    bool
 	revision atomic.Int64
@@ -128,8 +132,8 @@ func (t *told) Receive() (*argonv1.FollowCatalogRequest, error) {
 	return &argonv1.FollowCatalogRequest{Revision: t.revision.Load()}, nil
 }
 
-// Send implements catalog.Answers. The other servers, who they are and whether they live, are kept
-// by nobody here: thousands of copies of that have no room in one process.
+// Send implements catalog.Answers. Thousands of copies have no room in one process: of what it is told
+// it keeps its machines and volumes only, and those as the teller has them.
 func (t *told) Send(res *argonv1.FollowCatalogResponse) error {
 	s := t.server
 	if t.machines == nil {
@@ -137,18 +141,17 @@ func (t *told) Send(res *argonv1.FollowCatalogResponse) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	st := t.from.State()
 	for _, r := range res.GetRecords() {
-		var err error
-		switch r.GetKind() {
+		switch id := r.GetId(); r.GetKind() {
 		case catalog.KindMachine:
-			if delete(t.machines, r.GetId()); bytes.Contains(r.Value, []byte(s.id)) { // else it is another server's
-				err = take(t.machines, r, &argonv1.Machine{})
+			if delete(t.machines, id); bytes.Contains(r.Value, []byte(s.id)) { // else it is another server's
+				t.machines[id] = st.Machines.Get(id)
 			}
 		case catalog.KindVolume:
-			err = take(t.volumes, r, &argonv1.Volume{})
-		}
-		if err != nil {
-			return err
+			if delete(t.volumes, id); r.Value != nil {
+				t.volumes[id] = st.Volumes.Get(id)
+			}
 		}
 	}
 	if res.GetMore() {
@@ -163,17 +166,5 @@ func (t *told) Send(res *argonv1.FollowCatalogResponse) error {
 	if len(res.GetRecords()) > 0 {
 		s.wake()
 	}
-	return nil
-}
-
-func take[T proto.Message](records map[string]T, r *argonv1.CatalogRecord, fresh T) error {
-	if r.Value == nil {
-		delete(records, r.GetId())
-		return nil
-	}
-	if err := proto.Unmarshal(r.Value, fresh); err != nil {
-		return err
-	}
-	records[r.GetId()] = fresh
 	return nil
 }

@@ -64,9 +64,6 @@ type World struct {
 	end     context.CancelFunc
 
 	clients []*clientv3.Client
-	// relayed is what the relays hold; nil: there are none. relaying runs it.
-	relayed  *catalog.View
-	relaying sync.WaitGroup
 	// quiet: servers write nothing by themselves.
 	quiet  atomic.Bool
 	lapses atomic.Int64
@@ -157,11 +154,6 @@ func (w *World) startRelays(ctx context.Context) error {
 	}
 	if len(ids) > 0 {
 		if _, err := w.store().ChangeCluster(ctx, func(c *argonv1.Cluster) { c.RelayIds = ids }); err != nil {
-			return err
-		}
-		w.relayed = catalog.NewView(w.servers[ids[0]].store, w.opts.Log)
-		as(ctx, relaysPart, func() { w.relaying.Go(func() { _ = w.relayed.Run(w.running) }) })
-		if err := w.relayed.Sync(ctx); err != nil {
 			return err
 		}
 	}
@@ -266,11 +258,10 @@ func (w *World) endServers() {
 	for _, s := range w.servers {
 		s.loops.Wait()
 	}
-	w.relaying.Wait()
 	for _, cli := range w.clients {
 		_ = cli.Close()
 	}
-	w.servers, w.clients, w.relayed, w.guests.at = nil, nil, nil, nil
+	w.servers, w.clients, w.guests.at = nil, nil, nil
 }
 
 // Close ends everything.

@@ -1,0 +1,38 @@
+package controller
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// A new leader of a large cluster sees to lost servers first, and to everything else in the end.
+func TestBacklog(t *testing.T) {
+	st, now := catalog.NewState(), time.Now()
+	for i := range 20 {
+		id := fmt.Sprintf("%02d", i)
+		st.Machines.Put(id, &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_REMOVED}, Assignment: &argonv1.Assignment{}})
+		st.VolumeStatus.Put(id, &argonv1.VolumeStatus{VolumeId: id})
+	}
+	st.Machines.Get("19").Assignment.ServerId = "lost"
+	st.Relink()
+	seen, p, planned := Observation{Lost: map[string]time.Time{"lost": now}}, NewPlanner(), map[catalog.Ref]bool{}
+	p.slice = 3
+	plan := func() {
+		for _, a := range p.Plan(st, catalog.Changes{}, now, seen) {
+			planned[a.subject] = true
+		}
+	}
+	if plan(); len(planned) != 4 || !planned[catalog.Ref{Kind: catalog.KindMachine, ID: "19"}] {
+		t.Errorf("the first plan is for %v", planned)
+	}
+	for len(p.backlog) > 0 {
+		plan()
+	}
+	if len(planned) != 40 {
+		t.Errorf("%d of 40 records were planned for", len(planned))
+	}
+}
