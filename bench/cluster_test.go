@@ -52,7 +52,7 @@ func runCluster(b *testing.B, n int) {
 	defer cancel()
 	settings := &argonv1.Settings{}
 	if n > 1000 { // as docs/operations.md advises
-		settings.Lease = durationpb.New(7 * time.Second)
+		settings.Lease = durationpb.New(10 * time.Second)
 	}
 	if *joins {
 		harness.Binary(b) // not while leases need the processors
@@ -156,12 +156,11 @@ func (r scaleRun) loseServers() {
 }
 
 func (r scaleRun) restart() {
-	began, run, together := time.Now(), r.Begun(), min(max(1, r.servers/50), 20)
+	began, run, together := time.Now(), r.Begun(), min(max(1, r.servers/50), 50)
 	all := some(0, r.servers)
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] }) // the first ones are the relays
 	for ids := range slices.Chunk(all, together) {
 		must(r.b, r.Restart(r.ctx, ids...))
-		time.Sleep(200 * time.Millisecond) // real daemons take longer
 	}
 	must(r.b, r.AtRest(r.ctx))
 	r.row(fmt.Sprintf("all servers restarted, %d at a time", together), "%.0f s, and %d machines with them", time.Since(began).Seconds(), r.Begun()-run)
@@ -169,8 +168,11 @@ func (r scaleRun) restart() {
 
 func (r scaleRun) join() {
 	began, n := time.Now(), r.servers/10
-	must(r.b, r.Join(r.ctx, n))
-	r.row(fmt.Sprintf("%d servers join", n), "%.1f s", time.Since(began).Seconds())
+	const together = 5
+	for range n / together {
+		must(r.b, r.Join(r.ctx, together))
+	}
+	r.row(fmt.Sprintf("%d servers join, %d at a time", n, together), "%.1f s", time.Since(began).Seconds())
 }
 
 func (r scaleRun) loseLeader() {

@@ -211,11 +211,16 @@ func (m *Member) keeper(p *parts, times leaseTimes, onRenewed func(until time.Du
 // keep holds a lease until ctx ends, and another when it is lost.
 func (k *leaseKeeper) keep(ctx context.Context) {
 	defer k.lease.set(clientv3.NoLease, 0)
-	for ctx.Err() == nil {
+	for failures := 0; ctx.Err() == nil; {
+		before := k.sent
 		if k.trouble.tell(ctx, k.hold(ctx)) {
 			k.lease.set(clientv3.NoLease, 0)
 		}
-		_ = backoff.Sleep(ctx, k.times.retry(k.servers()))
+		if failures++; k.sent != before {
+			failures = 1
+		}
+		// A new lease is two writes. Thousands that ask again and again would keep each other from getting one.
+		_ = backoff.Sleep(ctx, leaseRetry+rand.N(1+time.Duration(k.servers())*retrySpread<<min(failures, 5)))
 	}
 }
 
