@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"runtime/pprof"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -54,9 +55,7 @@ func runCluster(b *testing.B, n int) {
 	if n > 1000 { // as docs/operations.md advises
 		settings.Lease = durationpb.New(10 * time.Second)
 	}
-	if *joins {
-		harness.Binary(b) // not while leases need the processors
-	}
+	harness.Binary(b) // not while leases need the processors
 	began := time.Now()
 	w, err := sim.Start(ctx, sim.Options{
 		Dir: b.TempDir(), Network: "127.77.2.", Servers: n, Agents: min(50, 50_000/n), Voters: *voters, Settings: settings,
@@ -66,16 +65,16 @@ func runCluster(b *testing.B, n int) {
 	defer w.Close()
 	r := scaleRun{w, b, ctx, n}
 	r.row("made up", "%.0f s", time.Since(began).Seconds())
-	r.atRest()
+	if wanted("rest") {
+		r.atRest()
+	}
 	if *voters > 1 {
 		r.step("leader", r.loseLeader)
 	} else {
 		r.step("loss", r.loseServers)
 		r.step("restart", r.restart)
 		r.step("join", r.join)
-		if *joins {
-			r.step("real", r.realServer)
-		}
+		r.step("real", r.realServer)
 	}
 	must(b, w.Check())
 	r.row("memory that a voter has in use", "%d MiB", w.VoterHeap()>>20)
@@ -86,7 +85,12 @@ func (r scaleRun) row(what, format string, args ...any) {
 	fmt.Fprintf(os.Stderr, "| %d | %s | %s |\n", r.servers, what, fmt.Sprintf(format, args...))
 }
 
+func wanted(step string) bool { return slices.Contains(strings.Split(*steps, ","), step) }
+
 func (r scaleRun) step(name string, do func()) {
+	if !wanted(name) {
+		return
+	}
 	if *profiles != "" {
 		var profile bytes.Buffer
 		must(r.b, pprof.StartCPUProfile(&profile))
@@ -193,7 +197,7 @@ func (r scaleRun) realServer() {
 	must(r.b, err)
 	measure := func(what string) {
 		const wait = 15 * time.Second
-		time.Sleep(wait)
+		time.Sleep(2 * wait)
 		before, _ := cost(r.b, s)
 		time.Sleep(wait)
 		after, memory := cost(r.b, s)

@@ -34,7 +34,18 @@ const revisionBytes = 8 + 1 + 8
 // none. ErrNoCluster, ErrSchema. It checks the file's structure, not that it is
 // what was written: whoever keeps it does.
 func ReadFile(path string) (st *State, last time.Time, err error) {
-	kvs, revision, err := latest(path)
+	return readFile(path, func(string) bool { return true })
+}
+
+// ReadHead is ReadFile for the cluster's record and the revision alone. It takes little memory however large
+// the catalog is.
+func ReadHead(path string) (*State, error) {
+	st, _, err := readFile(path, func(key string) bool { return key == schemaKey || key == clusterKey })
+	return st, err
+}
+
+func readFile(path string, wanted func(key string) bool) (st *State, last time.Time, err error) {
+	kvs, revision, err := latest(path, wanted)
 	if err != nil {
 		return nil, last, fmt.Errorf("catalog: read the records in %s: %w", path, err)
 	}
@@ -73,7 +84,7 @@ func ReadFile(path string) (st *State, last time.Time, err error) {
 
 // ReadSecret reads a secret in a snapshot of etcd. ErrNotFound, also where they were taken out.
 func ReadSecret(path, name string) ([]byte, error) {
-	kvs, _, err := latest(path)
+	kvs, _, err := latest(path, func(key string) bool { return key == secretsPrefix+name })
 	if err != nil {
 		return nil, fmt.Errorf("catalog: read the secrets in %s: %w", path, err)
 	}
@@ -154,7 +165,7 @@ func appendSum(path string) error {
 }
 
 // latest is the newest value of each key that was not deleted.
-func latest(path string) (kvs map[string]*mvccpb.KeyValue, revision int64, err error) {
+func latest(path string, wanted func(key string) bool) (kvs map[string]*mvccpb.KeyValue, revision int64, err error) {
 	if _, err := os.Stat(path); err != nil { // bbolt would make it
 		return nil, 0, err
 	}
@@ -182,7 +193,7 @@ func latest(path string) (kvs map[string]*mvccpb.KeyValue, revision int64, err e
 			revision = max(revision, mvcc.BytesToRev(at).Main)
 			if mvcc.IsTombstone(at) {
 				delete(kvs, string(kv.Key))
-			} else {
+			} else if wanted(string(kv.Key)) {
 				kvs[string(kv.Key)] = kv
 			}
 			return nil

@@ -58,7 +58,7 @@ func writeCopy(ctx context.Context, cli *clientv3.Client, path string, now time.
 			return CopyHead{}, err
 		}
 	}
-	st, _, err := catalog.ReadFile(raw)
+	st, err := catalog.ReadHead(raw)
 	if err != nil {
 		return CopyHead{}, err
 	}

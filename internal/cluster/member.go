@@ -562,4 +562,5 @@ func (m *Member) KeepsCatalog() bool {
 }
 
 // Known is how many servers of the cluster this one remembers.
-func (m *Member) Known() int { return len(m.about().Servers) }
+// One that has just joined knows only where they are.
+func (m *Member) Known() int { return max(len(m.about().Servers), len(m.about().Endpoints)) }

@@ -633,3 +633,10 @@ func TestSettings(t *testing.T) {
 		t.Errorf("nothing became %v", got)
 	}
 }
+
+// A server that has just joined can tell whether its cluster is small, before it reads all of the catalog.
+func TestKnownAfterJoin(t *testing.T) {
+	if m := (&Member{identity: &identity{Endpoints: make([]string, 19)}}); m.Known() != 19 {
+		t.Errorf("it knows %d servers", m.Known())
+	}
+}
