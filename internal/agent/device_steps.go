@@ -98,7 +98,50 @@ func (a *Agent) changeDevices(ctx context.Context, m *argonv1.Machine, g *guest)
 	for _, mac := range c.AddCards {
 		failed = append(failed, a.giveCard(ctx, m, g, mac))
 	}
-	return removed, errors.Join(failed...)
+	return removed, errors.Join(append(failed, a.resize(ctx, m, g))...)
+}
+
+// resizer is a guest that was started with room for more processors or memory; else nil.
+func (g *guest) resizer(h *argonv1.Hardware) hypervisor.Resizer {
+	if h.GetMaxCpus() == 0 && h.GetMaxMemoryBytes() == 0 {
+		return nil
+	}
+	r, _ := g.handle.(hypervisor.Resizer)
+	return r
+}
+
+// resize gives a guest the processors and the memory that it is to have, and records what it has then.
+func (a *Agent) resize(ctx context.Context, m *argonv1.Machine, g *guest) error {
+	r := g.resizer(record.InForce(m))
+	if r == nil {
+		if record.Changing(m).Resize {
+			return hypervisor.ErrUnsupported
+		}
+		return nil
+	}
+	cpus, memory := record.Resized(m)
+	waiting, enough := context.WithTimeout(ctx, letGoWithin*a.Tick)
+	defer enough()
+	refused := r.Resize(waiting, hypervisor.Size{CPUs: int(cpus), MemoryBytes: int64(memory)})
+	bounded, cancel := a.answering(ctx)
+	defer cancel()
+	has, err := r.Size(bounded)
+	if err != nil {
+		return err
+	}
+	_, err = a.recordDevices(ctx, m, func(now *argonv1.Machine) error {
+		h := now.GetAssignment().GetInForce()
+		if has == sizeOf(h) {
+			return catalog.ErrUnchanged
+		}
+		h.Cpus, h.MemoryBytes = uint32(has.CPUs), uint64(has.MemoryBytes)
+		return nil
+	})
+	return errors.Join(refused, err)
+}
+
+func sizeOf(h *argonv1.Hardware) hypervisor.Size {
+	return hypervisor.Size{CPUs: int(h.GetCpus()), MemoryBytes: int64(h.GetMemoryBytes())}
 }
 
 func (a *Agent) removeDevice(ctx context.Context, what string, remove func(context.Context, int) error, d *argonv1.Device) error {
@@ -279,10 +322,14 @@ func (a *Agent) lockDevices(ctx context.Context, m *argonv1.Machine, g *guest) (
 	if errors.Is(err, hypervisor.ErrUnsupported) {
 		has, err = hypervisor.Devices{Disks: slotsOf(h.GetDisks()), Networks: slotsOf(h.GetNetworks())}, nil
 	}
+	size := sizeOf(h)
+	if r := g.resizer(h); r != nil && err == nil {
+		size, err = r.Size(bounded)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("ask the guest for its devices: %w", err)
 	}
-	if !slices.Equal(has.Disks, slotsOf(h.GetDisks())) || len(h.GetNetworks()) > 0 && !slices.Equal(has.Networks, slotsOf(h.GetNetworks())) {
+	if size != sizeOf(h) || !slices.Equal(has.Disks, slotsOf(h.GetDisks())) || len(h.GetNetworks()) > 0 && !slices.Equal(has.Networks, slotsOf(h.GetNetworks())) {
 		a.note(func() { g.hardware.asked, g.hardware.after = true, time.Time{} })
 		return nil, errChanging
 	}

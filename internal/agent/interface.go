@@ -36,6 +36,7 @@ func (a *Agent) connect(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Netwo
 		}
 	}
 	n.Slot, n.Card = int(d.GetSlot()), hardware.Card(m.GetSpec().GetModel())
+	n.BootROM = n.Slot == 0 && hardware.BootsFromNetwork(m.GetSpec().GetModel(), m.GetAssignment().GetInForce().GetBootOnce())
 	return n, nil
 }
 

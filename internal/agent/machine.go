@@ -302,7 +302,7 @@ func changes(m *argonv1.Machine, g guestSeen, disks disksSeen) bool {
 		return false
 	}
 	c := record.Changing(m)
-	return g.hardware.asked || disks.spare || len(c.Detach)+len(c.AddCards)+len(c.RemoveCards) > 0
+	return g.hardware.asked || disks.spare || c.Resize || len(c.Detach)+len(c.AddCards)+len(c.RemoveCards) > 0
 }
 
 // secretsOf are the secrets that a machine's guest finds in files, with their versions.

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"strconv"
 	"time"
 
@@ -14,7 +13,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/hardware"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/record"
 )
@@ -433,18 +431,6 @@ func (a *Agent) clearAway(g *guest) {
 	a.consoles[machineID] = true
 }
 
-// hardwareOn is what a guest is made of that boots now.
-func (a *Agent) hardwareOn(accel hypervisor.Acceleration) func(*argonv1.Machine) *argonv1.Hardware {
-	return func(m *argonv1.Machine) *argonv1.Hardware {
-		record.EndDetaching(m)
-		h := record.HardwareOf(m)
-		if st := a.View.State(); accel == hypervisor.KVM {
-			record.SetProcessor(h, record.ProcessorNow(st.Cluster.GetSettings(), st.Servers.Values()), st.Servers.Get(a.ServerID))
-		}
-		return h
-	}
-}
-
 // announce writes that the machine is being started, right before it is: so
 // the record never shows a run that is over as if it went on, and a machine
 // that was moved or stopped in the meantime is not started. It also writes what the
@@ -465,72 +451,6 @@ func (a *Agent) announce(ctx context.Context, id string, number uint64, hardware
 		return nil, fmt.Errorf("announce the start: %w", err)
 	}
 	return record.AsStarted(m), nil
-}
-
-// spec is what the machine's guest is made of.
-func (a *Agent) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hypervisor.Spec, error) {
-	dir, err := a.Dirs.Make(g.id)
-	if err != nil {
-		return hypervisor.Spec{}, fmt.Errorf("make the guest's directory: %w", err)
-	}
-	ports, err := a.Ports.Open(ctx, m, g.id)
-	if err != nil {
-		return hypervisor.Spec{}, fmt.Errorf("open its published ports: %w", err)
-	}
-	spec := hypervisor.Spec{
-		ID: g.id, Name: m.GetMeta().GetName(), CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()),
-		Acceleration: g.acceleration, Limits: limitsOf(m), Ports: ports, Dir: dir, Firmware: hypervisor.Firmware(record.Word(m.GetSpec().GetFirmware())),
-		Generation: m.GetRun().GetGenerationId(), Container: containerOf(m),
-		Model: hardware.Guest(m.GetSpec().GetModel(), slices.ContainsFunc(record.InForce(m).GetDisks(), func(d *argonv1.Device) bool { return a.medium(d.GetId()) == argonv1.Medium_MEDIUM_CD })),
-	}
-	g.ports.set, g.secrets.told = portsOf(m), secretsOf(m)
-	h := record.InForce(m)
-	spec.Processor = hypervisor.Processor(record.Word(h.GetProcessor()))
-	if m.GetSpec().GetFirstBoot() != nil {
-		whole, err := a.Store.Whole(ctx, m)
-		if err != nil {
-			return hypervisor.Spec{}, err
-		}
-		if spec.Seed, err = a.Seeds.Write(ctx, dir, whole); err != nil {
-			return hypervisor.Spec{}, err
-		}
-	}
-	if spec.Disks, err = a.disksOf(m, h); err != nil {
-		return hypervisor.Spec{}, err
-	}
-	// Last, as the devices that it opens are the caller's to close.
-	err = a.plug(&spec, m, h)
-	return spec, err
-}
-
-// disksOf are the disks that a machine's guest is made of.
-func (a *Agent) disksOf(m *argonv1.Machine, h *argonv1.Hardware) (disks []hypervisor.Disk, err error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, d := range h.GetDisks() {
-		disk, err := a.diskOf(m, d)
-		if err != nil {
-			return nil, err
-		}
-		disks = append(disks, disk)
-	}
-	return disks, nil
-}
-
-func (a *Agent) medium(volumeID string) argonv1.Medium {
-	return a.View.State().Volumes.Get(volumeID).GetMedium()
-}
-
-// diskOf is a volume of a machine that is attached here, as its guest has it. The
-// caller holds mu.
-func (a *Agent) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Disk, error) {
-	v := a.volumes[d.GetId()]
-	if v == nil || v.attachment == nil || v.attached.machineID != m.GetMeta().GetId() {
-		return hypervisor.Disk{}, ErrOvertaken
-	}
-	disk := v.attachment.Disk()
-	disk.Slot, disk.Bus = int(d.GetSlot()), hardware.Disk(m.GetSpec().GetModel(), a.medium(d.GetId()))
-	return disk, nil
 }
 
 // limit gives a guest its limits. What this server or this guest can't have is

@@ -93,7 +93,7 @@ several), or with --server and a client certificate to any server.`,
 	addGroup(root, "The cluster", a.statusCommand(), a.eventsCommand(), a.logsCommand(), a.supportCommand(), a.serverCommand(), a.initCommand(), a.joinCommand(),
 		a.tokenCommand(), a.clientCommand(), a.clusterCommand(), a.balanceCommand(), a.simCommand(), a.upgradeCommand())
 	addGroup(root, "To try it out", a.demoCommand(), a.devCommand())
-	root.AddCommand(a.versionCommand(), a.tunnelCommand(), a.keeperCommand(), a.makerCommand())
+	root.AddCommand(a.versionCommand(), a.tunnelCommand(), a.tpmCommand(), a.keeperCommand(), a.makerCommand())
 	root.SetFlagErrorFunc(flagError)
 	root.SetUsageFunc(printUsage)
 	setUpCompletion(root)

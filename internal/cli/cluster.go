@@ -196,7 +196,7 @@ func (s *settingFlags) add(flags *pflag.FlagSet, usual settingFlags) {
 	flags.DurationVar(&s.voters, "voter-grace", usual.voters, "how long a voter may be away before another server replaces it")
 	flags.DurationVar(&s.scrub, "scrub-interval", usual.scrub, "how long after one scrub of a volume the next one is due; 0: none is")
 	flags.Uint32Var(&s.overcommit, "cpu-overcommit", usual.overcommit, "how many virtual CPUs each CPU may be promised to")
-	flags.StringVar(&s.cpu, "cpu", "auto", "what machines on KVM find as `PROCESSOR`: auto (what all servers have), v1 to v4 (levels of x86-64), or host (all of their server's: they move only to the same)")
+	flags.StringVar(&s.cpu, "cpu", "auto", "what machines on KVM find as `PROCESSOR`: auto (what all servers have), v1 to v4 (levels of x86-64), a model such as EPYC-Rome, or host (all of their server's: they move only to the same)")
 	flags.StringVar(&s.balance, "balance", usual.balance, "`WHAT` moves so that servers are evenly full: replicas, auto (machines, too), propose or off")
 	flags.StringVar(&s.hours, "balance-hours", "", "`HOURS` of the day in which that begins, by UTC, such as 22-6; empty: always")
 	flags.Var(&s.rate, "balance-rate", "how much is moved to one server for that in a second, on average; 0: as much as it takes")
@@ -219,11 +219,11 @@ func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*ar
 		mask.Paths = append(mask.Paths, "balance")
 	}
 	if has("cpu") {
-		var err error
-		if set.Processor, err = fromWord[argonv1.Processor](strings.TrimSuffix(s.cpu, "auto"), "auto, v1, v2, v3, v4 or host"); err != nil {
-			return nil, usage(cmd, "--cpu %s: %v", s.cpu, err)
+		var level bool
+		if set.Processor, level = record.FromWord[argonv1.Processor](strings.TrimPrefix(strings.TrimSuffix(s.cpu, "auto"), "x86-64-")); !level {
+			set.ProcessorModel = s.cpu
 		}
-		mask.Paths = append(mask.Paths, "processor")
+		mask.Paths = append(mask.Paths, "processor", "processor_model")
 	}
 	if has("balance-hours") {
 		set.BalanceHours = s.hours
@@ -284,7 +284,7 @@ var clusterFields = []column[*argonv1.Cluster]{
 		return number(cmp.Or(c.GetSettings().GetCpuOvercommit(), record.DefaultCPUOvercommit))
 	}},
 	{"cpu", func(c *argonv1.Cluster) cell {
-		return plain(cmp.Or(record.Word(c.GetSettings().GetProcessor()), "auto"))
+		return plain(cmp.Or(c.GetSettings().GetProcessorModel(), record.Word(c.GetSettings().GetProcessor()), "auto"))
 	}},
 	{"balance", func(c *argonv1.Cluster) cell { return plain(balanceSettings(c.GetSettings())) }},
 	{"incarnation", func(c *argonv1.Cluster) cell { return number(c.GetIncarnation()) }},

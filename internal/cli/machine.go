@@ -24,7 +24,7 @@ func (a *app) machineCommand() *cobra.Command {
 		a.machineCheckpointCommand(), a.machineSuspendCommand(), a.machineResumeCommand(), a.machineCloneCommand(),
 		a.machineFirstBootCommand(), a.machineNetworkCommand(), a.machineVNCCommand(), a.machineScreenshotCommand(), a.machineSetCommand(),
 		a.machineResetCommand(), a.machineRestartCommand(), a.machineRenameCommand(), a.machineCopyCommand(),
-		a.machineImportCommand(), a.machineExportCommand(), a.profileCommand(), a.cdCommand())
+		a.machineImportCommand(), a.machineExportCommand(), a.profileCommand(), a.cdCommand(), a.floppyCommand(), a.machineDiskCommand())
 }
 
 func (a *app) machineListCommand() *cobra.Command {
@@ -231,14 +231,20 @@ func (a *app) machineStartCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "start NAME",
 		Short:             "Start a machine and wait until it runs",
-		Example:           "  argon machine start web\n  argon machine start web --no-wait",
+		Example:           "  argon machine start web\n  argon machine start web --no-wait\n  argon machine start web --boot once=cd",
 		Args:              takes("NAME"),
 		ValidArgsFunction: a.complete(machineNames),
 	}
 	f := addFormat(cmd)
 	wait.add(cmd)
+	boot := cmd.Flags().String("boot", "", "`once=WHAT`: boot from cd, floppy, network or disk until it resets")
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
-		if _, err := client.Call(ctx, c.Machines.StartMachine, &argonv1.StartMachineRequest{Name: args[0]}); err != nil {
+		word, said := strings.CutPrefix(*boot, "once=")
+		once, known := record.FromWord[argonv1.BootFrom](word)
+		if !known || said != (word != "") {
+			return usage(cmd, "--boot %s: give once=cd, once=floppy, once=network or once=disk", *boot)
+		}
+		if _, err := client.Call(ctx, c.Machines.StartMachine, &argonv1.StartMachineRequest{Name: args[0], BootOnce: once}); err != nil {
 			return err
 		}
 		return a.waitAndPrint(ctx, c, args[0], wait, toRun(), *f)

@@ -10,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/hardware"
 )
 
 // This file: `argon machine create`.
@@ -91,6 +92,8 @@ func (c *createFlags) add(a *app, cmd *cobra.Command) {
 	flags.Var(&c.disk, "disk", "size of that disk, such as 20GiB; a number alone is GiB (default: the image's)")
 	flags.StringArrayVar(&c.volumes, "volume", nil, "use this volume; repeated, the first one boots")
 	flags.StringVar(&c.req.Cd, "cdrom", "", "have this `IMAGE` of an ISO file in its drive; with --disk and no --image, the disk is empty, and the CD boots")
+	flags.StringVar(&c.req.Floppy, "floppy", "", "the same for the `IMAGE` of a floppy")
+	a.completeFlag(cmd, "floppy", imageNames)
 	c.boot.add(cmd)
 	a.completeFlag(cmd, "image", imageNames)
 	a.completeFlag(cmd, "cdrom", imageNames)
@@ -134,7 +137,7 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateM
 		return nil, usage(cmd, "%v", err)
 	}
 	switch {
-	case req.GetImage() == "" && len(c.volumes) == 0 && req.GetCd() == "":
+	case req.GetImage() == "" && len(c.volumes) == 0 && req.GetCd()+req.GetFloppy() == "" && !hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0):
 		return nil, usage(cmd, "nothing to boot from: give --image, --volume or --cdrom")
 	case c.spec.cpus == 0 || c.spec.memory.bytes == 0:
 		return nil, usage(cmd, "a machine needs at least one of --cpus and some --memory")

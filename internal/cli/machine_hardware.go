@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"context"
 	"errors"
 	"strings"
 
@@ -10,12 +9,11 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/hardware"
 	"github.com/argon-cluster/argon/internal/record"
 )
 
-// This file: the hardware that guests find, and the CD in their drive.
+// This file: the hardware that guests find.
 
 // modelFlags say what it is, by a profile and singly.
 type modelFlags struct {
@@ -46,6 +44,10 @@ func (h *modelFlags) add(cmd *cobra.Command) {
 		newModelFlag("disk-bus", "disk_bus", "what its disks are on", func(m *argonv1.Model, e argonv1.DiskBus) { m.DiskBus = e }),
 		newModelFlag("card", "card", "its network cards", func(m *argonv1.Model, e argonv1.CardModel) { m.Card = e }),
 		newModelFlag("pointer", "pointer", "its mouse", func(m *argonv1.Model, e argonv1.Pointer) { m.Pointer = e }),
+		newModelFlag("keyboard", "keyboard", "its keyboard", func(m *argonv1.Model, e argonv1.Keyboard) { m.Keyboard = e }),
+		newModelFlag("screen", "screen", "what its screen is on", func(m *argonv1.Model, e argonv1.Screen) { m.Screen = e }),
+		newModelFlag("tpm", "tpm", "a TPM 2.0", func(m *argonv1.Model, e argonv1.Tpm) { m.Tpm = e }),
+		newModelFlag("secure-boot", "secure_boot", "UEFI that starts only what is signed", func(m *argonv1.Model, e argonv1.SecureBoot) { m.SecureBoot = e }),
 		newModelFlag("clock", "clock", "what its clock shows", func(m *argonv1.Model, e argonv1.Clock) { m.Clock = e }),
 		newModelFlag("boot-from", "boot", "what it tries first", func(m *argonv1.Model, e argonv1.BootFrom) { m.Boot = e }),
 	}
@@ -74,9 +76,17 @@ func (h *modelFlags) fields() []specField {
 // formatModel says a machine's hardware in a line.
 func formatModel(m *argonv1.Model) string {
 	whole := hardware.Of(m)
-	return strings.Join([]string{
-		whole.GetProfile() + ":", record.Word(whole.GetChipset()) + ",", "disks on", record.Word(whole.GetDiskBus()) + ",", "card", record.Word(whole.GetCard()),
-	}, " ")
+	parts := []string{record.Word(whole.GetChipset()), "disks on " + record.Word(whole.GetDiskBus()), "card " + record.Word(whole.GetCard())}
+	if whole.GetTpm() == argonv1.Tpm_TPM_ON {
+		parts = append(parts, "TPM")
+	}
+	if hardware.SecureBoot(m) {
+		parts = append(parts, "Secure Boot")
+	}
+	if whole.GetBoot() != argonv1.BootFrom_BOOT_FROM_DISK {
+		parts = append(parts, "boots from "+record.Word(whole.GetBoot()))
+	}
+	return whole.GetProfile() + ": " + strings.Join(parts, ", ")
 }
 
 func (a *app) profileCommand() *cobra.Command {
@@ -124,32 +134,4 @@ var lineColumns = []column[hardware.Line]{
 	{"what", func(l hardware.Line) cell { return plain(strings.ReplaceAll(l.Field(), "_", " ")) }},
 	{"is", func(l hardware.Line) cell { return plain(l.Word()) }},
 	{"why", func(l hardware.Line) cell { return plain(l.Why) }},
-}
-
-func (a *app) cdCommand() *cobra.Command {
-	insert := &cobra.Command{
-		Use: "insert MACHINE IMAGE", Short: "Put a CD into the drive, in the place of the one that is there", Args: takes("MACHINE", "IMAGE"),
-		Long: `The image is of an ISO file: "argon image import tools tools.iso". A guest
-that uses the CD that is there is asked to let go of it.`,
-		Example: "  argon machine cd insert web tools",
-	}
-	a.changeCD(insert, func(args []string) *argonv1.SetMachineRequest {
-		return &argonv1.SetMachineRequest{Name: args[0], InsertCd: args[1]}
-	})
-	eject := &cobra.Command{Use: "eject MACHINE", Short: "Take the CD out of the drive", Args: takes("MACHINE"), Example: "  argon machine cd eject web"}
-	a.changeCD(eject, func(args []string) *argonv1.SetMachineRequest {
-		return &argonv1.SetMachineRequest{Name: args[0], EjectCd: true}
-	})
-	return group("cd", "The CD in a machine's drive", insert.Example+"\n"+eject.Example, insert, eject)
-}
-
-func (a *app) changeCD(cmd *cobra.Command, request func(args []string) *argonv1.SetMachineRequest) {
-	f := addFormat(cmd)
-	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Machines.SetMachine, request(args))
-		if err != nil {
-			return err
-		}
-		return a.printMachine(*f, res.GetMachine())
-	})
 }

@@ -17,7 +17,8 @@ func (a *app) machineSetCommand() *cobra.Command {
 		Use:   "set NAME",
 		Short: "Change what a machine has: memory, ports, disks, shares",
 		Long: `Changes what a machine has. Limits, published ports, labels and the name change
-while it runs. Another number of processors or other memory waits for its next
+while it runs. So do processors and memory, up to the --max-cpus and
+--max-memory that it was started with; else they wait for its next
 start, and the command says so. A guest that runs is given disks and network
 cards, and asked to let go of others: until it has, they stay, and 'argon
 machine show' says so. What it boots from, its firmware and its first network

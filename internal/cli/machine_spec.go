@@ -33,6 +33,9 @@ type specFlags struct {
 	priority               string
 	apart, together        string
 	model                  modelFlags
+	maxCPUs                uint32
+	maxMemory              wholeSize
+	bootURL                string
 }
 
 // ordinary is the priority of machines that say nothing.
@@ -69,6 +72,10 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	f.StringVar(&s.priority, "priority", s.priority, "what runs when there is not room for all: low, ordinary, high or highest")
 	f.StringVar(&s.apart, "apart", "", "machines with the same `WORD` here run on different servers, as far as there are others")
 	f.StringVar(&s.together, "together", "", "machines with the same `WORD` here run on the same server, as far as it has room")
+	s.maxMemory = memorySize(0)
+	f.Uint32Var(&s.maxCPUs, "max-cpus", 0, "up to how many processors it can be given while it runs")
+	f.Var(&s.maxMemory, "max-memory", "up to how much memory it can be given while it runs")
+	f.StringVar(&s.bootURL, "boot-url", "", "the `URL` that it loads when it boots from a network of Argon's")
 	s.model.add(cmd)
 	cmd.MarkFlagsMutuallyExclusive("pin", "may-move")
 	completeWords(cmd, "priority", "low", ordinary, "high", "highest")
@@ -90,6 +97,9 @@ func (s *specFlags) fields() []specField {
 	return append(s.model.fields(), []specField{
 		{"cpus", "cpus", put(func(m *argonv1.MachineSpec) { m.Cpus = s.cpus })},
 		{"memory", "memory_bytes", put(func(m *argonv1.MachineSpec) { m.MemoryBytes = s.memory.bytes })},
+		{"max-cpus", "max_cpus", put(func(m *argonv1.MachineSpec) { m.MaxCpus = s.maxCPUs })},
+		{"max-memory", "max_memory_bytes", put(func(m *argonv1.MachineSpec) { m.MaxMemoryBytes = s.maxMemory.bytes })},
+		{"boot-url", "boot_url", put(func(m *argonv1.MachineSpec) { m.BootUrl = s.bootURL })},
 		{"acceleration", "acceleration", func(m *argonv1.MachineSpec) (err error) {
 			m.Acceleration, err = fromWord[argonv1.Acceleration](strings.TrimSuffix(s.acceleration, "auto"), "auto, kvm or tcg")
 			return err

@@ -55,7 +55,7 @@ func RunUnderGuard(ctx context.Context, o Options, qemuBinary string) error {
 	copies, machines := runtime.Split(g, ofCopies)
 	runs := qemu.New(qemu.Options{
 		Binary: qemuBinary, Runner: o.users.Runner(machines, agent.MachineOf), Dir: p.machine, Credential: o.users.Credential(),
-		SpoolDir: p.spool(), NoWayOut: o.ClosedNetwork != "", Log: o.Log,
+		SpoolDir: p.spool(), TPM: []string{"/proc/self/exe", "tpm"}, NoWayOut: o.ClosedNetwork != "", Log: o.Log,
 	})
 	defer runs.Close()
 	o.Hypervisor, o.keeper, o.runner, o.guests = runs, g, copies, g

@@ -1,6 +1,8 @@
 package hardware
 
 import (
+	"slices"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/record"
@@ -8,26 +10,60 @@ import (
 
 // This file says a machine's model in the words of hypervisors.
 
-// Guest is what a guest finds beside its disks and interfaces. cd: one of its disks is a CD.
-func Guest(m *argonv1.Model, cd bool) hypervisor.Model {
+// Guest is what a guest finds beside its disks and interfaces. h is what it is started with.
+func Guest(m *argonv1.Model, h *argonv1.Hardware) hypervisor.Model {
 	whole := Of(m)
 	g := hypervisor.Model{
 		Chipset: hypervisor.Chipset(unless(record.Word(whole.GetChipset()), "pc")), Pointer: hypervisor.Pointer(unless(record.Word(whole.GetPointer()), "virtio")),
-		LocalTime: whole.GetClock() == local, BootCD: whole.GetBoot() == argonv1.BootFrom_BOOT_FROM_CD, Plain: whole.GetDiskBus() != virtio,
+		Display: hypervisor.Display(unless(record.Word(whole.GetScreen()), "vga")), USBKeyboard: whole.GetKeyboard() == argonv1.Keyboard_KEYBOARD_USB,
+		Boot: hypervisor.Boot(unless(record.Word(whole.GetBoot()), "disk")), BootOnce: hypervisor.Boot(record.Word(h.GetBootOnce())),
+		LocalTime: whole.GetClock() == local, SecureBoot: SecureBoot(m), Plain: Plain(m), FloppyDrive: h.GetFloppyDrive(),
 	}
-	g.CDDrive = cd || g.Plain // the others have one from their next start on, once they need it
+	g.CDDrive = h.GetCdDrive() || g.Plain // the others have one from their next start on, once they need it
 	return g
 }
 
-// Disk is what a guest finds a volume on.
-func Disk(m *argonv1.Model, is argonv1.Medium) hypervisor.Bus {
-	switch is {
-	case argonv1.Medium_MEDIUM_CD:
-		return hypervisor.CDDrive
-	case argonv1.Medium_MEDIUM_FIRMWARE:
-		return hypervisor.FirmwareStore
+// Plain reports whether a guest knows nothing of virtual machines.
+func Plain(m *argonv1.Model) bool { return Of(m).GetDiskBus() != virtio }
+
+// SecureBoot reports whether a guest has that.
+func SecureBoot(m *argonv1.Model) bool { return Of(m).GetSecureBoot() == secure }
+
+// Stores are the volumes in which a machine's hardware remembers something.
+func Stores(s *argonv1.MachineSpec) (list []argonv1.Medium) {
+	switch {
+	case SecureBoot(s.GetModel()):
+		list = append(list, argonv1.Medium_MEDIUM_SECURE_FIRMWARE)
+	case s.GetFirmware() == argonv1.Firmware_FIRMWARE_UEFI:
+		list = append(list, argonv1.Medium_MEDIUM_FIRMWARE)
 	}
-	return hypervisor.Bus(unless(record.Word(Of(m).GetDiskBus()), "virtio"))
+	if Of(s.GetModel()).GetTpm() == tpm {
+		list = append(list, argonv1.Medium_MEDIUM_TPM)
+	}
+	return list
+}
+
+// Disk is what a guest finds a volume on. What its hardware has remembered once is kept for when it has
+// that again.
+func Disk(s *argonv1.MachineSpec, is argonv1.Medium) hypervisor.Bus {
+	switch {
+	case is == argonv1.Medium_MEDIUM_UNSPECIFIED:
+		return hypervisor.Bus(unless(record.Word(Of(s.GetModel()).GetDiskBus()), "virtio"))
+	case is == argonv1.Medium_MEDIUM_CD:
+		return hypervisor.CDDrive
+	case is == argonv1.Medium_MEDIUM_FLOPPY:
+		return hypervisor.FloppyDrive
+	case !slices.Contains(Stores(s), is):
+		return hypervisor.Idle
+	case is == argonv1.Medium_MEDIUM_TPM:
+		return hypervisor.TPMStore
+	}
+	return hypervisor.FirmwareStore
+}
+
+// BootsFromNetwork reports whether a guest does, always or this once.
+func BootsFromNetwork(m *argonv1.Model, once argonv1.BootFrom) bool {
+	return Of(m).GetBoot() == argonv1.BootFrom_BOOT_FROM_NETWORK || once == argonv1.BootFrom_BOOT_FROM_NETWORK
 }
 
 // Card is what a guest finds its interfaces on.

@@ -6,6 +6,7 @@ package hardware
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -50,6 +51,9 @@ const (
 	pcnet   = argonv1.CardModel_CARD_MODEL_PCNET
 	usb     = argonv1.Pointer_POINTER_USB
 	ps2     = argonv1.Pointer_POINTER_PS2
+	cirrus  = argonv1.Screen_SCREEN_CIRRUS
+	tpm     = argonv1.Tpm_TPM_ON
+	secure  = argonv1.SecureBoot_SECURE_BOOT_ON
 	local   = argonv1.Clock_CLOCK_LOCAL
 )
 
@@ -63,6 +67,10 @@ func Profiles() []Profile {
 			{argonv1.Pointer_POINTER_VIRTIO, "is where the viewer's is"},
 			{argonv1.Clock_CLOCK_UTC, "what all but Windows and DOS expect"},
 			{argonv1.BootFrom_BOOT_FROM_DISK, "a CD comes next: that installs onto an empty disk"},
+			{argonv1.Screen_SCREEN_VGA, "every system has it"},
+			{argonv1.Keyboard_KEYBOARD_PS2, "every system has it"},
+			{argonv1.Tpm_TPM_OFF, "few need one"},
+			{argonv1.SecureBoot_SECURE_BOOT_OFF, "not all are signed"},
 		}},
 		{"modern", "systems since about 2008 without drivers for virtual machines", []Line{
 			{q35, "PCI Express, as they expect"},
@@ -79,6 +87,16 @@ func Profiles() []Profile {
 			{ide, "SATA and virtio came later"},
 			{rtl8139, "in their kernels since 2.2"},
 			{ps2, "USB is a module that may be missing"},
+			{cirrus, "XFree86 3 has a driver for it"},
+		}},
+		{"windows-11", "Windows 11, and Server 2025", []Line{
+			{q35, "Secure Boot needs it"},
+			{sata, "its setup has no driver for virtio"},
+			{e1000e, "its driver comes with Windows"},
+			{usb, "is where the viewer's is"},
+			{local, "Windows keeps local time in the clock"},
+			{tpm, "its setup insists, and BitLocker keeps its key there"},
+			{secure, "its setup insists"},
 		}},
 		{"windows", "Windows 7 to 10, and Server 2008 R2 to 2022, as installed elsewhere", []Line{
 			{q35, "PCI Express, as they expect"},
@@ -131,6 +149,9 @@ func Of(m *argonv1.Model) *argonv1.Model {
 		whole = proto.CloneOf(m)
 		whole.Profile = cmp.Or(m.GetProfile(), Usual)
 	}
+	if m.GetSecureBoot() == secure {
+		put(whole, q35)
+	}
 	p, _ := Named(m.GetProfile())
 	for _, l := range append(p.Lines, Profiles()[0].Lines...) {
 		put(whole, l.Value)
@@ -167,6 +188,9 @@ func (l Line) Word() string { return record.Word(l.Value) }
 func Check(m *argonv1.Model) error {
 	if _, ok := Named(m.GetProfile()); !ok {
 		return fmt.Errorf("hardware %q is not known: see `argon machine profile ls`", m.GetProfile())
+	}
+	if SecureBoot(m) && Of(m).GetChipset() != q35 {
+		return errors.New("only the chipset q35 protects the keys of Secure Boot: use that one")
 	}
 	if whole := Of(m); whole.GetChipset() == q35 && whole.GetDiskBus() == ide {
 		return fmt.Errorf("the chipset q35 has no IDE: use sata, or the chipset pc")

@@ -38,7 +38,7 @@ func TestOf(t *testing.T) {
 	if got := Of(m); got.GetCard() != pcnet || got.GetDiskBus() != ide || got.GetChipset() != pc {
 		t.Errorf("what was said is not so: %v", got)
 	}
-	if got := Guest(nil, false); got != (hypervisor.Model{}) || Disk(nil, 0) != hypervisor.VirtIO || Card(nil) != hypervisor.VirtIOCard {
+	if got := Guest(nil, nil); got != (hypervisor.Model{}) || Disk(nil, 0) != hypervisor.VirtIO || Card(nil) != hypervisor.VirtIOCard {
 		t.Errorf("a machine that says nothing gets %+v", got)
 	}
 	for _, tt := range []struct {

@@ -35,6 +35,7 @@ type Spec struct {
 	CPUs         int
 	MemoryBytes  int64
 	Acceleration Acceleration // KVM or TCG
+	Room         Room
 	// Processor is what its processors can do on KVM.
 	Processor Processor
 	// Machine is the hypervisor's name of the kind of machine; empty: the newest.
@@ -120,6 +121,8 @@ type Disk struct {
 	Serial string
 	// Bus is what the guest finds it on.
 	Bus Bus
+	// Bytes is how much of it the guest sees; 0: all.
+	Bytes int64
 	// ShowErrors: the guest sees an error of the disk. Otherwise it stands still, and
 	// tries again when it is resumed.
 	ShowErrors bool
@@ -156,6 +159,8 @@ type Network struct {
 	MAC  string // empty: the hypervisor's choice
 	// Card is what the guest finds.
 	Card Card
+	// BootROM: the guest can boot by it (PXE).
+	BootROM bool
 	// Device is a Tap's other end. It stays the caller's, who closes it once the guest
 	// has the interface: that goes when the guest ends.
 	Device *os.File

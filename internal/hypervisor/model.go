@@ -7,12 +7,46 @@ type Model struct {
 	Pointer Pointer
 	// LocalTime: its clock shows the time of the server's zone, and not UTC.
 	LocalTime bool
-	// CDDrive: there is a drive, though it may be empty.
-	CDDrive bool
-	// BootCD: it boots from the CD, if there is one that can be booted, and not from its disk.
-	BootCD bool
+	Display   Display
+	// USBKeyboard: it has one beside that on PS/2.
+	USBKeyboard bool
+	// CDDrive and FloppyDrive: there is one, though it may be empty.
+	CDDrive, FloppyDrive bool
+	// Boot is what it tries first. BootOnce, if it is not empty, takes its place until the guest resets.
+	Boot, BootOnce Boot
+	// SecureBoot: its UEFI firmware starts only what is signed.
+	SecureBoot bool
 	// Plain: there is nothing that only virtual machines have, such as a channel for an agent.
 	Plain bool
+}
+
+// Boot is what a guest boots from.
+type Boot string
+
+// What it can boot from. The zero value of Model.Boot is FromDisk.
+const (
+	FromDisk   Boot = "disk"
+	FromCD     Boot = "cd"
+	FromFloppy Boot = "floppy"
+	// FromNetwork is by the interface in slot 0, which needs Network.BootROM.
+	FromNetwork Boot = "network"
+)
+
+// Display is what a guest's screen is on.
+type Display string
+
+// The displays. The zero value is VGA.
+const (
+	VGA    Display = ""
+	Cirrus Display = "cirrus"
+	VMware Display = "vmware"
+)
+
+// Room is up to what a Resizer can be given. The zero value: to nothing but what it has.
+type Room struct {
+	CPUs int
+	// MemoryBytes is the most, BootMemoryBytes the least.
+	MemoryBytes, BootMemoryBytes int64
 }
 
 // Chipset is what a guest's devices hang on.
@@ -38,6 +72,12 @@ const (
 	CDDrive Bus = "cd"
 	// FirmwareStore is where UEFI firmware keeps its settings. A machine that has it finds them again.
 	FirmwareStore Bus = "firmware"
+	// FloppyDrive is as CDDrive.
+	FloppyDrive Bus = "floppy"
+	// TPMStore is where a TPM keeps its state: a guest with such a disk has one.
+	TPMStore Bus = "tpm"
+	// Idle is a store of what the guest does not have now.
+	Idle Bus = "idle"
 )
 
 // Card is a kind of network card.
@@ -63,7 +103,7 @@ const (
 	PS2           Pointer = "ps2"
 )
 
-// Processor is what a guest's processors can do: a level of x86-64.
+// Processor is what a guest's processors can do: a level of x86-64, or a real model by QEMU's name.
 type Processor string
 
 // The processors. The zero value is HostProcessor: all that this server's can.

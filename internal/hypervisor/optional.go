@@ -183,6 +183,24 @@ type Plugger interface {
 	RemoveNetwork(ctx context.Context, slot int) error
 }
 
+// Resizer is a Guest whose processors and memory change while it runs, within Spec.Room.
+type Resizer interface {
+	// Size is what it has.
+	Size(ctx context.Context) (Size, error)
+	// Resize gives it processors, and offers it memory or asks for some back. It returns once the guest
+	// has done so; ErrRefused when it has not by the end of ctx: it still may.
+	Resize(ctx context.Context, to Size) error
+}
+
+// Size is a guest's processors, and the memory that it has or may take at any moment.
+type Size struct {
+	CPUs        int
+	MemoryBytes int64
+}
+
+// ErrRefused: the guest was offered memory, or asked for some, and has not followed.
+var ErrRefused = errors.New("the guest does not follow")
+
 // Grower is a Guest whose disks grow while it runs.
 type Grower interface {
 	// GrowDisk lets the guest see that a disk has that many bytes now. One that has

@@ -36,6 +36,9 @@ func NeedOf(m *argonv1.Machine) Need {
 		return uint64(hypervisor.Overhead(int(s.GetCpus()), int64(s.GetMemoryBytes()), a))
 	}
 	n := Need{CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: overhead(hypervisor.KVM), EmulatedBytes: overhead(hypervisor.TCG)}
+	if h := m.GetAssignment().GetInForce(); h.GetMaxMemoryBytes() > 0 && m.GetAssignment().GetServerId() != "" {
+		n.MemoryBytes = max(n.MemoryBytes, h.GetMemoryBytes()) // until its guest has given it back
+	}
 	if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG {
 		n.OverheadBytes = n.EmulatedBytes
 	}

@@ -10,10 +10,37 @@ import (
 
 // HardwareOf is what a guest of the machine would be made of if it were started now.
 func HardwareOf(m *argonv1.Machine) *argonv1.Hardware {
-	return &argonv1.Hardware{
-		Cpus: m.GetSpec().GetCpus(), MemoryBytes: m.GetSpec().GetMemoryBytes(), Seed: m.GetSpec().GetFirstBoot() != nil,
-		Disks: inARow(WantedDisks(m)), Networks: inARow(macs(m)),
+	s := m.GetSpec()
+	h := &argonv1.Hardware{
+		Cpus: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), Seed: s.GetFirstBoot() != nil,
+		Disks: inARow(WantedDisks(m)), Networks: inARow(macs(m)), BootOnce: m.GetRun().GetBootOnce(),
 	}
+	if s.GetMaxCpus() > s.GetCpus() {
+		h.MaxCpus = s.GetMaxCpus()
+	}
+	if most := s.GetMaxMemoryBytes(); most >= s.GetMemoryBytes()+memoryStep {
+		h.BootMemoryBytes, h.MaxMemoryBytes = s.GetMemoryBytes(), most-(most-s.GetMemoryBytes())%memoryStep
+	}
+	return h
+}
+
+// memoryStep is what guests take and give back at a time, in bytes.
+const memoryStep = 4 << 20
+
+// Resized is what a machine's guest is to have while it runs: what is wanted if it has room for that, else
+// what it has. Processors only come.
+func Resized(m *argonv1.Machine) (cpus uint32, memoryBytes uint64) {
+	h, cpus, memoryBytes := m.GetAssignment().GetInForce(), m.GetSpec().GetCpus(), m.GetSpec().GetMemoryBytes()
+	if h == nil {
+		return cpus, memoryBytes
+	}
+	if cpus < h.GetCpus() || cpus > h.GetMaxCpus() {
+		cpus = h.GetCpus()
+	}
+	if floor := h.GetBootMemoryBytes(); memoryBytes < floor || memoryBytes > h.GetMaxMemoryBytes() || (memoryBytes-floor)%memoryStep != 0 {
+		memoryBytes = h.GetMemoryBytes()
+	}
+	return cpus, memoryBytes
 }
 
 func inARow(ids []string) []*argonv1.Device {
@@ -106,11 +133,13 @@ func rename(devices []*argonv1.Device, ids []string) {
 type Change struct {
 	Attach, Detach        []string
 	AddCards, RemoveCards []string
+	// Resize: its processors or its memory are not as Resized says.
+	Resize bool
 }
 
 // None reports whether nothing is to be changed.
 func (c Change) None() bool {
-	return len(c.Attach)+len(c.Detach)+len(c.AddCards)+len(c.RemoveCards) == 0
+	return len(c.Attach)+len(c.Detach)+len(c.AddCards)+len(c.RemoveCards) == 0 && !c.Resize
 }
 
 // Changing is what a machine's guest lacks, and has too much.
@@ -118,6 +147,8 @@ func Changing(m *argonv1.Machine) Change {
 	h := InForce(m)
 	disks, cards := deviceIDs(h.GetDisks()), deviceIDs(h.GetNetworks())
 	c := Change{Attach: without(WantedDisks(m), disks), Detach: slices.Clone(m.GetRun().GetDetaching())}
+	cpus, memory := Resized(m)
+	c.Resize = cpus != h.GetCpus() || memory != h.GetMemoryBytes()
 	if wanted := macs(m); len(wanted) > 0 {
 		c.AddCards, c.RemoveCards = without(wanted, cards), without(cards, wanted)
 	}

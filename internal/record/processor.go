@@ -1,6 +1,7 @@
 package record
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 
@@ -16,10 +17,21 @@ const (
 	newestProcessor = argonv1.Processor_PROCESSOR_V4
 )
 
+// ProcessorModels are the real ones that guests can find, with their levels. Unlike a level they tell a guest
+// what it need not guard against; but they run only on processors of their maker, of their age or younger.
+func ProcessorModels() map[string]argonv1.Processor {
+	const v2, v3, v4 = argonv1.Processor_PROCESSOR_V2, argonv1.Processor_PROCESSOR_V3, argonv1.Processor_PROCESSOR_V4
+	return map[string]argonv1.Processor{
+		"Westmere-IBRS": v2, "IvyBridge-IBRS": v2, "Haswell-noTSX-IBRS": v3, "Broadwell-noTSX-IBRS": v3,
+		"Skylake-Server-noTSX-IBRS": v4, "Cascadelake-Server-noTSX": v4, "Icelake-Server-noTSX": v4,
+		"EPYC-IBPB": v3, "EPYC-Rome": v3, "EPYC-Milan": v3,
+	}
+}
+
 // ProcessorNow is what guests find that are started now: what the settings say, or the highest level that all
 // servers have which run guests on KVM.
 func ProcessorNow(s *argonv1.Settings, servers iter.Seq[*argonv1.Server]) argonv1.Processor {
-	if p := s.GetProcessor(); p != argonv1.Processor_PROCESSOR_UNSPECIFIED {
+	if p := cmp.Or(ProcessorModels()[s.GetProcessorModel()], s.GetProcessor()); p != argonv1.Processor_PROCESSOR_UNSPECIFIED {
 		return p
 	}
 	all := newestProcessor

@@ -96,7 +96,8 @@ func checkMachine(req *argonv1.CreateMachineRequest) error {
 		return err
 	}
 	volumes := req.GetSpec().GetVolumeIds()
-	own := req.GetImage() != "" || req.GetCd() != "" && len(volumes) == 0
+	installs := req.GetCd() != "" || req.GetFloppy() != "" || hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0)
+	own := req.GetImage() != "" || installs && len(volumes) == 0
 	disks, places := len(volumes), hardware.Places(req.GetSpec().GetModel())
 	if own {
 		disks++
@@ -107,7 +108,7 @@ func checkMachine(req *argonv1.CreateMachineRequest) error {
 	case !own && len(volumes) == 0:
 		return invalid("machine %s: give an image to make its disk from, or a volume, or a CD to install from", name)
 	case own && req.GetImage() == "" && req.GetDiskBytes() == 0:
-		return invalid("machine %s: say how large the disk is to be that the CD installs onto", name)
+		return invalid("machine %s: say how large its empty disk is to be, with --disk", name)
 	case !own && (req.GetDiskBytes() != 0 || req.GetReplicas() != 0 && req.GetReplicas() != defaultReplicas):
 		return invalid("machine %s: the size and the replicas of a disk go with an image; volumes have theirs", name)
 	}

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -98,6 +100,9 @@ func checkSettings(set *argonv1.Settings) error {
 	}
 	if rate := set.GetBalanceBytesPerSecond(); rate > 0 && rate < leastBalanceRate {
 		return invalid("servers filled by %d bytes a second: give 1 MiB at least, or 0 for no limit", rate)
+	}
+	if name, all := set.GetProcessorModel(), record.ProcessorModels(); name != "" && all[name] == 0 {
+		return invalid("processors %.40q: give auto, v1 to v4, host, or one of %s", name, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
 	}
 	if p := set.GetProcessor(); !known(p) {
 		return invalid("processors %d: give auto, v1, v2, v3, v4 or host", p)

@@ -48,6 +48,12 @@ func nextStart(old, now *argonv1.Machine) []string {
 	}
 	old = record.AsStarted(old)
 	var later []string
+	if h := old.GetAssignment().GetInForce(); h != nil { // then old is a copy
+		old.Spec.Cpus, old.Spec.MemoryBytes = record.Resized(now)
+		if next := record.HardwareOf(now); next.GetMaxCpus() > max(h.GetCpus(), h.GetMaxCpus()) || next.GetMaxMemoryBytes() > max(h.GetMemoryBytes(), h.GetMaxMemoryBytes()) {
+			later = append(later, "more room to grow")
+		}
+	}
 	if old.GetSpec().GetCpus() != now.GetSpec().GetCpus() {
 		later = append(later, fmt.Sprintf("%s instead of %d", english.Plural(int(now.GetSpec().GetCpus()), "CPU", ""), old.GetSpec().GetCpus()))
 	}

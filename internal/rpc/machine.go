@@ -112,13 +112,11 @@ func (p *Parts) planMachine(st *catalog.State, txn *catalog.Txn, req *argonv1.Cr
 		}
 		m.Spec.VolumeIds = slices.Insert(m.Spec.VolumeIds, 0, disk.GetMeta().GetId())
 	}
-	if err := p.rememberFirmware(st, txn, m, cmp.Or(disk.GetReplicasWanted(), st.Volumes.Get(m.GetSpec().GetVolumeIds()[0]).GetReplicasWanted())); err != nil {
+	if err := p.addStores(st, txn, m, cmp.Or(disk.GetReplicasWanted(), st.Volumes.Get(m.GetSpec().GetVolumeIds()[0]).GetReplicasWanted())); err != nil {
 		return nil, nil, err
 	}
-	if req.GetCd() != "" {
-		if err := p.insertCD(st, txn, m, req.GetCd()); err != nil {
-			return nil, nil, err
-		}
+	if err := cmp.Or(p.setDrive(st, txn, m, cd, req.GetCd(), false), p.setDrive(st, txn, m, floppy, req.GetFloppy(), false), checkBoot(st, m)); err != nil {
+		return nil, nil, err
 	}
 	if m.Run.StartOn, err = targetServer(st, req.GetOn()); err != nil {
 		return nil, nil, err
@@ -205,6 +203,9 @@ func (s machineService) GetMachine(ctx context.Context, req *connect.Request[arg
 // StartMachine answers once it is recorded that the machine should run.
 func (s machineService) StartMachine(ctx context.Context, req *connect.Request[argonv1.StartMachineRequest]) (*connect.Response[argonv1.StartMachineResponse], error) {
 	view, err := s.want(ctx, req.Msg, func(st *catalog.State, m *argonv1.Machine) error {
+		if record.ToRun(m) && req.Msg.GetBootOnce() != argonv1.BootFrom_BOOT_FROM_UNSPECIFIED {
+			return failure(reasonRunning, "%s runs, or is about to: stop it first", resource{"machine", req.Msg.GetName()})
+		}
 		if record.ToRun(m) {
 			return nil
 		}
@@ -216,8 +217,8 @@ func (s machineService) StartMachine(ctx context.Context, req *connect.Request[a
 				return failure(reasonUnsuitable, "%s: its volume %s is gone: remove the machine", resource{"machine", req.Msg.GetName()}, id)
 			}
 		}
-		m.Run.Wanted, m.Run.ForceStop = argonv1.Wanted_WANTED_RUNNING, false
-		return placeable(s.local.Parts().Ledgers.Of(st), m)
+		m.Run.Wanted, m.Run.ForceStop, m.Run.BootOnce = argonv1.Wanted_WANTED_RUNNING, false, req.Msg.GetBootOnce()
+		return cmp.Or(checkBoot(st, m), placeable(s.local.Parts().Ledgers.Of(st), m))
 	})
 	return answer(&argonv1.StartMachineResponse{Machine: view}, err)
 }

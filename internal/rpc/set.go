@@ -1,15 +1,18 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
 	"connectrpc.com/connect"
+	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/hardware"
+	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/record"
 )
 
@@ -60,11 +63,32 @@ func (p *Parts) alter(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, r
 		}
 		m.Meta.Name = to
 	}
+	if err := cmp.Or(checkBoot(st, m), checkResize(st, old, m)); err != nil {
+		return nil, err
+	}
 	later = nextStart(old, m)
 	if !record.ToRun(m) || len(later) == 0 {
 		return later, nil
 	}
 	return later, placeable(p.Ledgers.Of(st), m)
+}
+
+// checkResize refuses to give a guest that runs what its server has not.
+func checkResize(st *catalog.State, old, m *argonv1.Machine) error {
+	at, about := m.GetAssignment().GetServerId(), resource{"machine", m.GetMeta().GetName()}
+	hadCPUs, hadMemory := record.Resized(old)
+	cpus, memory := record.Resized(m)
+	if at == "" || m.GetAssignment().GetInForce() == nil || cpus <= hadCPUs && memory <= hadMemory {
+		return nil
+	}
+	if m.GetAssignment().GetMigration() != nil {
+		return failure(reasonBusy, "%s is on its way to another server: wait until it is there", about)
+	}
+	if free := placement.Free(st, at); cpus > hadCPUs+free.GetCpus() || memory > hadMemory+free.GetMemoryBytes() {
+		return failure(reasonNoRoom, "%s: server %s has only %d CPUs and %s of memory free: migrate the machine first",
+			about, serverName(st, at), free.GetCpus(), humanize.IBytes(free.GetMemoryBytes()))
+	}
+	return nil
 }
 
 // setPorts publishes ports, and publishes others no more.
@@ -103,12 +127,12 @@ func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 func (p *Parts) setDevices(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
 	stopped := req.GetBoot() != "" || changes(req, "firmware") || changes(req, "acceleration") || changesBelow(req, "model")
-	cd := req.GetInsertCd() != "" || req.GetEjectCd()
+	drives := req.GetInsertCd()+req.GetInsertFloppy() != "" || req.GetEjectCd() || req.GetEjectFloppy()
 	cards, err := askNetworks(st, m, old, req)
 	if err != nil {
 		return err
 	}
-	if len(req.GetAttach())+len(req.GetDetach()) == 0 && !cards && !stopped && !cd {
+	if len(req.GetAttach())+len(req.GetDetach()) == 0 && !cards && !stopped && !drives {
 		return nil
 	}
 	if len(m.GetSpec().GetContainer().GetMounts()) > 0 && (len(req.GetDetach()) > 0 || req.GetBoot() != "") {
@@ -126,15 +150,13 @@ func (p *Parts) setDevices(st *catalog.State, txn *catalog.Txn, m *argonv1.Machi
 	case runs: // also where an older server has started it, and did not record this
 		m.Assignment.InForce = record.InForce(old)
 	}
-	if changes(req, "firmware") {
-		if err := p.rememberFirmware(st, txn, m, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0]).GetReplicasWanted()); err != nil {
+	if changes(req, "firmware") || changesBelow(req, "model") {
+		if err := p.addStores(st, txn, m, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0]).GetReplicasWanted()); err != nil {
 			return err
 		}
 	}
-	if cd {
-		if err := p.setCD(st, txn, m, req); err != nil {
-			return err
-		}
+	if err := cmp.Or(p.setDrive(st, txn, m, cd, req.GetInsertCd(), req.GetEjectCd()), p.setDrive(st, txn, m, floppy, req.GetInsertFloppy(), req.GetEjectFloppy())); err != nil {
+		return err
 	}
 	if err := setDisks(st, txn, m, req); err != nil {
 		return err
@@ -157,8 +179,8 @@ func setDisks(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 		switch runs := m.GetAssignment().GetServerId() != ""; {
 		case !ok || i < 0:
 			return failure(reasonUnsuitable, "%s: volume %s is no disk of it: see `argon machine show %s`", resource{"machine", name}, volume, name)
-		case v.GetMedium() == argonv1.Medium_MEDIUM_FIRMWARE:
-			return failure(reasonUnsuitable, "%s: volume %s is what its firmware remembers, and goes with it", resource{"machine", name}, volume)
+		case slices.Contains(hardware.Stores(m.GetSpec()), v.GetMedium()):
+			return failure(reasonUnsuitable, "%s: volume %s is what its %s remembers, and goes with it", resource{"machine", name}, volume, record.Word(v.GetMedium()))
 		case runs && i == 0:
 			return failure(reasonRunning, "%s: it runs from volume %s: stop it first (`argon machine stop %s`)", resource{"machine", name}, volume, name)
 		case runs && slices.Contains(m.GetRun().GetDetaching(), v.GetMeta().GetId()):

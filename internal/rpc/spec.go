@@ -2,6 +2,9 @@ package rpc
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -40,6 +43,9 @@ func specOf(req *argonv1.CreateMachineRequest) *argonv1.MachineSpec {
 func completeSpec(s *argonv1.MachineSpec) {
 	s.Cpus = cmp.Or(s.GetCpus(), 1)
 	s.MemoryBytes = cmp.Or(s.GetMemoryBytes(), 512*mib)
+	if hardware.SecureBoot(s.GetModel()) {
+		s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_UEFI)
+	}
 	s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_BIOS)
 	s.OnLoss = cmp.Or(s.GetOnLoss(), argonv1.OnLoss_ON_LOSS_RESTART)
 	s.CheckpointsKept = cmp.Or(s.GetCheckpointsKept(), 6)
@@ -94,11 +100,32 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 	case s.GetCheckpointsKept() > maxCheckpoints:
 		return invalid("machine %s: %d checkpoints kept: at most %d", name, s.GetCheckpointsKept(), maxCheckpoints)
 	}
-	if err := hardware.Check(s.GetModel()); err != nil {
+	if err := checkHardware(s); err != nil {
 		return invalid("machine %s: %w", name, err)
 	}
 	return cmp.Or(checkLimits(name, s.GetCpus(), s.GetLimits()), checkNetworks(name, s.GetNetworks()),
 		checkFirstBoot(name, s.GetFirstBoot()), checkPorts(name, s.GetPorts()))
+}
+
+// maxBootURL is what fits into an option of DHCP, in bytes.
+const maxBootURL = 255
+
+// checkHardware refuses parts that don't fit together.
+func checkHardware(s *argonv1.MachineSpec) error {
+	u, err := url.Parse(s.GetBootUrl())
+	switch most := s.GetMaxMemoryBytes(); {
+	case s.GetBootUrl() != "" && (err != nil || u.Scheme != "http" && u.Scheme != "tftp" || u.Host == "" || len(s.GetBootUrl()) > maxBootURL):
+		return fmt.Errorf("%.60q is nothing to boot: give an http or tftp URL of %d bytes at most", s.GetBootUrl(), maxBootURL)
+	case hardware.SecureBoot(s.GetModel()) && s.GetFirmware() != argonv1.Firmware_FIRMWARE_UEFI:
+		return errors.New("a BIOS has no Secure Boot: give --firmware uefi, too")
+	case s.GetMaxCpus() != 0 && (s.GetMaxCpus() < s.GetCpus() || s.GetMaxCpus() > maxCPUs):
+		return fmt.Errorf("room for %d CPUs: give --max-cpus %d to %d, or 0", s.GetMaxCpus(), s.GetCpus(), maxCPUs)
+	case most != 0 && (most < s.GetMemoryBytes() || most > maxMemory):
+		return fmt.Errorf("room for %s of memory: give --max-memory %s to %s, or 0", humanize.IBytes(most), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(maxMemory))
+	case most != 0 && hardware.Plain(s.GetModel()):
+		return errors.New("only a guest with virtio takes memory while it runs: give --max-memory 0")
+	}
+	return hardware.Check(s.GetModel())
 }
 
 // known reports whether an enum has a value that this program knows.

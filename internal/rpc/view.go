@@ -95,6 +95,9 @@ func changing(st *catalog.State, m *argonv1.Machine) []string {
 	c := record.Changing(m)
 	name := func(id string) string { return cmp.Or(st.Volumes.Get(id).GetMeta().GetName(), id) }
 	var lines []string
+	if cpus, memory := record.Resized(m); c.Resize {
+		lines = append(lines, fmt.Sprintf("the guest is being brought to %s and %s of memory", english.Plural(int(cpus), "CPU", ""), humanize.IBytes(memory)))
+	}
 	for _, id := range c.Attach {
 		lines = append(lines, fmt.Sprintf("the guest is being given disk %s", name(id)))
 	}

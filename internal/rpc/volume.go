@@ -114,8 +114,11 @@ func (p *Parts) planVolume(st *catalog.State, txn *catalog.Txn, want newVolume) 
 		Store:          want.store,
 		Medium:         want.medium,
 	}
+	if want.medium == floppy {
+		v.FloppyBytes = from.size
+	}
 	if parent, ok := byName(&st.Volumes, want.parent); ok {
-		v.Medium = parent.GetMedium()
+		v.Medium, v.FloppyBytes = parent.GetMedium(), parent.GetFloppyBytes()
 	}
 	servers, err := p.Ledgers.Of(st).PlaceReplicas(placement.Replicas{
 		Count: int(replicas), SizeBytes: size, Near: placement.BaseServers(st, v), Coming: placement.BaseComing(st, v), OnlyNear: v.GetBase().GetVolumeId() != "",
@@ -217,6 +220,9 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want newVolume) (origin, error)
 		}
 		if i.GetSourceFormat() == string(image.Program) {
 			return origin{}, failure(reasonUnsuitable, "%s: image %s is one of a program, and no disk: see `argon program run`, or `argon machine run`", resource{"volume", want.name}, want.image)
+		}
+		if size := i.GetSizeBytes(); want.medium == floppy && (size > maxFloppy || size%512 != 0) {
+			return origin{}, failure(reasonUnsuitable, "%s: image %s has %s, and is no floppy: those have up to 2,880 KiB, in whole sectors", resource{"volume", want.name}, want.image, humanize.IBytes(size))
 		}
 		if isCD := i.GetSourceFormat() == string(image.ISO); isCD != (want.medium == argonv1.Medium_MEDIUM_CD) {
 			if isCD {

@@ -1,43 +1,66 @@
 package e2e_test
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// UEFI starts a system that only it can start, from the fallback path of its
-// disk's EFI system partition. What the system has it remember is there after a stop, on another server.
+// UEFI with Secure Boot starts a signed system. What that has the firmware and the TPM remember is there
+// after a migration, after the loss of the server, and as it was then after a checkpoint.
 func TestUEFI(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3})
 	s := c.S(1)
 	c.Argon(s, "image", "import", "uefi", harness.UEFIImage(t))
-	c.Argon(s, "machine", "create", machine, "--image", "uefi", "--replicas", "2", "--firmware", "uefi",
-		"--memory", "256MiB", "--publish", "8080:80", "--stop-timeout", "20s")
+	c.Argon(s, "machine", "create", machine, "--image", "uefi", "--replicas", "3", "--secure-boot", "on", "--tpm", "on",
+		"--memory", "320MiB", "--publish", "8080:80", "--on", "s1")
 	w := c.Watch(port, c.Servers()...)
-	home := c.ByName(c.Running(s, machine))
-	counts(c, w, 5)
-	con := c.Console(s, machine)
-	con.Say("ls -d /sys/firmware/efi\n")
-	con.Hear("\n/sys/firmware/efi")
-	const directory, variable = "/sys/firmware/efi/efivars", "Kept-0b6c1f52-7d3e-4c1a-9a57-5f1f3b2a9c11"
-	mount := "mount -t efivarfs e " + directory + "; cd " + directory + "; "
-	con.Say(mount + "printf '\\007\\000\\000\\000for-ever' >" + variable + "; grep -c for-ever Kept-*\n")
-	con.Hear("\n1\r")
-	c.Healthy(s, machine)
-	c.Argon(s, "machine", "stop", machine)
+	asked := 0
+	says := func(command, want string) {
+		t.Helper()
+		asked++
+		con := c.Console(s, machine)
+		con.Say(fmt.Sprintf("echo answer-$((%d))=$(%s)=\n", asked, command))
+		if got := con.Find(fmt.Sprintf(`answer-%d=([^=]*)=`, asked))[1]; got != want {
+			t.Fatalf("%s: %q, want %q\n%s", command, got, want, con.Heard())
+		}
+	}
+	const variables = "/sys/firmware/efi/efivars"
+	booted := func() {
+		t.Helper()
+		counts(c, w, 5)
+		says("mount -t efivarfs e "+variables+"; od -An -j4 -tu1 "+variables+"/SecureBoot-*", "1")
+	}
+	const recall = "tpm2 nvread -C o -s 1 1; efibootmgr | grep Timeout"
+	remember := func(n string) {
+		t.Helper()
+		says("printf "+n+" | tpm2 nvwrite -C o -i- 1 && efibootmgr -q -t "+n+" && echo done", "done")
+	}
+	booted()
+	says("tpm2 nvdefine -Q -C o -s 1 1 && echo done", "done")
+	remember("1")
+	c.Migrate(s, machine, c.S(2))
+	says(recall, "1Timeout: 1 seconds")
+	c.Argon(s, "machine", "checkpoint", machine, "--name", "then")
+	for _, volume := range []string{machine, machine + "-tpm", machine + "-secure-firmware"} {
+		c.Healthy(s, volume)
+	}
+	remember("2")
 	boot := lastBoot(t, w)
-	must(t, home.Kill(t.Context()))
-	s = c.Other(home.Name)
-	c.Argon(s, "machine", "start", machine)
+	must(t, c.S(2).Kill(t.Context()))
 	c.Eventually("it boots again", func() bool {
 		now, _ := w.Last()
 		return now.Boot != boot
 	})
-	counts(c, w, 5)
-	con = c.Console(s, machine)
-	con.Say(mount + "grep -c for-ever Kept-*\n")
-	con.Hear("\n1\r")
+	booted()
+	says(recall, "2Timeout: 2 seconds")
+
+	w.Stop() // its count goes back, too
+	must(t, c.S(2).Start(t.Context()))
+	c.Argon(s, "machine", "stop", machine, "--force")
+	c.Argon(s, "machine", "resume", machine, "--from", "then")
+	says(recall, "1Timeout: 1 seconds")
 }

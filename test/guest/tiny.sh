@@ -30,7 +30,7 @@ cp "$here/tiny-init" "$init/init"
 cp "$here/tiny-lease" "$init/lease"
 ln -s ../bin/busybox "$init/bin/sh"
 
-"$here/modules.sh" "$work/debian" "$init/modules" virtio_pci virtio_blk virtio_net af_packet button evdev efivarfs
+"$here/modules.sh" "$work/debian" "$init/modules" virtio_pci virtio_blk virtio_net virtio_mem af_packet button evdev efivarfs
 
 boot=$work/boot
 mkdir "$boot"

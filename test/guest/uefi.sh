@@ -1,7 +1,8 @@
 #!/bin/bash
 # Builds a disk image of the tiny Linux that counts as UEFI boots it: an EFI system
 # partition with GRUB, the kernel and its initial file system, and nothing that a
-# PC's BIOS finds. Needs no privileges.
+# PC's BIOS finds. All are as Debian has signed them. It also has this host's efibootmgr
+# and tpm2-tools. Needs no privileges.
 #
 #   uefi.sh OUTPUT TINY
 #
@@ -16,9 +17,9 @@ if [[ -e $output && -z $(find "$here" "$tiny" -newer "$output") ]]; then
 	exit 0
 fi
 "$here/../../scripts/need.sh" debugfs=e2fsprogs sfdisk=fdisk mkfs.vfat=dosfstools mcopy=mtools \
-	grub-mkimage=grub-common /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin
+	cpio=cpio tpm2=tpm2-tools efibootmgr=efibootmgr
 
-gap=1 esp=40 extra=1 # MiB
+gap=1 esp=64 extra=1 # MiB
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
@@ -27,19 +28,27 @@ for file in vmlinuz initrd.img; do
 	debugfs -R "dump /$file $work/$file" "$work/part1" 2>/dev/null
 done
 
+tools=("$(command -v tpm2)" "$(command -v efibootmgr)" /usr/lib/x86_64-linux-gnu/libtss2-tcti-device.so.0)
+mkdir -p "$work/tools/bin"
+cp "${tools[@]:0:2}" "$work/tools/bin"
+{ ldd "${tools[@]}" | sed -n 's#^\s.*[[:space:]]\(/[^ ]*\) (.*#\1#p; s#^\s\(/[^ ]*\) (.*#\1#p'; echo "${tools[2]}"; } |
+	sort -u | xargs cp --parents -L -t "$work/tools"
+(cd "$work/tools" && find . | cpio --quiet -o -H newc -R 0:0 | gzip -1) >>"$work/initrd.img"
+
+"$here/packages.sh" "$work/debian" shim-signed grub-efi-amd64-signed
 cat >"$work/grub.cfg" <<'CFG'
 search --file /vmlinuz --set root
 linux /vmlinuz console=ttyS0 quiet panic=1 mitigations=off random.trust_cpu=on no_timer_check
 initrd /initrd.img
 boot
 CFG
-grub-mkimage -O x86_64-efi -o "$work/bootx64.efi" -p / -c "$work/grub.cfg" \
-	part_msdos fat search search_fs_file linux boot
 
 truncate -s ${esp}M "$work/esp"
 mkfs.vfat -F 32 "$work/esp" >/dev/null
-mmd -i "$work/esp" ::/EFI ::/EFI/BOOT
-mcopy -i "$work/esp" "$work/bootx64.efi" ::/EFI/BOOT/BOOTX64.EFI
+mmd -i "$work/esp" ::/EFI ::/EFI/BOOT ::/EFI/debian
+mcopy -i "$work/esp" "$work/debian/usr/lib/shim/shimx64.efi.signed" ::/EFI/BOOT/BOOTX64.EFI
+mcopy -i "$work/esp" "$work/debian/usr/lib/grub/x86_64-efi-signed/grubx64.efi.signed" ::/EFI/BOOT/grubx64.efi
+mcopy -i "$work/esp" "$work/grub.cfg" ::/EFI/debian/
 mcopy -i "$work/esp" "$work/vmlinuz" "$work/initrd.img" ::/
 
 truncate -s $((gap + esp + extra))M "$work/disk"

@@ -483,6 +483,8 @@ type Settings struct {
 	// What guests on KVM find as their processors, so that they can go from one server to any other
 	// while they run. Unspecified: what all servers have.
 	Processor Processor `protobuf:"varint,9,opt,name=processor,proto3,enum=argon.v1.Processor" json:"processor,omitempty"`
+	// A real model in the place of that, such as "EPYC-Rome"; empty: none.
+	ProcessorModel string `protobuf:"bytes,20,opt,name=processor_model,json=processorModel,proto3" json:"processor_model,omitempty"`
 	// How fast a server is filled so that all are evenly full, on average; 0: as fast as it goes.
 	BalanceBytesPerSecond uint64 `protobuf:"varint,10,opt,name=balance_bytes_per_second,json=balanceBytesPerSecond,proto3" json:"balance_bytes_per_second,omitempty"`
 	// How many things may be on their way into or out of a zone at once [8].
@@ -582,6 +584,13 @@ func (x *Settings) GetProcessor() Processor {
 		return x.Processor
 	}
 	return Processor_PROCESSOR_UNSPECIFIED
+}
+
+func (x *Settings) GetProcessorModel() string {
+	if x != nil {
+		return x.ProcessorModel
+	}
+	return ""
 }
 
 func (x *Settings) GetBalanceBytesPerSecond() uint64 {
@@ -863,7 +872,7 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"KeysMember\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1b\n" +
 	"\tmember_id\x18\x02 \x01(\x04R\bmemberId\x12\x18\n" +
-	"\alearner\x18\x03 \x01(\bR\alearner\"\xa9\x04\n" +
+	"\alearner\x18\x03 \x01(\bR\alearner\"\xd2\x04\n" +
 	"\bSettings\x12/\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12>\n" +
 	"\rreplica_grace\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\freplicaGrace\x12:\n" +
@@ -874,7 +883,8 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\x0ecpu_overcommit\x18\x06 \x01(\rR\rcpuOvercommit\x12+\n" +
 	"\abalance\x18\a \x01(\x0e2\x11.argon.v1.BalanceR\abalance\x12#\n" +
 	"\rbalance_hours\x18\b \x01(\tR\fbalanceHours\x121\n" +
-	"\tprocessor\x18\t \x01(\x0e2\x13.argon.v1.ProcessorR\tprocessor\x127\n" +
+	"\tprocessor\x18\t \x01(\x0e2\x13.argon.v1.ProcessorR\tprocessor\x12'\n" +
+	"\x0fprocessor_model\x18\x14 \x01(\tR\x0eprocessorModel\x127\n" +
 	"\x18balance_bytes_per_second\x18\n" +
 	" \x01(\x04R\x15balanceBytesPerSecond\x12,\n" +
 	"\x12balance_link_moves\x18\v \x01(\rR\x10balanceLinkMoves\"\x94\x02\n" +

@@ -25,6 +25,210 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type Screen int32
+
+const (
+	Screen_SCREEN_UNSPECIFIED Screen = 0
+	// With VESA's modes.
+	Screen_SCREEN_VGA Screen = 1
+	// A Cirrus Logic GD5446.
+	Screen_SCREEN_CIRRUS Screen = 2
+	// VMware's SVGA II.
+	Screen_SCREEN_VMWARE Screen = 3
+)
+
+// Enum value maps for Screen.
+var (
+	Screen_name = map[int32]string{
+		0: "SCREEN_UNSPECIFIED",
+		1: "SCREEN_VGA",
+		2: "SCREEN_CIRRUS",
+		3: "SCREEN_VMWARE",
+	}
+	Screen_value = map[string]int32{
+		"SCREEN_UNSPECIFIED": 0,
+		"SCREEN_VGA":         1,
+		"SCREEN_CIRRUS":      2,
+		"SCREEN_VMWARE":      3,
+	}
+)
+
+func (x Screen) Enum() *Screen {
+	p := new(Screen)
+	*p = x
+	return p
+}
+
+func (x Screen) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Screen) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_machine_proto_enumTypes[0].Descriptor()
+}
+
+func (Screen) Type() protoreflect.EnumType {
+	return &file_argon_v1_machine_proto_enumTypes[0]
+}
+
+func (x Screen) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Screen.Descriptor instead.
+func (Screen) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{0}
+}
+
+type Keyboard int32
+
+const (
+	Keyboard_KEYBOARD_UNSPECIFIED Keyboard = 0
+	Keyboard_KEYBOARD_PS2         Keyboard = 1
+	Keyboard_KEYBOARD_USB         Keyboard = 2
+)
+
+// Enum value maps for Keyboard.
+var (
+	Keyboard_name = map[int32]string{
+		0: "KEYBOARD_UNSPECIFIED",
+		1: "KEYBOARD_PS2",
+		2: "KEYBOARD_USB",
+	}
+	Keyboard_value = map[string]int32{
+		"KEYBOARD_UNSPECIFIED": 0,
+		"KEYBOARD_PS2":         1,
+		"KEYBOARD_USB":         2,
+	}
+)
+
+func (x Keyboard) Enum() *Keyboard {
+	p := new(Keyboard)
+	*p = x
+	return p
+}
+
+func (x Keyboard) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Keyboard) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_machine_proto_enumTypes[1].Descriptor()
+}
+
+func (Keyboard) Type() protoreflect.EnumType {
+	return &file_argon_v1_machine_proto_enumTypes[1]
+}
+
+func (x Keyboard) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Keyboard.Descriptor instead.
+func (Keyboard) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{1}
+}
+
+// Whether a guest has a TPM 2.0.
+type Tpm int32
+
+const (
+	Tpm_TPM_UNSPECIFIED Tpm = 0
+	Tpm_TPM_OFF         Tpm = 1
+	Tpm_TPM_ON          Tpm = 2
+)
+
+// Enum value maps for Tpm.
+var (
+	Tpm_name = map[int32]string{
+		0: "TPM_UNSPECIFIED",
+		1: "TPM_OFF",
+		2: "TPM_ON",
+	}
+	Tpm_value = map[string]int32{
+		"TPM_UNSPECIFIED": 0,
+		"TPM_OFF":         1,
+		"TPM_ON":          2,
+	}
+)
+
+func (x Tpm) Enum() *Tpm {
+	p := new(Tpm)
+	*p = x
+	return p
+}
+
+func (x Tpm) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Tpm) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_machine_proto_enumTypes[2].Descriptor()
+}
+
+func (Tpm) Type() protoreflect.EnumType {
+	return &file_argon_v1_machine_proto_enumTypes[2]
+}
+
+func (x Tpm) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Tpm.Descriptor instead.
+func (Tpm) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{2}
+}
+
+// Whether its UEFI firmware starts only what Microsoft or the server's distribution has signed.
+type SecureBoot int32
+
+const (
+	SecureBoot_SECURE_BOOT_UNSPECIFIED SecureBoot = 0
+	SecureBoot_SECURE_BOOT_OFF         SecureBoot = 1
+	SecureBoot_SECURE_BOOT_ON          SecureBoot = 2
+)
+
+// Enum value maps for SecureBoot.
+var (
+	SecureBoot_name = map[int32]string{
+		0: "SECURE_BOOT_UNSPECIFIED",
+		1: "SECURE_BOOT_OFF",
+		2: "SECURE_BOOT_ON",
+	}
+	SecureBoot_value = map[string]int32{
+		"SECURE_BOOT_UNSPECIFIED": 0,
+		"SECURE_BOOT_OFF":         1,
+		"SECURE_BOOT_ON":          2,
+	}
+)
+
+func (x SecureBoot) Enum() *SecureBoot {
+	p := new(SecureBoot)
+	*p = x
+	return p
+}
+
+func (x SecureBoot) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SecureBoot) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_machine_proto_enumTypes[3].Descriptor()
+}
+
+func (SecureBoot) Type() protoreflect.EnumType {
+	return &file_argon_v1_machine_proto_enumTypes[3]
+}
+
+func (x SecureBoot) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SecureBoot.Descriptor instead.
+func (SecureBoot) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{3}
+}
+
 type Chipset int32
 
 const (
@@ -60,11 +264,11 @@ func (x Chipset) String() string {
 }
 
 func (Chipset) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[0].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[4].Descriptor()
 }
 
 func (Chipset) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[0]
+	return &file_argon_v1_machine_proto_enumTypes[4]
 }
 
 func (x Chipset) Number() protoreflect.EnumNumber {
@@ -73,7 +277,7 @@ func (x Chipset) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Chipset.Descriptor instead.
 func (Chipset) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
 }
 
 type DiskBus int32
@@ -119,11 +323,11 @@ func (x DiskBus) String() string {
 }
 
 func (DiskBus) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[1].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[5].Descriptor()
 }
 
 func (DiskBus) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[1]
+	return &file_argon_v1_machine_proto_enumTypes[5]
 }
 
 func (x DiskBus) Number() protoreflect.EnumNumber {
@@ -132,7 +336,7 @@ func (x DiskBus) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DiskBus.Descriptor instead.
 func (DiskBus) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
 }
 
 type CardModel int32
@@ -180,11 +384,11 @@ func (x CardModel) String() string {
 }
 
 func (CardModel) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[2].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[6].Descriptor()
 }
 
 func (CardModel) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[2]
+	return &file_argon_v1_machine_proto_enumTypes[6]
 }
 
 func (x CardModel) Number() protoreflect.EnumNumber {
@@ -193,7 +397,7 @@ func (x CardModel) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CardModel.Descriptor instead.
 func (CardModel) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
 }
 
 type Pointer int32
@@ -234,11 +438,11 @@ func (x Pointer) String() string {
 }
 
 func (Pointer) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[3].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[7].Descriptor()
 }
 
 func (Pointer) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[3]
+	return &file_argon_v1_machine_proto_enumTypes[7]
 }
 
 func (x Pointer) Number() protoreflect.EnumNumber {
@@ -247,7 +451,7 @@ func (x Pointer) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Pointer.Descriptor instead.
 func (Pointer) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
 }
 
 // What a guest's clock shows when it starts.
@@ -285,11 +489,11 @@ func (x Clock) String() string {
 }
 
 func (Clock) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[4].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[8].Descriptor()
 }
 
 func (Clock) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[4]
+	return &file_argon_v1_machine_proto_enumTypes[8]
 }
 
 func (x Clock) Number() protoreflect.EnumNumber {
@@ -298,7 +502,7 @@ func (x Clock) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Clock.Descriptor instead.
 func (Clock) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
 }
 
 type BootFrom int32
@@ -307,6 +511,9 @@ const (
 	BootFrom_BOOT_FROM_UNSPECIFIED BootFrom = 0
 	BootFrom_BOOT_FROM_DISK        BootFrom = 1
 	BootFrom_BOOT_FROM_CD          BootFrom = 2
+	BootFrom_BOOT_FROM_FLOPPY      BootFrom = 3
+	// By its first card (PXE).
+	BootFrom_BOOT_FROM_NETWORK BootFrom = 4
 )
 
 // Enum value maps for BootFrom.
@@ -315,11 +522,15 @@ var (
 		0: "BOOT_FROM_UNSPECIFIED",
 		1: "BOOT_FROM_DISK",
 		2: "BOOT_FROM_CD",
+		3: "BOOT_FROM_FLOPPY",
+		4: "BOOT_FROM_NETWORK",
 	}
 	BootFrom_value = map[string]int32{
 		"BOOT_FROM_UNSPECIFIED": 0,
 		"BOOT_FROM_DISK":        1,
 		"BOOT_FROM_CD":          2,
+		"BOOT_FROM_FLOPPY":      3,
+		"BOOT_FROM_NETWORK":     4,
 	}
 )
 
@@ -334,11 +545,11 @@ func (x BootFrom) String() string {
 }
 
 func (BootFrom) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[5].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[9].Descriptor()
 }
 
 func (BootFrom) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[5]
+	return &file_argon_v1_machine_proto_enumTypes[9]
 }
 
 func (x BootFrom) Number() protoreflect.EnumNumber {
@@ -347,7 +558,7 @@ func (x BootFrom) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BootFrom.Descriptor instead.
 func (BootFrom) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
 }
 
 // Priority says who runs first when servers are lost. Machines that need room stop those of a
@@ -389,11 +600,11 @@ func (x Priority) String() string {
 }
 
 func (Priority) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[6].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[10].Descriptor()
 }
 
 func (Priority) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[6]
+	return &file_argon_v1_machine_proto_enumTypes[10]
 }
 
 func (x Priority) Number() protoreflect.EnumNumber {
@@ -402,7 +613,7 @@ func (x Priority) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Priority.Descriptor instead.
 func (Priority) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
 }
 
 type Moves int32
@@ -441,11 +652,11 @@ func (x Moves) String() string {
 }
 
 func (Moves) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[7].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[11].Descriptor()
 }
 
 func (Moves) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[7]
+	return &file_argon_v1_machine_proto_enumTypes[11]
 }
 
 func (x Moves) Number() protoreflect.EnumNumber {
@@ -454,7 +665,7 @@ func (x Moves) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Moves.Descriptor instead.
 func (Moves) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
 }
 
 type Firmware int32
@@ -490,11 +701,11 @@ func (x Firmware) String() string {
 }
 
 func (Firmware) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[8].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[12].Descriptor()
 }
 
 func (Firmware) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[8]
+	return &file_argon_v1_machine_proto_enumTypes[12]
 }
 
 func (x Firmware) Number() protoreflect.EnumNumber {
@@ -503,7 +714,7 @@ func (x Firmware) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Firmware.Descriptor instead.
 func (Firmware) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
 }
 
 // OnLoss says what becomes of a machine whose server is lost.
@@ -544,11 +755,11 @@ func (x OnLoss) String() string {
 }
 
 func (OnLoss) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[9].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[13].Descriptor()
 }
 
 func (OnLoss) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[9]
+	return &file_argon_v1_machine_proto_enumTypes[13]
 }
 
 func (x OnLoss) Number() protoreflect.EnumNumber {
@@ -557,7 +768,7 @@ func (x OnLoss) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnLoss.Descriptor instead.
 func (OnLoss) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
 }
 
 type Wanted int32
@@ -601,11 +812,11 @@ func (x Wanted) String() string {
 }
 
 func (Wanted) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[10].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[14].Descriptor()
 }
 
 func (Wanted) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[10]
+	return &file_argon_v1_machine_proto_enumTypes[14]
 }
 
 func (x Wanted) Number() protoreflect.EnumNumber {
@@ -614,7 +825,7 @@ func (x Wanted) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Wanted.Descriptor instead.
 func (Wanted) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
 }
 
 type MigrationPhase int32
@@ -652,11 +863,11 @@ func (x MigrationPhase) String() string {
 }
 
 func (MigrationPhase) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[11].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[15].Descriptor()
 }
 
 func (MigrationPhase) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[11]
+	return &file_argon_v1_machine_proto_enumTypes[15]
 }
 
 func (x MigrationPhase) Number() protoreflect.EnumNumber {
@@ -665,7 +876,7 @@ func (x MigrationPhase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MigrationPhase.Descriptor instead.
 func (MigrationPhase) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
 }
 
 type MachineState int32
@@ -726,11 +937,11 @@ func (x MachineState) String() string {
 }
 
 func (MachineState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[12].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[16].Descriptor()
 }
 
 func (MachineState) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[12]
+	return &file_argon_v1_machine_proto_enumTypes[16]
 }
 
 func (x MachineState) Number() protoreflect.EnumNumber {
@@ -739,7 +950,7 @@ func (x MachineState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MachineState.Descriptor instead.
 func (MachineState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
 }
 
 // Machine is a virtual machine. The catalog sees to it that all of its parts
@@ -1057,7 +1268,12 @@ type MachineSpec struct {
 	// Machines that say the same word here run on the same server, as far as that has room.
 	Together string `protobuf:"bytes,18,opt,name=together,proto3" json:"together,omitempty"`
 	// What kinds of devices its guest finds. Absent: those for guests that know of virtual machines.
-	Model         *Model `protobuf:"bytes,19,opt,name=model,proto3" json:"model,omitempty"`
+	Model *Model `protobuf:"bytes,19,opt,name=model,proto3" json:"model,omitempty"`
+	// Up to how much it can be given while it runs, from its next start on; 0: what it starts with.
+	MaxCpus        uint32 `protobuf:"varint,20,opt,name=max_cpus,json=maxCpus,proto3" json:"max_cpus,omitempty"`
+	MaxMemoryBytes uint64 `protobuf:"varint,21,opt,name=max_memory_bytes,json=maxMemoryBytes,proto3" json:"max_memory_bytes,omitempty"`
+	// What it is told to load when it boots from a network whose addresses Argon gives: http or tftp.
+	BootUrl       string `protobuf:"bytes,22,opt,name=boot_url,json=bootUrl,proto3" json:"boot_url,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1225,6 +1441,27 @@ func (x *MachineSpec) GetModel() *Model {
 	return nil
 }
 
+func (x *MachineSpec) GetMaxCpus() uint32 {
+	if x != nil {
+		return x.MaxCpus
+	}
+	return 0
+}
+
+func (x *MachineSpec) GetMaxMemoryBytes() uint64 {
+	if x != nil {
+		return x.MaxMemoryBytes
+	}
+	return 0
+}
+
+func (x *MachineSpec) GetBootUrl() string {
+	if x != nil {
+		return x.BootUrl
+	}
+	return ""
+}
+
 // Model is the usual hardware that a guest finds. What is left open is as the profile has it.
 type Model struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1236,7 +1473,11 @@ type Model struct {
 	Pointer Pointer   `protobuf:"varint,5,opt,name=pointer,proto3,enum=argon.v1.Pointer" json:"pointer,omitempty"`
 	Clock   Clock     `protobuf:"varint,6,opt,name=clock,proto3,enum=argon.v1.Clock" json:"clock,omitempty"`
 	// What it boots from, as long as something there can be booted; else from the next.
-	Boot          BootFrom `protobuf:"varint,7,opt,name=boot,proto3,enum=argon.v1.BootFrom" json:"boot,omitempty"`
+	Boot          BootFrom   `protobuf:"varint,7,opt,name=boot,proto3,enum=argon.v1.BootFrom" json:"boot,omitempty"`
+	Screen        Screen     `protobuf:"varint,8,opt,name=screen,proto3,enum=argon.v1.Screen" json:"screen,omitempty"`
+	Keyboard      Keyboard   `protobuf:"varint,9,opt,name=keyboard,proto3,enum=argon.v1.Keyboard" json:"keyboard,omitempty"`
+	Tpm           Tpm        `protobuf:"varint,10,opt,name=tpm,proto3,enum=argon.v1.Tpm" json:"tpm,omitempty"`
+	SecureBoot    SecureBoot `protobuf:"varint,11,opt,name=secure_boot,json=secureBoot,proto3,enum=argon.v1.SecureBoot" json:"secure_boot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1318,6 +1559,34 @@ func (x *Model) GetBoot() BootFrom {
 		return x.Boot
 	}
 	return BootFrom_BOOT_FROM_UNSPECIFIED
+}
+
+func (x *Model) GetScreen() Screen {
+	if x != nil {
+		return x.Screen
+	}
+	return Screen_SCREEN_UNSPECIFIED
+}
+
+func (x *Model) GetKeyboard() Keyboard {
+	if x != nil {
+		return x.Keyboard
+	}
+	return Keyboard_KEYBOARD_UNSPECIFIED
+}
+
+func (x *Model) GetTpm() Tpm {
+	if x != nil {
+		return x.Tpm
+	}
+	return Tpm_TPM_UNSPECIFIED
+}
+
+func (x *Model) GetSecureBoot() SecureBoot {
+	if x != nil {
+		return x.SecureBoot
+	}
+	return SecureBoot_SECURE_BOOT_UNSPECIFIED
 }
 
 // Container is what a copy of a program runs. What is left open is as its image says.
@@ -2015,7 +2284,9 @@ type MachineRun struct {
 	// By what its guest recognises that it is a copy (docs/operations.md): another
 	// one each time that it goes on from a checkpoint. A UUID; empty: the guest has
 	// no such device.
-	GenerationId  string `protobuf:"bytes,6,opt,name=generation_id,json=generationId,proto3" json:"generation_id,omitempty"`
+	GenerationId string `protobuf:"bytes,6,opt,name=generation_id,json=generationId,proto3" json:"generation_id,omitempty"`
+	// What it boots from at its next start, and not after that.
+	BootOnce      BootFrom `protobuf:"varint,7,opt,name=boot_once,json=bootOnce,proto3,enum=argon.v1.BootFrom" json:"boot_once,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2090,6 +2361,13 @@ func (x *MachineRun) GetGenerationId() string {
 		return x.GenerationId
 	}
 	return ""
+}
+
+func (x *MachineRun) GetBootOnce() BootFrom {
+	if x != nil {
+		return x.BootOnce
+	}
+	return BootFrom_BOOT_FROM_UNSPECIFIED
 }
 
 // Resume is the order to go on from a checkpoint instead of booting. It is
@@ -2296,8 +2574,20 @@ type Hardware struct {
 	// with "host"; then the name is that of its server's.
 	Processor     Processor `protobuf:"varint,6,opt,name=processor,proto3,enum=argon.v1.Processor" json:"processor,omitempty"`
 	ProcessorName string    `protobuf:"bytes,7,opt,name=processor_name,json=processorName,proto3" json:"processor_name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The model that they are of (Settings.processor_model).
+	ProcessorModel string `protobuf:"bytes,8,opt,name=processor_model,json=processorModel,proto3" json:"processor_model,omitempty"`
+	// The drives that it was given for what was in them. They stay when they are empty.
+	CdDrive     bool `protobuf:"varint,9,opt,name=cd_drive,json=cdDrive,proto3" json:"cd_drive,omitempty"`
+	FloppyDrive bool `protobuf:"varint,10,opt,name=floppy_drive,json=floppyDrive,proto3" json:"floppy_drive,omitempty"`
+	// What it has booted from once (MachineRun.boot_once).
+	BootOnce BootFrom `protobuf:"varint,11,opt,name=boot_once,json=bootOnce,proto3,enum=argon.v1.BootFrom" json:"boot_once,omitempty"`
+	// Up to how much it can be given, and the memory that it has started with and never gives back;
+	// 0: that can't change.
+	MaxCpus         uint32 `protobuf:"varint,12,opt,name=max_cpus,json=maxCpus,proto3" json:"max_cpus,omitempty"`
+	MaxMemoryBytes  uint64 `protobuf:"varint,13,opt,name=max_memory_bytes,json=maxMemoryBytes,proto3" json:"max_memory_bytes,omitempty"`
+	BootMemoryBytes uint64 `protobuf:"varint,14,opt,name=boot_memory_bytes,json=bootMemoryBytes,proto3" json:"boot_memory_bytes,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Hardware) Reset() {
@@ -2377,6 +2667,55 @@ func (x *Hardware) GetProcessorName() string {
 		return x.ProcessorName
 	}
 	return ""
+}
+
+func (x *Hardware) GetProcessorModel() string {
+	if x != nil {
+		return x.ProcessorModel
+	}
+	return ""
+}
+
+func (x *Hardware) GetCdDrive() bool {
+	if x != nil {
+		return x.CdDrive
+	}
+	return false
+}
+
+func (x *Hardware) GetFloppyDrive() bool {
+	if x != nil {
+		return x.FloppyDrive
+	}
+	return false
+}
+
+func (x *Hardware) GetBootOnce() BootFrom {
+	if x != nil {
+		return x.BootOnce
+	}
+	return BootFrom_BOOT_FROM_UNSPECIFIED
+}
+
+func (x *Hardware) GetMaxCpus() uint32 {
+	if x != nil {
+		return x.MaxCpus
+	}
+	return 0
+}
+
+func (x *Hardware) GetMaxMemoryBytes() uint64 {
+	if x != nil {
+		return x.MaxMemoryBytes
+	}
+	return 0
+}
+
+func (x *Hardware) GetBootMemoryBytes() uint64 {
+	if x != nil {
+		return x.BootMemoryBytes
+	}
+	return 0
 }
 
 // Device is a disk or a network card of a guest.
@@ -3085,7 +3424,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\aTaskEnd\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x10\n" +
 	"\x03how\x18\x02 \x01(\tR\x03how\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd1\x06\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xb1\a\n" +
 	"\vMachineSpec\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
@@ -3108,7 +3447,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bpriority\x18\x10 \x01(\x0e2\x12.argon.v1.PriorityR\bpriority\x12\x14\n" +
 	"\x05apart\x18\x11 \x01(\tR\x05apart\x12\x1a\n" +
 	"\btogether\x18\x12 \x01(\tR\btogether\x12%\n" +
-	"\x05model\x18\x13 \x01(\v2\x0f.argon.v1.ModelR\x05model\"\xa1\x02\n" +
+	"\x05model\x18\x13 \x01(\v2\x0f.argon.v1.ModelR\x05model\x12\x19\n" +
+	"\bmax_cpus\x18\x14 \x01(\rR\amaxCpus\x12(\n" +
+	"\x10max_memory_bytes\x18\x15 \x01(\x04R\x0emaxMemoryBytes\x12\x19\n" +
+	"\bboot_url\x18\x16 \x01(\tR\abootUrl\"\xd3\x03\n" +
 	"\x05Model\x12\x18\n" +
 	"\aprofile\x18\x01 \x01(\tR\aprofile\x12+\n" +
 	"\achipset\x18\x02 \x01(\x0e2\x11.argon.v1.ChipsetR\achipset\x12,\n" +
@@ -3116,7 +3458,13 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x04card\x18\x04 \x01(\x0e2\x13.argon.v1.CardModelR\x04card\x12+\n" +
 	"\apointer\x18\x05 \x01(\x0e2\x11.argon.v1.PointerR\apointer\x12%\n" +
 	"\x05clock\x18\x06 \x01(\x0e2\x0f.argon.v1.ClockR\x05clock\x12&\n" +
-	"\x04boot\x18\a \x01(\x0e2\x12.argon.v1.BootFromR\x04boot\"\xb7\x03\n" +
+	"\x04boot\x18\a \x01(\x0e2\x12.argon.v1.BootFromR\x04boot\x12(\n" +
+	"\x06screen\x18\b \x01(\x0e2\x10.argon.v1.ScreenR\x06screen\x12.\n" +
+	"\bkeyboard\x18\t \x01(\x0e2\x12.argon.v1.KeyboardR\bkeyboard\x12\x1f\n" +
+	"\x03tpm\x18\n" +
+	" \x01(\x0e2\r.argon.v1.TpmR\x03tpm\x125\n" +
+	"\vsecure_boot\x18\v \x01(\x0e2\x14.argon.v1.SecureBootR\n" +
+	"secureBoot\"\xb7\x03\n" +
 	"\tContainer\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
@@ -3174,7 +3522,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tuser_data\x18\x05 \x01(\fB\x03\x80\x01\x01R\buserData\x12*\n" +
 	"\x0enetwork_config\x18\x06 \x01(\fB\x03\x80\x01\x01R\rnetworkConfig\x12\"\n" +
 	"\n" +
-	"content_id\x18\a \x01(\tB\x03\x80\x01\x01R\tcontentId\"\xdd\x01\n" +
+	"content_id\x18\a \x01(\tB\x03\x80\x01\x01R\tcontentId\"\x8e\x02\n" +
 	"\n" +
 	"MachineRun\x12(\n" +
 	"\x06wanted\x18\x01 \x01(\x0e2\x10.argon.v1.WantedR\x06wanted\x12\x1d\n" +
@@ -3183,7 +3531,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x06resume\x18\x03 \x01(\v2\x10.argon.v1.ResumeR\x06resume\x12\x19\n" +
 	"\bstart_on\x18\x04 \x01(\tR\astartOn\x12\x1c\n" +
 	"\tdetaching\x18\x05 \x03(\tR\tdetaching\x12#\n" +
-	"\rgeneration_id\x18\x06 \x01(\tR\fgenerationId\"\x7f\n" +
+	"\rgeneration_id\x18\x06 \x01(\tR\fgenerationId\x12/\n" +
+	"\tboot_once\x18\a \x01(\x0e2\x12.argon.v1.BootFromR\bbootOnce\"\x7f\n" +
 	"\x06Resume\x12#\n" +
 	"\rcheckpoint_id\x18\x01 \x01(\tR\fcheckpointId\x12\x18\n" +
 	"\achecked\x18\x02 \x01(\bR\achecked\x12\x19\n" +
@@ -3199,7 +3548,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tmigration\x18\x05 \x01(\v2\x13.argon.v1.MigrationR\tmigration\x12@\n" +
 	"\x0elast_migration\x18\x06 \x01(\v2\x19.argon.v1.MigrationReportR\rlastMigration\x12-\n" +
 	"\bin_force\x18\a \x01(\v2\x12.argon.v1.HardwareR\ainForce\x12\x15\n" +
-	"\x06ran_on\x18\b \x01(\tR\x05ranOn\"\x85\x02\n" +
+	"\x06ran_on\x18\b \x01(\tR\x05ranOn\"\x8e\x04\n" +
 	"\bHardware\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x12\n" +
@@ -3207,7 +3556,15 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x05disks\x18\x04 \x03(\v2\x10.argon.v1.DeviceR\x05disks\x12,\n" +
 	"\bnetworks\x18\x05 \x03(\v2\x10.argon.v1.DeviceR\bnetworks\x121\n" +
 	"\tprocessor\x18\x06 \x01(\x0e2\x13.argon.v1.ProcessorR\tprocessor\x12%\n" +
-	"\x0eprocessor_name\x18\a \x01(\tR\rprocessorName\",\n" +
+	"\x0eprocessor_name\x18\a \x01(\tR\rprocessorName\x12'\n" +
+	"\x0fprocessor_model\x18\b \x01(\tR\x0eprocessorModel\x12\x19\n" +
+	"\bcd_drive\x18\t \x01(\bR\acdDrive\x12!\n" +
+	"\ffloppy_drive\x18\n" +
+	" \x01(\bR\vfloppyDrive\x12/\n" +
+	"\tboot_once\x18\v \x01(\x0e2\x12.argon.v1.BootFromR\bbootOnce\x12\x19\n" +
+	"\bmax_cpus\x18\f \x01(\rR\amaxCpus\x12(\n" +
+	"\x10max_memory_bytes\x18\r \x01(\x04R\x0emaxMemoryBytes\x12*\n" +
+	"\x11boot_memory_bytes\x18\x0e \x01(\x04R\x0fbootMemoryBytes\",\n" +
 	"\x06Device\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\rR\x04slot\"\xab\x01\n" +
@@ -3268,7 +3625,27 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tGuestInfo\x12\x1a\n" +
 	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x0e\n" +
 	"\x02os\x18\x02 \x01(\tR\x02os\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses*C\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses*V\n" +
+	"\x06Screen\x12\x16\n" +
+	"\x12SCREEN_UNSPECIFIED\x10\x00\x12\x0e\n" +
+	"\n" +
+	"SCREEN_VGA\x10\x01\x12\x11\n" +
+	"\rSCREEN_CIRRUS\x10\x02\x12\x11\n" +
+	"\rSCREEN_VMWARE\x10\x03*H\n" +
+	"\bKeyboard\x12\x18\n" +
+	"\x14KEYBOARD_UNSPECIFIED\x10\x00\x12\x10\n" +
+	"\fKEYBOARD_PS2\x10\x01\x12\x10\n" +
+	"\fKEYBOARD_USB\x10\x02*3\n" +
+	"\x03Tpm\x12\x13\n" +
+	"\x0fTPM_UNSPECIFIED\x10\x00\x12\v\n" +
+	"\aTPM_OFF\x10\x01\x12\n" +
+	"\n" +
+	"\x06TPM_ON\x10\x02*R\n" +
+	"\n" +
+	"SecureBoot\x12\x1b\n" +
+	"\x17SECURE_BOOT_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fSECURE_BOOT_OFF\x10\x01\x12\x12\n" +
+	"\x0eSECURE_BOOT_ON\x10\x02*C\n" +
 	"\aChipset\x12\x17\n" +
 	"\x13CHIPSET_UNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
@@ -3297,11 +3674,13 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x05Clock\x12\x15\n" +
 	"\x11CLOCK_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tCLOCK_UTC\x10\x01\x12\x0f\n" +
-	"\vCLOCK_LOCAL\x10\x02*K\n" +
+	"\vCLOCK_LOCAL\x10\x02*x\n" +
 	"\bBootFrom\x12\x19\n" +
 	"\x15BOOT_FROM_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eBOOT_FROM_DISK\x10\x01\x12\x10\n" +
-	"\fBOOT_FROM_CD\x10\x02*_\n" +
+	"\fBOOT_FROM_CD\x10\x02\x12\x14\n" +
+	"\x10BOOT_FROM_FLOPPY\x10\x03\x12\x15\n" +
+	"\x11BOOT_FROM_NETWORK\x10\x04*_\n" +
 	"\bPriority\x12\x18\n" +
 	"\x14PRIORITY_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fPRIORITY_LOW\x10\x01\x12\x11\n" +
@@ -3353,115 +3732,125 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 	return file_argon_v1_machine_proto_rawDescData
 }
 
-var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 13)
+var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 17)
 var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_argon_v1_machine_proto_goTypes = []any{
-	(Chipset)(0),                  // 0: argon.v1.Chipset
-	(DiskBus)(0),                  // 1: argon.v1.DiskBus
-	(CardModel)(0),                // 2: argon.v1.CardModel
-	(Pointer)(0),                  // 3: argon.v1.Pointer
-	(Clock)(0),                    // 4: argon.v1.Clock
-	(BootFrom)(0),                 // 5: argon.v1.BootFrom
-	(Priority)(0),                 // 6: argon.v1.Priority
-	(Moves)(0),                    // 7: argon.v1.Moves
-	(Firmware)(0),                 // 8: argon.v1.Firmware
-	(OnLoss)(0),                   // 9: argon.v1.OnLoss
-	(Wanted)(0),                   // 10: argon.v1.Wanted
-	(MigrationPhase)(0),           // 11: argon.v1.MigrationPhase
-	(MachineState)(0),             // 12: argon.v1.MachineState
-	(*Machine)(nil),               // 13: argon.v1.Machine
-	(*CopyOf)(nil),                // 14: argon.v1.CopyOf
-	(*TaskEnd)(nil),               // 15: argon.v1.TaskEnd
-	(*MachineSpec)(nil),           // 16: argon.v1.MachineSpec
-	(*Model)(nil),                 // 17: argon.v1.Model
-	(*Container)(nil),             // 18: argon.v1.Container
-	(*SecretUse)(nil),             // 19: argon.v1.SecretUse
-	(*Mount)(nil),                 // 20: argon.v1.Mount
-	(*Health)(nil),                // 21: argon.v1.Health
-	(*Limits)(nil),                // 22: argon.v1.Limits
-	(*PublishedPort)(nil),         // 23: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),      // 24: argon.v1.NetworkInterface
-	(*FirstBoot)(nil),             // 25: argon.v1.FirstBoot
-	(*MachineRun)(nil),            // 26: argon.v1.MachineRun
-	(*Resume)(nil),                // 27: argon.v1.Resume
-	(*Assignment)(nil),            // 28: argon.v1.Assignment
-	(*Hardware)(nil),              // 29: argon.v1.Hardware
-	(*Device)(nil),                // 30: argon.v1.Device
-	(*Move)(nil),                  // 31: argon.v1.Move
-	(*Migration)(nil),             // 32: argon.v1.Migration
-	(*MigrationProgress)(nil),     // 33: argon.v1.MigrationProgress
-	(*MigrationReport)(nil),       // 34: argon.v1.MigrationReport
-	(*MachineStatus)(nil),         // 35: argon.v1.MachineStatus
-	(*GuestInfo)(nil),             // 36: argon.v1.GuestInfo
-	(*Meta)(nil),                  // 37: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 38: google.protobuf.Timestamp
-	(Acceleration)(0),             // 39: argon.v1.Acceleration
-	(*durationpb.Duration)(nil),   // 40: google.protobuf.Duration
-	(Processor)(0),                // 41: argon.v1.Processor
+	(Screen)(0),                   // 0: argon.v1.Screen
+	(Keyboard)(0),                 // 1: argon.v1.Keyboard
+	(Tpm)(0),                      // 2: argon.v1.Tpm
+	(SecureBoot)(0),               // 3: argon.v1.SecureBoot
+	(Chipset)(0),                  // 4: argon.v1.Chipset
+	(DiskBus)(0),                  // 5: argon.v1.DiskBus
+	(CardModel)(0),                // 6: argon.v1.CardModel
+	(Pointer)(0),                  // 7: argon.v1.Pointer
+	(Clock)(0),                    // 8: argon.v1.Clock
+	(BootFrom)(0),                 // 9: argon.v1.BootFrom
+	(Priority)(0),                 // 10: argon.v1.Priority
+	(Moves)(0),                    // 11: argon.v1.Moves
+	(Firmware)(0),                 // 12: argon.v1.Firmware
+	(OnLoss)(0),                   // 13: argon.v1.OnLoss
+	(Wanted)(0),                   // 14: argon.v1.Wanted
+	(MigrationPhase)(0),           // 15: argon.v1.MigrationPhase
+	(MachineState)(0),             // 16: argon.v1.MachineState
+	(*Machine)(nil),               // 17: argon.v1.Machine
+	(*CopyOf)(nil),                // 18: argon.v1.CopyOf
+	(*TaskEnd)(nil),               // 19: argon.v1.TaskEnd
+	(*MachineSpec)(nil),           // 20: argon.v1.MachineSpec
+	(*Model)(nil),                 // 21: argon.v1.Model
+	(*Container)(nil),             // 22: argon.v1.Container
+	(*SecretUse)(nil),             // 23: argon.v1.SecretUse
+	(*Mount)(nil),                 // 24: argon.v1.Mount
+	(*Health)(nil),                // 25: argon.v1.Health
+	(*Limits)(nil),                // 26: argon.v1.Limits
+	(*PublishedPort)(nil),         // 27: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),      // 28: argon.v1.NetworkInterface
+	(*FirstBoot)(nil),             // 29: argon.v1.FirstBoot
+	(*MachineRun)(nil),            // 30: argon.v1.MachineRun
+	(*Resume)(nil),                // 31: argon.v1.Resume
+	(*Assignment)(nil),            // 32: argon.v1.Assignment
+	(*Hardware)(nil),              // 33: argon.v1.Hardware
+	(*Device)(nil),                // 34: argon.v1.Device
+	(*Move)(nil),                  // 35: argon.v1.Move
+	(*Migration)(nil),             // 36: argon.v1.Migration
+	(*MigrationProgress)(nil),     // 37: argon.v1.MigrationProgress
+	(*MigrationReport)(nil),       // 38: argon.v1.MigrationReport
+	(*MachineStatus)(nil),         // 39: argon.v1.MachineStatus
+	(*GuestInfo)(nil),             // 40: argon.v1.GuestInfo
+	(*Meta)(nil),                  // 41: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 42: google.protobuf.Timestamp
+	(Acceleration)(0),             // 43: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 44: google.protobuf.Duration
+	(Processor)(0),                // 45: argon.v1.Processor
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
-	37, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
-	16, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
-	26, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
-	28, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
-	35, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
-	14, // 5: argon.v1.Machine.copy_of:type_name -> argon.v1.CopyOf
-	15, // 6: argon.v1.CopyOf.end:type_name -> argon.v1.TaskEnd
-	38, // 7: argon.v1.TaskEnd.time:type_name -> google.protobuf.Timestamp
-	24, // 8: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
-	23, // 9: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	39, // 10: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
-	8,  // 11: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
-	22, // 12: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
-	25, // 13: argon.v1.MachineSpec.first_boot:type_name -> argon.v1.FirstBoot
-	9,  // 14: argon.v1.MachineSpec.on_loss:type_name -> argon.v1.OnLoss
-	40, // 15: argon.v1.MachineSpec.checkpoint_every:type_name -> google.protobuf.Duration
-	40, // 16: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
-	18, // 17: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
-	7,  // 18: argon.v1.MachineSpec.moves:type_name -> argon.v1.Moves
-	6,  // 19: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
-	17, // 20: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
-	0,  // 21: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
-	1,  // 22: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
-	2,  // 23: argon.v1.Model.card:type_name -> argon.v1.CardModel
-	3,  // 24: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
-	4,  // 25: argon.v1.Model.clock:type_name -> argon.v1.Clock
-	5,  // 26: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
-	20, // 27: argon.v1.Container.mounts:type_name -> argon.v1.Mount
-	21, // 28: argon.v1.Container.health:type_name -> argon.v1.Health
-	19, // 29: argon.v1.Container.secrets:type_name -> argon.v1.SecretUse
-	40, // 30: argon.v1.Health.every:type_name -> google.protobuf.Duration
-	10, // 31: argon.v1.MachineRun.wanted:type_name -> argon.v1.Wanted
-	27, // 32: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
-	31, // 33: argon.v1.Assignment.move:type_name -> argon.v1.Move
-	32, // 34: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
-	34, // 35: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	29, // 36: argon.v1.Assignment.in_force:type_name -> argon.v1.Hardware
-	30, // 37: argon.v1.Hardware.disks:type_name -> argon.v1.Device
-	30, // 38: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	41, // 39: argon.v1.Hardware.processor:type_name -> argon.v1.Processor
-	38, // 40: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
-	11, // 41: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	38, // 42: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	38, // 43: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
-	33, // 44: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	40, // 45: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	38, // 46: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	38, // 47: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
-	33, // 48: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	40, // 49: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	38, // 50: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	38, // 51: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	38, // 52: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
-	12, // 53: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	38, // 54: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	39, // 55: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	36, // 56: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	57, // [57:57] is the sub-list for method output_type
-	57, // [57:57] is the sub-list for method input_type
-	57, // [57:57] is the sub-list for extension type_name
-	57, // [57:57] is the sub-list for extension extendee
-	0,  // [0:57] is the sub-list for field type_name
+	41, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
+	20, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
+	30, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
+	32, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
+	39, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
+	18, // 5: argon.v1.Machine.copy_of:type_name -> argon.v1.CopyOf
+	19, // 6: argon.v1.CopyOf.end:type_name -> argon.v1.TaskEnd
+	42, // 7: argon.v1.TaskEnd.time:type_name -> google.protobuf.Timestamp
+	28, // 8: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
+	27, // 9: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
+	43, // 10: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	12, // 11: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
+	26, // 12: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
+	29, // 13: argon.v1.MachineSpec.first_boot:type_name -> argon.v1.FirstBoot
+	13, // 14: argon.v1.MachineSpec.on_loss:type_name -> argon.v1.OnLoss
+	44, // 15: argon.v1.MachineSpec.checkpoint_every:type_name -> google.protobuf.Duration
+	44, // 16: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	22, // 17: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
+	11, // 18: argon.v1.MachineSpec.moves:type_name -> argon.v1.Moves
+	10, // 19: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
+	21, // 20: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
+	4,  // 21: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
+	5,  // 22: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
+	6,  // 23: argon.v1.Model.card:type_name -> argon.v1.CardModel
+	7,  // 24: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
+	8,  // 25: argon.v1.Model.clock:type_name -> argon.v1.Clock
+	9,  // 26: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
+	0,  // 27: argon.v1.Model.screen:type_name -> argon.v1.Screen
+	1,  // 28: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
+	2,  // 29: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
+	3,  // 30: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
+	24, // 31: argon.v1.Container.mounts:type_name -> argon.v1.Mount
+	25, // 32: argon.v1.Container.health:type_name -> argon.v1.Health
+	23, // 33: argon.v1.Container.secrets:type_name -> argon.v1.SecretUse
+	44, // 34: argon.v1.Health.every:type_name -> google.protobuf.Duration
+	14, // 35: argon.v1.MachineRun.wanted:type_name -> argon.v1.Wanted
+	31, // 36: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
+	9,  // 37: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
+	35, // 38: argon.v1.Assignment.move:type_name -> argon.v1.Move
+	36, // 39: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
+	38, // 40: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
+	33, // 41: argon.v1.Assignment.in_force:type_name -> argon.v1.Hardware
+	34, // 42: argon.v1.Hardware.disks:type_name -> argon.v1.Device
+	34, // 43: argon.v1.Hardware.networks:type_name -> argon.v1.Device
+	45, // 44: argon.v1.Hardware.processor:type_name -> argon.v1.Processor
+	9,  // 45: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
+	42, // 46: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
+	15, // 47: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
+	42, // 48: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	42, // 49: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	37, // 50: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
+	44, // 51: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	42, // 52: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	42, // 53: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	37, // 54: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
+	44, // 55: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	42, // 56: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	42, // 57: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	42, // 58: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	16, // 59: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	42, // 60: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	43, // 61: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	40, // 62: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	63, // [63:63] is the sub-list for method output_type
+	63, // [63:63] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }
@@ -3476,7 +3865,7 @@ func file_argon_v1_machine_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_proto_rawDesc), len(file_argon_v1_machine_proto_rawDesc)),
-			NumEnums:      13,
+			NumEnums:      17,
 			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   0,

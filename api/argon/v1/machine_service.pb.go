@@ -160,7 +160,9 @@ type CreateMachineRequest struct {
 	Volumes []*ProgramVolume `protobuf:"bytes,9,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// The image of a CD that is in its drive. With that, and disk_bytes without an image, the boot
 	// disk is empty.
-	Cd            string `protobuf:"bytes,10,opt,name=cd,proto3" json:"cd,omitempty"`
+	Cd string `protobuf:"bytes,10,opt,name=cd,proto3" json:"cd,omitempty"`
+	// The same for a floppy.
+	Floppy        string `protobuf:"bytes,11,opt,name=floppy,proto3" json:"floppy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -261,6 +263,13 @@ func (x *CreateMachineRequest) GetVolumes() []*ProgramVolume {
 func (x *CreateMachineRequest) GetCd() string {
 	if x != nil {
 		return x.Cd
+	}
+	return ""
+}
+
+func (x *CreateMachineRequest) GetFloppy() string {
+	if x != nil {
+		return x.Floppy
 	}
 	return ""
 }
@@ -641,7 +650,9 @@ type StartMachineRequest struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// As in meta.revision when it was read: refused if somebody has changed it since.
 	// 0: whatever it is now.
-	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// What it boots from this once.
+	BootOnce      BootFrom `protobuf:"varint,3,opt,name=boot_once,json=bootOnce,proto3,enum=argon.v1.BootFrom" json:"boot_once,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -688,6 +699,13 @@ func (x *StartMachineRequest) GetRevision() int64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *StartMachineRequest) GetBootOnce() BootFrom {
+	if x != nil {
+		return x.BootOnce
+	}
+	return BootFrom_BOOT_FROM_UNSPECIFIED
 }
 
 type StartMachineResponse struct {
@@ -1311,7 +1329,10 @@ type SetMachineRequest struct {
 	// The image of a CD to put into its drive, in the place of the one that is there.
 	InsertCd string `protobuf:"bytes,16,opt,name=insert_cd,json=insertCd,proto3" json:"insert_cd,omitempty"`
 	// Take the CD out of its drive.
-	EjectCd       bool `protobuf:"varint,17,opt,name=eject_cd,json=ejectCd,proto3" json:"eject_cd,omitempty"`
+	EjectCd bool `protobuf:"varint,17,opt,name=eject_cd,json=ejectCd,proto3" json:"eject_cd,omitempty"`
+	// The same for floppies.
+	InsertFloppy  string `protobuf:"bytes,18,opt,name=insert_floppy,json=insertFloppy,proto3" json:"insert_floppy,omitempty"`
+	EjectFloppy   bool   `protobuf:"varint,19,opt,name=eject_floppy,json=ejectFloppy,proto3" json:"eject_floppy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1461,6 +1482,20 @@ func (x *SetMachineRequest) GetInsertCd() string {
 func (x *SetMachineRequest) GetEjectCd() bool {
 	if x != nil {
 		return x.EjectCd
+	}
+	return false
+}
+
+func (x *SetMachineRequest) GetInsertFloppy() string {
+	if x != nil {
+		return x.InsertFloppy
+	}
+	return ""
+}
+
+func (x *SetMachineRequest) GetEjectFloppy() bool {
+	if x != nil {
+		return x.EjectFloppy
 	}
 	return false
 }
@@ -3119,7 +3154,7 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\rnetwork_names\x18\b \x03(\tR\fnetworkNames\x12$\n" +
 	"\vcpu_percent\x18\t \x01(\rH\x00R\n" +
 	"cpuPercent\x88\x01\x01B\x0e\n" +
-	"\f_cpu_percent\"\x92\x03\n" +
+	"\f_cpu_percent\"\xaa\x03\n" +
 	"\x14CreateMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12\x14\n" +
@@ -3132,7 +3167,8 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x06labels\x18\b \x03(\v2*.argon.v1.CreateMachineRequest.LabelsEntryR\x06labels\x121\n" +
 	"\avolumes\x18\t \x03(\v2\x17.argon.v1.ProgramVolumeR\avolumes\x12\x0e\n" +
 	"\x02cd\x18\n" +
-	" \x01(\tR\x02cd\x1a9\n" +
+	" \x01(\tR\x02cd\x12\x16\n" +
+	"\x06floppy\x18\v \x01(\tR\x06floppy\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"d\n" +
@@ -3161,10 +3197,11 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x13WatchMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"G\n" +
 	"\x14WatchMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"E\n" +
+	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"v\n" +
 	"\x13StartMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"G\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12/\n" +
+	"\tboot_once\x18\x03 \x01(\x0e2\x12.argon.v1.BootFromR\bbootOnce\"G\n" +
 	"\x14StartMachineResponse\x12/\n" +
 	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"Z\n" +
 	"\x12StopMachineRequest\x12\x12\n" +
@@ -3197,7 +3234,7 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\astopped\x18\x04 \x01(\bR\astopped\"\\\n" +
 	"\x13CopyMachineResponse\x12/\n" +
 	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x14\n" +
-	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xc1\x05\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"\x89\x06\n" +
 	"\x11SetMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12;\n" +
@@ -3217,7 +3254,9 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x0eleave_networks\x18\x0e \x03(\tR\rleaveNetworks\x12#\n" +
 	"\runpublish_udp\x18\x0f \x03(\rR\funpublishUdp\x12\x1b\n" +
 	"\tinsert_cd\x18\x10 \x01(\tR\binsertCd\x12\x19\n" +
-	"\beject_cd\x18\x11 \x01(\bR\aejectCd\x1a9\n" +
+	"\beject_cd\x18\x11 \x01(\bR\aejectCd\x12#\n" +
+	"\rinsert_floppy\x18\x12 \x01(\tR\finsertFloppy\x12!\n" +
+	"\feject_floppy\x18\x13 \x01(\bR\vejectFloppy\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"d\n" +
@@ -3431,12 +3470,13 @@ var file_argon_v1_machine_service_proto_goTypes = []any{
 	(*MachineSpec)(nil),               // 56: argon.v1.MachineSpec
 	(*ProgramVolume)(nil),             // 57: argon.v1.ProgramVolume
 	(MachineState)(0),                 // 58: argon.v1.MachineState
-	(*fieldmaskpb.FieldMask)(nil),     // 59: google.protobuf.FieldMask
-	(*PublishedPort)(nil),             // 60: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),          // 61: argon.v1.NetworkInterface
-	(*CheckpointView)(nil),            // 62: argon.v1.CheckpointView
-	(*durationpb.Duration)(nil),       // 63: google.protobuf.Duration
-	(*FirstBoot)(nil),                 // 64: argon.v1.FirstBoot
+	(BootFrom)(0),                     // 59: argon.v1.BootFrom
+	(*fieldmaskpb.FieldMask)(nil),     // 60: google.protobuf.FieldMask
+	(*PublishedPort)(nil),             // 61: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),          // 62: argon.v1.NetworkInterface
+	(*CheckpointView)(nil),            // 63: argon.v1.CheckpointView
+	(*durationpb.Duration)(nil),       // 64: google.protobuf.Duration
+	(*FirstBoot)(nil),                 // 65: argon.v1.FirstBoot
 }
 var file_argon_v1_machine_service_proto_depIdxs = []int32{
 	55, // 0: argon.v1.MachineView.machine:type_name -> argon.v1.Machine
@@ -3449,84 +3489,85 @@ var file_argon_v1_machine_service_proto_depIdxs = []int32{
 	0,  // 7: argon.v1.ListMachinesResponse.machines:type_name -> argon.v1.MachineView
 	0,  // 8: argon.v1.GetMachineResponse.machine:type_name -> argon.v1.MachineView
 	0,  // 9: argon.v1.WatchMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 10: argon.v1.StartMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 11: argon.v1.StopMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 12: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 13: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 14: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.MachineView
-	56, // 15: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
-	59, // 16: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
-	60, // 17: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
-	53, // 18: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
-	61, // 19: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
-	0,  // 20: argon.v1.SetMachineResponse.machine:type_name -> argon.v1.MachineView
-	62, // 21: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
-	0,  // 22: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 23: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 24: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.MachineView
-	63, // 25: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
-	0,  // 26: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 27: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
-	64, // 28: argon.v1.SetFirstBootRequest.first_boot:type_name -> argon.v1.FirstBoot
-	0,  // 29: argon.v1.SetFirstBootResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 30: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
-	54, // 31: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
-	0,  // 32: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 33: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
-	3,  // 34: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
-	5,  // 35: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
-	7,  // 36: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
-	9,  // 37: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
-	11, // 38: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
-	13, // 39: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
-	31, // 40: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
-	33, // 41: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
-	35, // 42: argon.v1.MachineService.SetFirstBoot:input_type -> argon.v1.SetFirstBootRequest
-	21, // 43: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
-	15, // 44: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
-	17, // 45: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
-	19, // 46: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
-	23, // 47: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
-	25, // 48: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
-	27, // 49: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
-	29, // 50: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
-	39, // 51: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
-	37, // 52: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
-	41, // 53: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
-	43, // 54: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
-	45, // 55: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
-	47, // 56: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
-	49, // 57: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
-	2,  // 58: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
-	4,  // 59: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
-	6,  // 60: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
-	8,  // 61: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
-	10, // 62: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
-	12, // 63: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
-	14, // 64: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
-	32, // 65: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
-	34, // 66: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
-	36, // 67: argon.v1.MachineService.SetFirstBoot:output_type -> argon.v1.SetFirstBootResponse
-	22, // 68: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
-	16, // 69: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
-	18, // 70: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
-	20, // 71: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
-	24, // 72: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
-	26, // 73: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
-	28, // 74: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
-	30, // 75: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
-	40, // 76: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
-	38, // 77: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
-	42, // 78: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
-	44, // 79: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
-	46, // 80: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
-	48, // 81: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
-	50, // 82: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
-	58, // [58:83] is the sub-list for method output_type
-	33, // [33:58] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	59, // 10: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
+	0,  // 11: argon.v1.StartMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 12: argon.v1.StopMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 13: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 14: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 15: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.MachineView
+	56, // 16: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
+	60, // 17: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
+	61, // 18: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
+	53, // 19: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
+	62, // 20: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
+	0,  // 21: argon.v1.SetMachineResponse.machine:type_name -> argon.v1.MachineView
+	63, // 22: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
+	0,  // 23: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 24: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 25: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.MachineView
+	64, // 26: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
+	0,  // 27: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 28: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
+	65, // 29: argon.v1.SetFirstBootRequest.first_boot:type_name -> argon.v1.FirstBoot
+	0,  // 30: argon.v1.SetFirstBootResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 31: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
+	54, // 32: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
+	0,  // 33: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 34: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
+	3,  // 35: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
+	5,  // 36: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
+	7,  // 37: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
+	9,  // 38: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
+	11, // 39: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
+	13, // 40: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
+	31, // 41: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
+	33, // 42: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
+	35, // 43: argon.v1.MachineService.SetFirstBoot:input_type -> argon.v1.SetFirstBootRequest
+	21, // 44: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
+	15, // 45: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
+	17, // 46: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
+	19, // 47: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
+	23, // 48: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
+	25, // 49: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
+	27, // 50: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
+	29, // 51: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
+	39, // 52: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
+	37, // 53: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
+	41, // 54: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
+	43, // 55: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
+	45, // 56: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
+	47, // 57: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
+	49, // 58: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
+	2,  // 59: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
+	4,  // 60: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
+	6,  // 61: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
+	8,  // 62: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
+	10, // 63: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
+	12, // 64: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
+	14, // 65: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
+	32, // 66: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
+	34, // 67: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
+	36, // 68: argon.v1.MachineService.SetFirstBoot:output_type -> argon.v1.SetFirstBootResponse
+	22, // 69: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
+	16, // 70: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
+	18, // 71: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
+	20, // 72: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
+	24, // 73: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
+	26, // 74: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
+	28, // 75: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
+	30, // 76: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
+	40, // 77: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
+	38, // 78: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
+	42, // 79: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
+	44, // 80: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
+	46, // 81: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
+	48, // 82: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
+	50, // 83: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
+	59, // [59:84] is the sub-list for method output_type
+	34, // [34:59] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_service_proto_init() }

@@ -34,6 +34,12 @@ const (
 	Medium_MEDIUM_CD Medium = 1
 	// What its UEFI firmware remembers, such as what to boot.
 	Medium_MEDIUM_FIRMWARE Medium = 2
+	// The same while it has Secure Boot, with the keys.
+	Medium_MEDIUM_SECURE_FIRMWARE Medium = 3
+	// What its TPM remembers.
+	Medium_MEDIUM_TPM Medium = 4
+	// In its drive, write-protected.
+	Medium_MEDIUM_FLOPPY Medium = 5
 )
 
 // Enum value maps for Medium.
@@ -42,11 +48,17 @@ var (
 		0: "MEDIUM_UNSPECIFIED",
 		1: "MEDIUM_CD",
 		2: "MEDIUM_FIRMWARE",
+		3: "MEDIUM_SECURE_FIRMWARE",
+		4: "MEDIUM_TPM",
+		5: "MEDIUM_FLOPPY",
 	}
 	Medium_value = map[string]int32{
-		"MEDIUM_UNSPECIFIED": 0,
-		"MEDIUM_CD":          1,
-		"MEDIUM_FIRMWARE":    2,
+		"MEDIUM_UNSPECIFIED":     0,
+		"MEDIUM_CD":              1,
+		"MEDIUM_FIRMWARE":        2,
+		"MEDIUM_SECURE_FIRMWARE": 3,
+		"MEDIUM_TPM":             4,
+		"MEDIUM_FLOPPY":          5,
 	}
 )
 
@@ -337,8 +349,10 @@ type Volume struct {
 	// The machine that it was made with, and goes with. Empty: it was made apart.
 	MadeFor string `protobuf:"bytes,20,opt,name=made_for,json=madeFor,proto3" json:"made_for,omitempty"`
 	// What keeps it. Unset: a mirror.
-	Store         VolumeStore `protobuf:"varint,21,opt,name=store,proto3,enum=argon.v1.VolumeStore" json:"store,omitempty"`
-	Medium        Medium      `protobuf:"varint,22,opt,name=medium,proto3,enum=argon.v1.Medium" json:"medium,omitempty"`
+	Store  VolumeStore `protobuf:"varint,21,opt,name=store,proto3,enum=argon.v1.VolumeStore" json:"store,omitempty"`
+	Medium Medium      `protobuf:"varint,22,opt,name=medium,proto3,enum=argon.v1.Medium" json:"medium,omitempty"`
+	// How much of it a floppy is: a drive tells the format by that.
+	FloppyBytes   uint64 `protobuf:"varint,23,opt,name=floppy_bytes,json=floppyBytes,proto3" json:"floppy_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -525,6 +539,13 @@ func (x *Volume) GetMedium() Medium {
 		return x.Medium
 	}
 	return Medium_MEDIUM_UNSPECIFIED
+}
+
+func (x *Volume) GetFloppyBytes() uint64 {
+	if x != nil {
+		return x.FloppyBytes
+	}
+	return 0
 }
 
 type Replica struct {
@@ -1326,7 +1347,7 @@ var File_argon_v1_volume_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa9\x06\n" +
+	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcc\x06\n" +
 	"\x06Volume\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -1356,7 +1377,8 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\rcheckpoint_id\x18\x13 \x01(\tR\fcheckpointId\x12\x19\n" +
 	"\bmade_for\x18\x14 \x01(\tR\amadeFor\x12+\n" +
 	"\x05store\x18\x15 \x01(\x0e2\x15.argon.v1.VolumeStoreR\x05store\x12(\n" +
-	"\x06medium\x18\x16 \x01(\x0e2\x10.argon.v1.MediumR\x06medium\"\xfb\x02\n" +
+	"\x06medium\x18\x16 \x01(\x0e2\x10.argon.v1.MediumR\x06medium\x12!\n" +
+	"\ffloppy_bytes\x18\x17 \x01(\x04R\vfloppyBytes\"\xfb\x02\n" +
 	"\aReplica\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12,\n" +
@@ -1443,11 +1465,15 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"used_bytes\x18\x03 \x01(\x04R\tusedBytes\x12%\n" +
 	"\x0esnapshot_bytes\x18\x04 \x01(\x04R\rsnapshotBytes\x12'\n" +
-	"\x0fflattened_bytes\x18\x05 \x01(\x04R\x0eflattenedBytes*D\n" +
+	"\x0fflattened_bytes\x18\x05 \x01(\x04R\x0eflattenedBytes*\x83\x01\n" +
 	"\x06Medium\x12\x16\n" +
 	"\x12MEDIUM_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tMEDIUM_CD\x10\x01\x12\x13\n" +
-	"\x0fMEDIUM_FIRMWARE\x10\x02*\\\n" +
+	"\x0fMEDIUM_FIRMWARE\x10\x02\x12\x1a\n" +
+	"\x16MEDIUM_SECURE_FIRMWARE\x10\x03\x12\x0e\n" +
+	"\n" +
+	"MEDIUM_TPM\x10\x04\x12\x11\n" +
+	"\rMEDIUM_FLOPPY\x10\x05*\\\n" +
 	"\vVolumeStore\x12\x1c\n" +
 	"\x18VOLUME_STORE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13VOLUME_STORE_MIRROR\x10\x01\x12\x16\n" +

@@ -3,7 +3,6 @@ package qemu
 import (
 	"encoding/json"
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 
@@ -25,8 +24,8 @@ func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
 		"-name", "guest=" + escape(s.Name),
 		"-nodefaults", "-no-user-config",
 		"-machine", machineType(s),
-		"-smp", strconv.Itoa(s.CPUs),
-		"-m", strconv.FormatInt(s.MemoryBytes>>10, 10) + "k",
+		"-smp", processors(s),
+		"-m", memory(s),
 		"-display", "none",
 		"-rtc", "base=" + clockBase(s.Model),
 		"-global", powerManagement(s.Model.Chipset) + ".disable_s3=1",
@@ -45,12 +44,12 @@ func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
 		"-serial", "chardev:console",
 	)
 	if !s.Model.Plain {
-		args = append(args, "-object", "rng-builtin,id=random", "-device", "virtio-rng-pci,rng=random,"+addr(slotRandom).String())
+		args = append(args, randomArgs(s)...)
 	}
 	if s.Generation != "" {
 		args = append(args, "-device", "vmgenid,guid="+escape(s.Generation))
 	}
-	args = append(args, screenArgs(s.Dir, s.Model)...)
+	args = append(args, screenArgs(s)...)
 	if !s.Model.Plain {
 		args = append(args, agentArgs(s.Dir)...)
 	}
@@ -60,14 +59,16 @@ func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
 	}
 	args = append(args, "-object", string(disks))
 	var devices []string
+	place := 0
 	for _, d := range s.Disks {
 		node, err := diskArgs(d)
 		if err != nil {
 			return nil, err
 		}
 		args = append(args, node...)
-		if d.Bus != hypervisor.CDDrive && d.Bus != hypervisor.FirmwareStore {
-			devices = append(devices, "-device", diskDevice(d, s.Model.Chipset).text())
+		if !inDrive(d) && !isStore(d) {
+			devices = append(devices, "-device", diskDevice(d, place, s.Model.Chipset).text())
+			place++
 		}
 	}
 	if s.Firmware == hypervisor.UEFI {
@@ -100,6 +101,14 @@ const (
 
 func addr(slot int) property { return property{"addr", fmt.Sprintf("%#x", slot)} }
 
+// shared is the place of a device whose slot may have a second function.
+func shared(slot int, has bool) string {
+	if has {
+		return addr(slot).String() + ",multifunction=on"
+	}
+	return addr(slot).String()
+}
+
 // property is one of a device's. A value is text or a number.
 type property struct {
 	name  string
@@ -131,10 +140,10 @@ func (p properties) args() map[string]any {
 
 // screenArgs: a screen that only shows itself on a socket, and a pointer whose
 // place is the viewer's.
-func screenArgs(dir string, m hypervisor.Model) []string {
-	args := []string{"-vnc", "unix:" + escape(displaySocket(dir)), "-device", "VGA," + addr(slotScreen).String()}
-	if m.Pointer == hypervisor.VirtIOPointer {
-		args = append(args, "-device", "virtio-tablet-pci,"+addr(slotPointer).String())
+func screenArgs(s hypervisor.Spec) []string {
+	args := []string{"-vnc", "unix:" + escape(displaySocket(s.Dir)), "-device", displays[s.Model.Display] + "," + addr(slotScreen).String()}
+	if s.Model.Pointer == hypervisor.VirtIOPointer {
+		args = append(args, "-device", "virtio-tablet-pci,"+shared(slotPointer, hasUSB(s)))
 	}
 	return args
 }
@@ -224,13 +233,17 @@ func networkID(slot int) string { return fmt.Sprintf("net%d", slot) }
 // 10.0.2.0/24.
 func subnet(slot int) string { return fmt.Sprintf("10.0.%d.0/24", 2+slot) }
 
-// networkDevice does not boot from the network: it has no ROM for that.
 func networkDevice(n hypervisor.Network, chipset hypervisor.Chipset) properties {
 	place := addr(slotNetwork + n.Slot)
 	if chipset == hypervisor.Q35 {
 		place = property{"bus", portID(n.Slot)}
 	}
-	p := properties{{"driver", cards[n.Card]}, {"id", cardID(n.Slot)}, {"netdev", networkID(n.Slot)}, place, {"romfile", ""}}
+	p := properties{{"driver", cards[n.Card]}, {"id", cardID(n.Slot)}, {"netdev", networkID(n.Slot)}, place}
+	if n.BootROM {
+		p = append(p, property{"bootindex", bootLater[hypervisor.FromNetwork]})
+	} else {
+		p = append(p, property{"romfile", ""})
+	}
 	if n.MAC != "" {
 		p = append(p, property{"mac", n.MAC})
 	}

@@ -16,7 +16,7 @@ import (
 func TestConformance(t *testing.T) {
 	models := []*argonv1.Model{ // what no profile has
 		{DiskBus: argonv1.DiskBus_DISK_BUS_SCSI, Card: argonv1.CardModel_CARD_MODEL_NE2K},
-		{DiskBus: argonv1.DiskBus_DISK_BUS_SATA},
+		{DiskBus: argonv1.DiskBus_DISK_BUS_SATA, Screen: argonv1.Screen_SCREEN_VMWARE, Keyboard: argonv1.Keyboard_KEYBOARD_USB},
 		{Chipset: argonv1.Chipset_CHIPSET_Q35},
 		{DiskBus: argonv1.DiskBus_DISK_BUS_NVME},
 	}
@@ -30,7 +30,7 @@ func TestConformance(t *testing.T) {
 
 func conforms(t *testing.T, m *argonv1.Model) {
 	w := newWorld(t)
-	w.spec.Model, w.spec.Disks[0].Bus, w.spec.Networks = hardware.Guest(m, false), hardware.Disk(m, 0), []hypervisor.Network{{Card: hardware.Card(m)}}
+	w.spec.Model, w.spec.Disks[0].Bus, w.spec.Networks = hardware.Guest(m, nil), hardware.Disk(&argonv1.MachineSpec{Model: m}, 0), []hypervisor.Network{{Card: hardware.Card(m)}}
 	hypervisortest.Run(t, hypervisortest.Options{
 		Open: func() (hypervisor.Hypervisor, func()) {
 			h := w.newHypervisor()

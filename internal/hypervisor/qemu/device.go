@@ -61,17 +61,19 @@ func (g *guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
 	if err != nil {
 		return hypervisor.Devices{}, err
 	}
-	medium, err := g.medium(ctx, names)
+	media, err := g.media(ctx, names)
 	if err != nil {
 		return hypervisor.Devices{}, err
 	}
-	names[medium] = true
+	for node := range media {
+		names[node] = true
+	}
 	nodes, err := g.nodes(ctx)
 	if err != nil {
 		return hypervisor.Devices{}, err
 	}
 	for slot := range hypervisor.MaxDisks {
-		if _, is := nodes[firmwareNode(slot)]; is {
+		if _, is := nodes[storeNode(slot)]; is {
 			names[diskNode(slot)] = true
 		}
 	}
@@ -100,11 +102,11 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 	if err != nil {
 		return err
 	}
-	medium, err := g.medium(ctx, names)
+	media, err := g.media(ctx, names)
 	if err != nil {
 		return err
 	}
-	if names[diskNode(d.Slot)] || medium == diskNode(d.Slot) {
+	if names[diskNode(d.Slot)] || media[diskNode(d.Slot)] != "" {
 		return fmt.Errorf("guest %s has a disk in slot %d already", g.id, d.Slot)
 	}
 	if err := g.dropDisk(ctx, d.Slot); err != nil { // what was left of one before
@@ -113,10 +115,10 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 	err = g.executeWith(ctx, "blockdev-add", limitedNode(d, servedNode(lowerNode(d.Slot), d)), nil)
 	switch {
 	case err != nil:
-	case d.Bus == hypervisor.CDDrive:
-		err = g.insert(ctx, names, d.Slot)
+	case inDrive(d):
+		err = g.insert(ctx, names, d)
 	default:
-		err = g.executeWith(ctx, "device_add", diskDevice(d, chipsetOf(names)).args(), nil)
+		err = g.executeWith(ctx, "device_add", diskDevice(d, d.Slot, chipsetOf(names)).args(), nil)
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("give the guest a disk: %w", err), g.dropDisk(ctx, d.Slot))
@@ -150,12 +152,12 @@ func (g *guest) RemoveDisk(ctx context.Context, slot int) error {
 	if err != nil {
 		return err
 	}
-	medium, err := g.medium(ctx, names)
+	media, err := g.media(ctx, names)
 	if err != nil {
 		return err
 	}
-	if medium == diskNode(slot) {
-		err = g.eject(ctx)
+	if drive := media[diskNode(slot)]; drive != "" {
+		err = g.eject(ctx, drive)
 	} else {
 		err = g.unplug(ctx, diskNode(slot))
 	}
@@ -255,5 +257,5 @@ func (g *guest) unplug(ctx context.Context, id string) error {
 
 // tellsOfChange reports whether an event is waited for.
 func tellsOfChange(e qmp.Event) bool {
-	return slices.Contains([]string{"MIGRATION", "DEVICE_DELETED", "DEVICE_UNPLUG_GUEST_ERROR", "DEVICE_TRAY_MOVED"}, e.Name)
+	return slices.Contains([]string{"MIGRATION", "DEVICE_DELETED", "DEVICE_UNPLUG_GUEST_ERROR", "DEVICE_TRAY_MOVED", "MEMORY_DEVICE_SIZE_CHANGE"}, e.Name)
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -18,21 +19,35 @@ import (
 // diskNode names the upper node of a disk, by its place.
 func diskNode(i int) string { return fmt.Sprintf("disk%d", i) }
 
-// nodeOf names it of any volume: the firmware's has no device to be found by.
+// nodeOf names it of any volume: a store has no device to be found by.
 func nodeOf(d hypervisor.Disk) string {
-	if d.Bus == hypervisor.FirmwareStore {
-		return firmwareNode(d.Slot)
+	if isStore(d) {
+		return storeNode(d.Slot)
 	}
 	return diskNode(d.Slot)
 }
 
-func firmwareNode(i int) string { return fmt.Sprintf("firmware%d", i) }
+func storeNode(i int) string { return fmt.Sprintf("store%d", i) }
+
+// isStore reports whether a volume is where the guest's hardware remembers something.
+func isStore(d hypervisor.Disk) bool {
+	return d.Bus == hypervisor.FirmwareStore || d.Bus == hypervisor.TPMStore || d.Bus == hypervisor.Idle
+}
+
+// diskIn is a guest's volume in a drive or a store.
+func diskIn(s hypervisor.Spec, bus hypervisor.Bus) (d hypervisor.Disk, has bool) {
+	i := slices.IndexFunc(s.Disks, func(d hypervisor.Disk) bool { return d.Bus == bus })
+	if i < 0 {
+		return d, false
+	}
+	return s.Disks[i], true
+}
 
 // volumeNode is the lower one. It connects again by itself when the volume's
 // socket was away, and repeats what was under way.
 func volumeNode(name string, d hypervisor.Disk) map[string]any {
 	return map[string]any{
-		"driver": "nbd", "node-name": name, "read-only": d.Bus == hypervisor.CDDrive,
+		"driver": "nbd", "node-name": name, "read-only": inDrive(d),
 		"server": map[string]string{"type": "unix", "path": d.Socket},
 		"export": d.Export, "discard": "unmap",
 		"cache":           map[string]bool{"direct": true},
@@ -51,8 +66,11 @@ func servedNode(name string, d hypervisor.Disk) map[string]any {
 
 // limitedNode is the upper one; file is the lower one, or its name.
 func limitedNode(d hypervisor.Disk, file any) map[string]any {
+	if d.Bytes > 0 {
+		file = map[string]any{"driver": "raw", "size": d.Bytes, "file": file}
+	}
 	return map[string]any{
-		"driver": "throttle", "node-name": nodeOf(d), "read-only": d.Bus == hypervisor.CDDrive, "throttle-group": throttleID, "file": file,
+		"driver": "throttle", "node-name": nodeOf(d), "read-only": inDrive(d), "throttle-group": throttleID, "file": file,
 		"discard": "unmap", "cache": map[string]bool{"direct": true},
 	}
 }
@@ -73,12 +91,12 @@ func diskArgs(d hypervisor.Disk) ([]string, error) {
 func lowerNode(slot int) string { return diskNode(slot) + "-nbd" }
 
 // diskDevice has the name of its node.
-func diskDevice(d hypervisor.Disk, chipset hypervisor.Chipset) properties {
+func diskDevice(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 	onError := "stop"
 	if d.ShowErrors {
 		onError = "report"
 	}
-	p := append(diskOn(d, chipset),
+	p := append(diskOn(d, n, chipset),
 		property{"id", diskNode(d.Slot)}, property{"drive", diskNode(d.Slot)}, property{"serial", d.Serial},
 		property{"bootindex", d.Slot + 1}, property{"write-cache", "on"})
 	if d.Bus == hypervisor.NVMe { // it has no more
@@ -91,6 +109,9 @@ func diskDevice(d hypervisor.Disk, chipset hypervisor.Chipset) properties {
 // keeps the size that it found (nbd_co_truncate in QEMU's block/nbd.c), so the
 // limiting one is put on a new connection, and then told its size.
 func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) error {
+	if inDrive(d) || isStore(d) {
+		return nil
+	}
 	i := d.Slot
 	sizes, err := g.nodes(ctx)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 
 // ovmf is where distributions keep UEFI firmware for guests of this kind: its
 // code, and what it begins to keep its settings in.
-var ovmf = [...]struct{ code, vars string }{
+var ovmf = []firmwareFiles{
 	{"/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M.fd"},                 // Debian, Ubuntu
 	{"/usr/share/edk2/ovmf/OVMF_CODE.fd", "/usr/share/edk2/ovmf/OVMF_VARS.fd"},             // Fedora
 	{"/usr/share/edk2/x64/OVMF_CODE.4m.fd", "/usr/share/edk2/x64/OVMF_VARS.4m.fd"},         // Arch
@@ -22,12 +22,25 @@ var ovmf = [...]struct{ code, vars string }{
 	{"/usr/share/OVMF/OVMF_CODE.fd", "/usr/share/OVMF/OVMF_VARS.fd"},
 }
 
+// secureOVMF is the same with Secure Boot, and with the usual keys in the settings.
+var secureOVMF = []firmwareFiles{
+	{"/usr/share/OVMF/OVMF_CODE_4M.secboot.fd", "/usr/share/OVMF/OVMF_VARS_4M.ms.fd"},              // Debian, Ubuntu
+	{"/usr/share/edk2/ovmf/OVMF_CODE.secboot.fd", "/usr/share/edk2/ovmf/OVMF_VARS.secboot.fd"},     // Fedora
+	{"/usr/share/qemu/ovmf-x86_64-smm-ms-code.bin", "/usr/share/qemu/ovmf-x86_64-smm-ms-vars.bin"}, // openSUSE
+}
+
+type firmwareFiles struct{ code, vars string }
+
 // errNoFirmware says what to do.
 var errNoFirmware = errors.New("this server has no UEFI firmware for guests: install it (Debian: ovmf), or make the machine with --firmware bios")
 
 // findFirmware is the firmware of this server.
-func findFirmware() (code, vars string, err error) {
-	for _, f := range ovmf {
+func findFirmware(m hypervisor.Model) (code, vars string, err error) {
+	places := ovmf
+	if m.SecureBoot {
+		places = secureOVMF
+	}
+	for _, f := range places {
 		if _, err := os.Stat(f.code); err == nil {
 			return f.code, f.vars, nil
 		}
@@ -38,15 +51,15 @@ func findFirmware() (code, vars string, err error) {
 // firmwareArgs gives the guest its firmware, with the settings that it has in a volume. Without one they are as
 // new: those of before may have been lost with another server, and a guest must start all the same.
 func firmwareArgs(s hypervisor.Spec) ([]string, error) {
-	code, vars, err := findFirmware()
+	code, vars, err := findFirmware(s.Model)
 	if err != nil {
 		return nil, err
 	}
 	args := []string{"-blockdev", "driver=file,node-name=firmware,read-only=on,filename=" + escape(code)}
-	for _, d := range s.Disks {
-		if d.Bus != hypervisor.FirmwareStore {
-			continue
-		}
+	if s.Model.SecureBoot { // only the firmware writes its settings
+		args = append(args, "-global", "driver=cfi.pflash01,property=secure,value=on")
+	}
+	if d, has := diskIn(s, hypervisor.FirmwareStore); has {
 		about, err := os.Stat(vars)
 		if err != nil {
 			return nil, fmt.Errorf("looking at the settings of the guest's firmware: %w", err)
@@ -62,25 +75,22 @@ func firmwareArgs(s hypervisor.Spec) ([]string, error) {
 
 // fillFirmware writes settings as new into a volume that has none yet.
 func fillFirmware(ctx context.Context, s hypervisor.Spec) error {
-	for _, d := range s.Disks {
-		if d.Bus != hypervisor.FirmwareStore {
-			continue
-		}
+	if d, has := diskIn(s, hypervisor.FirmwareStore); has {
 		volume, err := nbdclient.Dial(ctx, d.Socket, nbdclient.Options{Export: d.Export})
 		if err != nil {
 			return fmt.Errorf("reach the settings of the guest's firmware: %w", err)
 		}
-		return errors.Join(fill(volume), volume.Close())
+		return errors.Join(fill(volume, s.Model), volume.Close())
 	}
 	return nil
 }
 
-func fill(volume *nbdclient.Client) error {
+func fill(volume *nbdclient.Client, m hypervisor.Model) error {
 	head := make([]byte, 512)
 	if _, err := volume.ReadAt(head, 0); err != nil || bytes.ContainsFunc(head, func(r rune) bool { return r != 0 }) {
 		return err
 	}
-	_, vars, err := findFirmware()
+	_, vars, err := findFirmware(m)
 	if err != nil {
 		return err
 	}
@@ -101,11 +111,15 @@ func fill(volume *nbdclient.Client) error {
 }
 
 // pflash are the options of a machine type that starts with such firmware.
-func pflash(f hypervisor.Firmware) string {
-	if f == hypervisor.UEFI {
-		return ",pflash0=firmware,pflash1=vars"
+func pflash(s hypervisor.Spec) string {
+	const flash = ",pflash0=firmware,pflash1=vars"
+	switch {
+	case s.Firmware != hypervisor.UEFI:
+		return ""
+	case s.Model.SecureBoot:
+		return flash + ",smm=on"
 	}
-	return ""
+	return flash
 }
 
 func copyFile(from, to string) error {

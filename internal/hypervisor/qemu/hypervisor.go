@@ -8,12 +8,14 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
+	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 	"github.com/argon-cluster/argon/internal/runtime"
 )
 
@@ -34,6 +36,8 @@ type Options struct {
 	// SpoolDir is where the memory of guests is kept while it is saved, in files
 	// without names: as large as the guest's. Empty: the system's.
 	SpoolDir string
+	// TPM is what runs tpm.Main, as Runner finds it.
+	TPM []string
 	// NoWayOut: guests' networks lead nowhere but to their published ports. QEMU
 	// would lead them to this host's loopback addresses, too.
 	NoWayOut bool
@@ -83,7 +87,7 @@ func (h *Hypervisor) Start(ctx context.Context, spec hypervisor.Spec) (hyperviso
 	if err := fillFirmware(ctx, spec); err != nil {
 		return nil, err
 	}
-	return h.start(ctx, spec, (*guest).Resume)
+	return h.start(ctx, spec, func(g *guest, ctx context.Context) error { return g.boot(ctx, spec) })
 }
 
 // Receive implements hypervisor.Receiver.
@@ -131,8 +135,15 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 	if err != nil {
 		return nil, err
 	}
+	command := slices.Concat([]string{path}, args, more)
+	if d, has := diskIn(spec, hypervisor.TPMStore); has {
+		o := tpm.Options{Self: h.opts.TPM, Socket: d.Socket, Export: d.Export, Dir: spec.Dir, Incoming: slices.Contains(more, incoming[0])}
+		if command, err = tpm.Wrap(o, command); err != nil {
+			return nil, err
+		}
+	}
 	pid, err := h.opts.Runner.Start(ctx, runtime.Process{
-		ID: spec.ID, Path: path, Args: append(args, more...), Dir: spec.Dir, LogPath: ownLog(spec.Dir), Limits: limits(spec),
+		ID: spec.ID, Path: command[0], Args: command[1:], Dir: spec.Dir, LogPath: ownLog(spec.Dir), Limits: limits(spec),
 	})
 	if err != nil {
 		// It may run all the same: nobody has heard how that went.
@@ -141,6 +152,9 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 	g, err := h.takeUp(ctx, spec.ID, pid)
 	if err == nil {
 		err = g.addTaps(ctx, spec.Networks)
+	}
+	if err == nil {
+		err = g.setBootIndex(ctx, spec, spec.Model.Boot, bootFirst)
 	}
 	if err != nil {
 		return nil, h.giveUp(ctx, spec, err)

@@ -23,6 +23,7 @@ func throttleLimits(s hypervisor.Limits) map[string]uint64 {
 // limits are what the process may have: the guest's memory, and what running it
 // takes.
 func limits(s hypervisor.Spec) cgroup.Limits {
+	s.CPUs, s.MemoryBytes = max(s.CPUs, s.Room.CPUs), max(s.MemoryBytes, s.Room.MemoryBytes)
 	return cgroup.Limits{
 		CPUPercent: s.Limits.CPUPercent, CPUWeight: s.Limits.CPUWeight,
 		MemoryBytes: uint64(s.MemoryBytes + hypervisor.Overhead(s.CPUs, s.MemoryBytes, s.Acceleration)),

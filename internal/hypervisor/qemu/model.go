@@ -3,29 +3,25 @@ package qemu
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 )
 
 // This file makes the hardware that guests of before virtual machines know.
 
-// cdID names the CD drive, and controllerID one for disks that a chipset does not have itself.
-const (
-	cdID         = "cd"
-	controllerID = "disks-at"
-)
+// controllerID names a controller for disks that a chipset does not have itself.
+const controllerID = "disks-at"
 
-// Boot indexes: disks have theirs by their place. The drive comes after them, or before.
-const (
-	bootFirst = 0
-	bootLast  = 100
-)
+// displays are the drivers of screens.
+var displays = map[hypervisor.Display]string{hypervisor.VGA: "VGA", hypervisor.Cirrus: "cirrus-vga", hypervisor.VMware: "vmware-svga"}
 
 // machineType is the kind of machine, with its options.
 func machineType(s hypervisor.Spec) string {
 	kind := cmp.Or(s.Machine, string(cmp.Or(s.Model.Chipset, "pc")))
-	return escape(kind) + ",hpet=off,usb=off,vmport=off" + pflash(s.Firmware)
+	return escape(kind) + ",hpet=off,usb=off,vmport=off" + pflash(s)
 }
 
 // modelArgs are the devices that hang on the chipset and not on the slots of a PCI bus.
@@ -37,35 +33,27 @@ func modelArgs(s hypervisor.Spec) []string {
 	if c := controller(s); c != "" {
 		args = append(args, "-device", c+",id="+controllerID+","+addr(slotController).String())
 	}
-	if s.Model.Pointer == hypervisor.USB || s.Model.Plain && s.Seed != "" {
-		args = append(args, "-device", "piix3-usb-uhci,id=usb,"+addr(slotPointer).String())
+	if hasUSB(s) {
+		at := addr(slotPointer).String()
+		if s.Model.Pointer == hypervisor.VirtIOPointer { // which is there
+			at += ".1"
+		}
+		args = append(args, "-device", "piix3-usb-uhci,id=usb,"+at)
 	}
 	if s.Model.Pointer == hypervisor.USB {
 		args = append(args, "-device", "usb-tablet,bus=usb.0")
 	}
-	if !s.Model.CDDrive {
-		return args
+	if s.Model.USBKeyboard {
+		args = append(args, "-device", "usb-kbd,bus=usb.0")
 	}
-	drive := cdDrive(s)
-	for _, d := range s.Disks {
-		if d.Bus == hypervisor.CDDrive {
-			drive = append(drive, property{"drive", diskNode(d.Slot)})
-		}
+	if _, has := diskIn(s, hypervisor.TPMStore); has {
+		args = append(args, "-chardev", "socket,id=tpm,fd="+tpm.Descriptor, "-tpmdev", "emulator,id=tpm,chardev=tpm", "-device", "tpm-tis,tpmdev=tpm")
 	}
-	return append(args, "-device", drive.text())
+	return append(args, driveArgs(s)...)
 }
 
-// cdDrive is on the last place that the chipset itself has for disks: every system looks there.
-func cdDrive(s hypervisor.Spec) properties {
-	boot := bootLast
-	if s.Model.BootCD {
-		boot = bootFirst
-	}
-	p := properties{{"driver", "ide-cd"}, {"id", cdID}, {"bootindex", boot}}
-	if s.Model.Chipset == hypervisor.Q35 {
-		return append(p, property{"bus", "ide.5"})
-	}
-	return append(p, property{"bus", "ide.1"}, property{"unit", 0})
+func hasUSB(s hypervisor.Spec) bool {
+	return s.Model.Pointer == hypervisor.USB || s.Model.USBKeyboard || s.Model.Plain && s.Seed != ""
 }
 
 // controller is the driver of one for a guest's disks; empty: it needs none.
@@ -97,8 +85,9 @@ func portArgs() []string {
 
 func portID(slot int) string { return fmt.Sprintf("port%d", slot) }
 
-// diskOn is a disk's driver and place.
-func diskOn(d hypervisor.Disk, chipset hypervisor.Chipset) properties {
+// diskOn is a disk's driver and place. On IDE and SATA, where places are few and nothing comes later, it is
+// the n-th: what is in drives and stores has slots, too.
+func diskOn(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 	switch d.Bus {
 	case hypervisor.SCSI:
 		return properties{{"driver", "scsi-hd"}, {"bus", controllerID + ".0"}, {"scsi-id", d.Slot}}
@@ -106,11 +95,11 @@ func diskOn(d hypervisor.Disk, chipset hypervisor.Chipset) properties {
 		return properties{{"driver", "nvme"}, addr(slotDisk + d.Slot)}
 	case hypervisor.SATA:
 		if chipset == hypervisor.Q35 {
-			return properties{{"driver", "ide-hd"}, {"bus", fmt.Sprintf("ide.%d", d.Slot)}}
+			return properties{{"driver", "ide-hd"}, {"bus", fmt.Sprintf("ide.%d", n)}}
 		}
-		return properties{{"driver", "ide-hd"}, {"bus", fmt.Sprintf("%s.%d", controllerID, d.Slot)}}
+		return properties{{"driver", "ide-hd"}, {"bus", fmt.Sprintf("%s.%d", controllerID, n)}}
 	case hypervisor.IDE:
-		place := []struct{ bus, unit int }{{0, 0}, {0, 1}, {1, 1}}[min(d.Slot, 2)]
+		place := []struct{ bus, unit int }{{0, 0}, {0, 1}, {1, 1}}[min(n, 2)]
 		return properties{{"driver", "ide-hd"}, {"bus", fmt.Sprintf("ide.%d", place.bus)}, {"unit", place.unit}}
 	}
 	return properties{{"driver", "virtio-blk-pci"}, addr(slotDisk + d.Slot)}
@@ -134,10 +123,14 @@ var levels = []struct {
 	{hypervisor.V4, []string{"avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl"}},
 }
 
-// processor is QEMU's model of one. What a host lacks all the same is left out.
+// processor is QEMU's model of one. What a host lacks of a level all the same is left out; where it lacks
+// something of a real model, the guest does not start.
 func processor(p hypervisor.Processor) string {
 	if p == hypervisor.HostProcessor || p == "host" {
 		return "host"
+	}
+	if !slices.Contains([]hypervisor.Processor{hypervisor.V1, hypervisor.V2, hypervisor.V3, hypervisor.V4}, p) {
+		return escape(string(p)) + ",enforce"
 	}
 	var model strings.Builder
 	model.WriteString("qemu64,-svm")

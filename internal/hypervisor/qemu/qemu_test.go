@@ -24,13 +24,22 @@ import (
 	"github.com/argon-cluster/argon/internal/cgroup"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
+	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 	"github.com/argon-cluster/argon/internal/runtime"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/nbd"
 	"github.com/argon-cluster/argon/internal/volume/volumetest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && os.Args[1] == "tpm" {
+		if err := tpm.Main(os.Args[2:]); err != nil {
+			panic(err)
+		}
+		return
+	}
+	goleak.VerifyTestMain(m)
+}
 
 const patience = time.Minute // a hang, not a measure
 
@@ -198,7 +207,7 @@ func newWorld(t *testing.T) *world {
 func (w *world) guestDir(id string) string { return filepath.Join(w.dir, "guest-"+id) }
 
 func (w *world) newHypervisor() *Hypervisor {
-	return New(Options{Runner: w.runner, Dir: w.guestDir, Log: slog.New(slog.DiscardHandler)})
+	return New(Options{Runner: w.runner, Dir: w.guestDir, TPM: []string{"/proc/self/exe", "tpm"}, Log: slog.New(slog.DiscardHandler)})
 }
 
 func (w *world) serveDisk() {

@@ -93,6 +93,9 @@ func answer(n layout.Network, m *dhcpv4.DHCPv4) *dhcpv4.DHCPv4 {
 		dhcpv4.WithOption(dhcpv4.OptServerIdentifier(about.server)),
 		dhcpv4.WithNetmask(net.CIDRMask(subnet.Bits(), 32)),
 		dhcpv4.WithOption(dhcpv4.OptHostName(here[i].Machine)))
+	if url := here[i].BootURL; url != "" { // the cards have iPXE, which takes a URL for a file's name
+		with = append(with, dhcpv4.WithOption(dhcpv4.OptBootFileName(url)))
+	}
 	if m.MessageType() != dhcpv4.MessageTypeInform {
 		with = append(with, dhcpv4.WithYourIP(own.AsSlice()), dhcpv4.WithLeaseTime(uint32(leaseTime.Seconds())))
 	}

@@ -79,6 +79,8 @@ type Member struct {
 	Here bool
 	// Rate is what its machine may send, and may be sent, in bytes per second; 0: what it can.
 	Rate uint64
+	// BootURL is what a machine on this server loads if it boots from the network; may be empty.
+	BootURL string
 	// At is the address of the other server that it is on, by which the network gets there;
 	// zero: none.
 	At netip.Addr
@@ -232,7 +234,7 @@ func member(st *catalog.State, serverID string, m *argonv1.Machine, i *argonv1.N
 	is := Member{Machine: m.GetMeta().GetName(), Program: m.GetCopyOf().GetProgram(), MAC: i.GetMac(), Addresses: addresses(i), Rate: m.GetSpec().GetLimits().GetNetworkBytesPerSecond()}
 	on := m.GetAssignment().GetServerId()
 	if onServer(m, serverID) {
-		is.Tap = TapName(m.GetMeta().GetId(), i.GetMac())
+		is.Tap, is.BootURL = TapName(m.GetMeta().GetId(), i.GetMac()), m.GetSpec().GetBootUrl()
 	}
 	if is.Here = on == serverID; !is.Here {
 		is.At = way(st, i.GetNetworkId(), on)

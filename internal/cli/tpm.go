@@ -1,0 +1,15 @@
+package cli
+
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
+)
+
+// tpmCommand is what a server runs for a guest that has a TPM. Nobody else needs it.
+func (a *app) tpmCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "tpm", Short: "Keep a guest's TPM", Hidden: true, DisableFlagParsing: true, Args: cobra.ArbitraryArgs,
+		RunE: func(_ *cobra.Command, args []string) error { return tpm.Main(args) },
+	}
+}

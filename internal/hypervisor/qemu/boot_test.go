@@ -1,0 +1,131 @@
+package qemu
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"image/png"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
+	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
+	"github.com/argon-cluster/argon/internal/volume/volumetest"
+)
+
+// medium gives the guest one more volume, with something in it.
+func (w *world) medium(bus hypervisor.Bus, content []byte) *hypervisor.Disk {
+	w.t.Helper()
+	d := hypervisor.Disk{Slot: len(w.spec.Disks), Bus: bus, Socket: filepath.Join(w.dir, string(bus)), Export: "m"}
+	other := &world{t: w.t, disk: volumetest.New(int64(len(content)>>20+2)<<20, 1), spec: hypervisor.Spec{Disks: []hypervisor.Disk{d}}}
+	other.serveDisk()
+	other.write(0, content)
+	w.t.Cleanup(func() { _, _ = other.nbd.Close(), other.disk.Close() })
+	w.spec.Disks = append(w.spec.Disks, d)
+	return &w.spec.Disks[d.Slot]
+}
+
+func TestBootOrder(t *testing.T) {
+	for name, c := range map[string]struct {
+		model       hypervisor.Model
+		first, then string
+	}{
+		"the disk":        {hypervisor.Model{}, "booted", "booted"},
+		"the floppy":      {hypervisor.Model{Boot: hypervisor.FromFloppy, Chipset: hypervisor.Q35}, "floppy", "floppy"},
+		"the floppy once": {hypervisor.Model{BootOnce: hypervisor.FromFloppy}, "floppy", "booted"},
+		"the disk once":   {hypervisor.Model{Boot: hypervisor.FromFloppy, BootOnce: hypervisor.FromDisk}, "booted", "floppy"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := newWorld(t)
+			w.spec.Model = c.model
+			w.spec.Model.FloppyDrive = true
+			floppy := w.medium(hypervisor.FloppyDrive, bytes.Replace(talker(), []byte("booted"), []byte("floppy"), 1))
+			floppy.Bytes = 1440 << 10
+			g := w.start()
+			console := listen(t, g)
+			console.hear(c.first)
+			if err := errors.Join(g.RemoveDisk(t.Context(), floppy.Slot), g.AddDisk(t.Context(), *floppy), g.Reset(t.Context())); err != nil {
+				t.Fatal(err)
+			}
+			console.hear(c.then)
+		})
+	}
+}
+
+// Memtest86+, as Debian has it, boots once from its CD, and paints the screen blue.
+func TestMemtest(t *testing.T) {
+	t.Parallel()
+	cd, err := os.ReadFile("/usr/lib/memtest86+/memtest86+x64.iso")
+	if err != nil {
+		t.Skip("needs the package memtest86+: ", err)
+	}
+	w := newWorld(t)
+	w.spec.Model = hypervisor.Model{CDDrive: true, BootOnce: hypervisor.FromCD, Plain: true, Pointer: hypervisor.PS2, Display: hypervisor.Cirrus}
+	w.medium(hypervisor.CDDrive, cd)
+	g := w.start()
+	for deadline := time.Now().Add(3 * patience); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
+		screen := must1(png.Decode(bytes.NewReader(must1(g.Screenshot(t.Context())))))
+		if red, _, blue, _ := screen.At(20, screen.Bounds().Dy()*3/4).RGBA(); red == 0 && blue > 0x8000 {
+			return
+		}
+	}
+	t.Error("the screen is not blue")
+}
+
+// What a TPM has is on its volume by the time that the guest goes on.
+func TestTPMRemembers(t *testing.T) {
+	t.Parallel()
+	if _, err := exec.LookPath(tpm.Emulator); err != nil {
+		t.Skip("needs swtpm: ", err)
+	}
+	w := newWorld(t)
+	store := w.medium(hypervisor.TPMStore, make([]byte, 512))
+	g := w.start()
+	listen(t, g).hear("booted")
+	v := must1(nbdclient.Dial(t.Context(), store.Socket, nbdclient.Options{Export: store.Export}))
+	defer v.Close()
+	kept := make([]byte, tpm.VolumeBytes)
+	must1(v.ReadAt(kept, 0))
+	if state := must1(os.ReadFile(filepath.Join(w.spec.Dir, "tpm2-00.permall"))); !bytes.Contains(kept, state) {
+		t.Error("the volume has not what the BIOS has left in the TPM")
+	}
+}
+
+// A guest that knows nothing of it is given processors, and does not take memory.
+func TestResize(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	w.spec.Room = hypervisor.Room{CPUs: 3, MemoryBytes: 256 << 20, BootMemoryBytes: w.spec.MemoryBytes}
+	g, want := w.start(), hypervisor.Size{CPUs: 2, MemoryBytes: 128 << 20}
+	for within := 100 * time.Millisecond; ; within *= 2 {
+		ctx, cancel := context.WithTimeout(t.Context(), within)
+		err := g.Resize(ctx, want)
+		if cancel(); errors.Is(err, hypervisor.ErrRefused) {
+			break
+		}
+		if err == nil || within > patience {
+			t.Fatalf("memory that the guest does not take: %v", err)
+		}
+	}
+	if got := must1(g.Size(t.Context())); got != want {
+		t.Errorf("it has %+v", got)
+	}
+}
+
+func TestQEMUKnowsTheModels(t *testing.T) {
+	newWorld(t)
+	known := strings.Fields(string(must1(exec.Command(DefaultBinary, "-cpu", "help").Output())))
+	for name := range record.ProcessorModels() {
+		if !slices.Contains(known, name) || processor(hypervisor.Processor(name)) != name+",enforce" {
+			t.Errorf("%s is not known, or not asked for", name)
+		}
+	}
+}

@@ -1,0 +1,125 @@
+package qemu
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// This file gives a guest processors and memory while it runs. Memory is a virtio-mem device, of which the guest
+// takes as much as it is told; processors are added in their order, so that a copy of the guest can begin
+// with so many.
+
+const moreMemoryID = "more-memory"
+
+func processors(s hypervisor.Spec) string {
+	if s.Room.CPUs == 0 {
+		return strconv.Itoa(s.CPUs)
+	}
+	return fmt.Sprintf("%d,maxcpus=%d", s.CPUs, s.Room.CPUs)
+}
+
+func memory(s hypervisor.Spec) string {
+	if s.Room.MemoryBytes == 0 {
+		return fmt.Sprintf("%dk", s.MemoryBytes>>10)
+	}
+	return fmt.Sprintf("%dk,maxmem=%dk", s.Room.BootMemoryBytes>>10, s.Room.MemoryBytes>>10)
+}
+
+// randomArgs are the source of chance, and the memory that shares its slot: no other is left.
+func randomArgs(s hypervisor.Spec) []string {
+	grows := s.Room.MemoryBytes > 0
+	args := []string{"-object", "rng-builtin,id=random", "-device", "virtio-rng-pci,rng=random," + shared(slotRandom, grows)}
+	if !grows {
+		return args
+	}
+	return append(args,
+		"-object", fmt.Sprintf("memory-backend-ram,id=more,reserve=off,size=%d", s.Room.MemoryBytes-s.Room.BootMemoryBytes),
+		"-device", fmt.Sprintf("virtio-mem-pci,id=%s,memdev=more,block-size=2M,requested-size=%d,%s.1", moreMemoryID, s.MemoryBytes-s.Room.BootMemoryBytes, addr(slotRandom)))
+}
+
+// socket is a place for a processor; Path is empty while it has none.
+type socket struct {
+	Type  string         `json:"type"`
+	Path  string         `json:"qom-path"`
+	Props map[string]any `json:"props"`
+}
+
+// sockets counts the processors; free are the places for the next ones.
+func (g *guest) sockets(ctx context.Context) (taken int, free []socket, err error) {
+	var all []socket
+	if err := g.execute(ctx, "query-hotpluggable-cpus", &all); err != nil {
+		return 0, nil, err
+	}
+	slices.Reverse(all) // QEMU has the last one first
+	free = slices.DeleteFunc(slices.Clone(all), func(s socket) bool { return s.Path != "" })
+	return len(all) - len(free), free, nil
+}
+
+// memorySizes are in bytes: what a guest has booted with, and beyond that was offered and has taken.
+type memorySizes struct{ boot, offered, taken int64 }
+
+func (g *guest) memorySizes(ctx context.Context) (memorySizes, error) {
+	var summary struct {
+		Base int64 `json:"base-memory"`
+	}
+	var devices []struct {
+		Data struct {
+			Offered int64 `json:"requested-size"`
+			Taken   int64 `json:"size"`
+		} `json:"data"`
+	}
+	err := errors.Join(g.execute(ctx, "query-memory-size-summary", &summary), g.execute(ctx, "query-memory-devices", &devices))
+	if err != nil || len(devices) == 0 {
+		return memorySizes{boot: summary.Base}, err
+	}
+	return memorySizes{summary.Base, devices[0].Data.Offered, devices[0].Data.Taken}, nil
+}
+
+// Size implements hypervisor.Resizer.
+func (g *guest) Size(ctx context.Context) (hypervisor.Size, error) {
+	cpus, _, err := g.sockets(ctx)
+	if err != nil {
+		return hypervisor.Size{}, err
+	}
+	m, err := g.memorySizes(ctx)
+	return hypervisor.Size{CPUs: cpus, MemoryBytes: m.boot + max(m.offered, m.taken)}, err
+}
+
+// Resize implements hypervisor.Resizer.
+func (g *guest) Resize(ctx context.Context, to hypervisor.Size) error {
+	cpus, free, err := g.sockets(ctx)
+	if err != nil {
+		return err
+	}
+	if to.CPUs > cpus+len(free) {
+		return fmt.Errorf("guest %s has no room for %d processors: %w", g.id, to.CPUs, hypervisor.ErrUnsupported)
+	}
+	for _, s := range free[:max(0, to.CPUs-cpus)] {
+		s.Props["driver"] = s.Type
+		if err := g.executeWith(ctx, "device_add", s.Props, nil); err != nil {
+			return fmt.Errorf("give the guest a processor: %w", err)
+		}
+	}
+	m, err := g.memorySizes(ctx)
+	more := to.MemoryBytes - m.boot
+	if err == nil && m.offered != more {
+		err = g.executeWith(ctx, "qom-set", map[string]any{"path": peripherals + moreMemoryID, "property": "requested-size", "value": more}, nil)
+	}
+	for err == nil && m.taken != more {
+		has := humanize.IBytes(uint64(m.boot + m.taken))
+		if err = g.awaitNews(ctx); err == nil {
+			m, err = g.memorySizes(ctx)
+		}
+		if ctx.Err() != nil {
+			return fmt.Errorf("%w, and has %s of memory: it uses that, or has no driver for virtio-mem", hypervisor.ErrRefused, has)
+		}
+	}
+	return err
+}

@@ -1,0 +1,65 @@
+package tpm
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"io"
+	"strings"
+	"testing"
+)
+
+// volume takes so many bytes of each write, if that is not 0.
+type volume struct {
+	data  []byte
+	takes int
+}
+
+func (v *volume) Flush() error                            { return nil }
+func (v *volume) ReadAt(p []byte, off int64) (int, error) { return copy(p, v.data[off:]), nil }
+
+func (v *volume) WriteAt(p []byte, off int64) (int, error) {
+	return copy(v.data[off:], p[:cmp.Or(v.takes, len(p))]), nil
+}
+
+func TestWriteThatIsCutOff(t *testing.T) {
+	v := &volume{data: make([]byte, VolumeBytes)}
+	var want []byte
+	for i, takes := range []int{sectorBytes, 0, sectorBytes, sectorBytes, 0, 0, sectorBytes} {
+		state := bytes.Repeat([]byte{byte(i + 1)}, 3000)
+		if v.takes = takes; takes == 0 {
+			want = state
+		}
+		if err := write(v, state); err != nil {
+			t.Fatal(err)
+		}
+		if got, _, err := read(v); err != nil || !bytes.Equal(got, want) {
+			t.Fatalf("after write %d: %.4x, %v; want %.4x", i, got, err, want)
+		}
+	}
+	v.data[halfBytes+stateAt]++
+	if _, _, err := read(v); !errors.Is(err, errUnfit) {
+		t.Errorf("with nothing whole: %v", err)
+	}
+}
+
+func TestNoAnswerBeforeItIsSaved(t *testing.T) {
+	type end struct {
+		io.Reader
+		io.Writer
+	}
+	var heard strings.Builder
+	before := "not saved"
+	_ = relay(end{strings.NewReader("command"), &heard}, end{strings.NewReader("answer"), io.Discard}, func() error {
+		before = heard.String()
+		return nil
+	})
+	if before != "" || heard.String() != "answer" {
+		t.Errorf("the guest had %q when it was saved, and %q in the end", before, heard.String())
+	}
+}
+
+func FuzzRead(f *testing.F) {
+	f.Add(bytes.Repeat([]byte{0xff}, stateAt))
+	f.Fuzz(func(t *testing.T, data []byte) { _, _, _ = read(&volume{data: data}) })
+}

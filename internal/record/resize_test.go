@@ -1,0 +1,28 @@
+package record
+
+import (
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func TestResized(t *testing.T) {
+	const mib = 1 << 20
+	for name, c := range map[string]struct {
+		cpus, getsCPUs     uint32
+		memory, getsMemory uint64
+	}{
+		"as it is":           {2, 2, 256, 256},
+		"more":               {4, 4, 512, 512},
+		"beyond its room":    {5, 2, 516, 256},
+		"less than at first": {1, 2, 128, 256},
+		"no whole step":      {3, 3, 257, 256},
+	} {
+		m := &argonv1.Machine{Spec: &argonv1.MachineSpec{Cpus: 2, MaxCpus: 4, MemoryBytes: 256 * mib, MaxMemoryBytes: 513 * mib}}
+		m.Assignment = &argonv1.Assignment{InForce: HardwareOf(m)}
+		m.Spec.Cpus, m.Spec.MemoryBytes = c.cpus, c.memory*mib
+		if cpus, memory := Resized(m); cpus != c.getsCPUs || memory != c.getsMemory*mib {
+			t.Errorf("%s: %d processors and %d MiB", name, cpus, memory/mib)
+		}
+	}
+}

@@ -1,0 +1,109 @@
+package e2e_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// A guest is given processors, memory and a disk while it writes, has them after a drain and a failover, and
+// gives them back. Meanwhile another machine boots from it, by the network.
+func TestHardwareChanges(t *testing.T) {
+	t.Parallel()
+	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	s := c.S(1)
+	c.Argon(s, "image", "import", "tiny", harness.TinyImage(t))
+	c.Argon(s, "network", "create", "lab", "--subnet", "10.78.0.0/24")
+	floppy := filepath.Join(t.TempDir(), "floppy.img")
+	must(t, os.WriteFile(floppy, make([]byte, 1440<<10), 0o600))
+	c.Argon(s, "image", "import", "blank", floppy, "--format", "raw")
+	c.Argon(s, "machine", "create", machine, "--image", "tiny", "--memory", "128MiB", "--max-memory", "1GiB", "--max-cpus", "3", "--floppy", "blank",
+		"--network", "lab,ip=10.78.0.9", "--publish", "8080:80", "--replicas", "3", "--on", "s2")
+	w := c.Watch(port, c.Servers()...)
+	counts(c, w, 3)
+	asked := 0
+	until := func(condition string) {
+		t.Helper()
+		asked++
+		con := c.Console(s, machine)
+		con.Say(fmt.Sprintf("until %s; do sleep 1; done; echo so-$((%d))\n", condition, asked))
+		con.Hear(fmt.Sprint("so-", asked))
+	}
+	settled := func() {
+		t.Helper()
+		c.Eventually("the guest has what it is to have", func() bool {
+			m, err := c.Machine(s, machine)
+			return err == nil && len(m.GetChanging())+len(m.GetNextStart()) == 0
+		})
+	}
+	const memory = "$(awk '/MemTotal/ {print int($2/1024)}' /proc/meminfo)"
+	const grown = "[ $(nproc) = 2 -a " + memory + " -gt 300 -a -b /dev/vdb ]"
+
+	badHardware(t, c)
+	until("echo online_movable >/sys/devices/system/memory/auto_online_blocks")
+	c.Argon(s, "machine", "set", machine, "--cpus", "2", "--memory", "384MiB")
+	c.Argon(s, "machine", "disk", "add", machine, "extra", "--size", "8MiB")
+	c.Argon(s, "machine", "floppy", "eject", machine)
+	until("echo 1 >/sys/devices/system/cpu/cpu1/online; " + grown)
+	settled()
+	c.Argon(s, "machine", "disk", "set", machine, "extra", "--size", "16MiB")
+	until("[ $(cat /sys/block/vdb/size) = 32768 ]")
+	boot := lastBoot(t, w)
+	c.Argon(s, "server", "drain", "s2", "--yes")
+	until(grown)
+	if counts(c, w, 3); lastBoot(t, w) != boot {
+		t.Fatal("the guest was restarted by the drain")
+	}
+
+	until(`mkdir -p /www/b && mount -r /dev/vda1 /www/b && printf '#!ipxe\nchain b/vmlinuz console=ttyS0 by=wire\n' >/www/s`)
+	c.Argon(s, "machine", "create", "diskless", "--disk", "1MiB", "--memory", "128MiB", "--network", "lab", "--boot-from", "network", "--boot-url", "http://10.78.0.9/s")
+	c.Console(s, "diskless").Hear("by=wire")
+	c.Argon(s, "machine", "stop", "diskless", "--force")
+
+	c.Argon(s, "machine", "set", machine, "--memory", "128MiB")
+	until("[ " + memory + " -lt 128 ]")
+	settled()
+	c.Argon(s, "machine", "set", machine, "--memory", "384MiB")
+	c.Healthy(s, "extra")
+	home := c.ByName(c.Running(s, machine))
+	s = c.Other(home.Name)
+	must(t, home.Kill(t.Context()))
+	c.Eventually("it boots again", func() bool {
+		now, _ := w.Last()
+		return now.Boot != boot
+	})
+	until(grown)
+	until("(while dd if=/dev/vdb of=/dev/null bs=64k 2>/dev/null; do :; done &)")
+	c.Argon(s, "machine", "disk", "rm", machine, "extra")
+	settled()
+	counts(c, w, 3)
+}
+
+// badHardware is refused, with what to do.
+func badHardware(t *testing.T, c *harness.Cluster) {
+	t.Helper()
+	const create = "machine create bad --image tiny "
+	for command, want := range map[string]string{
+		create + "--floppy tiny":                       "is no floppy",
+		create + "--hardware toaster":                  "profile ls",
+		create + "--boot-from network --network user":  "in no network",
+		create + "--boot-from network --network lab":   "--boot-url",
+		create + "--boot-url file:///etc/passwd":       "http or tftp",
+		create + "--secure-boot on --firmware bios":    "--firmware uefi",
+		create + "--secure-boot on --chipset pc":       "q35",
+		create + "--hardware legacy --max-memory 1GiB": "with virtio",
+		"machine set " + machine + " --cpus 4":         "--max-cpus",
+		"machine start " + machine + " --boot once=cd": "stop it first",
+		"machine cd eject " + machine:                  "is empty",
+		"cluster set --cpu Pentium":                    "EPYC-Rome",
+	} {
+		if got := c.ArgonFails(c.S(1), strings.Fields(command)...); !strings.Contains(got, want) {
+			t.Errorf("%s: %s; want %q in it", command, got, want)
+		}
+	}
+}
