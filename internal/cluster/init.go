@@ -175,12 +175,8 @@ func newIdentity(c *argonv1.Cluster, s *argonv1.Server) *identity {
 // The defaults of the settings, in seconds.
 // withDefaults fills what an operator left open.
 func withDefaults(s *argonv1.Settings) *argonv1.Settings {
-	return &argonv1.Settings{
-		Lease:         durationpb.New(record.Lease(s)),
-		ReplicaGrace:  durationpb.New(record.ReplicaGrace(s)),
-		VoterGrace:    durationpb.New(record.VoterGrace(s)),
-		ScrubInterval: s.GetScrubInterval(),
-		ScrubOff:      s.GetScrubOff(),
-		CpuOvercommit: s.GetCpuOvercommit(),
-	}
+	all := &argonv1.Settings{}
+	proto.Merge(all, s)
+	all.Lease, all.ReplicaGrace, all.VoterGrace = durationpb.New(record.Lease(s)), durationpb.New(record.ReplicaGrace(s)), durationpb.New(record.VoterGrace(s))
+	return all
 }

@@ -625,7 +625,7 @@ func TestDeadlineCountsFromSending(t *testing.T) {
 // What an operator says is kept, what he leaves open has a default.
 func TestSettings(t *testing.T) {
 	seconds := func(n int) *durationpb.Duration { return durationpb.New(time.Duration(n) * time.Second) }
-	said := &argonv1.Settings{Lease: seconds(5), ReplicaGrace: seconds(6), VoterGrace: seconds(7), ScrubInterval: seconds(8), ScrubOff: true, CpuOvercommit: 9}
+	said := &argonv1.Settings{Lease: seconds(5), ReplicaGrace: seconds(6), VoterGrace: seconds(7), ScrubInterval: seconds(8), ScrubOff: true, CpuOvercommit: 9, Balance: argonv1.Balance_BALANCE_OFF}
 	if got := withDefaults(said); !proto.Equal(got, said) {
 		t.Errorf("%v became %v", said, got)
 	}
