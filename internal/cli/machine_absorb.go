@@ -92,6 +92,9 @@ func (a *app) absorb(ctx context.Context, c *client.Client, req *argonv1.CreateM
 	return absorbed(ctx, c, req, all)
 }
 
+// absorbedLabel marks a volume that a host is copied to, with its name: no other one is written to.
+const absorbedLabel = "absorbed"
+
 // volumeFor makes the volume, if there was no copy before. It has whole MiB, and so may be a little larger.
 func volumeFor(ctx context.Context, c *client.Client, one taken, replicas uint32) error {
 	const mib = 1 << 20
@@ -99,10 +102,12 @@ func volumeFor(ctx context.Context, c *client.Client, one taken, replicas uint32
 	res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: one.volume})
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
-		_, err := client.Call(ctx, c.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: one.volume, SizeBytes: size, Replicas: replicas})
+		_, err := client.Call(ctx, c.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: one.volume, SizeBytes: size, Replicas: replicas, Labels: map[string]string{absorbedLabel: one.volume}})
 		return err
 	case err != nil:
 		return err
+	case res.GetVolume().GetVolume().GetMeta().GetLabels()[absorbedLabel] != one.volume:
+		return fmt.Errorf("machine import: volume %s is no earlier copy of a host, and would be overwritten: choose another name", one.volume)
 	case res.GetVolume().GetVolume().GetSizeBytes() != size:
 		return fmt.Errorf("machine import: disk %s has %s, and volume %s, to which it was copied, %s: choose another name, or remove that volume",
 			one.disk, formatBytes(uint64(one.about.Size)), one.volume, formatBytes(res.GetVolume().GetVolume().GetSizeBytes()))

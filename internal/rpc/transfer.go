@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -113,17 +114,28 @@ func (p *Parts) receiveDisks(ctx context.Context, stream *machineImport, req *ar
 			return given, invalid("%d disks: at most %d", disks, maxDisks)
 		}
 		applyHints(req, hints(g.Hints))
-		named := slices.ContainsFunc(req.GetSpec().GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetMac() != "" })
-		for i, n := range req.GetSpec().GetNetworks() {
-			if !named && i < len(g.MACs) {
-				n.Mac = g.MACs[i]
-			}
-		}
+		takeCards(p.View.State(), req.GetSpec(), g)
 	}
 	if disks == 0 {
 		return given, invalid("give at least one disk")
 	}
 	return given, nil
+}
+
+// takeCards gives a machine the cards of the one that it is made from, as far as nobody has said otherwise. A
+// hardware address that a machine here has is not taken: that may be the one that was exported.
+func takeCards(st *catalog.State, s *argonv1.MachineSpec, g *image.Given) {
+	if n := max(len(g.MACs), int(hints(g.Hints).GetNetworks())); len(s.GetNetworks()) == 0 && n > 0 {
+		s.Networks = usualInterfaces(st, min(n, maxNetworks))
+	}
+	if slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetMac() != "" }) {
+		return
+	}
+	for i, mac := range g.MACs[:min(len(g.MACs), len(s.GetNetworks()))] {
+		if freeMACs(st, "", []*argonv1.NetworkInterface{{Mac: strings.ToLower(mac)}}) == nil {
+			s.Networks[i].Mac = mac
+		}
+	}
 }
 
 // filesReader reads one file after the other from an import's stream.

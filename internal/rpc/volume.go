@@ -32,14 +32,15 @@ func (s volumeService) CreateVolume(ctx context.Context, req *connect.Request[ar
 		return nil, err
 	}
 	m := req.Msg
-	if err := checkName("volume", m.GetName()); err != nil {
+	meta := &argonv1.Meta{Name: m.GetName()}
+	if err := cmp.Or(checkName("volume", m.GetName()), setLabels("volume", meta, m.GetLabels(), nil)); err != nil {
 		return nil, err
 	}
 	err = p.change(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		_, err := p.planVolume(st, txn, newVolume{
 			name: m.GetName(), size: m.GetSizeBytes(), replicas: m.GetReplicas(),
 			image: m.GetImage(), parent: m.GetSnapshotVolume(), snapshot: m.GetSnapshot(),
-			store: m.GetStore(), on: m.GetOn(),
+			store: m.GetStore(), on: m.GetOn(), labels: meta.GetLabels(),
 		})
 		return err
 	})

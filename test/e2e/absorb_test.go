@@ -31,6 +31,14 @@ func TestImportOfHost(t *testing.T) {
 	if err := c.ArgonFails(s, "machine", "import", machine, "--ssh", "HOST=this", "--ssh-command", "env", "--disk", "/nowhere"); !strings.Contains(err, "can't be read") {
 		t.Errorf("a disk that is not there: %s", err)
 	}
+	c.Argon(s, "volume", "create", "mine", "--size", "1MiB")
+	small := filepath.Join(t.TempDir(), "small")
+	must(t, os.WriteFile(small, make([]byte, 1<<20), 0o600))
+	for name, want := range map[string]string{"mine": "would be overwritten", machine: "to which it was copied"} {
+		if err := c.ArgonFails(s, "machine", "import", name, "--ssh", "HOST=this", "--ssh-command", "env", "--disk", small); !strings.Contains(err, want) {
+			t.Errorf("into somebody's volume, or from a disk that has shrunk: %s", err)
+		}
+	}
 	c.Argon(s, append(host, "--last", "--stop", "sync", "--hardware", "virtio", "--memory", "128MiB", "--networks", "1", "--publish", "8080:80")...)
 	c.Argon(s, "machine", "start", machine)
 	c.Running(s, machine)

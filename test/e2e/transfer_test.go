@@ -29,6 +29,7 @@ func TestMachineTransfer(t *testing.T) {
 	c.Argon(other, "machine", "stop", machine)
 	w.Stop()
 	last := w.Highest()
+	c.Argon(other, "machine", "set", machine, "--networks", "2")
 	c.Argon(other, "machine", "export", machine, ova)
 	c.Argon(other, "machine", "export", machine, qcow)
 	run(t, "qemu-img", "check", "-q", "-f", "qcow2", qcow)
@@ -36,7 +37,20 @@ func TestMachineTransfer(t *testing.T) {
 	run(t, "qemu-img", "convert", "-f", "qcow2", "-O", "vmdk", qcow, vmdk)
 	run(t, "qemu-img", "convert", "-f", "qcow2", "-O", "vhdx", qcow, vhdx)
 
+	cards := func(name string) (macs []string) {
+		m, err := c.Machine(other, name)
+		must(t, err)
+		for _, n := range m.GetMachine().GetSpec().GetNetworks() {
+			macs = append(macs, n.GetMac())
+		}
+		return macs
+	}
+	had := cards(machine)
+	c.Argon(home, "machine", "set", machine, "--networks", "1")
 	c.Argon(home, "machine", "import", "from-ova", ova)
+	if has := cards("from-ova"); len(has) != 2 || has[0] == had[0] || has[1] != had[1] {
+		t.Errorf("of the cards %v, the first of which is taken, it has %v", had, has)
+	}
 	show := c.Argon(other, "machine", "show", "from-ova", "-o", "json")
 	if !strings.Contains(show, `"134217728"`) {
 		t.Errorf("the OVA's memory is lost:\n%s", show)

@@ -202,7 +202,8 @@ type CreateVolumeRequest struct {
 	// Unset: a mirror. A local one is empty at first, and has one replica.
 	Store VolumeStore `protobuf:"varint,7,opt,name=store,proto3,enum=argon.v1.VolumeStore" json:"store,omitempty"`
 	// Of a local one: the server that keeps it. Empty: the cluster chooses.
-	On            string `protobuf:"bytes,8,opt,name=on,proto3" json:"on,omitempty"`
+	On            string            `protobuf:"bytes,8,opt,name=on,proto3" json:"on,omitempty"`
+	Labels        map[string]string `protobuf:"bytes,9,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -291,6 +292,13 @@ func (x *CreateVolumeRequest) GetOn() string {
 		return x.On
 	}
 	return ""
+}
+
+func (x *CreateVolumeRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
 }
 
 type CreateVolumeResponse struct {
@@ -1621,7 +1629,7 @@ type ExportVolumeResponse_Header struct {
 
 func (x *ExportVolumeResponse_Header) Reset() {
 	*x = ExportVolumeResponse_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1633,7 +1641,7 @@ func (x *ExportVolumeResponse_Header) String() string {
 func (*ExportVolumeResponse_Header) ProtoMessage() {}
 
 func (x *ExportVolumeResponse_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1692,7 +1700,7 @@ type ImportVolumeRequest_Header struct {
 
 func (x *ImportVolumeRequest_Header) Reset() {
 	*x = ImportVolumeRequest_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1704,7 +1712,7 @@ func (x *ImportVolumeRequest_Header) String() string {
 func (*ImportVolumeRequest_Header) ProtoMessage() {}
 
 func (x *ImportVolumeRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1762,7 +1770,7 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\bactivity\x18\x05 \x03(\tR\bactivity\x12,\n" +
 	"\x05usage\x18\x06 \x03(\v2\x16.argon.v1.ReplicaUsageR\x05usage\x12\x12\n" +
 	"\x04base\x18\a \x01(\tR\x04base\x12\x16\n" +
-	"\x06clones\x18\b \x03(\tR\x06clones\"\xfc\x01\n" +
+	"\x06clones\x18\b \x03(\tR\x06clones\"\xfa\x02\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -1772,7 +1780,11 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x0fsnapshot_volume\x18\x05 \x01(\tR\x0esnapshotVolume\x12\x1a\n" +
 	"\bsnapshot\x18\x06 \x01(\tR\bsnapshot\x12+\n" +
 	"\x05store\x18\a \x01(\x0e2\x15.argon.v1.VolumeStoreR\x05store\x12\x0e\n" +
-	"\x02on\x18\b \x01(\tR\x02on\"`\n" +
+	"\x02on\x18\b \x01(\tR\x02on\x12A\n" +
+	"\x06labels\x18\t \x03(\v2).argon.v1.CreateVolumeRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"`\n" +
 	"\x14CreateVolumeResponse\x12,\n" +
 	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xe7\x01\n" +
@@ -1897,7 +1909,7 @@ func file_argon_v1_volume_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_volume_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_argon_v1_volume_service_proto_goTypes = []any{
 	(VolumeHealth)(0),                   // 0: argon.v1.VolumeHealth
 	(*VolumeView)(nil),                  // 1: argon.v1.VolumeView
@@ -1925,63 +1937,65 @@ var file_argon_v1_volume_service_proto_goTypes = []any{
 	(*ImportVolumeResponse)(nil),        // 23: argon.v1.ImportVolumeResponse
 	(*FlattenVolumeRequest)(nil),        // 24: argon.v1.FlattenVolumeRequest
 	(*FlattenVolumeResponse)(nil),       // 25: argon.v1.FlattenVolumeResponse
-	(*ExportVolumeResponse_Header)(nil), // 26: argon.v1.ExportVolumeResponse.Header
-	(*ImportVolumeRequest_Header)(nil),  // 27: argon.v1.ImportVolumeRequest.Header
-	(*Volume)(nil),                      // 28: argon.v1.Volume
-	(*VolumeStatus)(nil),                // 29: argon.v1.VolumeStatus
-	(*ReplicaUsage)(nil),                // 30: argon.v1.ReplicaUsage
-	(VolumeStore)(0),                    // 31: argon.v1.VolumeStore
-	(*Progress)(nil),                    // 32: argon.v1.Progress
+	nil,                                 // 26: argon.v1.CreateVolumeRequest.LabelsEntry
+	(*ExportVolumeResponse_Header)(nil), // 27: argon.v1.ExportVolumeResponse.Header
+	(*ImportVolumeRequest_Header)(nil),  // 28: argon.v1.ImportVolumeRequest.Header
+	(*Volume)(nil),                      // 29: argon.v1.Volume
+	(*VolumeStatus)(nil),                // 30: argon.v1.VolumeStatus
+	(*ReplicaUsage)(nil),                // 31: argon.v1.ReplicaUsage
+	(VolumeStore)(0),                    // 32: argon.v1.VolumeStore
+	(*Progress)(nil),                    // 33: argon.v1.Progress
 }
 var file_argon_v1_volume_service_proto_depIdxs = []int32{
-	28, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
-	29, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus
+	29, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
+	30, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus
 	0,  // 2: argon.v1.VolumeView.health:type_name -> argon.v1.VolumeHealth
-	30, // 3: argon.v1.VolumeView.usage:type_name -> argon.v1.ReplicaUsage
-	31, // 4: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
-	1,  // 5: argon.v1.CreateVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	0,  // 6: argon.v1.ListVolumesRequest.healths:type_name -> argon.v1.VolumeHealth
-	1,  // 7: argon.v1.ListVolumesResponse.volumes:type_name -> argon.v1.VolumeView
-	1,  // 8: argon.v1.GetVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 9: argon.v1.WatchVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 10: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 11: argon.v1.ResizeVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 12: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	26, // 13: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
-	32, // 14: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
-	27, // 15: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
-	32, // 16: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
-	1,  // 17: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 18: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	2,  // 19: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
-	4,  // 20: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
-	6,  // 21: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
-	8,  // 22: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
-	10, // 23: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
-	12, // 24: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
-	14, // 25: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
-	16, // 26: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
-	24, // 27: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
-	18, // 28: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
-	20, // 29: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
-	22, // 30: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
-	3,  // 31: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
-	5,  // 32: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
-	7,  // 33: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
-	9,  // 34: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
-	11, // 35: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
-	13, // 36: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
-	15, // 37: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
-	17, // 38: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
-	25, // 39: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
-	19, // 40: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
-	21, // 41: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
-	23, // 42: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
-	31, // [31:43] is the sub-list for method output_type
-	19, // [19:31] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	31, // 3: argon.v1.VolumeView.usage:type_name -> argon.v1.ReplicaUsage
+	32, // 4: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
+	26, // 5: argon.v1.CreateVolumeRequest.labels:type_name -> argon.v1.CreateVolumeRequest.LabelsEntry
+	1,  // 6: argon.v1.CreateVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	0,  // 7: argon.v1.ListVolumesRequest.healths:type_name -> argon.v1.VolumeHealth
+	1,  // 8: argon.v1.ListVolumesResponse.volumes:type_name -> argon.v1.VolumeView
+	1,  // 9: argon.v1.GetVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 10: argon.v1.WatchVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 11: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 12: argon.v1.ResizeVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 13: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	27, // 14: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
+	33, // 15: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
+	28, // 16: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
+	33, // 17: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
+	1,  // 18: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 19: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	2,  // 20: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
+	4,  // 21: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
+	6,  // 22: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
+	8,  // 23: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
+	10, // 24: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
+	12, // 25: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
+	14, // 26: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
+	16, // 27: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
+	24, // 28: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
+	18, // 29: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
+	20, // 30: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
+	22, // 31: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
+	3,  // 32: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
+	5,  // 33: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
+	7,  // 34: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
+	9,  // 35: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
+	11, // 36: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
+	13, // 37: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
+	15, // 38: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
+	17, // 39: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
+	25, // 40: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
+	19, // 41: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
+	21, // 42: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
+	23, // 43: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
+	32, // [32:44] is the sub-list for method output_type
+	20, // [20:32] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_service_proto_init() }
@@ -2007,7 +2021,7 @@ func file_argon_v1_volume_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_service_proto_rawDesc), len(file_argon_v1_volume_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   27,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
