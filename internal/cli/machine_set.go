@@ -18,11 +18,11 @@ func (a *app) machineSetCommand() *cobra.Command {
 		Short: "Change what a machine has: memory, ports, disks, shares",
 		Long: `Changes what a machine has. Limits, published ports, labels and the name change
 while it runs. So do processors and memory, up to the --max-cpus and
---max-memory that it was started with; else they wait for its next
-start, and the command says so. A guest that runs is given disks and network
-cards, and asked to let go of others: until it has, they stay, and 'argon
-machine show' says so. What it boots from, its firmware and its first network
-can be changed while it is stopped. What no server could give is refused.`,
+--max-memory that it was started with; else they wait for its next start, and
+the command says so. A guest that runs is given disks and network cards, and
+asked to let go of others: until it has, they stay, and 'argon machine show'
+says so. What it boots from, its firmware and its first network can be changed
+while it is stopped. What no server could give is refused.`,
 		Example: `  argon machine set web --cpu-cap 50% --cpu-weight 50
   argon machine set db --disk-iops 2000 --disk-rate 100MiB
   argon machine set db --memory 8GiB --cpus 4     # from its next start on

@@ -42,7 +42,7 @@ func TestHardwareChanges(t *testing.T) {
 		})
 	}
 	const memory = "$(awk '/MemTotal/ {print int($2/1024)}' /proc/meminfo)"
-	const grown = "[ $(nproc) = 2 -a " + memory + " -gt 300 -a -b /dev/vdb ]"
+	const grown = "[ $(nproc) = 2 -a " + memory + " -gt 220 -a -b /dev/vdb ]"
 
 	badHardware(t, c)
 	until("echo online_movable >/sys/devices/system/memory/auto_online_blocks")

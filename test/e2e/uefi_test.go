@@ -32,7 +32,7 @@ func TestUEFI(t *testing.T) {
 	booted := func() {
 		t.Helper()
 		counts(c, w, 5)
-		says("mount -t efivarfs e "+variables+"; od -An -j4 -tu1 "+variables+"/SecureBoot-*", "1")
+		says("mount -t efivarfs e "+variables+"; od -An -tu1 "+variables+"/SecureBoot-*", " 6 0 0 0 1") // its attributes, and that it is on
 	}
 	const recall = "tpm2 nvread -C o -s 1 1; efibootmgr | grep Timeout"
 	remember := func(n string) {

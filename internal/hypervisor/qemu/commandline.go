@@ -46,6 +46,9 @@ func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
 	if !s.Model.Plain {
 		args = append(args, randomArgs(s)...)
 	}
+	if s.Room.CPUs > 0 { // else as many as it starts with processors, and a copy of it would have others
+		args = append(args, "-global", fmt.Sprintf("virtio-blk-pci.num-queues=%d", s.Room.CPUs))
+	}
 	if s.Generation != "" {
 		args = append(args, "-device", "vmgenid,guid="+escape(s.Generation))
 	}
