@@ -16,7 +16,7 @@ func TestSecretConcerns(t *testing.T) {
 	}
 	st.Machines.Put("M", m)
 	for server, want := range map[string]extent{"A": whole, "B": nothing} {
-		if got := concerning(st, server, nil).extent(Ref{KindSecret, "S"}); got != want {
+		if got := concerning(st, server, nil).extent(Ref{KindSecret, "S"}, st.Secrets.Get("S")); got != want {
 			t.Errorf("server %s is told %v of it, want %v", server, got, want)
 		}
 	}

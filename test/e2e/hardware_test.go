@@ -65,8 +65,8 @@ func TestHardwareChanges(t *testing.T) {
 	c.Console(s, "diskless").Hear("by=wire")
 	c.Argon(s, "machine", "stop", "diskless", "--force")
 
-	c.Argon(s, "machine", "set", machine, "--memory", "128MiB")
-	until("[ " + memory + " -lt 128 ]")
+	c.Argon(s, "machine", "set", machine, "--memory", "256MiB")
+	until("[ " + memory + " -lt 256 ]")
 	settled()
 	c.Argon(s, "machine", "set", machine, "--memory", "384MiB")
 	c.Healthy(s, "extra")

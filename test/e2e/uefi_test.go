@@ -34,16 +34,16 @@ func TestUEFI(t *testing.T) {
 		counts(c, w, 5)
 		says("mount -t efivarfs e "+variables+"; od -An -tu1 "+variables+"/SecureBoot-*", " 6 0 0 0 1") // its attributes, and that it is on
 	}
-	const recall = "tpm2 nvread -C o -s 1 1; efibootmgr | grep Timeout"
+	const recall = "tpm2 nvread -C o -s 1 1; efibootmgr | grep -o :kept. | sort"
 	remember := func(n string) {
 		t.Helper()
-		says("printf "+n+" | tpm2 nvwrite -C o -i- 1 && efibootmgr -q -t "+n+" && echo done", "done")
+		says("printf "+n+" | tpm2 nvwrite -C o -i- 1 && efibootmgr -q -C -d /dev/vda -b 100"+n+" -L :kept"+n+" && echo done", "done")
 	}
 	booted()
 	says("tpm2 nvdefine -Q -C o -s 1 1 && echo done", "done")
 	remember("1")
 	c.Migrate(s, machine, c.S(2))
-	says(recall, "1Timeout: 1 seconds")
+	says(recall, "1:kept1")
 	c.Argon(s, "machine", "checkpoint", machine, "--name", "then")
 	for _, volume := range []string{machine, machine + "-tpm", machine + "-secure-firmware"} {
 		c.Healthy(s, volume)
@@ -56,11 +56,11 @@ func TestUEFI(t *testing.T) {
 		return now.Boot != boot
 	})
 	booted()
-	says(recall, "2Timeout: 2 seconds")
+	says(recall, "2:kept1 :kept2")
 
 	w.Stop() // its count goes back, too
 	must(t, c.S(2).Start(t.Context()))
 	c.Argon(s, "machine", "stop", machine, "--force")
 	c.Argon(s, "machine", "resume", machine, "--from", "then")
-	says(recall, "1Timeout: 1 seconds")
+	says(recall, "1:kept1")
 }

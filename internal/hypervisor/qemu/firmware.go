@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
@@ -71,6 +72,28 @@ func firmwareArgs(s hypervisor.Spec) ([]string, error) {
 		return nil, fmt.Errorf("making the settings of the guest's firmware: %w", err)
 	}
 	return append(args, "-blockdev", "driver=file,node-name=vars,filename="+escape(varsFile(s.Dir))), nil
+}
+
+// blankSettings changes the arguments of a guest that comes from elsewhere. QEMU reads the firmware's settings
+// when it starts, but their volume answers only when the guest is here. So it reads zeros: the settings come
+// with the guest's memory.
+func blankSettings(args []string, store hypervisor.Disk) []string {
+	for i, arg := range args {
+		if node, is := strings.CutSuffix(arg, ",file="+nodeOf(store)); is {
+			args[i] = node + ",file.driver=null-co,file.read-zeroes=on"
+		}
+	}
+	return args
+}
+
+// connectSettings has such a guest write them to their volume from now on.
+func (g *guest) connectSettings(ctx context.Context, store hypervisor.Disk) error {
+	sizes, err := g.nodes(ctx)
+	if err != nil {
+		return err
+	}
+	node := map[string]any{"driver": "raw", "node-name": "vars", "size": sizes["vars"], "file": nodeOf(store)}
+	return g.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{node}}, nil)
 }
 
 // fillFirmware writes settings as new into a volume that has none yet.

@@ -135,9 +135,14 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 	if err != nil {
 		return nil, err
 	}
+	comes := slices.Contains(more, incoming[0])
+	settings, remembers := diskIn(spec, hypervisor.FirmwareStore)
+	if comes && remembers {
+		args = blankSettings(args, settings)
+	}
 	command := slices.Concat([]string{path}, args, more)
 	if d, has := diskIn(spec, hypervisor.TPMStore); has {
-		o := tpm.Options{Self: h.opts.TPM, Socket: d.Socket, Export: d.Export, Dir: spec.Dir, Incoming: slices.Contains(more, incoming[0])}
+		o := tpm.Options{Self: h.opts.TPM, Socket: d.Socket, Export: d.Export, Dir: spec.Dir, Incoming: comes}
 		if command, err = tpm.Wrap(o, command); err != nil {
 			return nil, err
 		}
@@ -152,6 +157,9 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 	g, err := h.takeUp(ctx, spec.ID, pid)
 	if err == nil {
 		err = g.addTaps(ctx, spec.Networks)
+	}
+	if err == nil && comes && remembers {
+		err = g.connectSettings(ctx, settings)
 	}
 	if err == nil {
 		err = g.setBootIndex(ctx, spec, spec.Model.Boot, bootFirst)
