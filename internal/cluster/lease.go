@@ -97,9 +97,10 @@ func (t leaseTimes) pause(servers int) time.Duration {
 	return t.interval
 }
 
-// retry is the pause after a failure in a cluster of so many servers.
+// retry is the pause after a failure in a cluster of so many servers. A longer lease has time for longer ones,
+// and leaves the voters theirs for an election.
 func (t leaseTimes) retry(servers int) time.Duration {
-	return leaseRetry + rand.N(1+min(t.interval, time.Duration(servers)*retrySpread))
+	return max(leaseRetry, t.interval/10) + rand.N(1+min(t.interval, time.Duration(servers)*retrySpread))
 }
 
 // KeepLease holds this server's lease until ctx ends. After each renewal it

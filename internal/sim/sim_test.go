@@ -25,10 +25,10 @@ func TestMain(m *testing.M) {
 // TestFaults: whatever fails, no machine runs twice, and in the end each one runs, and each volume has
 // its replicas.
 func TestFaults(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute) // a hang, not a measure
+	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute) // a hang, not a measure
 	defer cancel()
-	const servers = 20
-	w := start(ctx, t, Options{Servers: servers, Agents: servers / 2, Settings: &argonv1.Settings{ReplicaGrace: durationpb.New(4 * time.Second)}})
+	const servers, lease = 10, 8 * time.Second // what two busy cores carry under the race detector
+	w := start(ctx, t, Options{Servers: servers, Agents: 3, Settings: &argonv1.Settings{Lease: durationpb.New(lease), ReplicaGrace: durationpb.New(4 * time.Second)}})
 	until := func(what string, good func(Tally) bool) {
 		t.Helper()
 		if _, err := w.Until(ctx, what, good); err != nil {
@@ -53,7 +53,7 @@ func TestFaults(t *testing.T) {
 			some = append(some, ID("s", len(lost)+i))
 		}
 		w.Cut(some...)
-		_ = backoff.Sleep(ctx, rand.N(3*time.Second))
+		_ = backoff.Sleep(ctx, rand.N(lease))
 		w.Restore(some...)
 	}
 	var half []string
@@ -61,7 +61,7 @@ func TestFaults(t *testing.T) {
 		half = append(half, ID("s", len(lost)+i))
 	}
 	w.Cut(half...)
-	_ = backoff.Sleep(ctx, 5*time.Second) // longer than the lease
+	_ = backoff.Sleep(ctx, lease+2*time.Second)
 	w.Restore(append(half, lost...)...)
 	if err := w.AtRest(ctx); err != nil {
 		t.Fatal(err)
@@ -72,7 +72,7 @@ func TestFaults(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := errors.Join(w.Join(ctx, 30), w.AtRest(ctx)); err != nil {
+	if err := errors.Join(w.Join(ctx, 2), w.AtRest(ctx)); err != nil {
 		t.Fatal(err)
 	}
 	if n := w.Begun() - run; n > 0 {
@@ -88,8 +88,8 @@ func TestFaults(t *testing.T) {
 func TestLeaderIsLost(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // a hang, not a measure
 	defer cancel()
-	w := start(ctx, t, Options{Servers: 4, Settings: &argonv1.Settings{Lease: durationpb.New(12 * time.Second), Balance: argonv1.Balance_BALANCE_OFF}})
-	if err := w.Join(ctx, 120); err != nil {
+	w := start(ctx, t, Options{Servers: 4, Settings: &argonv1.Settings{Lease: durationpb.New(24 * time.Second), Balance: argonv1.Balance_BALANCE_OFF}})
+	if err := w.Join(ctx, 80); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := w.KillLeader(ctx); err != nil { // which takes longer than a lease

@@ -46,7 +46,7 @@ func TestPublications(t *testing.T) {
 	}
 	st := catalog.NewState()
 	st.Machines.Put("M", &argonv1.Machine{
-		Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "S", Epoch: 3},
+		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "S", Epoch: 3},
 		Spec: &argonv1.MachineSpec{Ports: []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}}},
 	})
 	got := Publications(st)
