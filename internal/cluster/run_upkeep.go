@@ -129,9 +129,10 @@ type upkeeper struct {
 	compacted   int64
 	compactedAt time.Duration
 	floor       int64
-	// counted: see load.
-	counted bool
-	swept   time.Duration // when; 0: never
+	// counted and recounts: see load.
+	counted  bool
+	recounts int
+	swept    time.Duration // when; 0: never
 }
 
 // pass takes one step. again: there may be another one.
@@ -149,7 +150,7 @@ func (u *upkeeper) pass(ctx context.Context) (again bool, err error) {
 		if err := u.carryOut(ctx, step); err != nil {
 			return false, fmt.Errorf("%v: %w", step, err)
 		}
-		return step.kind != handOver && step.kind != defragment, nil
+		return step.kind != handOver && step.kind != defragment && step.kind != recount, nil
 	}
 	return false, u.sweepNow(ctx, st)
 }
@@ -157,7 +158,7 @@ func (u *upkeeper) pass(ctx context.Context) (again bool, err error) {
 // look finds out how much there is.
 func (u *upkeeper) look(ctx context.Context, st *catalog.State) (load, error) {
 	server, now := u.etcd.etcd.Server, u.member.opts.Boottime()
-	l := load{quota: u.quota, full: u.full(u.etcd, st)}
+	l := load{quota: u.quota, full: u.full(u.etcd, st), recounts: u.recounts}
 	for _, a := range server.Alarms() {
 		l.alarm = l.alarm || a.GetAlarm() == etcdserverpb.AlarmType_NOSPACE
 	}
@@ -224,6 +225,12 @@ func (u *upkeeper) carryOut(ctx context.Context, step upkeepStep) error {
 		return u.defragment(ctx, step.member)
 	case handOver:
 		return u.etcd.etcd.Server.MoveLeader(bounded, u.etcd.id(), step.member)
+	case recount:
+		// A lease is written to the file, makes no history, and goes by itself.
+		if _, err := u.client().Grant(bounded, 1); err != nil {
+			return err
+		}
+		u.recounts++
 	case disarm:
 		for _, a := range u.etcd.etcd.Server.Alarms() {
 			if a.GetAlarm() != etcdserverpb.AlarmType_NOSPACE {
@@ -245,7 +252,8 @@ func (u *upkeeper) compact(ctx context.Context) error {
 	if _, err := u.client().Compact(ctx, u.before, clientv3.WithCompactPhysical()); err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
 		return err
 	}
-	u.compacted, u.compactedAt, u.floor, u.counted = u.before, u.member.opts.Boottime(), 0, false
+	u.compacted, u.compactedAt, u.floor = u.before, u.member.opts.Boottime(), 0
+	u.counted, u.recounts = false, 0
 	return nil
 }
 

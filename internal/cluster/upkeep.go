@@ -40,6 +40,8 @@ type load struct {
 	// counted: something was written since the last compaction. Before that, etcd
 	// counts what was removed as used.
 	counted bool
+	// recounts is how often etcd was made to count since then.
+	recounts int
 	// members are those that were looked at, all of them if complete.
 	members  []memberLoad
 	complete bool
@@ -70,10 +72,11 @@ const (
 	defragment
 	handOver
 	disarm
+	recount
 )
 
 func (s upkeepStep) String() string {
-	return fmt.Sprintf("%s (%s)", [...]string{"nothing", "compact", "take nothing new", "take everything again", "defragment", "hand the lead over", "disarm"}[s.kind], s.why)
+	return fmt.Sprintf("%s (%s)", [...]string{"nothing", "compact", "take nothing new", "take everything again", "defragment", "hand the lead over", "disarm", "count again"}[s.kind], s.why)
 }
 
 // planUpkeep names the next step.
@@ -84,7 +87,7 @@ func (s upkeepStep) String() string {
 // and what is observed. etcd's own limit is twice the quota: it is not met, as
 // what grows at most is the file, whose free pages are used first.
 func planUpkeep(l load) upkeepStep {
-	for _, step := range []func() upkeepStep{l.compaction, l.marking, l.defragmentation, l.disarming} {
+	for _, step := range []func() upkeepStep{l.compaction, l.marking, l.defragmentation, l.disarming, l.recounting} {
 		if s := step(); s.kind != noUpkeep {
 			return s
 		}
@@ -180,6 +183,19 @@ func (l load) disarming() upkeepStep {
 		return upkeepStep{kind: disarm, why: "there is room again"}
 	case !l.history && !l.counted:
 		return upkeepStep{kind: disarm, why: "to find out how much room there is"}
+	}
+	return upkeepStep{}
+}
+
+// recountsMost is how often etcd is made to count after a compaction. Two writes are enough unless
+// somebody reads meanwhile.
+const recountsMost = 10
+
+// recounting makes etcd write. The pages that a compaction has freed count as used until later
+// transactions of its file have ended, and a quiet cluster whose catalog is full makes none.
+func (l load) recounting() upkeepStep {
+	if l.full && !l.alarm && !l.noRoom && !l.history && l.recounts < recountsMost {
+		return upkeepStep{kind: recount, why: "what was removed may still count"}
 	}
 	return upkeepStep{}
 }

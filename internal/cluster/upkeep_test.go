@@ -43,6 +43,8 @@ func TestPlanUpkeep(t *testing.T) {
 		{"on another member, too", func(l *load) { l.members[1].used, l.members[1].size, l.floor = 900, 900, 890 }, markFull, 0},
 		{"full, and something was removed", func(l *load) { used(890)(l); l.full = true }, compact, 0},
 		{"full, compacted just now", func(l *load) { used(890)(l); l.full, l.rested = true, false; l.floor = 880 }, noUpkeep, 0},
+		{"full, and quiet", func(l *load) { used(890)(l); l.full, l.history = true, false }, recount, 0},
+		{"full for sure", func(l *load) { used(890)(l); l.full, l.history, l.recounts = true, false, recountsMost }, noUpkeep, 0},
 		{"full, with room again", func(l *load) { used(840)(l); l.full, l.history = true, false }, markRoom, 0},
 		{"a file that is mostly free", func(l *load) { l.members[1].size = 800 }, defragment, 2},
 		{"the leader's file", func(l *load) { l.members[0].size = 800 }, handOver, 2},
@@ -189,6 +191,34 @@ func TestFullEtcdRecovers(t *testing.T) {
 		_, err := s.machine("new", 60_000)
 		return err
 	})
+}
+
+// What was removed from a full catalog makes room, though nobody writes anything after it.
+func TestQuietCatalogRecovers(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	w.quota = 4 * mib
+	s := w.first()
+	ctx, cli := t.Context(), s.member.Client()
+	for i := range 8 {
+		if _, err := cli.Put(ctx, fmt.Sprint("/elsewhere/", i), string(random(500_000).GetUserData())); err != nil {
+			t.Fatal(err)
+		}
+	}
+	told := func(reason string) {
+		w.until(reason, func() error {
+			list, err := s.member.Store().Events.List(ctx, 1, catalog.EventFilter{Kind: "catalog"})
+			if err == nil && (len(list) == 0 || list[0].GetReason() != reason) {
+				err = fmt.Errorf("the last event is %v", list)
+			}
+			return err
+		})
+	}
+	told("catalog-full")
+	if _, err := cli.Delete(ctx, "/elsewhere/", clientv3.WithPrefix()); err != nil {
+		t.Fatal(err)
+	}
+	told("catalog-has-room")
 }
 
 // TestDefragmentation: one voter after the other, the leader last, makes its file
