@@ -99,30 +99,25 @@ func (o Options) carryOut(ctx context.Context, p *Planner, round []Action) (made
 // change makes actions' changes, and returns those that were not made: where a record has changed
 // meanwhile, the next plan is made from the new ones.
 func (o Options) change(ctx context.Context, actions []Action) (done, left []Action, err error) {
-	if len(actions) > 1 {
-		err := o.commit(ctx, actions...)
-		if err == nil {
-			return actions, nil, o.clear(ctx, actions)
+	switch err := o.commit(ctx, actions...); {
+	case err == nil:
+		return actions, nil, o.clear(ctx, actions)
+	case len(actions) > 1 && !catalog.Unavailable(err) && ctx.Err() == nil:
+		// One stands in the way of the others. Halves find it with a fifth of the transactions.
+		first, second := actions[:len(actions)/2], actions[len(actions)/2:]
+		if done, left, err = o.change(ctx, first); err != nil {
+			return done, slices.Concat(left, second), err
 		}
-		if catalog.Unavailable(err) || ctx.Err() != nil {
-			return nil, actions, fmt.Errorf("%s, and %d more: %w", actions[0].Why, len(actions)-1, err)
-		}
+		moreDone, moreLeft, err := o.change(ctx, second)
+		return slices.Concat(done, moreDone), slices.Concat(left, moreLeft), err
+	case errors.Is(err, catalog.ErrFull): // what does not make it larger goes on
+		o.Log.Debug("the catalog has no room for a change", "change", actions[0].Why, "err", err)
+	case errors.Is(err, catalog.ErrConflict), errors.Is(err, catalog.ErrNotFound), errors.Is(err, catalog.ErrExists):
+		o.Log.Debug("a change was overtaken", "change", actions[0].Why)
+	default:
+		return nil, actions, fmt.Errorf("%s: %w", actions[0].Why, err)
 	}
-	for i, a := range actions { // one of them stands in the way of the others
-		switch err := o.commit(ctx, a); {
-		case errors.Is(err, catalog.ErrFull): // what does not make it larger goes on
-			o.Log.Debug("the catalog has no room for a change", "change", a.Why, "err", err)
-			left = append(left, a)
-		case errors.Is(err, catalog.ErrConflict), errors.Is(err, catalog.ErrNotFound), errors.Is(err, catalog.ErrExists):
-			o.Log.Debug("a change was overtaken", "change", a.Why)
-			left = append(left, a)
-		case err != nil:
-			return done, append(left, actions[i:]...), fmt.Errorf("%s: %w", a.Why, err)
-		default:
-			done = append(done, a)
-		}
-	}
-	return done, left, o.clear(ctx, done)
+	return nil, actions, nil
 }
 
 func (o Options) commit(ctx context.Context, actions ...Action) error {

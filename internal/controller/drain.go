@@ -40,8 +40,9 @@ func (p *Planner) badDisk(serverID string) bool {
 }
 
 // evacuated reports whether replicas are to leave a server, too.
-func (p *Planner) evacuated(serverID string) bool {
-	s := p.st.Servers.Get(serverID)
+func (p *Planner) evacuated(serverID string) bool { return evacuated(p.st.Servers.Get(serverID)) }
+
+func evacuated(s *argonv1.Server) bool {
 	return s.GetDrain().GetEvacuate() || s.GetKeepsNothing()
 }
 

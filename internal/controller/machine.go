@@ -223,7 +223,7 @@ func (p *Planner) beingMade(v *argonv1.Volume) bool {
 // putMachine plans the change from old to next, if there is one. Its events
 // are told with the change only, so what stays the same is not told twice.
 func (p *Planner) putMachine(old, next *argonv1.Machine, what string, events ...*argonv1.Event) {
-	if proto.Equal(old, next) {
+	if old.GetAssignment().GetEpoch() == next.GetAssignment().GetEpoch() && proto.Equal(old, next) { // the first is quicker
 		return
 	}
 	p.ledger.PutMachine(next)

@@ -71,13 +71,8 @@ func (p *Planner) depended(v *argonv1.Volume, r *argonv1.Replica) bool {
 // without it the volume counts as attached before, and such a replica is
 // copied to instead.
 func (p *Planner) base(v *argonv1.Volume) {
-	if v.GetBase() == nil || !record.AnyInSync(v) {
+	if !baseUnused(v) {
 		return
-	}
-	for _, r := range v.GetReplicas() {
-		if record.MadeFromBase(v, r) || r.GetBased() && !record.BeingRemoved(r) {
-			return
-		}
 	}
 	v.Base = nil
 	if v.GetEpoch() == 0 {
@@ -85,19 +80,16 @@ func (p *Planner) base(v *argonv1.Volume) {
 	}
 }
 
+func baseUnused(v *argonv1.Volume) bool {
+	return v.GetBase() != nil && record.AnyInSync(v) && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+		return record.MadeFromBase(v, r) || r.GetBased() && !record.BeingRemoved(r)
+	})
+}
+
 // scrub asks for a scrub of a volume that had none for long, one volume after
 // the other.
 func (p *Planner) scrub(v *argonv1.Volume) {
-	settings := p.st.Cluster.GetSettings()
-	p.turns.Delete(v.GetMeta().GetId())
-	if settings.GetScrubOff() || v.GetEpoch() == 0 || record.Local(v) || record.ScrubPending(v) || !scrubable(p.st, v) {
-		return
-	}
-	last := v.GetScrub().GetFinishedAt()
-	if last == nil {
-		last = v.GetMeta().GetCreated()
-	}
-	if !p.due(last, record.ScrubInterval(settings)) {
+	if !p.scrubDue(v) {
 		return
 	}
 	if p.scrubbing {
@@ -109,6 +101,20 @@ func (p *Planner) scrub(v *argonv1.Volume) {
 	}
 	v.Scrub.Wanted++
 	p.scrubbing = true
+}
+
+// scrubDue reports whether it is time for a scrub, and takes the volume out of those that wait for their turn.
+func (p *Planner) scrubDue(v *argonv1.Volume) bool {
+	settings := p.st.Cluster.GetSettings()
+	p.turns.Delete(v.GetMeta().GetId())
+	if settings.GetScrubOff() || v.GetEpoch() == 0 || record.Local(v) || record.ScrubPending(v) || !scrubable(p.st, v) {
+		return false
+	}
+	last := v.GetScrub().GetFinishedAt()
+	if last == nil {
+		last = v.GetMeta().GetCreated()
+	}
+	return p.due(last, record.ScrubInterval(settings))
 }
 
 // scrubable: somebody could attach the volume.

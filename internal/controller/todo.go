@@ -16,10 +16,12 @@ type todo struct {
 	anew bool
 	// records are the ids by kind. A volume's status goes with the volume.
 	records map[string]map[string]struct{}
+	// walked are the servers whose records were added, with the state that they were taken from.
+	walked map[string]*catalog.State
 }
 
 func todoOf(records ...catalog.Ref) todo {
-	t := todo{records: map[string]map[string]struct{}{}}
+	t := todo{records: map[string]map[string]struct{}{}, walked: map[string]*catalog.State{}}
 	for _, r := range records {
 		t.add(r.Kind, r.ID)
 	}
@@ -54,7 +56,9 @@ func (p *Planner) todo(st *catalog.State, changes catalog.Changes, now time.Time
 		if was, is := p.last.Servers.Get(r.ID), st.Servers.Get(r.ID); r.Kind == catalog.KindServer && was != is && catalog.OnlyLoad(was, is) {
 			continue // what waits for room is planned each time
 		}
-		t.changed(p.last, r)
+		if r.Kind != catalog.KindLease { // what has left its server has changed itself
+			t.changed(p.last, r)
+		}
 		t.changed(st, r)
 	}
 	for id := range seen.Lost {
@@ -125,6 +129,10 @@ func (t todo) changed(st *catalog.State, r catalog.Ref) {
 }
 
 func (t todo) server(st *catalog.State, id string) {
+	if t.walked[id] == st {
+		return
+	}
+	t.walked[id] = st
 	t.add(catalog.KindServer, id)
 	t.add(catalog.KindUsage, id)
 	for m := range st.MachinesOn(id) {

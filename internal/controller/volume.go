@@ -21,6 +21,9 @@ const (
 // volume keeps a volume at the number of replicas that is wanted, or finishes
 // its removal.
 func (p *Planner) volume(v *argonv1.Volume) {
+	if p.asWanted(v) {
+		return
+	}
 	next := proto.CloneOf(v)
 	var events []*argonv1.Event
 	if v.GetRemoving() {
@@ -48,6 +51,20 @@ func (p *Planner) volume(v *argonv1.Volume) {
 		Put:    []proto.Message{next},
 		Events: events,
 	})
+}
+
+// asWanted reports whether there is plainly nothing to do for a volume. That holds for nearly all of
+// a server that was just lost, and to copy and compare them would be half of that plan.
+func (p *Planner) asWanted(v *argonv1.Volume) bool {
+	leaves := func(r *argonv1.Replica) bool { return record.BeingRemoved(r) || r.GetRetiring() || p.givenUp(r) }
+	return !v.GetRemoving() && len(v.GetSnapshots()) == 0 && len(v.GetReplicas()) == int(v.GetReplicasWanted()) &&
+		!slices.ContainsFunc(v.GetReplicas(), leaves) && !baseUnused(v) && !p.scrubDue(v)
+}
+
+// givenUp reports whether another replica is to take this one's place.
+func (p *Planner) givenUp(r *argonv1.Replica) bool {
+	s := p.st.Servers.Get(r.GetServerId())
+	return p.writtenOff(r.GetServerId()) || evacuated(s) || record.BadDisk(s) != nil || r.GetMoving()
 }
 
 // status clears what a holder said of a volume that nobody has attached now.
@@ -108,7 +125,7 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 	for _, r := range v.GetReplicas() {
 		switch {
 		case record.BeingRemoved(r):
-		case p.writtenOff(r.GetServerId()), p.evacuated(r.GetServerId()), p.badDisk(r.GetServerId()), r.GetMoving():
+		case p.givenUp(r):
 			given = append(given, r)
 		default:
 			stay = append(stay, r.GetServerId())

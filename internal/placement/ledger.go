@@ -243,7 +243,9 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 		p = running | keeping
 	}
 	c.runs, c.keeps = Runs(l.st, id), Keeps(l.st, id)
-	if p&running != 0 {
+	if p&running != 0 && !c.runs && !Alive(l.st, id) { // its machines leave one by one, and it takes none
+		c.cpus, c.memory, c.running, c.ram, c.perCPU, c.perByte = 0, 0, 0, 0, 0, 0
+	} else if p&running != 0 {
 		cpus, memory := allocatedToRun(l.st, s, id)
 		c.cpus, c.memory = freeToRun(l.st, s, cpus, memory)
 		c.perCPU = 1 / float64(max(1, have.GetCpus()*record.CPUOvercommit(l.st.Cluster.GetSettings())))
