@@ -38,6 +38,7 @@ const (
 // older nor outlive what comes later.
 type Events struct {
 	etcd     etcd
+	prefix   string
 	now      func() time.Time
 	appended atomic.Int64
 }
@@ -88,7 +89,7 @@ func (e *Events) append(ctx context.Context, events []*argonv1.Event) error {
 		if err != nil {
 			return fmt.Errorf("catalog: encode event %s: %w", ev.GetReason(), err)
 		}
-		ops = append(ops, clientv3.OpPut(eventsPrefix+ev.Id, string(value)))
+		ops = append(ops, clientv3.OpPut(e.prefix+ev.Id, string(value)))
 	}
 	if _, err := e.etcd.Txn(ctx, nil, ops, nil); err != nil {
 		return fmt.Errorf("catalog: write event %s: %w", events[0].GetReason(), err)
@@ -121,27 +122,27 @@ func eventNumber(id string) int64 {
 	return n
 }
 
-// eventKeyAt is where the keys of events begin that have this number or a
+// keyAt is where the keys of events begin that have this number or a
 // higher one.
-func eventKeyAt(revision int64) string {
-	return fmt.Sprintf("%s%016x", eventsPrefix, max(revision, 0))
+func (e *Events) keyAt(revision int64) string {
+	return fmt.Sprintf("%s%016x", e.prefix, max(revision, 0))
 }
 
 // trim deletes the oldest of what is too many.
 func (e *Events) trim(ctx context.Context, most int64) error {
-	res, err := e.etcd.Get(ctx, eventsPrefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
+	res, err := e.etcd.Get(ctx, e.prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
 	if err != nil {
 		return fmt.Errorf("catalog: count events: %w", err)
 	}
 	if res.Count <= most {
 		return nil
 	}
-	res, err = e.etcd.Get(ctx, eventsPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithLimit(res.Count-most+1))
+	res, err = e.etcd.Get(ctx, e.prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithLimit(res.Count-most+1))
 	if err != nil {
 		return fmt.Errorf("catalog: find old events: %w", err)
 	}
 	firstKept := string(res.Kvs[len(res.Kvs)-1].Key)
-	if err := e.etcd.Delete(ctx, eventsPrefix, clientv3.WithRange(firstKept)); err != nil {
+	if err := e.etcd.Delete(ctx, e.prefix, clientv3.WithRange(firstKept)); err != nil {
 		return fmt.Errorf("catalog: delete old events: %w", err)
 	}
 	return nil
@@ -167,12 +168,12 @@ func (e *Events) list(ctx context.Context, limit int, of EventFilter) (list []*a
 		return nil, 0, fmt.Errorf("catalog: list events: %w", err)
 	}
 	revision = res.Header.Revision
-	newest, until := revision, clientv3.GetPrefixRangeEnd(eventsPrefix)
+	newest, until := revision, clientv3.GetPrefixRangeEnd(e.prefix)
 	if of.Before != "" {
-		newest, until = eventNumber(of.Before), eventsPrefix+of.Before
+		newest, until = eventNumber(of.Before), e.prefix+of.Before
 	}
 	for _, back := range []int64{1_000, 30_000, newest} {
-		from := eventKeyAt(newest - back)
+		from := e.keyAt(newest - back)
 		res, err := e.etcd.Get(ctx, from, clientv3.WithRange(until))
 		if err != nil {
 			return nil, 0, fmt.Errorf("catalog: list events: %w", err)
@@ -224,7 +225,7 @@ func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, begun f
 			return err
 		}
 	}
-	f := follower{etcd: e.etcd, seen: seen, tell: func(kvs []*mvccpb.KeyValue, revision int64) error {
+	f := follower{etcd: e.etcd, prefix: e.prefix, seen: seen, tell: func(kvs []*mvccpb.KeyValue, revision int64) error {
 		list, err := decodeEvents(kvs, revision, of)
 		for _, ev := range list {
 			if err == nil {
@@ -238,7 +239,8 @@ func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, begun f
 
 // follower tells of the events that were written after a revision.
 type follower struct {
-	etcd etcd
+	etcd   etcd
+	prefix string
 	// seen is the revision up to which everything was told.
 	seen int64
 	tell func(kvs []*mvccpb.KeyValue, revision int64) error
@@ -268,7 +270,7 @@ func (f *follower) run(ctx context.Context) error {
 func (f *follower) watch(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	watch := f.etcd.Watch(clientv3.WithRequireLeader(ctx), eventsPrefix,
+	watch := f.etcd.Watch(clientv3.WithRequireLeader(ctx), f.prefix,
 		clientv3.WithPrefix(), clientv3.WithRev(f.seen+1), clientv3.WithFilterDelete())
 	for res := range watch {
 		if res.Err() != nil {
@@ -287,7 +289,7 @@ func (f *follower) watch(ctx context.Context) error {
 // catchUp tells what was written since, by reading it. Errors are those of
 // tell.
 func (f *follower) catchUp(ctx context.Context) error {
-	res, err := f.etcd.Get(ctx, eventsPrefix, clientv3.WithPrefix(), clientv3.WithMinModRev(f.seen+1))
+	res, err := f.etcd.Get(ctx, f.prefix, clientv3.WithPrefix(), clientv3.WithMinModRev(f.seen+1))
 	if err != nil {
 		return nil // the next round tries again
 	}

@@ -26,6 +26,7 @@ const (
 	uniquePrefix  = prefix + "unique/"
 	tokensPrefix  = prefix + "tokens/"
 	eventsPrefix  = prefix + "events/"
+	auditPrefix   = prefix + "audit/"
 	secretsPrefix = prefix + "secrets/"
 	// fullKey is there while the catalog is full.
 	fullKey = statePrefix + "full"
@@ -60,6 +61,8 @@ type Store struct {
 	Secrets  *Table[*argonv1.Secret]
 	Tokens   *Table[*argonv1.Token]
 	Events   *Events
+	// Audit is who has asked for what. It is kept apart, so that a lost rack's events don't push it out.
+	Audit *Events
 
 	Addresses   *Table[*argonv1.Address]
 	Checkpoints *Table[*argonv1.Checkpoint]
@@ -136,7 +139,8 @@ func newStore(cli *clientv3.Client) *Store {
 		Checkpoints: &Table[*argonv1.Checkpoint]{e, checkpoints},
 		Clients:     &Table[*argonv1.ClientCertificate]{e, clients},
 		Tokens:      &Table[*argonv1.Token]{e, tokens},
-		Events:      &Events{etcd: e, now: time.Now},
+		Events:      &Events{etcd: e, prefix: eventsPrefix, now: time.Now},
+		Audit:       &Events{etcd: e, prefix: auditPrefix, now: time.Now},
 	}
 }
 

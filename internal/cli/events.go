@@ -33,7 +33,8 @@ func (a *app) eventsCommand() *cobra.Command {
 		Use:   "events",
 		Short: "Show what happened in the cluster",
 		Long: `Shows what happened in the cluster, oldest first. With --follow it goes on until
-interrupted; -o json then prints one event a line.`,
+interrupted; -o json then prints one event a line. With --kind audit it shows
+who has asked for changes, consoles and exports.`,
 		Example: `  argon events
   argon events -f
   argon events --kind machine --name web --since 1h
@@ -115,7 +116,7 @@ func (m *moment) at(now time.Time) *timestamppb.Timestamp {
 }
 
 // eventKinds are the kinds of what events are about.
-var eventKinds = []string{"server", "volume", "machine", "image", "catalog"}
+var eventKinds = []string{"server", "volume", "machine", "image", "catalog", record.AuditKind}
 
 // followEvents prints until interrupted, which is its normal end.
 func (a *app) followEvents(ctx context.Context, c *client.Client, flags eventFlags, f format) error {

@@ -39,3 +39,6 @@ func event(kind string, about *argonv1.Meta, severity argonv1.Severity, reason, 
 		Reason: reason, Message: message,
 	}
 }
+
+// AuditKind is the kind of the events that say who has asked for what.
+const AuditKind = "audit"

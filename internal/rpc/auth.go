@@ -208,7 +208,8 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		err := i.api.authorize(ctx, req.Spec().Procedure)
 		if err == nil {
 			var res connect.AnyResponse
-			if res, err = next(ctx, req); err == nil {
+			res, err = next(ctx, req)
+			if i.api.audit(ctx, req.Spec().Procedure, req.Any(), err); err == nil {
 				return res, nil
 			}
 		}
@@ -224,7 +225,7 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
 		err := i.api.authorize(ctx, conn.Spec().Procedure)
 		if err == nil {
-			err = next(ctx, conn)
+			err = next(ctx, &auditedStream{conn, func(first any) { i.api.audit(ctx, conn.Spec().Procedure, first, nil) }})
 		}
 		if err != nil {
 			return i.api.asConnect(ctx, conn.Spec().Procedure, err)

@@ -7,7 +7,6 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/record"
@@ -60,10 +59,9 @@ func (a *API) unlessConfined(c Caller) error {
 // votersNamed are the voters, as in "s1, s2 or s3".
 func votersNamed(st *catalog.State) string {
 	var names []string
-	for _, s := range sorted(&st.Servers) {
-		if s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER {
-			names = append(names, s.GetMeta().GetName())
-		}
+	for _, s := range st.Voters() {
+		names = append(names, s.GetMeta().GetName())
 	}
+	slices.Sort(names)
 	return english.WordSeries(names, "or")
 }

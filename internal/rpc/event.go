@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // defaultEvents is how many are listed when no number was given.
@@ -41,7 +42,7 @@ func (s eventService) ListEvents(ctx context.Context, req *connect.Request[argon
 		return nil, err
 	}
 	limit = min(limit, catalog.MaxEvents)
-	events, err := p.Store.Events.List(ctx, limit+1, of) // one more shows that there is another page
+	events, err := p.events(of).List(ctx, limit+1, of) // one more shows that there is another page
 	res := &argonv1.ListEventsResponse{Events: events}
 	if len(events) > limit {
 		res.Events = events[1:]
@@ -66,9 +67,17 @@ func (s eventService) WatchEvents(ctx context.Context, req *connect.Request[argo
 	backlog := int(min(m.GetBacklog(), catalog.MaxEvents))
 	// So that the caller knows that what happens from now on is new.
 	begun := func() error { return stream.Send(nil) }
-	return p.Store.Events.Watch(ctx, backlog, of, begun, func(e *argonv1.Event) error {
+	return p.events(of).Watch(ctx, backlog, of, begun, func(e *argonv1.Event) error {
 		return stream.Send(&argonv1.WatchEventsResponse{Event: e})
 	})
+}
+
+// events is where those are kept that a filter chooses.
+func (p *Parts) events(of catalog.EventFilter) *catalog.Events {
+	if of.Kind == record.AuditKind {
+		return p.Store.Audit
+	}
+	return p.Store.Events
 }
 
 func (p *Parts) eventsOf(kind, name, server string) (catalog.EventFilter, error) {

@@ -1,0 +1,76 @@
+package rpc
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/record"
+)
+
+// This file writes down who has asked for what. Of a request it keeps only the name of what that is
+// about, and of a failure nothing: both may hold secrets.
+
+// auditWithin bounds how long a call waits for that. Some calls are for a cluster whose catalog is away.
+const auditWithin = time.Second
+
+// audit records a call of an administrator or a client, unless it only looks. The server's log has
+// it, too: also when the catalog does not take it.
+func (a *API) audit(ctx context.Context, procedure string, request any, failed error) {
+	c, p := callerOf(ctx), a.local.Parts()
+	if p == nil || c.Kind != Admin && c.Kind != Client || looksOnly(procedure) || p.View.State() == nil {
+		return
+	}
+	who := callerName(p.View.State(), p.askedAt(ctx), c)
+	e := &argonv1.Event{
+		Severity: argonv1.Severity_SEVERITY_INFO, Kind: record.AuditKind, ServerId: p.askedAt(ctx),
+		Reason: path.Base(procedure), Message: "asked by " + who,
+	}
+	if m, ok := request.(proto.Message); ok {
+		e.SubjectName = subjectOf(m.ProtoReflect())
+	}
+	if failed != nil {
+		e.Severity, e.Message = argonv1.Severity_SEVERITY_WARNING, e.GetMessage()+"; failed"
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditWithin)
+	defer cancel()
+	err := p.Store.Audit.Append(ctx, e)
+	a.log.Info("audit", "call", e.GetReason(), "name", e.GetSubjectName(), "by", who, "failed", failed != nil, "recorded", err == nil)
+}
+
+// subjectOf is the name of what a request is about, fit to be printed; empty if it has none.
+func subjectOf(request protoreflect.Message) string {
+	for _, name := range []protoreflect.Name{"name", "machine", "volume", "client", "server", "header"} {
+		switch f := request.Descriptor().Fields().ByName(name); {
+		case f == nil || f.IsList() || f.IsMap() || !request.Has(f):
+		case f.Kind() == protoreflect.MessageKind:
+			return subjectOf(request.Get(f).Message())
+		case f.Kind() == protoreflect.StringKind:
+			quoted := fmt.Sprintf("%.130q", request.Get(f).String())
+			return quoted[1 : len(quoted)-1]
+		}
+	}
+	return ""
+}
+
+// auditedStream is recorded at its first message: a console may stay open for days.
+type auditedStream struct {
+	connect.StreamingHandlerConn
+	begun func(first any) // nil: it was called
+}
+
+// Receive implements connect.StreamingHandlerConn.
+func (s *auditedStream) Receive(m any) error {
+	err := s.StreamingHandlerConn.Receive(m)
+	if err == nil && s.begun != nil {
+		s.begun(m)
+		s.begun = nil
+	}
+	return err
+}

@@ -1,0 +1,43 @@
+package rpc
+
+import (
+	"slices"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
+)
+
+// Changes and consoles are recorded with who asked, page by page and apart from events. Looking is not.
+func TestAudit(t *testing.T) {
+	w, ctx := newWorld(t), t.Context()
+	alice := w.asClient("1", "alice")
+	w.must(w.store.Machines.Create(ctx, &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}}))
+	console := alice.machines.Console(ctx)
+	w.must(console.Send(&argonv1.ConsoleRequest{Name: "web"}))
+	_, err := console.Receive()
+	w.must(err)
+	w.must(console.CloseRequest())
+	w.must(console.CloseResponse())
+	_, err = alice.machines.RemoveMachine(ctx, connect.NewRequest(&argonv1.RemoveMachineRequest{Name: "db\n"}))
+	wantError(t, err, connect.CodeNotFound, "db")
+
+	var got []string
+	for req := (&argonv1.ListEventsRequest{Kind: record.AuditKind, Limit: 1}); got == nil || req.PageToken != ""; {
+		res, err := alice.events.ListEvents(ctx, connect.NewRequest(req))
+		if err != nil || len(res.Msg.GetEvents()) != 1 {
+			t.Fatalf("%v, %v", res, err)
+		}
+		e := res.Msg.GetEvents()[0]
+		got, req.PageToken = append(got, e.GetReason()+" "+e.GetSubjectName()+" "+e.GetMessage()), res.Msg.GetNextPageToken()
+	}
+	if want := []string{`RemoveMachine db\n asked by client alice; failed`, "Console web asked by client alice"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if mixed, err := w.store.Events.List(ctx, 0, catalog.EventFilter{Kind: record.AuditKind}); err != nil || len(mixed) > 0 {
+		t.Errorf("among the events: %v, %v", mixed, err)
+	}
+}
