@@ -40,15 +40,16 @@ func (a *Agent) findAcceleration(ctx context.Context, server *argonv1.Server) er
 	if err != nil && !errors.Is(err, ErrOvertaken) {
 		return fmt.Errorf("record the acceleration: %w", err)
 	}
-	a.mu.Lock()
-	a.probe = &probe
-	a.mu.Unlock()
 	if probe.Reason != "" {
 		a.tellOnce(ctx, &argonv1.Event{
 			Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "server", SubjectId: a.ServerID, SubjectName: server.GetMeta().GetName(),
 			Reason: "acceleration-fallback", Message: fmt.Sprintf("guests run on %s, slowly: %s", probe.Acceleration, probe.Reason),
 		})
 	}
+	// Last: from now on this job is not planned, and its context ends.
+	a.mu.Lock()
+	a.probe = &probe
+	a.mu.Unlock()
 	return nil
 }
 
