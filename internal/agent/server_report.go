@@ -98,7 +98,7 @@ func report(s, now *argonv1.Server) {
 	s.Cards, s.Vlans, s.Encryption = now.GetCards(), now.GetVlans(), now.GetEncryption()
 	s.HostAddresses, s.Programs, s.Renewals = now.GetHostAddresses(), now.GetPrograms(), now.GetRenewals()
 	s.BusyPercent = now.GetBusyPercent()
-	s.Processor, s.ProcessorName = now.GetProcessor(), now.GetProcessorName()
+	s.Processor, s.ProcessorName, s.Tpm = now.GetProcessor(), now.GetProcessorName(), now.GetTpm()
 }
 
 // reportDiffers reports whether a record is wrong: by more than a little where it says

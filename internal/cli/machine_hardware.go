@@ -77,7 +77,7 @@ func (h *modelFlags) fields() []specField {
 func formatModel(m *argonv1.Model) string {
 	whole := hardware.Of(m)
 	parts := []string{record.Word(whole.GetChipset()), "disks on " + record.Word(whole.GetDiskBus()), "card " + record.Word(whole.GetCard())}
-	if whole.GetTpm() == argonv1.Tpm_TPM_ON {
+	if hardware.TPM(m) {
 		parts = append(parts, "TPM")
 	}
 	if hardware.SecureBoot(m) {

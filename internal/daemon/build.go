@@ -29,6 +29,7 @@ import (
 	"github.com/argon-cluster/argon/internal/controller"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/metrics"
 	"github.com/argon-cluster/argon/internal/network"
@@ -219,7 +220,7 @@ func (s *server) newReport(m *memberParts) *agent.ServerReport {
 				Networks: m.networks.known(), Bridges: m.networks.bridges(), Addresses: true, Firewall: true,
 				Cards: m.networks.listCards(), Vlans: m.networks.vlans() == nil, Encryption: m.networks.encryption(),
 				HostAddresses: hostAddresses(s.Log), Programs: s.runner != nil && programsPossible() == nil, Renewals: true,
-				BusyPercent: busy, Processor: processor, ProcessorName: called,
+				BusyPercent: busy, Processor: processor, ProcessorName: called, Tpm: tpm.Possible(),
 			}, errors.Join(err, busyErr)
 		},
 		PortsChanged: m.closed.Changed(), RoomChanged: s.ballast.Changed(), Log: s.Log,

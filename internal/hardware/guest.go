@@ -29,6 +29,9 @@ func Plain(m *argonv1.Model) bool { return Of(m).GetDiskBus() != virtio }
 // SecureBoot reports whether a guest has that.
 func SecureBoot(m *argonv1.Model) bool { return Of(m).GetSecureBoot() == secure }
 
+// TPM reports whether a guest has one.
+func TPM(m *argonv1.Model) bool { return m != nil && Of(m).GetTpm() == tpm }
+
 // Stores are the volumes in which a machine's hardware remembers something.
 func Stores(s *argonv1.MachineSpec) (list []argonv1.Medium) {
 	switch {
@@ -37,7 +40,7 @@ func Stores(s *argonv1.MachineSpec) (list []argonv1.Medium) {
 	case s.GetFirmware() == argonv1.Firmware_FIRMWARE_UEFI:
 		list = append(list, argonv1.Medium_MEDIUM_FIRMWARE)
 	}
-	if Of(s.GetModel()).GetTpm() == tpm {
+	if TPM(s.GetModel()) {
 		list = append(list, argonv1.Medium_MEDIUM_TPM)
 	}
 	return list

@@ -61,6 +61,9 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	if d.KVM {
 		must = append(must, condition{func(c *candidate) bool { return c.kvm }, ErrNoKVM})
 	}
+	if d.TPM {
+		add(errors.New("no server that is alive can give it a TPM: install swtpm"), (*argonv1.Server).GetTpm)
+	}
 	if d.Started.GetProcessor() != argonv1.Processor_PROCESSOR_UNSPECIFIED {
 		add(errors.New("no server that is alive has the processors that it was started on"), func(s *argonv1.Server) bool { return record.ProcessorFits(d.Started, s) == nil })
 	}

@@ -16,8 +16,8 @@ import (
 // Demand is what a workload asks of the server that is to run it.
 type Demand struct {
 	Need
-	// KVM: it can't be emulated.
-	KVM bool
+	// KVM: it can't be emulated. TPM: it has one.
+	KVM, TPM bool
 	// Started is what its guest is made of already, and has to find again; nil: there is none yet.
 	Started *argonv1.Hardware
 	// Program is the id of the program that it is a copy of. Copies are spread over

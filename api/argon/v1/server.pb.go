@@ -286,6 +286,8 @@ type Server struct {
 	// The highest level that its processors have, and what they are called.
 	Processor     Processor `protobuf:"varint,54,opt,name=processor,proto3,enum=argon.v1.Processor" json:"processor,omitempty"`
 	ProcessorName string    `protobuf:"bytes,55,opt,name=processor_name,json=processorName,proto3" json:"processor_name,omitempty"`
+	// It can give machines a TPM.
+	Tpm           bool `protobuf:"varint,56,opt,name=tpm,proto3" json:"tpm,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -633,6 +635,13 @@ func (x *Server) GetProcessorName() string {
 		return x.ProcessorName
 	}
 	return ""
+}
+
+func (x *Server) GetTpm() bool {
+	if x != nil {
+		return x.Tpm
+	}
+	return false
 }
 
 // NetworkCard is one of a server's host.
@@ -1238,7 +1247,7 @@ var File_argon_v1_server_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfd\f\n" +
+	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8f\r\n" +
 	"\x06Server\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
@@ -1289,7 +1298,8 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\vauthorities\x184 \x03(\tR\vauthorities\x12\x1c\n" +
 	"\tauthority\x185 \x01(\tR\tauthority\x121\n" +
 	"\tprocessor\x186 \x01(\x0e2\x13.argon.v1.ProcessorR\tprocessor\x12%\n" +
-	"\x0eprocessor_name\x187 \x01(\tR\rprocessorName\"M\n" +
+	"\x0eprocessor_name\x187 \x01(\tR\rprocessorName\x12\x10\n" +
+	"\x03tpm\x188 \x01(\bR\x03tpm\"M\n" +
 	"\vNetworkCard\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03own\x18\x02 \x01(\bR\x03own\x12\x18\n" +

@@ -34,10 +34,16 @@ type Options struct {
 	Incoming bool
 }
 
+// Possible reports whether this server can give guests a TPM.
+func Possible() bool {
+	_, err := exec.LookPath(Emulator)
+	return err == nil
+}
+
 // Wrap is a command that begins a keeper and then becomes the hypervisor's command, in the same process.
 // So both have one user and one control group, and outlive the daemon.
 func Wrap(o Options, command []string) ([]string, error) {
-	if _, err := exec.LookPath(Emulator); err != nil {
+	if !Possible() {
 		return nil, errors.New("this server has no TPM for guests: install swtpm, or make the machine with --tpm off")
 	}
 	options, err := json.Marshal(o)

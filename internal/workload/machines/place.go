@@ -15,6 +15,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/hardware"
 	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/record"
 )
@@ -31,7 +32,7 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	d := placement.Demand{
 		Need: placement.NeedOf(m), KVM: m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM,
 		Networks: record.InNetwork(m), LANs: lans(st, m), Outside: outside(st, m),
-		Apart: m.GetSpec().GetApart(), Together: m.GetSpec().GetTogether(),
+		Apart: m.GetSpec().GetApart(), Together: m.GetSpec().GetTogether(), TPM: hardware.TPM(m.GetSpec().GetModel()),
 		Volumes: m.GetSpec().GetVolumeIds(), First: m.GetRun().GetStartOn(), At: at, Held: placement.NeedOf(recorded),
 	}
 	if c := m.GetCopyOf(); c != nil {
@@ -125,6 +126,8 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 		return fmt.Errorf("it has no %s, by which the machine is in its network", record.WayTo(through[missing]))
 	case m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM:
 		return errors.New("the machine runs on KVM, which that server can't give")
+	case hardware.TPM(m.GetSpec().GetModel()) && !s.GetTpm():
+		return errors.New("the machine has a TPM, which that server can't give: install swtpm there")
 	case processor != nil:
 		return processor
 	case free.GetMemoryBytes() < need.MemoryOn(s):

@@ -165,3 +165,17 @@ func TestReserve(t *testing.T) {
 		t.Errorf("there is room for the loss of one, and not of zone y: %v", r)
 	}
 }
+
+// A machine with a TPM is not lost to a server that could not start it.
+func TestTPMTies(t *testing.T) {
+	f := newFixture("a", "b")
+	m := f.machine("m", "")
+	m.Spec.Model = &argonv1.Model{Profile: "windows-11"}
+	_, err := Place(f.ledger(), m)
+	refused(t, err, "install swtpm")
+	f.Servers.Get("b").Tpm = true
+	if on, err := Place(f.ledger(), m); on != "b" || err != nil {
+		t.Errorf("it is placed on %q, %v", on, err)
+	}
+	refused(t, CanReceive(f.Relink(), m, "a"), "install swtpm")
+}
