@@ -53,7 +53,7 @@ func runCluster(b *testing.B, n int) {
 	defer cancel()
 	settings := &argonv1.Settings{}
 	if n > 1000 { // as docs/operations.md advises
-		settings.Lease = durationpb.New(10 * time.Second)
+		settings.Lease = durationpb.New(*lease)
 	}
 	harness.Binary(b) // not while leases need the processors
 	began := time.Now()

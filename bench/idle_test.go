@@ -56,7 +56,7 @@ func BenchmarkIdle(b *testing.B) {
 const clockTick = 10 * time.Millisecond
 
 // cost is what a server's guard and daemon have used of processors, and what
-// they have in memory: resident, what both share counted twice.
+// they have in memory: resident, with a page that processes share divided among them.
 func cost(b *testing.B, s *devcluster.Server) (cpu time.Duration, memory int64) {
 	b.Helper()
 	for _, part := range []devcluster.Part{devcluster.Guard, devcluster.Daemon} {
@@ -66,7 +66,7 @@ func cost(b *testing.B, s *devcluster.Server) (cpu time.Duration, memory int64) 
 			cpu += cpuTime(b, pid)
 			rollup, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "smaps_rollup"))
 			must(b, err)
-			memory += kilobytes(b, rollup, "Rss:") * 1024
+			memory += kilobytes(b, rollup, "Pss:") * 1024
 		}
 	}
 	return cpu, memory

@@ -24,6 +24,7 @@ var (
 	largest  = flag.Int("largest", 5000, "servers of the largest cluster that BenchmarkScale and BenchmarkCluster make up")
 	level    = flag.Int("level", int(slog.LevelError), "what BenchmarkCluster logs; 0: all but details")
 	steps    = flag.String("steps", "rest,leader,loss,restart,join,real", "what BenchmarkCluster does")
+	lease    = flag.Duration("lease", 10*time.Second, "the lease of BenchmarkCluster's largest cluster")
 	voters   = flag.Int("voters", 1, "voters of BenchmarkCluster")
 	profiles = flag.String("profiles", "", "a directory for CPU profiles of BenchmarkCluster's steps")
 )
@@ -109,6 +110,7 @@ func planLosses(b *testing.B, st *catalog.State, lost int) {
 	}
 	p := controller.NewPlanner()
 	p.Plan(st, catalog.Changes{All: true}, now, alive)
+	runtime.GC() // of making the cluster up
 	for b.Loop() {
 		seen := alive.Observe(after, now)
 		placed := 0
