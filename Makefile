@@ -20,7 +20,7 @@ GUEST_NEEDS := cpio=cpio mkfs.ext4=e2fsprogs sfdisk=fdisk grub-mkimage=grub-comm
 	/usr/lib/grub/i386-pc/boot.img=grub-pc-bin xz=xz-utils
 TEST_NEEDS  := gcc=gcc /usr/include/stdlib.h=libc6-dev nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio \
 	mmdebstrap=mmdebstrap fakeroot=fakeroot losetup=mount bzip2=bzip2 /usr/share/OVMF/OVMF_CODE_4M.fd=ovmf \
-	debugfs=e2fsprogs mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin \
+	virsh=libvirt-clients debugfs=e2fsprogs mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin \
 	xorriso=xorriso mkfs.xfs=xfsprogs mkfs.btrfs=btrfs-progs curl=curl ssh=openssh-client runc=runc busybox=busybox-static \
 	swtpm=swtpm tpm2=tpm2-tools efibootmgr=efibootmgr /usr/lib/memtest86+/memtest86+x64.iso=memtest86+
 CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph=ceph-common rbd=ceph-common
@@ -71,6 +71,10 @@ test: needs-test build $(GUEST) ## unit, simulation and end-to-end tests
 	go test -timeout 10m ./internal/volume/mirror/sim -seeds 2000 -v
 	go test -race -p 2 -timeout 60m $$(go list ./test/... | grep -v /soak)
 	go test -race ./test/soak
+
+.PHONY: test-long
+test-long: needs-test build ## Debian's own installer, and a Debian that is absorbed while its PostgreSQL commits
+	go test -timeout 60m ./test/e2e -run 'TestDebianInstaller|TestOldHost' -long -v
 
 SEEDS ?= 20000
 

@@ -34,7 +34,7 @@ cat >"$root/DEBIAN/control" <<-CONTROL
 	Priority: optional
 	Depends: iproute2
 	Recommends: qemu-system-x86, qemu-utils, runc
-	Suggests: ovmf, swtpm
+	Suggests: grub-common, ovmf, swtpm
 	Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)
 	Description: makes a set of Linux servers one machine
 	 Their disks form one replicated store, and virtual machines run on any server

@@ -74,6 +74,40 @@ func TestCopy(t *testing.T) {
 	}
 }
 
+// What was written past the cache of a disk, as its file systems do, is in the next copy.
+func TestCopyIsNotOfTheCache(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "disk")
+	if err := os.WriteFile(file, make([]byte, BlockSize), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.Command("losetup", "--find", "--show", file).Output()
+	if err != nil {
+		t.Skip("needs a loop device: ", err)
+	}
+	disk := strings.TrimSpace(string(out))
+	defer func() { _ = exec.Command("losetup", "--detach", disk).Run() }()
+	inUse, err := os.Open(disk)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer inUse.Close()
+	h, volume := Host{Shell: []string{"/bin/sh", "-s"}}, make(memory, BlockSize)
+	for pass := range byte(2) {
+		if err := os.WriteFile(file, bytes.Repeat([]byte{pass}, BlockSize), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := h.Copy(t.Context(), disk, About{Size: BlockSize, sum: "md5sum"}, volume, quiet); err != nil || volume[0] != pass {
+			t.Errorf("copy %d has %d: %v", pass, volume[0], err)
+		}
+	}
+}
+
+func TestScriptsSuitOldShells(t *testing.T) {
+	if all := prelude + bourne(look) + bourne(sums) + blocks; strings.Contains(all, "$(") {
+		t.Errorf("there is a $( in:\n%s", all)
+	}
+}
+
 // Systems without blockdev are asked by reading.
 func TestLook(t *testing.T) {
 	disk := filepath.Join(t.TempDir(), "disk")

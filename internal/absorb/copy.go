@@ -21,12 +21,16 @@ type Target interface {
 type Pass struct {
 	// Copied are the bytes that differed, Size is all of the disk.
 	Copied, Size int64
-	// Took is how long it took. A host that stands still for the last copy does so for about that long.
-	Took time.Duration
+	// Compared is how long it took to find them. The last copy takes at least that long.
+	Compared time.Duration
 }
 
-// sums prints one line for each block from the beginning on.
+// sums prints one line for each block from the beginning on. Linux keeps what was read of a disk for as
+// long as a partition is mounted, and file systems write past that: the copy before would be read again.
 const sums = `D=%s
+if [ -b "$D" ] && [ $(uname) = Linux ]; then
+	blockdev --flushbufs "$D" || echo 1 >/proc/sys/vm/drop_caches || exit 1
+fi
 n=0
 while [ $n -lt %d ]; do
 	dd if="$D" bs=%d skip=$n count=1 2>/dev/null | %s || exit 1
@@ -52,7 +56,7 @@ func (h Host) Copy(ctx context.Context, disk string, about About, to Target, pro
 	if err != nil {
 		return Pass{}, fmt.Errorf("compare %s: %w", disk, err)
 	}
-	p := Pass{Size: about.Size}
+	p := Pass{Size: about.Size, Compared: time.Since(began)}
 	for _, n := range differ {
 		p.Copied += about.length(n)
 	}
@@ -62,7 +66,6 @@ func (h Host) Copy(ctx context.Context, disk string, about About, to Target, pro
 	if err := to.Flush(); err != nil {
 		return Pass{}, fmt.Errorf("copy %s: flush the volume: %w", disk, err)
 	}
-	p.Took = time.Since(began)
 	return p, nil
 }
 
@@ -75,7 +78,7 @@ var errSilent = errors.New("the host has ceased to answer: begin again, what was
 // compare returns the blocks that differ.
 func (h Host) compare(ctx context.Context, disk string, about About, with io.ReaderAt, progress func(string, int64, int64)) (differ []int64, err error) {
 	count := (about.Size + BlockSize - 1) / BlockSize
-	err = h.run(ctx, fmt.Sprintf(sums, quote(disk), count, BlockSize, about.sum), func(out io.Reader) error {
+	err = h.run(ctx, fmt.Sprintf(bourne(sums), quote(disk), count, BlockSize, about.sum), func(out io.Reader) error {
 		lines, own := bufio.NewScanner(out), make([]byte, BlockSize)
 		for n := range count {
 			if !lines.Scan() {

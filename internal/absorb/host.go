@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
+	"path"
 	"regexp"
 	"strconv"
 	"strings"
@@ -34,7 +35,8 @@ const BlockSize = 4 << 20
 type About struct {
 	System string // as uname has it
 	Size   int64  // of the disk, in bytes
-	MACs   []string
+	Cards  []Card
+	UEFI   bool // it is a Linux that was started so
 	sum    checksum
 }
 
@@ -51,28 +53,31 @@ echo "system $(uname -sr)"
 for t in md5sum 'openssl md5' 'digest -a md5' md5 cksum; do
 	s=$(echo argon | $t 2>/dev/null) && [ -n "$s" ] && { echo "sum $t"; break; }
 done
-has() { [ "$(dd if="$D" bs=1048576 skip="$1" count=1 2>/dev/null | wc -c)" -gt 0 ]; }
+has() { n=$(dd if="$D" bs=1048576 skip="$1" count=1 2>/dev/null | wc -c); [ $n -gt 0 ]; }
 size=$(blockdev --getsize64 "$D" 2>/dev/null)
 if [ -z "$size" ] && [ -f "$D" ]; then size=$(wc -c <"$D"); fi
 if [ -z "$size" ]; then
 	low=0 high=1
 	while has $high; do low=$high; high=$(expr $high \* 2); done
 	while [ "$(expr $high - $low)" -gt 1 ]; do
-		middle=$(expr \( $low + $high \) / 2)
+		middle=$(expr $low + $high); middle=$(expr $middle / 2)
 		if has $middle; then low=$middle; else high=$middle; fi
 	done
-	size=$(expr $low \* 1048576 + $(dd if="$D" bs=1048576 skip=$low count=1 2>/dev/null | wc -c))
+	rest=$(dd if="$D" bs=1048576 skip=$low count=1 2>/dev/null | wc -c)
+	size="$rest $low"
 fi
 echo "size $size"
-(ip link || ifconfig -a) 2>/dev/null
+[ -d /sys/firmware/efi ] && echo uefi
+for d in /sys/class/net/*; do [ -d "$d/device" ] && echo "device $d"; done
+(ip addr || ifconfig -a) 2>/dev/null
+exit 0
 `
-
-var mac = regexp.MustCompile(`(?i)\b(?:ether|hwaddr|address:?)\s+((?:[0-9a-f]{1,2}:){5}[0-9a-f]{1,2})\b`)
 
 // Look asks about a disk.
 func (h Host) Look(ctx context.Context, disk string) (About, error) {
 	var about About
-	err := h.run(ctx, fmt.Sprintf(look, quote(disk)), func(out io.Reader) error {
+	err := h.run(ctx, fmt.Sprintf(bourne(look), quote(disk)), func(out io.Reader) error {
+		var interfaces, devices []string
 		lines := bufio.NewScanner(out)
 		for lines.Scan() {
 			word, rest, _ := strings.Cut(strings.TrimSpace(lines.Text()), " ")
@@ -82,13 +87,18 @@ func (h Host) Look(ctx context.Context, disk string) (About, error) {
 			case "sum":
 				about.sum = checksum(rest)
 			case "size":
-				about.Size, _ = strconv.ParseInt(strings.TrimSpace(rest), 10, 64)
+				var mib int64 // apart from the bytes: an old expr has 32 bits
+				_, _ = fmt.Sscan(rest, &about.Size, &mib)
+				about.Size += mib << 20
+			case "uefi":
+				about.UEFI = true
+			case "device":
+				devices = append(devices, path.Base(rest))
 			default:
-				if found := mac.FindStringSubmatch(lines.Text()); found != nil && !strings.HasPrefix(found[1], "00:00:00:00") {
-					about.MACs = append(about.MACs, whole(found[1]))
-				}
+				interfaces = append(interfaces, lines.Text())
 			}
 		}
+		about.Cards = readCards(interfaces, devices)
 		return lines.Err()
 	})
 	switch {
@@ -100,15 +110,6 @@ func (h Host) Look(ctx context.Context, disk string) (About, error) {
 		return about, fmt.Errorf("%s seems to be empty", disk)
 	}
 	return about, nil
-}
-
-// whole writes a hardware address with two digits each, which some systems leave out.
-func whole(mac string) string {
-	parts := strings.Split(strings.ToLower(mac), ":")
-	for i, p := range parts {
-		parts[i] = strings.Repeat("0", 2-len(p)) + p
-	}
-	return strings.Join(parts, ":")
 }
 
 // Do runs a command on the host, such as one that stops what writes there.
@@ -147,6 +148,12 @@ func (h Host) run(ctx context.Context, script string, read func(io.Reader) error
 	}
 	return err
 }
+
+var substitution = regexp.MustCompile(`\$\(([^()]*)\)`)
+
+// bourne writes a script's $(command) with backquotes, which a raw string can't hold. The sh of Solaris 10
+// and of SCO knows only those.
+func bourne(script string) string { return substitution.ReplaceAllString(script, "`$1`") }
 
 // quote makes one word of a text for a shell.
 func quote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }

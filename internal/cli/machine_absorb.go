@@ -1,10 +1,10 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"strings"
 	"time"
 
@@ -14,6 +14,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/absorb"
+	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/bootcheck"
+	"github.com/argon-cluster/argon/internal/hardware"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 )
 
@@ -36,60 +39,126 @@ func (f *absorbFlags) add(cmd *cobra.Command) {
 	flags.StringVar(&f.stop, "stop", "", "before the last copy, run this `COMMAND` there, so that nothing writes any more")
 }
 
-// shell runs sh on the host.
-func (f *absorbFlags) shell() []string {
+// reach is the host, with how sh is run there.
+func (f *absorbFlags) reach() absorb.Host {
 	words := append(strings.Fields(f.command), f.host)
 	if f.sudo {
 		words = append(words, "sudo")
 	}
-	return append(words, "sh", "-s")
+	return absorb.Host{Shell: append(words, "sh", "-s")}
 }
 
-// taken is a disk of the host with the volume that becomes the same.
+// taken is a disk of the host with the volume that becomes the same, which is attached here at uri.
 type taken struct {
-	disk, volume string
-	about        absorb.About
+	disk, volume, uri string
+	about             absorb.About
 }
 
 // absorb copies what has changed since the last copy, and makes the machine after the last one.
 func (a *app) absorb(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, f *absorbFlags) (*argonv1.MachineView, error) {
-	host := absorb.Host{Shell: f.shell()}
-	var all []taken
+	if _, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: req.GetName()}); err == nil {
+		return nil, fmt.Errorf("machine import: there is a machine %s already: choose another name", req.GetName())
+	}
+	attached, detach := context.WithCancel(ctx)
+	defer detach()
+	all, err := takeDisks(attached, c, req, f)
+	if err != nil {
+		return nil, err
+	}
+	s, about := req.GetSpec(), all[0].about
+	s.Model.Profile = cmp.Or(s.GetModel().GetProfile(), about.Profile(all[0].disk))
+	if about.UEFI {
+		s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_UEFI)
+	}
+	if err := a.keepCards(ctx, c, s, about.Cards); err != nil {
+		return nil, err
+	}
+	if err := a.copyHost(ctx, f, all); err != nil {
+		return nil, fmt.Errorf("machine import: host %s: %w", f.host, err)
+	}
+	var uris []string
+	for _, one := range all {
+		s.VolumeIds, uris = append(s.VolumeIds, one.volume), append(uris, one.uri)
+	}
+	a.warn(bootcheck.Check(ctx, req.GetName(), hardware.Bus(s.GetModel()), uris))
+	detach()
+	if err := awaitDetached(ctx, c, s.GetVolumeIds()); err != nil || !f.last {
+		return nil, err
+	}
+	req.Replicas = 0 // its volumes have theirs
+	res, err := client.Call(ctx, c.Machines.CreateMachine, req)
+	return res.GetMachine(), err
+}
+
+// takeDisks looks at the host's disks, and has their volumes attached until ctx ends.
+func takeDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, f *absorbFlags) (all []taken, err error) {
 	for i, disk := range f.disks {
-		about, err := host.Look(ctx, disk)
-		if err != nil {
-			return nil, fmt.Errorf("machine import: host %s: %w", f.host, err)
-		}
-		one := taken{disk, req.GetName(), about}
+		one := taken{disk: disk, volume: req.GetName()}
 		if i > 0 {
 			one.volume = fmt.Sprintf("%s-%d", req.GetName(), i+1)
+		}
+		if one.about, err = f.reach().Look(ctx, disk); err != nil {
+			return nil, fmt.Errorf("machine import: host %s: %w", f.host, err)
 		}
 		if err := volumeFor(ctx, c, one, req.GetReplicas()); err != nil {
 			return nil, err
 		}
+		if err := awaitDetached(ctx, c, []string{one.volume}); err != nil {
+			return nil, err
+		}
+		stream, err := c.Volumes.ConnectVolume(ctx, connect.NewRequest(&argonv1.ConnectVolumeRequest{Name: one.volume}))
+		if err != nil {
+			return nil, err
+		}
+		if !stream.Receive() {
+			return nil, cmp.Or(stream.Err(), fmt.Errorf("machine import: volume %s can't be attached", one.volume))
+		}
+		one.uri = stream.Msg().GetUri()
+		context.AfterFunc(ctx, func() { _ = stream.Close() })
 		all = append(all, one)
 	}
-	stopped := time.Now()
-	if f.last && f.stop != "" {
-		if err := host.Do(ctx, f.stop); err != nil {
-			return nil, fmt.Errorf("machine import: %w", err)
+	return all, nil
+}
+
+// awaitDetached gives a server some time to let go of volumes. If it does not, the next call says so.
+func awaitDetached(ctx context.Context, c *client.Client, volumes []string) error {
+	for end := time.Now().Add(30 * time.Second); len(volumes) > 0 && time.Now().Before(end); {
+		res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: volumes[0]})
+		if err != nil {
+			return err
+		}
+		if res.GetVolume().GetVolume().GetAttachment() == nil {
+			volumes = volumes[1:]
+		} else if err := backoff.Sleep(ctx, 50*time.Millisecond); err != nil {
+			return err
 		}
 	}
-	var took time.Duration
-	for _, one := range all {
-		p, err := a.absorbDisk(ctx, c, host, one)
-		if err != nil {
-			return nil, fmt.Errorf("machine import: host %s: %w", f.host, err)
+	return nil
+}
+
+// copyHost copies all disks once, and says how long the host has stood still, or will have to.
+func (a *app) copyHost(ctx context.Context, f *absorbFlags, all []taken) error {
+	began := time.Now()
+	if f.last && f.stop != "" {
+		if err := f.reach().Do(ctx, f.stop); err != nil {
+			return err
 		}
-		took += p.Took
+	}
+	var compared time.Duration
+	for _, one := range all {
+		p, err := a.copyDisk(ctx, f.reach(), one)
+		if err != nil {
+			return err
+		}
+		compared += p.Compared
 		fmt.Fprintf(a.err, "%s: %s of %s had changed\n", one.disk, formatBytes(uint64(p.Copied)), formatBytes(uint64(p.Size)))
 	}
-	if !f.last {
-		fmt.Fprintf(a.err, "copied in %s; begin again to copy what changes from now on. With --last the host has to\nstand still for about as long, and machine %s is made.\n", took.Round(time.Second), req.GetName())
-		return nil, nil
+	if took := time.Since(began).Round(time.Second); f.last {
+		fmt.Fprintf(a.err, "the host has stood still for %s: leave it off\n", took)
+	} else {
+		fmt.Fprintf(a.err, "copied in %s; run this again to copy what changes from now on.\nWith --last the host stands still for %s to %[1]s, and the machine is made.\n", took, compared.Round(time.Second))
 	}
-	fmt.Fprintf(a.err, "the host has stood still for %s: leave it off\n", time.Since(stopped).Round(time.Second))
-	return absorbed(ctx, c, req, all)
+	return nil
 }
 
 // absorbedLabel marks a volume that a host is copied to, with its name: no other one is written to.
@@ -115,27 +184,8 @@ func volumeFor(ctx context.Context, c *client.Client, one taken, replicas uint32
 	return nil
 }
 
-// absorbDisk copies to a volume that is attached here meanwhile.
-func (a *app) absorbDisk(ctx context.Context, c *client.Client, host absorb.Host, one taken) (absorb.Pass, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := c.Volumes.ConnectVolume(ctx, connect.NewRequest(&argonv1.ConnectVolumeRequest{Name: one.volume}))
-	if err != nil {
-		return absorb.Pass{}, err
-	}
-	defer stream.Close()
-	var uri *url.URL
-	for uri == nil && stream.Receive() {
-		if text := stream.Msg().GetUri(); text != "" {
-			if uri, err = url.Parse(text); err != nil {
-				return absorb.Pass{}, err
-			}
-		}
-	}
-	if uri == nil {
-		return absorb.Pass{}, errors.Join(fmt.Errorf("volume %s can't be attached", one.volume), stream.Err())
-	}
-	volume, err := nbdclient.Dial(ctx, uri.Query().Get("socket"), nbdclient.Options{Export: strings.TrimPrefix(uri.Path, "/")})
+func (a *app) copyDisk(ctx context.Context, host absorb.Host, one taken) (absorb.Pass, error) {
+	volume, err := nbdclient.DialURI(ctx, one.uri)
 	if err != nil {
 		return absorb.Pass{}, fmt.Errorf("reach volume %s: run this on the server that is asked: %w", one.volume, err)
 	}
@@ -143,27 +193,4 @@ func (a *app) absorbDisk(ctx context.Context, c *client.Client, host absorb.Host
 	p, err := host.Copy(ctx, one.disk, one.about, volume, func(what string, done, total int64) { bar.show(what+" "+one.disk, uint64(done), uint64(total)) })
 	bar.finish()
 	return p, errors.Join(err, volume.Close())
-}
-
-// absorbed makes the machine, stopped, with the first card that the host has.
-func absorbed(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, all []taken) (*argonv1.MachineView, error) {
-	for _, one := range all {
-		req.Spec.VolumeIds = append(req.Spec.VolumeIds, one.volume)
-	}
-	if macs := all[0].about.MACs; len(macs) > 0 && len(req.GetSpec().GetNetworks()) == 0 {
-		card := &argonv1.NetworkInterface{Mac: macs[0]}
-		usual, err := client.Call(ctx, c.Networks.GetNetwork, &argonv1.GetNetworkRequest{Name: "default"})
-		if err == nil {
-			card.NetworkId = usual.GetNetwork().GetNetwork().GetMeta().GetName()
-		} else if connect.CodeOf(err) != connect.CodeNotFound {
-			return nil, err
-		}
-		req.Spec.Networks = []*argonv1.NetworkInterface{card}
-	}
-	if m := req.GetSpec().GetModel(); m.GetProfile() == "" {
-		req.Spec.Model.Profile = all[0].about.Profile(all[0].disk)
-	}
-	req.Replicas = 0 // its volumes have theirs
-	res, err := client.Call(ctx, c.Machines.CreateMachine, req)
-	return res.GetMachine(), err
 }

@@ -107,13 +107,11 @@ func (c *createFlags) addAny(a *app, cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.Uint32Var(&c.req.Replicas, "replicas", 2, "how many servers keep a copy of that disk: 1, 2 or 3")
 	addPublish(cmd, &c.ports)
-	flags.StringArrayVar(&c.networks, "network", nil, "be in this network, with an address of its own, `NAME[,ip=IP][,mac=MAC]`; repeated (default: the one called default, if there is one)")
-	cmd.MarkFlagsMutuallyExclusive("network", "networks")
+	a.addNetworks(cmd, &c.networks)
 	addNewLabels(cmd, &c.req.Labels)
 	flags.StringVar(&c.req.On, "on", "", "start it on this server first (default: the cluster chooses)")
 	a.completeFlag(cmd, "on", serverNames)
 	flags.BoolVar(&c.req.Stopped, "stopped", false, "do not start it")
-	a.completeFlag(cmd, "network", networkNames)
 }
 
 // request reads the flags. An image's hints count where the user said nothing.

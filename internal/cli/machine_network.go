@@ -85,3 +85,10 @@ func (a *app) machineNetworkListCommand() *cobra.Command {
 	})
 	return cmd
 }
+
+// addNetworks gives a command that makes a machine the flag for its networks.
+func (a *app) addNetworks(cmd *cobra.Command, networks *[]string) {
+	cmd.Flags().StringArrayVar(networks, "network", nil, "be in this network, with an address of its own, `NAME[,ip=IP][,mac=MAC]`; repeated (default: the one called default, if there is one)")
+	cmd.MarkFlagsMutuallyExclusive("network", "networks")
+	a.completeFlag(cmd, "network", networkNames)
+}

@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -13,21 +15,25 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/foreign"
 )
 
 func (a *app) machineImportCommand() *cobra.Command {
 	req := &argonv1.CreateMachineRequest{}
 	spec := usualSpec()
 	var format string
-	var ports []string
+	var ports, networks []string
 	var running absorbFlags
 	cmd := &cobra.Command{
 		Use:   "import NAME FILE...",
 		Short: "Make a machine of the disks of another, or of a host",
 		Long: `Makes a machine of the disks of one that ran elsewhere, and leaves it stopped.
-The files are its disks, the first one boots; or an OVA, with all of them. Each
-may be in any format that images may be (see "argon image import"). What an OVA
-says of processors, memory, firmware and network cards is the default.
+The files are its disks, the first one boots; or an OVA, a backup of Proxmox VE
+or an export of Incus; or libvirt's XML or an OVF, with its disks. What they say
+of processors, memory, firmware, hardware and network cards is the default.
+
+A disk may be in any format that images may be (see "argon image import"), or a
+VHD. Give its backing files, parents and pieces, too: no other file is read.
 
 With --ssh the disks are those of a host that runs. It needs sh, dd and a
 program for checksums, and nothing is installed there. Copy as often as you
@@ -35,7 +41,8 @@ like: each time only what has changed is sent. The last copy is made while
 nothing writes there any more; then the machine takes the host's place.`,
 		Example: `  argon machine import web web.ova
   argon machine import db root.vmdk data.vdi --memory 8GiB --cpus 4
-  argon machine import web web.ova --publish 2222:22
+  argon machine import web web.xml web.qcow2 base.qcow2 --publish 2222:22
+  argon machine import shop vzdump-qemu-100.vma.zst --network office
   argon machine start web
   argon machine import old --ssh root@old --disk /dev/sda
   argon machine import old --ssh root@old --last --stop /root/quiet.sh`,
@@ -56,6 +63,7 @@ nothing writes there any more; then the machine takes the host's place.`,
 	flags.Uint32Var(&req.Replicas, "replicas", 2, "how many servers keep a copy of each disk: 1, 2 or 3")
 	spec.add(cmd)
 	addPublish(cmd, &ports)
+	a.addNetworks(cmd, &networks)
 	running.add(cmd)
 	completeWords(cmd, "format", imageFormats...)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
@@ -64,6 +72,11 @@ nothing writes there any more; then the machine takes the host's place.`,
 		}
 		if req.Spec.Ports, err = parsePorts(ports); err != nil {
 			return usage(cmd, "%v", err)
+		}
+		if len(networks) > 0 {
+			if req.Spec.Networks, err = parseInterfaces(networks); err != nil {
+				return usage(cmd, "%v", err)
+			}
 		}
 		return cmp.Or(checkImageFormat(cmd, format), checkReplicas(cmd, req.GetReplicas()))
 	}
@@ -76,12 +89,7 @@ nothing writes there any more; then the machine takes the host's place.`,
 			}
 			return a.printMachine(*f, made)
 		}
-		disks, err := a.openSources(args[1:])
-		if err != nil {
-			return fmt.Errorf("machine import: %w", err)
-		}
-		defer closeSources(disks)
-		res, err := a.importMachine(ctx, c, req, format, disks)
+		res, err := a.importFiles(ctx, c, req, format, args[1:])
 		if err != nil {
 			return err
 		}
@@ -93,7 +101,7 @@ nothing writes there any more; then the machine takes the host's place.`,
 
 type machineImport = importStream[argonv1.ImportMachineRequest, argonv1.ImportMachineResponse]
 
-func (a *app) importMachine(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, format string, disks []*source) (*argonv1.ImportMachineResponse, error) {
+func (a *app) importMachine(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, disks []foreign.Upload) (*argonv1.ImportMachineResponse, error) {
 	bar := &phaseBar{app: a}
 	defer bar.finish()
 	send := func(stream machineImport) error {
@@ -101,7 +109,7 @@ func (a *app) importMachine(ctx context.Context, c *client.Client, req *argonv1.
 			return err
 		}
 		for _, disk := range disks {
-			if err := sendFile(stream, format, disk); err != nil {
+			if err := sendFile(stream, disk); err != nil {
 				return err
 			}
 		}
@@ -116,16 +124,31 @@ func (a *app) importMachine(ctx context.Context, c *client.Client, req *argonv1.
 	})
 }
 
-func sendFile(stream machineImport, format string, data *source) error {
+func sendFile(stream machineImport, file foreign.Upload) error {
 	err := stream.Send(&argonv1.ImportMachineRequest{Part: &argonv1.ImportMachineRequest_File_{File: &argonv1.ImportMachineRequest_File{
-		Format: format, SizeBytes: data.size, Name: data.name,
+		Format: string(file.Format), SizeBytes: uint64(file.Size), Name: file.Name,
 	}}})
 	if err != nil {
 		return err
 	}
-	return sendData(data, func(piece []byte) error {
-		return stream.Send(&argonv1.ImportMachineRequest{Part: &argonv1.ImportMachineRequest_Data{Data: piece}})
-	})
+	out := bufio.NewWriterSize(importWriter{stream}, importChunk)
+	if err := file.Write(out); err != nil {
+		return err
+	}
+	return out.Flush()
+}
+
+// importWriter sends what is written as a file's data.
+type importWriter struct{ stream machineImport }
+
+func (w importWriter) Write(p []byte) (n int, err error) {
+	for piece := range slices.Chunk(p, importChunk) {
+		if err := w.stream.Send(&argonv1.ImportMachineRequest{Part: &argonv1.ImportMachineRequest_Data{Data: piece}}); err != nil {
+			return n, err
+		}
+		n += len(piece)
+	}
+	return n, nil
 }
 
 func (a *app) machineExportCommand() *cobra.Command {

@@ -29,6 +29,9 @@ func Plain(m *argonv1.Model) bool { return Of(m).GetDiskBus() != virtio }
 // SecureBoot reports whether a guest has that.
 func SecureBoot(m *argonv1.Model) bool { return Of(m).GetSecureBoot() == secure }
 
+// Bus is the word for what a guest's disks are on.
+func Bus(m *argonv1.Model) string { return record.Word(Of(m).GetDiskBus()) }
+
 // TPM reports whether a guest has one.
 func TPM(m *argonv1.Model) bool { return m != nil && Of(m).GetTpm() == tpm }
 
@@ -51,7 +54,7 @@ func Stores(s *argonv1.MachineSpec) (list []argonv1.Medium) {
 func Disk(s *argonv1.MachineSpec, is argonv1.Medium) hypervisor.Bus {
 	switch {
 	case is == argonv1.Medium_MEDIUM_UNSPECIFIED:
-		return hypervisor.Bus(unless(record.Word(Of(s.GetModel()).GetDiskBus()), "virtio"))
+		return hypervisor.Bus(unless(Bus(s.GetModel()), "virtio"))
 	case is == argonv1.Medium_MEDIUM_CD:
 		return hypervisor.CDDrive
 	case is == argonv1.Medium_MEDIUM_FLOPPY:

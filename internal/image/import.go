@@ -15,6 +15,8 @@ import (
 	"strings"
 
 	"github.com/dustin/go-humanize"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // Request says what to import. Exactly one of Data and URL is given.
@@ -125,6 +127,9 @@ type Given struct {
 	// cards; empty where one is not said.
 	Hints Hints
 	MACs  []string
+	// Model is the hardware that is nearest to that of an OVA's machine, or nil; Notes say what differs.
+	Model *argonv1.Model
+	Notes []string
 
 	store *Store
 	file  *os.File
@@ -245,6 +250,7 @@ func (s *Store) take(ctx context.Context, g *Given, r Request, progress func(Pro
 		return err
 	}
 	g.disks, g.Hints, g.MACs = held.disks, held.hints, held.macs
+	g.Model, g.Notes = held.model, held.notes
 	return nil
 }
 

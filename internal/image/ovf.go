@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -22,6 +23,9 @@ type described struct {
 	hints Hints
 	// macs are the addresses of its network cards, where they are said.
 	macs []string
+	// model is the hardware that is nearest to its machine's; notes say what differs.
+	model *argonv1.Model
+	notes []string
 }
 
 // envelope is what is read of an OVF description. Names of other namespaces
@@ -44,7 +48,10 @@ type envelope struct {
 				Key   string `xml:"key,attr"`
 				Value string `xml:"value,attr"`
 			} `xml:"Config"`
+			// Model is Argon's own, as JSON.
+			Model string `xml:"urn:argon:ovf Model"`
 		} `xml:"VirtualHardwareSection"`
+		VirtualBox virtualBoxHardware `xml:"Machine>Hardware"`
 	} `xml:"VirtualSystem"`
 }
 
@@ -58,6 +65,7 @@ type ovfDisk struct {
 type ovfItem struct {
 	ID       string `xml:"InstanceID"`
 	Type     int    `xml:"ResourceType"`
+	SubType  string `xml:"ResourceSubType"`
 	Quantity string `xml:"VirtualQuantity"`
 	Units    string `xml:"AllocationUnits"`
 	Host     string `xml:"HostResource"`
@@ -70,8 +78,11 @@ type ovfItem struct {
 const (
 	ovfCPU      = 3
 	ovfMemory   = 4
+	ovfIDE      = 5
+	ovfSCSI     = 6
 	ovfEthernet = 10
 	ovfDrive    = 17
+	ovfOtherBus = 20
 )
 
 func parseOVF(text []byte, files map[string]section, f io.ReaderAt) (*described, error) {
@@ -105,8 +116,11 @@ func parseOVF(text []byte, files map[string]section, f io.ReaderAt) (*described,
 			d.hints.Firmware = map[string]string{"efi": "uefi", "bios": "bios"}[c.Value]
 		}
 	}
+	e.Systems[0].VirtualBox.addTo(&d)
+	hosts, first := drives(items)
+	d.model, d.notes = ovfModel(hardware.Model, first, items)
 	var err error
-	d.disks, err = ovfDisks(e, drives(items), files, f)
+	d.disks, err = ovfDisks(e, hosts, files, f)
 	return &d, err
 }
 
@@ -126,8 +140,8 @@ func ovfMAC(s string) string {
 
 // drives are what the machine's disks are made of, as its firmware finds them:
 // by the controller's address, then by that on the controller. What says no
-// address stays in the order of the text.
-func drives(items []ovfItem) []string {
+// address stays in the order of the text. first is the controller of the first one.
+func drives(items []ovfItem) (hosts []string, first ovfItem) {
 	type place struct {
 		controller, address int
 		host                string
@@ -164,11 +178,13 @@ func drives(items []ovfItem) []string {
 	slices.SortStableFunc(places, func(a, b place) int {
 		return cmp.Or(cmp.Compare(a.controller, b.controller), cmp.Compare(a.address, b.address))
 	})
-	var hosts []string
+	if len(places) > 0 && places[0].controller >= 0 {
+		first = controllers[places[0].controller]
+	}
 	for _, p := range places {
 		hosts = append(hosts, p.host)
 	}
-	return hosts
+	return hosts, first
 }
 
 // ovfDisks are first those that the machine has, in its order, then those that

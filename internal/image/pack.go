@@ -11,6 +11,10 @@ import (
 	"io"
 	"os"
 	"strings"
+
+	"google.golang.org/protobuf/encoding/protojson"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // Source is a disk that is to be packed.
@@ -24,7 +28,8 @@ type Description struct {
 	Name string
 	Hints
 	// MACs are those of its network cards; of one without, it is empty.
-	MACs []string
+	MACs  []string
+	Model *argonv1.Model
 }
 
 // Packed is a file made of disks: qcow2 of one, or an OVA of all. It needs room
@@ -226,11 +231,14 @@ func writeOVF(about Description, disks []Source, files []packedFile) string {
 		fmt.Sprintf("<rasd:ResourceType>%d</rasd:ResourceType><rasd:VirtualQuantity>%d</rasd:VirtualQuantity>", ovfCPU, about.CPUs))
 	item(2, "memory", "<rasd:AllocationUnits>byte * 2^20</rasd:AllocationUnits>",
 		fmt.Sprintf("<rasd:ResourceType>%d</rasd:ResourceType><rasd:VirtualQuantity>%d</rasd:VirtualQuantity>", ovfMemory, about.MemoryBytes>>20))
-	item(3, "controller", "<rasd:Address>0</rasd:Address>",
-		"<rasd:ResourceSubType>lsilogic</rasd:ResourceSubType><rasd:ResourceType>6</rasd:ResourceType>")
+	kind, subtype, each := ovfController(about.Model)
 	for i := range disks {
-		item(10+i, fmt.Sprintf("disk%d", i+1), fmt.Sprintf("<rasd:AddressOnParent>%d</rasd:AddressOnParent>", i),
-			fmt.Sprintf("<rasd:HostResource>ovf:/disk/vmdisk%d</rasd:HostResource><rasd:Parent>3</rasd:Parent><rasd:ResourceType>%d</rasd:ResourceType>", i+1, ovfDrive))
+		if i%each == 0 {
+			item(3+i/each, "controller", fmt.Sprintf("<rasd:Address>%d</rasd:Address>", i/each),
+				fmt.Sprintf("<rasd:ResourceSubType>%s</rasd:ResourceSubType><rasd:ResourceType>%d</rasd:ResourceType>", subtype, kind))
+		}
+		item(10+i, fmt.Sprintf("disk%d", i+1), fmt.Sprintf("<rasd:AddressOnParent>%d</rasd:AddressOnParent>", i%each),
+			fmt.Sprintf("<rasd:HostResource>ovf:/disk/vmdisk%d</rasd:HostResource><rasd:Parent>%d</rasd:Parent><rasd:ResourceType>%d</rasd:ResourceType>", i+1, 3+i/each, ovfDrive))
 	}
 	for i, mac := range about.MACs {
 		address := ""
@@ -238,11 +246,13 @@ func writeOVF(about Description, disks []Source, files []packedFile) string {
 			address = "<rasd:Address>" + mac + "</rasd:Address>"
 		}
 		item(40+i, fmt.Sprintf("network%d", i+1), address+"<rasd:AutomaticAllocation>true</rasd:AutomaticAllocation><rasd:Connection>network</rasd:Connection>",
-			fmt.Sprintf("<rasd:ResourceSubType>E1000</rasd:ResourceSubType><rasd:ResourceType>%d</rasd:ResourceType>", ovfEthernet))
+			fmt.Sprintf("<rasd:ResourceSubType>%s</rasd:ResourceSubType><rasd:ResourceType>%d</rasd:ResourceType>", ovfCard(about.Model), ovfEthernet))
 	}
 	if about.Firmware == "uefi" {
 		b.WriteString("      <vmw:Config ovf:required=\"false\" vmw:key=\"firmware\" vmw:value=\"efi\"/>\n")
 	}
+	model, _ := protojson.Marshal(about.Model) // it has come from the catalog
+	fmt.Fprintf(&b, "      <argon:Model xmlns:argon=\"urn:argon:ovf\" ovf:required=\"false\">%s</argon:Model>\n", escapeXML(string(model)))
 	b.WriteString("    </VirtualHardwareSection>\n  </VirtualSystem>\n</Envelope>\n")
 	return b.String()
 }

@@ -48,6 +48,15 @@ func (w *sparseWriter) Write(p []byte) (int, error) {
 // finish gives the file its length, which a hole at its end does not.
 func (w *sparseWriter) finish() error { return w.f.Truncate(w.off) }
 
+// WriteSparse copies a raw disk into an empty file, with holes for its zeros.
+func WriteSparse(ctx context.Context, to *os.File, from io.Reader) error {
+	out := &sparseWriter{f: to}
+	if _, err := copyWith(ctx, out, from, MaxSize); err != nil {
+		return err
+	}
+	return out.finish()
+}
+
 // eachExtent calls do for the parts of the file that are not holes, in order.
 func eachExtent(f *os.File, size int64, do func(off, n int64) error) error {
 	for off := int64(0); off < size; {

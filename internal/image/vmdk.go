@@ -58,16 +58,26 @@ func parseVMDK(b []byte) (vmdkHeader, error) {
 
 // checkVMDK finds what would make QEMU open other files of this server, and
 // what is missing at a file's end, which QEMU would take for zeros.
-func checkVMDK(r io.ReaderAt, size int64) (uint64, error) {
+func checkVMDK(r io.ReaderAt, size int64) (uint64, error) { return checkExtent(r, size, true) }
+
+// CheckVMDKPiece refuses a sparse extent that is truncated, or that QEMU would take for a description of
+// other files. It may have a parent, or be one of several. ErrNotImage.
+func CheckVMDKPiece(r io.ReaderAt, size int64) error {
+	_, err := checkExtent(r, size, false)
+	return err
+}
+
+// checkExtent returns the size of its data in bytes. whole: it has to be a disk by itself.
+func checkExtent(r io.ReaderAt, size int64, whole bool) (uint64, error) {
 	b := make([]byte, vmdkSector)
 	if err := readAt(r, b, 0); err != nil {
 		return 0, vmdkCut(err)
 	}
 	h, err := parseVMDK(b)
-	if err != nil {
-		return 0, err
+	if err == nil && whole {
+		err = checkDescription(r, size, h)
 	}
-	if err := checkDescription(r, size, h); err != nil {
+	if err != nil {
 		return 0, err
 	}
 	if h.directory == vmdkAtEnd {

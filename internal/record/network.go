@@ -7,6 +7,11 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
+// DefaultNetwork is the name of the network that machines are in if nothing else is said. A
+// cluster is made with one, where its first server can have networks. Whoever removes it, or
+// makes another of that name, changes what that means.
+const DefaultNetwork = "default"
+
 // Subnets are a network's, which were checked when it was made; a network outside has none
 // where Argon gives no addresses.
 func Subnets(n *argonv1.Network) (list []netip.Prefix) {

@@ -154,7 +154,7 @@ func programNetworks(st *catalog.State, g *argonv1.Program) error {
 		in := st.Networks.Get(n.GetNetworkId())
 		switch {
 		case n.GetNetworkId() == "":
-			return failure(reasonUnsuitable, "%s: its copies have to be in a network: make one with `argon network create %s`", is, defaultNetwork)
+			return failure(reasonUnsuitable, "%s: its copies have to be in a network: make one with `argon network create %s`", is, record.DefaultNetwork)
 		case in == nil:
 			return notFound("network", n.GetNetworkId())
 		case len(record.Subnets(in)) == 0:

@@ -7,14 +7,16 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize/english"
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/bootcheck"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/hardware"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/record"
 )
@@ -115,6 +117,10 @@ func (p *Parts) receiveDisks(ctx context.Context, stream *machineImport, req *ar
 		}
 		applyHints(req, hints(g.Hints))
 		takeCards(p.View.State(), req.GetSpec(), g)
+		req.Spec.Model = hardware.Keep(g.Model, req.GetSpec().GetModel())
+	}
+	if model := req.GetSpec().GetModel(); disks > hardware.Places(model) {
+		return given, invalid("%d disks don't fit on %s: give another --disk-bus", disks, hardware.Bus(model))
 	}
 	if disks == 0 {
 		return given, invalid("give at least one disk")
@@ -122,8 +128,7 @@ func (p *Parts) receiveDisks(ctx context.Context, stream *machineImport, req *ar
 	return given, nil
 }
 
-// takeCards gives a machine the cards of the one that it is made from, as far as nobody has said otherwise. A
-// hardware address that a machine here has is not taken: that may be the one that was exported.
+// takeCards gives a machine the cards of the one that it is made from, as far as nobody has said otherwise.
 func takeCards(st *catalog.State, s *argonv1.MachineSpec, g *image.Given) {
 	if n := max(len(g.MACs), int(hints(g.Hints).GetNetworks())); len(s.GetNetworks()) == 0 && n > 0 {
 		s.Networks = usualInterfaces(st, min(n, maxNetworks))
@@ -132,9 +137,7 @@ func takeCards(st *catalog.State, s *argonv1.MachineSpec, g *image.Given) {
 		return
 	}
 	for i, mac := range g.MACs[:min(len(g.MACs), len(s.GetNetworks()))] {
-		if freeMACs(st, "", []*argonv1.NetworkInterface{{Mac: strings.ToLower(mac)}}) == nil {
-			s.Networks[i].Mac = mac
-		}
+		s.Networks[i].Mac = mac
 	}
 }
 
@@ -186,21 +189,30 @@ func (r *filesReader) Read(p []byte) (int, error) {
 
 // machineOf makes the volumes, fills them, and makes the machine.
 func (p *Parts) machineOf(ctx context.Context, s machineService, req *argonv1.CreateMachineRequest, given []*image.Given, say func(image.Progress)) (*argonv1.MachineView, []string, error) {
-	var taken []string
-	if st, err := p.fresh(ctx); err != nil {
+	st, err := p.fresh(ctx)
+	if err != nil {
 		return nil, nil, err
-	} else {
-		taken = leaveTakenMACs(st, req.GetSpec().GetNetworks())
+	}
+	warnings := leaveTakenMACs(st, req.GetSpec().GetNetworks())
+	if m := req.GetSpec().GetModel(); proto.Equal(m, given[0].Model) {
+		warnings = append(warnings, given[0].Notes...)
 	}
 	names, err := p.makeVolumes(ctx, req, given)
 	if err == nil {
-		err = p.fillVolumes(ctx, names, given, say)
+		err = p.allAttachedHere(ctx, names, nil, func(ctx context.Context, uris []string) error {
+			if err := fillVolumes(ctx, uris, given, say); err != nil {
+				return err
+			}
+			say(image.Progress{Phase: "checking"})
+			warnings = append(warnings, bootcheck.Check(ctx, req.GetName(), hardware.Bus(req.GetSpec().GetModel()), uris)...)
+			return nil
+		})
 	}
 	if err == nil {
 		req.Spec.VolumeIds, req.Replicas = names, 0
 		var res *connect.Response[argonv1.CreateMachineResponse]
 		if res, err = s.createMachine(ctx, req, true); err == nil {
-			return res.Msg.GetMachine(), append(taken, res.Msg.GetWarnings()...), nil
+			return res.Msg.GetMachine(), append(warnings, res.Msg.GetWarnings()...), nil
 		}
 	}
 	return nil, nil, errors.Join(err, p.dropVolumes(context.WithoutCancel(ctx), names))
@@ -242,22 +254,22 @@ func (p *Parts) makeVolumes(ctx context.Context, req *argonv1.CreateMachineReque
 	return names, err
 }
 
-func (p *Parts) fillVolumes(ctx context.Context, names []string, given []*image.Given, say func(image.Progress)) error {
+func fillVolumes(ctx context.Context, uris []string, given []*image.Given, say func(image.Progress)) error {
+	n := 0
 	for _, g := range given {
 		for i := range g.Disks() {
-			if err := p.fillVolume(ctx, names[0], g, i, say); err != nil {
-				return fmt.Errorf("filling volume %s: %w", names[0], err)
+			if err := g.WriteDisk(ctx, i, uris[n], copying(say)); err != nil {
+				return fmt.Errorf("filling disk %d: %w", n+1, err)
 			}
-			names = names[1:]
+			n++
 		}
 	}
 	return nil
 }
 
-func (p *Parts) fillVolume(ctx context.Context, name string, g *image.Given, i int, say func(image.Progress)) error {
-	return p.attachedHere(ctx, name, func(ctx context.Context, uri string) error {
-		return g.WriteDisk(ctx, i, uri, func(x image.Progress) { say(image.Progress{Phase: "copying", Done: x.Done, Total: x.Total}) })
-	})
+// copying calls a conversion what it is to the user.
+func copying(say func(image.Progress)) func(image.Progress) {
+	return func(x image.Progress) { say(image.Progress{Phase: "copying", Done: x.Done, Total: x.Total}) }
 }
 
 // attachedHere runs do while a volume is attached here. It is told to end when the
@@ -339,12 +351,12 @@ func (s machineService) ExportMachine(ctx context.Context, req *connect.Request[
 	} else if n > 0 {
 		ids = ids[n-1 : n]
 	}
-	var volumes []*argonv1.Volume
+	var volumes []string
 	for _, id := range ids {
 		if st.Volumes.Get(id) == nil {
 			return failure(reasonUnsuitable, "%s: its volume %s is gone", resource{"machine", name}, id)
 		}
-		volumes = append(volumes, st.Volumes.Get(id))
+		volumes = append(volumes, st.Volumes.Get(id).GetMeta().GetName())
 	}
 	macs := []string{""}
 	if n := m.GetSpec().GetNetworks(); len(n) > 0 {
@@ -353,11 +365,15 @@ func (s machineService) ExportMachine(ctx context.Context, req *connect.Request[
 			macs = append(macs, card.GetMac())
 		}
 	}
-	about := image.Description{Name: name, MACs: macs, Hints: image.Hints{
+	about := image.Description{Name: name, MACs: macs, Model: m.GetSpec().GetModel(), Hints: image.Hints{
 		CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()), Firmware: cmp.Or(record.Word(m.GetSpec().GetFirmware()), "bios"),
 	}}
 	var packed *image.Packed
-	err = p.allAttachedHere(ctx, volumes, nil, func(ctx context.Context, disks []image.Source) (err error) {
+	err = p.allAttachedHere(ctx, volumes, nil, func(ctx context.Context, uris []string) (err error) {
+		var disks []image.Source
+		for i, uri := range uris {
+			disks = append(disks, image.Source{URI: uri, Size: int64(st.Volumes.Get(ids[i]).GetSizeBytes())})
+		}
 		packed, err = p.Images.Pack(ctx, image.Format(req.Msg.GetFormat()), about, disks, throttledExport(stream))
 		return err
 	})
@@ -370,13 +386,12 @@ func (s machineService) ExportMachine(ctx context.Context, req *connect.Request[
 }
 
 // allAttachedHere is attachedHere for several.
-func (p *Parts) allAttachedHere(ctx context.Context, volumes []*argonv1.Volume, before []image.Source, do func(context.Context, []image.Source) error) error {
+func (p *Parts) allAttachedHere(ctx context.Context, volumes, before []string, do func(ctx context.Context, uris []string) error) error {
 	if len(volumes) == 0 {
 		return do(ctx, before)
 	}
-	v := volumes[0]
-	return p.attachedHere(ctx, v.GetMeta().GetName(), func(ctx context.Context, uri string) error {
-		return p.allAttachedHere(ctx, volumes[1:], append(before, image.Source{URI: uri, Size: int64(v.GetSizeBytes())}), do)
+	return p.attachedHere(ctx, volumes[0], func(ctx context.Context, uri string) error {
+		return p.allAttachedHere(ctx, volumes[1:], append(before, uri), do)
 	})
 }
 

@@ -1,24 +1,15 @@
 package e2e_test
 
 import (
-	"context"
-	"encoding/pem"
-	"flag"
-	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/jackc/pgx/v5"
-	"golang.org/x/crypto/ssh"
+	"time"
 
 	"github.com/argon-cluster/argon/internal/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
-
-var absorbs = flag.Bool("absorb", false, "TestDebian's machine is absorbed as if it were an old host, too: that takes emulated processors some minutes")
 
 // A host's disk becomes that of a machine. The host is this one, and the disk that of the tiny guest.
 func TestImportOfHost(t *testing.T) {
@@ -45,49 +36,61 @@ func TestImportOfHost(t *testing.T) {
 	counts(c, c.Watch(port, c.Servers()...), 3)
 }
 
-// isAbsorbed: the Debian plays an old host, whose disk is copied while its PostgreSQL commits, and once more
-// when that has stopped. The machine that comes of it has every transaction that was confirmed.
-func (d *debian) isAbsorbed(t *testing.T) {
-	other, db := d.through(), d.db
-	block, err := ssh.MarshalPrivateKey(d.root.secret, "")
-	must(t, err)
-	key := filepath.Join(t.TempDir(), "key")
-	must(t, os.WriteFile(key, pem.EncodeToMemory(block), 0o600))
-	host, port, err := net.SplitHostPort(d.user.address)
-	must(t, err)
-	command := fmt.Sprintf("%sssh -p %s -i %s -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR", d.c.Outside(), port, key)
-	absorb := func(more ...string) {
+// A Debian without drivers for virtual machines plays an old host, in a cluster of its own. Its disk is copied
+// twice while its PostgreSQL commits, and once more when that has stopped. The machine that comes of it has its
+// hardware address and every transaction that was confirmed, also after it has moved and lost its server.
+func TestOldHost(t *testing.T) {
+	takesLong(t)
+	t.Parallel()
+	const mac = "00:25:90:12:34:56"
+	image, key := harness.OldDebianImage(t)
+	rack := harness.Up(t, devcluster.Options{Servers: 1})
+	old := rack.S(1)
+	rack.Argon(old, "machine", "import", "old", image, "--replicas", "1", "--hardware", "legacy", "--memory", "2GiB",
+		"--network", "user,mac="+mac, "--publish", "2222:22", "--publish", "5432:5432")
+	rack.Argon(old, "machine", "start", "old")
+	db := &database{t: t, c: rack, url: databaseAt(old)}
+	db.prepare()
+
+	c := harness.Up(t, devcluster.Options{Servers: 3})
+	s := c.S(1)
+	ssh := "ssh -p 2222 -i " + key + " -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR"
+	absorb := func(more ...string) string {
 		t.Helper()
-		args := append([]string{"machine", "import", "new", "--ssh", "root@" + host, "--ssh-command", command, "--disk", "/dev/vda", "--replicas", "1"}, more...)
-		cmd := other.Command(t.Context(), args...)
-		said, err := cmd.CombinedOutput()
-		if err != nil {
-			t.Fatalf("%v: %s", err, said)
-		}
-		t.Logf("%s", strings.TrimSpace(string(said)))
+		said, err := s.Command(t.Context(), append([]string{"machine", "import", "new", "--ssh", "root@" + old.Address, "--ssh-command", ssh}, more...)...).CombinedOutput()
+		t.Logf("%s", said)
+		must(t, err)
+		return string(said)
 	}
 	stop := db.write()
+	if said := absorb("--hardware", "virtio"); !strings.Contains(said, "driver for disks on virtio") || !strings.Contains(said, "--hardware legacy") {
+		t.Error("it is not said that it won't boot, and what to do")
+	}
 	before := db.confirmed.Load()
-	absorb()
-	if db.confirmed.Load() == before {
+	if absorb("--hardware", "legacy"); db.confirmed.Load() == before {
 		t.Error("nothing was committed while the disk was copied")
 	}
+	absorb("--hardware", "legacy", "--last", "--stop", "systemctl stop 'postgresql*' && sync && echo u >/proc/sysrq-trigger && sleep 1", "--publish", "5432:5432")
 	stop()
-	absorb("--last", "--stop", "systemctl stop postgresql && sync && echo u >/proc/sysrq-trigger && sleep 1",
-		"--memory", "512MiB", "--cpus", "2", "--networks", "1", "--publish", "5433:5432")
-	d.c.Argon(other, "machine", "stop", "db", "--force")
-	d.c.Argon(other, "machine", "start", "new")
-	db.url = fmt.Sprintf("postgres://argon@%s/argon?sslmode=disable", net.JoinHostPort(other.Address, "5433"))
-	last := db.confirmed.Load()
-	db.until("all that was confirmed is in the new machine", func(ctx context.Context, conn *pgx.Conn) error {
-		var count, highest int64
-		if err := conn.QueryRow(ctx, "SELECT count(*), coalesce(max(n), 0) FROM t").Scan(&count, &highest); err != nil {
-			return err
-		}
-		if count != highest || highest < last || highest > last+1 {
-			t.Fatalf("%d transactions were confirmed; %d are there, the highest is %d", last, count, highest)
-		}
-		return nil
-	})
-	d.consistent(t)
+	began := time.Now()
+	run(t, "sh", "-c", ssh+" root@"+old.Address+" dd if=/dev/sda bs=4M iflag=direct >/dev/null")
+	t.Logf("a plain copy of the whole disk takes %s", time.Since(began).Round(time.Second))
+	rack.Argon(old, "machine", "stop", "old", "--force")
+
+	c.Argon(s, "machine", "start", "new")
+	if cards := c.Argon(s, "machine", "network", "ls", "new"); !strings.Contains(cards, mac) {
+		t.Errorf("its cards:\n%s", cards)
+	}
+	home := c.ByName(c.Running(s, "new"))
+	db.url = databaseAt(home)
+	db.hasAll()
+	next := c.Other(home.Name)
+	c.Migrate(home, "new", next)
+	c.Argon(home, "machine", "checkpoint", "new")
+	stop, before = db.write(), db.confirmed.Load()
+	c.Eventually("it commits there", func() bool { return db.confirmed.Load() > before+20 })
+	c.Healthy(home, "new")
+	must(t, next.Kill(t.Context()))
+	stop()
+	db.hasAll()
 }

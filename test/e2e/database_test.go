@@ -2,12 +2,16 @@ package e2e_test
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"net"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/argon-cluster/argon/internal/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -25,6 +29,11 @@ const (
 	connectWithin = 10 * time.Second
 	queryWithin   = 20 * time.Second
 )
+
+// databaseAt is its URL at a server that publishes its port.
+func databaseAt(s *devcluster.Server) string {
+	return fmt.Sprintf("postgres://argon@%s/argon?sslmode=disable", net.JoinHostPort(s.Address, "5432"))
+}
 
 // session runs f with a connection of its own.
 func (d *database) session(ctx context.Context, f func(context.Context, *pgx.Conn) error) error {
@@ -103,4 +112,36 @@ func (d *database) insert(ctx context.Context, conn *pgx.Conn) error {
 		}
 		d.confirmed.Store(n)
 	}
+}
+
+// prepare waits for it, and makes the table that write fills.
+func (d *database) prepare() {
+	d.until("PostgreSQL answers", func(ctx context.Context, conn *pgx.Conn) error {
+		var fsync string
+		if err := conn.QueryRow(ctx, "SHOW fsync").Scan(&fsync); err != nil {
+			return err
+		}
+		if fsync != "on" {
+			return errors.New("fsync is " + fsync)
+		}
+		_, err := conn.Exec(ctx, "CREATE TABLE IF NOT EXISTS t (n bigint PRIMARY KEY)")
+		return err
+	})
+}
+
+// hasAll fails the test unless every confirmed transaction is there.
+func (d *database) hasAll() {
+	d.until("all that was confirmed is there", func(ctx context.Context, conn *pgx.Conn) error {
+		var count, highest int64
+		if err := conn.QueryRow(ctx, "SELECT count(*), coalesce(max(n), 0) FROM t").Scan(&count, &highest); err != nil {
+			return err
+		}
+		last := d.confirmed.Load()
+		// One more may be there: committed, and its confirmation lost.
+		if count != highest || highest < last || highest > last+1 {
+			d.t.Fatalf("%d transactions were confirmed; %d are there, the highest is %d", last, count, highest)
+		}
+		d.t.Logf("%d transactions were confirmed; %d are there", last, count)
+		return nil
+	})
 }

@@ -3,9 +3,7 @@ package e2e_test
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -26,9 +24,6 @@ const (
 write_files:
 - path: /srv/given
   content: by the user
-- path: /root/.ssh/authorized_keys2
-  permissions: '0600'
-  content: %s
 runcmd:
 - [touch, /etc/cloud/cloud-init.disabled]
 `
@@ -58,9 +53,6 @@ func TestDebian(t *testing.T) {
 	d.keepsTime(t)
 	d.migratesUnderLoad(t)
 	d.losesServer(t)
-	if *absorbs {
-		d.isAbsorbed(t)
-	}
 }
 
 // debian is the machine of that test.
@@ -68,7 +60,6 @@ type debian struct {
 	c    *harness.Cluster
 	home *devcluster.Server // where it runs
 	user *login
-	root *login // whom cloud-init would keep out by the same key
 	db   *database
 	// app is the machine that uses the database, at a name: db itself where no machine can be
 	// in a network.
@@ -83,14 +74,14 @@ func newDebian(t *testing.T) *debian {
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: devcluster.HasNetns()})
 	s := c.S(1)
 	c.Argon(s, "image", "import", "debian", harness.DebianImage(t))
-	alice, root, dir := newLogin(c, "alice"), newLogin(c, "root"), t.TempDir()
+	alice, dir := newLogin(c, "alice"), t.TempDir()
 	given, network := filepath.Join(dir, "user-data"), filepath.Join(dir, "network-config")
-	must(t, os.WriteFile(given, fmt.Appendf(nil, userData, root.public()), 0o600))
+	must(t, os.WriteFile(given, []byte(userData), 0o600))
 	must(t, os.WriteFile(network, []byte(networkConfig), 0o600))
 	c.Argon(s, "machine", "create", "db", "--image", "debian", "--no-wait", "--cpus", "2", "--memory", "512MiB",
 		"--publish", "5432:5432", "--publish", "2222:22",
 		"--user", alice.user, "--ssh-key", alice.public(), "--user-data", given, "--network-config", network)
-	d := &debian{c: c, user: alice, root: root, db: &database{t: t, c: c}, app: alice, name: "$(hostname -I | cut -d' ' -f1)", machines: 1}
+	d := &debian{c: c, user: alice, db: &database{t: t, c: c}, app: alice, name: "$(hostname -I | cut -d' ' -f1)", machines: 1}
 	if devcluster.HasNetns() {
 		d.app, d.name, d.machines = newLogin(c, "bob"), "db", 2
 		c.Argon(s, "machine", "create", "app", "--image", "debian", "--no-wait", "--memory", "384MiB",
@@ -107,7 +98,7 @@ func newDebian(t *testing.T) *debian {
 func (d *debian) through() *devcluster.Server {
 	other := d.c.Other(d.home.Name)
 	d.user.through(other, "2222")
-	d.db.url = fmt.Sprintf("postgres://argon@%s/argon?sslmode=disable", net.JoinHostPort(other.Address, "5432"))
+	d.db.url = databaseAt(other)
 	return other
 }
 
@@ -145,7 +136,7 @@ func (d *debian) restsForSnapshot(t *testing.T) {
 	d.c.Argon(other, "machine", "snapshot", "db", "quiet")
 	d.user.prints(t, "echo goes on >~/after && sync")      // its file systems do not rest any more
 	d.c.Argon(other, "snapshot", "create", "db", "abrupt") // of a volume, whatever uses it
-	if needsRecovery(t, d.c, other, "quiet") || !needsRecovery(t, d.c, other, "abrupt") {
+	if needsRecovery(t, d.c, other, "db", "quiet") || !needsRecovery(t, d.c, other, "db", "abrupt") {
 		t.Error("the file system was not at rest in the machine's snapshot, or was in its volume's")
 	}
 }
@@ -177,14 +168,14 @@ func (d *debian) keepsTime(t *testing.T) {
 
 // needsRecovery reports whether the journal of the file system of a snapshot has to
 // be replayed, as its superblock says.
-func needsRecovery(t *testing.T, c *harness.Cluster, s *devcluster.Server, snapshot string) bool {
+func needsRecovery(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume, snapshot string) bool {
 	t.Helper()
 	const (
 		partition, superblock     = 1 << 20, 1 << 10
 		magicAt, magic            = 0x38, 0xef53
 		incompatible, recoverFlag = 0x60, 0x4
 	)
-	c.Argon(s, "volume", "create", "of-"+snapshot, "--snapshot", "db/"+snapshot, "--replicas", "1")
+	c.Argon(s, "volume", "create", "of-"+snapshot, "--snapshot", volume+"/"+snapshot, "--replicas", "1")
 	u := use(c, s, "of-"+snapshot)
 	defer u.end()
 	block := make([]byte, 1024)
@@ -261,17 +252,7 @@ func (d *debian) consistent(t *testing.T) int64 {
 // in the middle.
 func (d *debian) losesServer(t *testing.T) {
 	other, db := d.through(), d.db
-	db.until("PostgreSQL answers", func(ctx context.Context, conn *pgx.Conn) error {
-		var fsync string
-		if err := conn.QueryRow(ctx, "SHOW fsync").Scan(&fsync); err != nil {
-			return err
-		}
-		if fsync != "on" {
-			return errors.New("fsync is " + fsync)
-		}
-		_, err := conn.Exec(ctx, "CREATE TABLE IF NOT EXISTS t (n bigint PRIMARY KEY)")
-		return err
-	})
+	db.prepare()
 	stop := db.write()
 	d.c.Eventually("fifty transactions are confirmed", func() bool { return db.confirmed.Load() >= 50 })
 	must(t, d.home.Kill(t.Context()))
@@ -283,18 +264,6 @@ func (d *debian) losesServer(t *testing.T) {
 	atKill := db.confirmed.Load()
 	d.c.Eventually("it goes on to commit", func() bool { return db.confirmed.Load() >= atKill+20 })
 	stop()
-	db.until("all that was confirmed is there", func(ctx context.Context, conn *pgx.Conn) error {
-		var count, highest int64
-		if err := conn.QueryRow(ctx, "SELECT count(*), coalesce(max(n), 0) FROM t").Scan(&count, &highest); err != nil {
-			return err
-		}
-		last := db.confirmed.Load()
-		// One more may be there: committed, and its confirmation lost.
-		if count != highest || highest < last || highest > last+1 {
-			t.Fatalf("%d transactions were confirmed; %d are there, the highest is %d", last, count, highest)
-		}
-		t.Logf("%d transactions were confirmed, %d by the time PostgreSQL was back; %d are there", last, atKill, count)
-		return nil
-	})
+	db.hasAll()
 	d.consistent(t)
 }

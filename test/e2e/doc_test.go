@@ -8,12 +8,23 @@
 package e2e_test
 
 import (
+	"flag"
 	"slices"
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
+
+var long = flag.Bool("long", false, "also run the tests that take emulated processors many minutes")
+
+// takesLong skips a test without -long.
+func takesLong(t *testing.T) {
+	t.Helper()
+	if !*long {
+		t.Skip("takes long: see make test-long")
+	}
+}
 
 // The machine of most tests: a guest that counts, its port published.
 const (

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"fmt"
-	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -43,11 +42,7 @@ func use(c *harness.Cluster, s *devcluster.Server, volume string) *user {
 		uri, end, err = c.Connect(s, volume)
 		return err == nil
 	})
-	u, err := url.Parse(uri)
-	if err != nil {
-		c.T.Fatal(err)
-	}
-	client, err := nbdclient.Dial(c.T.Context(), u.Query().Get("socket"), nbdclient.Options{})
+	client, err := nbdclient.DialURI(c.T.Context(), uri)
 	if err != nil {
 		c.T.Fatal(err)
 	}

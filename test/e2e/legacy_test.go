@@ -1,6 +1,13 @@
 package e2e_test
 
 import (
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 
@@ -29,6 +36,9 @@ func TestOldSystem(t *testing.T) {
 		return !strings.Contains(c.Argon(s, "volume", "ls"), "setup")
 	})
 	c.Argon(s, "machine", "cd", "insert", machine, "setup")
+	if err := c.ArgonFails(s, "image", "rm", "setup"); !strings.Contains(err, "--flatten") {
+		t.Errorf("the image of a CD that is in a drive is removed: %s", err)
+	}
 	other := c.Other(home.Name)
 	c.Argon(s, "machine", "migrate", machine, "--to", other.Name)
 	c.Running(s, machine, home.Name)
@@ -50,4 +60,44 @@ func TestOldSystem(t *testing.T) {
 	c.Argon(left, "machine", "resume", machine, "--from", "then")
 	c.Running(left, machine)
 	c.Eventually("it goes on from its memory", func() bool { return strings.Contains(c.Argon(left, "machine", "show", machine), "running") })
+}
+
+// Debian's own installer boots from a CD, finds the card and the empty disk of the legacy profile, and makes its
+// file systems there. What it then copies would take an emulated processor half an hour.
+func TestDebianInstaller(t *testing.T) {
+	takesLong(t)
+	t.Parallel()
+	c := harness.Up(t, devcluster.Options{Servers: 2})
+	s := c.S(1)
+	c.Argon(s, "image", "import", "setup", harness.DebianInstallerCD(t, debianMirror(t)))
+	c.Argon(s, "machine", "create", machine, "--hardware", "legacy", "--cdrom", "setup", "--disk", "4GiB", "--memory", "1GiB", "--network", "user")
+	con := c.Console(s, machine)
+	defer func() { t.Logf("%s", con.Heard()) }()
+	for _, step := range []string{"Loading additional components", "Detecting disks", "Installing the base system"} {
+		con.Hear(step)
+	}
+	c.Argon(s, "snapshot", "create", machine, "begun")
+	needsRecovery(t, c, s, machine, "begun") // which finds the file system
+}
+
+// debianMirror passes on what this host's own has, at an address that guests reach.
+func debianMirror(t *testing.T) string {
+	sources, err := exec.Command("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").Output()
+	must(t, err)
+	first, _, _ := strings.Cut(string(sources), "\n")
+	mirror, err := url.Parse(first)
+	must(t, err)
+	own, err := net.InterfaceAddrs()
+	must(t, err)
+	i := slices.IndexFunc(own, func(a net.Addr) bool { return a.(*net.IPNet).IP.To4().IsGlobalUnicast() })
+	if i < 0 {
+		t.Fatal("this host has no address but loopback, which is closed to guests")
+	}
+	ln, err := net.Listen("tcp", own[i].(*net.IPNet).IP.String()+":0")
+	must(t, err)
+	proxy := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(mirror) }}
+	server := &httptest.Server{Listener: ln, Config: &http.Server{Handler: http.StripPrefix("/debian", proxy)}}
+	server.Start()
+	t.Cleanup(server.Close)
+	return ln.Addr().String()
 }

@@ -21,7 +21,6 @@ type login struct {
 	c       *harness.Cluster
 	user    string
 	key     ssh.Signer
-	secret  ed25519.PrivateKey // the same
 	address string
 }
 
@@ -32,7 +31,7 @@ func newLogin(c *harness.Cluster, user string) *login {
 	must(c.T, err)
 	key, err := ssh.NewSignerFromKey(secret)
 	must(c.T, err)
-	return &login{c: c, user: user, key: key, secret: secret}
+	return &login{c: c, user: user, key: key}
 }
 
 // public is the key as authorized_keys has it.

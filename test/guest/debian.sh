@@ -4,7 +4,10 @@
 # but for its compiler, and who may connect: user and database argon, over the
 # network, without a password.
 #
-#   debian.sh OUTPUT
+#   debian.sh OUTPUT [old]
+#
+# An old one plays a host in a rack: it has Debian's ordinary kernel without drivers for virtual
+# machines, and no cloud-init. root logs in with the key OUTPUT.key.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 
@@ -22,6 +25,17 @@ trap 'rm -rf "$work"' EXIT
 # shellcheck source=/dev/null
 suite=$(. /etc/os-release && [[ $ID == debian ]] && echo "$VERSION_CODENAME" || echo stable)
 
+export DISK=/dev/vda1 DRIVERS='virtio_pci virtio_blk virtio_net' KEY=
+packages=linux-image-cloud-amd64,cloud-init,qemu-guest-agent
+unneeded=(drivers/{net/ethernet,scsi})
+if [[ ${2-} == old ]]; then
+	rm -f "$output.key"
+	ssh-keygen -q -t ed25519 -N '' -f "$output.key"
+	DISK=/dev/sda1 DRIVERS='ata_piix sd_mod e1000' KEY=$(cat "$output.key.pub")
+	packages=linux-image-amd64
+	unneeded=('*virtio' sound drivers/{gpu,iio,media,net/wireless,staging,usb} 'drivers/net/ethernet/[!i]')
+fi
+
 # Before any package is there: an initial file system with only what a guest of
 # this kind needs, and no services started meanwhile.
 cat >"$work/setup.sh" <<'EOF'
@@ -30,7 +44,7 @@ root=$1
 mkdir -p "$root/etc/initramfs-tools/conf.d" "$root/usr/sbin"
 echo MODULES=list >"$root/etc/initramfs-tools/conf.d/argon"
 echo COMPRESS=gzip >>"$root/etc/initramfs-tools/conf.d/argon"
-printf '%s\n' virtio_pci virtio_blk virtio_net ext4 >"$root/etc/initramfs-tools/modules"
+printf '%s\n' $DRIVERS ext4 >"$root/etc/initramfs-tools/modules"
 printf '#!/bin/sh\nexit 101\n' >"$root/usr/sbin/policy-rc.d"
 chmod +x "$root/usr/sbin/policy-rc.d"
 EOF
@@ -41,7 +55,12 @@ set -eu
 root=$1
 rm "$root/usr/sbin/policy-rc.d"
 echo guest >"$root/etc/hostname"
-echo '/dev/vda1 / ext4 defaults 0 1' >"$root/etc/fstab"
+echo "$DISK / ext4 defaults 0 1" >"$root/etc/fstab"
+if [ -n "$KEY" ]; then
+	mkdir -p "$root/root/.ssh" "$root/etc/cloud/cloud.cfg.d"
+	echo "$KEY" >"$root/root/.ssh/authorized_keys"
+	printf '%s\n' '[Match]' Name=eth0 '[Network]' DHCP=ipv4 >"$root/etc/systemd/network/card.network"
+fi
 # Of cloud-init only what is used: its parts are Python, and slow where processors
 # are emulated. RSA keys take such a guest minutes.
 cat >"$root/etc/cloud/cloud.cfg.d/90-guest.cfg" <<'CFG'
@@ -70,15 +89,15 @@ EOF
 options=(--dpkgopt=force-unsafe-io)
 for path in /usr/share/{doc,locale,man,i18n} /usr/lib/udev/hwdb.d \
 	'/usr/lib/postgresql/*/lib/bitcode' '/usr/lib/*/lib'{LLVM,z3} \
-	'/lib/modules/*/kernel/drivers/'{comedi,hid,infiniband,md,net/ethernet,scsi,target} \
+	'/lib/modules/*/kernel/drivers/'{comedi,hid,infiniband,md,target} "${unneeded[@]/#//lib/modules/*/kernel/}" \
 	'/lib/modules/*/kernel/fs/'{btrfs,ceph,f2fs,gfs2,nfs,nfsd,ocfs2,smb,xfs} \
 	'/lib/modules/*/kernel/net/'{bridge,netfilter,sched,sctp,sunrpc}; do
 	options+=(--dpkgopt="path-exclude=$path*")
 done
 
 mmdebstrap --quiet --variant=minbase \
-	--include=linux-image-cloud-amd64,initramfs-tools,systemd-sysv,systemd-resolved,udev,kmod,iproute2 \
-	--include=cloud-init,qemu-guest-agent,openssh-server,postgresql \
+	--include="$packages",initramfs-tools,systemd-sysv,systemd-resolved,udev,kmod,iproute2 \
+	--include=openssh-server,postgresql \
 	--setup-hook="sh $work/setup.sh \"\$1\"" \
 	--customize-hook="sh $work/customize.sh \"\$1\"" \
 	"${options[@]}" "$suite" "$work/root.tar" >/dev/null
@@ -90,5 +109,5 @@ owners=(fakeroot --)
 	mkdir "$1/root"
 	tar -C "$1/root" -xf "$1/root.tar" --exclude="./dev/*"
 	rm "$1/root.tar"
-	"$2/disk.sh" "$3" "$1/root" 1000 vmlinuz initrd.img "root=/dev/vda1 console=ttyS0 quiet net.ifnames=0 mitigations=off no_timer_check"
+	"$2/disk.sh" "$3" "$1/root" 1000 vmlinuz initrd.img "root=$DISK console=ttyS0 quiet net.ifnames=0 mitigations=off no_timer_check"
 ' - "$work" "$here" "$output"

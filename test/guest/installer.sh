@@ -16,7 +16,7 @@ fi
 	/usr/lib/grub/i386-pc/cdboot.img=grub-pc-bin xz=xz-utils xorriso=xorriso
 
 work=$(mktemp -d)
-trap 'rm -rf "$work" "$output.new"' EXIT
+trap 'rm -rf "$work"' EXIT
 "$here/packages.sh" "$work/debian" linux-image-amd64 busybox-static
 busybox=$work/debian/bin/busybox
 [[ -e $busybox ]] || busybox=$work/debian/usr/bin/busybox
@@ -42,11 +42,4 @@ cp "$here/setup-init" "$work/setup/init"
 initial "$work/setup" "$work/cd/setup.img"
 cp "$work/boot/vmlinuz" "$work/cd/vmlinuz"
 gzip -1 <"$work/disk" >"$work/cd/disk.gz"
-cat >"$work/grub.cfg" <<EOF
-linux (cd)/vmlinuz console=ttyS0 quiet panic=1 mitigations=off no_timer_check
-initrd (cd)/setup.img
-boot
-EOF
-grub-mkimage -O i386-pc-eltorito -o "$work/cd/boot.img" -p '(cd)/' -c "$work/grub.cfg" biosdisk iso9660 linux boot
-xorriso -as mkisofs -quiet -V SETUP -r -b boot.img -no-emul-boot -boot-load-size 4 -boot-info-table -o "$output.new" "$work/cd"
-mv "$output.new" "$output"
+"$here/cd.sh" "$output" "$work/cd" vmlinuz setup.img "console=ttyS0 quiet panic=1 mitigations=off no_timer_check"

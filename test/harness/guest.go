@@ -47,6 +47,19 @@ func DebianImage(t testing.TB) string {
 	return build(t, "debian.sh", "debian.img")
 }
 
+// OldDebianImage builds one that knows of no virtual machines. root logs in with the key in a file.
+func OldDebianImage(t testing.TB) (image, key string) {
+	t.Helper()
+	image = build(t, "debian.sh", "old-debian.img", "old")
+	return image, image + ".key"
+}
+
+// DebianInstallerCD builds a CD of Debian's own installer, which asks a mirror at a host and port.
+func DebianInstallerCD(t testing.TB, mirror string) string {
+	t.Helper()
+	return build(t, "debian-installer.sh", "debian-installer.iso", mirror)
+}
+
 // PostgresImage builds an image of a program, PostgreSQL, and returns its path. What it runs is
 // /serve, as the user postgres, with a volume at /data.
 func PostgresImage(t testing.TB) string {

@@ -13,7 +13,9 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/url"
 	"os"
+	"strings"
 	"sync"
 
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
@@ -107,6 +109,15 @@ func Dial(ctx context.Context, path string, opts Options) (*Client, error) {
 	}
 	c.received.Go(c.receive)
 	return c, nil
+}
+
+// DialURI is Dial for an export on a unix socket, such as nbd+unix:///name?socket=path.
+func DialURI(ctx context.Context, uri string) (*Client, error) {
+	u, err := url.Parse(uri)
+	if err != nil {
+		return nil, err
+	}
+	return Dial(ctx, u.Query().Get("socket"), Options{Export: strings.TrimPrefix(u.Path, "/")})
 }
 
 // Hand does so for somebody else, who speaks with the server from then on, such as this host's

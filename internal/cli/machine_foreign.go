@@ -1,0 +1,138 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/absorb"
+	"github.com/argon-cluster/argon/internal/foreign"
+	"github.com/argon-cluster/argon/internal/hardware"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/record"
+)
+
+// This file gives an imported machine what it had elsewhere, as far as nobody has said otherwise.
+
+// importFiles makes a machine of files, whatever product they are of.
+func (a *app) importFiles(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
+	if format != "" || slices.ContainsFunc(paths, onlyStreams) {
+		return a.importStreams(ctx, c, req, format, paths)
+	}
+	m, err := foreign.Open(ctx, paths, cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"), func(step string) { fmt.Fprintln(a.err, step) })
+	if err != nil {
+		return nil, fmt.Errorf("machine import: %w", err)
+	}
+	defer m.Close()
+	a.warn(m.Notes)
+	s, had := req.GetSpec(), m.Spec
+	s.Cpus, s.MemoryBytes = cmp.Or(s.GetCpus(), had.GetCpus()), cmp.Or(s.GetMemoryBytes(), had.GetMemoryBytes())
+	s.Firmware, s.Model = cmp.Or(s.GetFirmware(), had.GetFirmware()), hardware.Keep(had.GetModel(), s.GetModel())
+	var cards []absorb.Card
+	for _, n := range had.GetNetworks() {
+		cards = append(cards, absorb.Card{MAC: n.GetMac()})
+	}
+	if err := a.keepCards(ctx, c, s, cards); err != nil {
+		return nil, err
+	}
+	return a.importMachine(ctx, c, req, m.Uploads)
+}
+
+// onlyStreams reports whether a path is neither a file nor a block device.
+func onlyStreams(path string) bool {
+	about, err := os.Stat(path)
+	return path == "-" || err != nil || about.Mode().Type()&^os.ModeDevice != 0
+}
+
+// importStreams sends each as it comes.
+func (a *app) importStreams(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
+	sources, err := a.openSources(paths)
+	if err != nil {
+		return nil, fmt.Errorf("machine import: %w", err)
+	}
+	defer closeSources(sources)
+	var disks []foreign.Upload
+	for _, s := range sources {
+		write := func(w io.Writer) error { _, err := io.Copy(w, s); return err }
+		disks = append(disks, foreign.Upload{Name: s.name, Format: image.Format(format), Size: int64(s.size), Write: write})
+	}
+	return a.importMachine(ctx, c, req, disks)
+}
+
+// subnet is one of a network; not valid if that has none.
+type subnet struct {
+	network string
+	netip.Prefix
+}
+
+// keepCards is placeCards with the cluster's networks.
+func (a *app) keepCards(ctx context.Context, c *client.Client, s *argonv1.MachineSpec, had []absorb.Card) error {
+	if len(had) == 0 {
+		return nil
+	}
+	networks, err := every(client.All(ctx, c.Networks.ListNetworks, &argonv1.ListNetworksRequest{}, (*argonv1.ListNetworksResponse).GetNetworks))
+	if err != nil {
+		return err
+	}
+	var subnets []subnet
+	for _, n := range networks {
+		for _, p := range append(record.Subnets(n.GetNetwork()), netip.Prefix{}) {
+			subnets = append(subnets, subnet{n.GetNetwork().GetMeta().GetName(), p})
+		}
+	}
+	a.warn(placeCards(s, had, subnets))
+	return nil
+}
+
+// placeCards gives a machine's interfaces the addresses of the cards that it had, in their order. If it has
+// none yet, each card goes into the network that has its address; the first one else into the default one.
+func placeCards(s *argonv1.MachineSpec, had []absorb.Card, subnets []subnet) (notes []string) {
+	if len(s.GetNetworks()) == 0 {
+		s.Networks = interfacesFor(had, subnets)
+	}
+	if len(had) > len(s.GetNetworks()) {
+		notes = append(notes, fmt.Sprintf("it had %d network cards, and gets the first %d", len(had), len(s.GetNetworks())))
+	}
+	for i, n := range s.GetNetworks()[:min(len(had), len(s.GetNetworks()))] {
+		if n.Mac = cmp.Or(n.GetMac(), had[i].MAC); len(n.GetAddresses()) > 0 {
+			continue
+		}
+		left, ownAffair := slices.Clone(had[i].Addresses), n.GetNetworkId() != ""
+		for _, sub := range subnets {
+			if sub.network != n.GetNetworkId() || !sub.IsValid() {
+				continue
+			}
+			ownAffair = false
+			if j := slices.IndexFunc(left, sub.Contains); j >= 0 {
+				n.Addresses = append(n.Addresses, left[j].String())
+				left = slices.Delete(left, j, j+1)
+			}
+		}
+		if len(left) > 0 && !ownAffair {
+			notes = append(notes, fmt.Sprintf("its card %d is in no network that gives it %v: name one with --network", i+1, left))
+		}
+	}
+	return notes
+}
+
+func interfacesFor(had []absorb.Card, subnets []subnet) (list []*argonv1.NetworkInterface) {
+	taken := map[string]bool{}
+	join := func(n *argonv1.NetworkInterface, fits func(subnet) bool) {
+		if i := slices.IndexFunc(subnets, func(s subnet) bool { return !taken[s.network] && fits(s) }); i >= 0 && n.GetNetworkId() == "" {
+			n.NetworkId, taken[subnets[i].network] = subnets[i].network, true
+		}
+	}
+	for i, card := range had[:min(len(had), hypervisor.MaxNetworks)] {
+		list = append(list, &argonv1.NetworkInterface{})
+		join(list[i], func(s subnet) bool { return slices.ContainsFunc(card.Addresses, s.Contains) })
+	}
+	join(list[0], func(s subnet) bool { return s.network == record.DefaultNetwork })
+	return list
+}

@@ -1,0 +1,122 @@
+package chain
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// This file reads a VMDK's description. See VMware's "Virtual Disk Format 5.0", "The Descriptor File".
+
+const (
+	sparseMark    = "KDMV"
+	describedMark = "# Disk DescriptorFile"
+	// maxDescription is in bytes: enough for the pieces of the largest disk.
+	maxDescription = 4 << 20
+)
+
+// piece is an extent of so many sectors, which a flat one has from an offset on.
+type piece struct {
+	file            *File
+	kind            string
+	sectors, offset int64
+}
+
+var (
+	anyExtent  = regexp.MustCompile(`^(RW|RDONLY|NOACCESS)\s`)
+	extentLine = regexp.MustCompile(`^(?:RW|RDONLY)\s+(\d{1,15})\s+(FLAT|VMFS|SPARSE|VMFSSPARSE|SESPARSE)\s+"([^"]+)"\s*(\d{1,15})?$`)
+	idLine     = regexp.MustCompile(`^(parent)?CID=[0-9a-fA-F]{1,8}$`)
+	parentLine = regexp.MustCompile(`^parentFileNameHint\s*=\s*"(.+)"$`)
+)
+
+// readVMDK finds the parent and the pieces.
+func (d *Disk) readVMDK(all Files) (on base, err error) {
+	d.driver, on.driver = "vmdk", "vmdk"
+	text := d.At(0, maxDescription)
+	holdsData := bytes.HasPrefix(text, []byte(sparseMark))
+	if holdsData {
+		if len(text) < sector {
+			return on, d.damaged()
+		}
+		text = d.At(int64(binary.LittleEndian.Uint64(text[28:]))*sector, maxDescription)
+	}
+	text, _, _ = bytes.Cut(text, []byte{0})
+	for line := range strings.Lines(string(text)) {
+		switch line = strings.TrimSpace(line); {
+		case idLine.MatchString(line):
+			d.ids += line + "\n"
+		case parentLine.MatchString(line):
+			on.file, err = all.Find(parentLine.FindStringSubmatch(line)[1], d.File)
+		case anyExtent.MatchString(line) && !holdsData:
+			err = d.addPiece(all, line)
+		}
+		if err != nil {
+			return on, err
+		}
+	}
+	if !holdsData && d.pieces == nil || len(text) == maxDescription {
+		return on, d.damaged()
+	}
+	return on, nil
+}
+
+func (d *Disk) addPiece(all Files, line string) (err error) {
+	found := extentLine.FindStringSubmatch(line)
+	if found == nil {
+		return fmt.Errorf("%s has a piece that can't be read, %.80q: export the machine as an OVA", d.Name(), line)
+	}
+	p := piece{kind: found[2]}
+	p.sectors, _ = strconv.ParseInt(found[1], 10, 64)
+	p.offset, _ = strconv.ParseInt(cmp.Or(found[4], "0"), 10, 64)
+	p.file, err = all.Find(found[3], d.File)
+	d.pieces = append(d.pieces, p)
+	return err
+}
+
+func (p piece) flat() bool { return p.kind == "FLAT" || p.kind == "VMFS" }
+
+// check refuses a piece that is cut, which QEMU would fill up with zeros, or that leads to other files.
+func (p piece) check() error {
+	switch {
+	case p.flat() && (p.offset+p.sectors)*sector > p.file.Size():
+		return p.file.damaged()
+	case !p.flat() && string(p.file.At(0, len(sparseMark))) == sparseMark:
+		if err := image.CheckVMDKPiece(p.file, p.file.Size()); err != nil {
+			return fmt.Errorf("%s: %w", p.file.Name(), err)
+		}
+	}
+	return nil
+}
+
+// described is the file that QEMU may open for a VMDK. A description is written anew, below dir, so that
+// it names nothing but what was given.
+func (d *Disk) described(dir string) (string, error) {
+	if d.pieces == nil {
+		return d.Path, piece{file: d.File}.check()
+	}
+	dir, err := os.MkdirTemp(dir, "")
+	if err != nil {
+		return "", err
+	}
+	text := fmt.Appendf(nil, "%s\nversion=1\n%screateType=\"twoGbMaxExtentSparse\"\n", describedMark, d.ids)
+	for i, p := range d.pieces {
+		if err := cmp.Or(p.check(), os.Symlink(p.file.Path, filepath.Join(dir, strconv.Itoa(i)))); err != nil {
+			return "", err
+		}
+		if p.flat() {
+			text = fmt.Appendf(text, "RW %d FLAT \"%d\" %d\n", p.sectors, i, p.offset)
+		} else {
+			text = fmt.Appendf(text, "RW %d %s \"%d\"\n", p.sectors, p.kind, i)
+		}
+	}
+	path := filepath.Join(dir, "disk.vmdk")
+	return path, os.WriteFile(path, text, 0o600)
+}
