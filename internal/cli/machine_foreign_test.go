@@ -14,7 +14,7 @@ func TestPlaceCards(t *testing.T) {
 		return absorb.Card{MAC: mac, Addresses: []netip.Addr{netip.MustParseAddr(address)}}
 	}
 	had := []absorb.Card{card("a", "198.51.100.1"), card("b", "192.0.2.7"), card("c", "192.0.2.8")}
-	subnets := []subnet{{network: "default"}, {"office", netip.MustParsePrefix("192.0.2.0/24")}}
+	subnets := []subnet{{"default", netip.MustParsePrefix("10.128.0.0/16")}, {"office", netip.MustParsePrefix("192.0.2.0/24")}}
 	for want, asked := range map[string][]*argonv1.NetworkInterface{
 		"2 notes; a default []; b office [192.0.2.7]; c  []": nil,
 		"1 notes; x office [192.0.2.9]":                      {{Mac: "x", NetworkId: "office", Addresses: []string{"192.0.2.9"}}},

@@ -136,7 +136,7 @@ func (d *debian) restsForSnapshot(t *testing.T) {
 	d.c.Argon(other, "machine", "snapshot", "db", "quiet")
 	d.user.prints(t, "echo goes on >~/after && sync")      // its file systems do not rest any more
 	d.c.Argon(other, "snapshot", "create", "db", "abrupt") // of a volume, whatever uses it
-	if needsRecovery(t, d.c, other, "db", "quiet") || !needsRecovery(t, d.c, other, "db", "abrupt") {
+	if needsRecovery(t, d.c, other, "quiet") || !needsRecovery(t, d.c, other, "abrupt") {
 		t.Error("the file system was not at rest in the machine's snapshot, or was in its volume's")
 	}
 }
@@ -168,14 +168,14 @@ func (d *debian) keepsTime(t *testing.T) {
 
 // needsRecovery reports whether the journal of the file system of a snapshot has to
 // be replayed, as its superblock says.
-func needsRecovery(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume, snapshot string) bool {
+func needsRecovery(t *testing.T, c *harness.Cluster, s *devcluster.Server, snapshot string) bool {
 	t.Helper()
 	const (
 		partition, superblock     = 1 << 20, 1 << 10
 		magicAt, magic            = 0x38, 0xef53
 		incompatible, recoverFlag = 0x60, 0x4
 	)
-	c.Argon(s, "volume", "create", "of-"+snapshot, "--snapshot", volume+"/"+snapshot, "--replicas", "1")
+	c.Argon(s, "volume", "create", "of-"+snapshot, "--snapshot", "db/"+snapshot, "--replicas", "1")
 	u := use(c, s, "of-"+snapshot)
 	defer u.end()
 	block := make([]byte, 1024)
