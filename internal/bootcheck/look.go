@@ -44,6 +44,8 @@ func Check(ctx context.Context, machine, bus string, uris []string) []string {
 }
 
 func lookAtExports(ctx context.Context, uris []string) (Report, error) {
+	ctx, cancel := context.WithTimeout(ctx, lookWithin)
+	defer cancel()
 	var disks []*io.SectionReader
 	for _, uri := range uris {
 		c, err := nbdclient.DialURI(ctx, uri)
@@ -70,8 +72,6 @@ func Look(ctx context.Context, disks []*io.SectionReader) (Report, error) {
 		return Report{}, fmt.Errorf("show its disks by FUSE: %w", err)
 	}
 	defer hide()
-	ctx, cancel := context.WithTimeout(ctx, lookWithin)
-	defer cancel()
 	top := dir{run: func(read func(io.Reader) error, args ...string) error {
 		return run(ctx, program, slices.Concat([]string{"-c", strconv.Itoa(len(paths))}, paths, args), read)
 	}}

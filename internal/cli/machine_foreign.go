@@ -87,6 +87,11 @@ func (a *app) keepCards(ctx context.Context, c *client.Client, s *argonv1.Machin
 			subnets = append(subnets, subnet{n.GetNetwork().GetMeta().GetName(), p})
 		}
 	}
+	for _, n := range s.GetNetworks() { // before a host is stopped for it
+		if name := n.GetNetworkId(); name != "" && name != "user" && !slices.ContainsFunc(subnets, func(s subnet) bool { return s.network == name }) {
+			return fmt.Errorf("machine import: there is no network %q: see `argon network ls`", name)
+		}
+	}
 	a.warn(placeCards(s, had, subnets))
 	return nil
 }

@@ -15,7 +15,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -104,9 +103,8 @@ func (m *Machine) open(paths []string) (files chain.Files, err error) {
 
 // read takes the disks that a description names, and then the other files as further disks.
 func (m *Machine) read(ctx context.Context, files chain.Files) error {
-	if slices.ContainsFunc(files, func(f *chain.File) bool { return strings.EqualFold(filepath.Ext(f.Path), ".ovf") }) {
-		m.Uploads = []Upload{asOVA(files)}
-		return nil
+	if i := slices.IndexFunc(files, isOVF); i >= 0 {
+		return m.ovf(files[i], files)
 	}
 	var named []*chain.Disk
 	var err error

@@ -57,12 +57,12 @@ func (m *Machine) libvirt(domain *chain.File, files chain.Files) (disks []*chain
 		if err != nil {
 			return nil, err
 		}
-		if slices.ContainsFunc(disks, func(d *chain.Disk) bool { return d.File == f }) {
-			return nil, fmt.Errorf("%s has two disks that are called %s: give both, at the paths that it names", domain.Name(), f.Name())
-		}
 		d, err := files.Disk(f, disk.first("driver").attr("type") == "raw")
 		if err != nil {
 			return nil, err
+		}
+		if base := sourceOf(disk.first("backingStore")); base != "" && d.Whole() {
+			return nil, fmt.Errorf("only %s says that %s is based on %.200q: have that file say so with `qemu-img rebase -u`", domain.Name(), f.Name(), base)
 		}
 		disks = append(disks, d)
 	}

@@ -40,8 +40,9 @@ func (a *API) audit(ctx context.Context, procedure string, request any, failed e
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditWithin)
 	defer cancel()
-	err := p.Store.Audit.Append(ctx, e)
-	a.log.Info("audit", "call", e.GetReason(), "name", e.GetSubjectName(), "by", who, "failed", failed != nil, "recorded", err == nil)
+	// A confined server could write over what others have recorded, so it may not.
+	recorded := !record.Confined(p.View.State().Servers.Get(p.ServerID)) && p.Store.Audit.Append(ctx, e) == nil
+	a.log.Info("audit", "call", e.GetReason(), "name", e.GetSubjectName(), "by", who, "failed", failed != nil, "recorded", recorded)
 }
 
 // subjectOf is the name of what a request is about, fit to be printed; empty if it has none.

@@ -8,6 +8,7 @@ package chain
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -29,6 +30,8 @@ type File struct {
 	// Path is absolute.
 	Path string
 	*io.SectionReader
+	// meant is the path that it was found by.
+	meant string
 }
 
 // Name is what messages call it.
@@ -55,7 +58,7 @@ func (all Files) Find(name string, by *File) (*File, error) {
 		switch {
 		case f == by:
 		case f.Path == meant:
-			return f, nil
+			return f, f.standFor(meant)
 		case f.Name() == path.Base(meant):
 			named = append(named, f)
 		}
@@ -64,9 +67,17 @@ func (all Files) Find(name string, by *File) (*File, error) {
 	case 0:
 		return nil, fmt.Errorf("%s needs %.200q: give that file, too", by.Name(), name)
 	case 1:
-		return named[0], nil
+		return named[0], named[0].standFor(meant)
 	}
 	return nil, fmt.Errorf("%s needs %.200q, and several files have that name: put the right one there", by.Name(), name)
+}
+
+// standFor refuses to take one file for two that have the same name.
+func (f *File) standFor(meant string) error {
+	if f.meant = cmp.Or(f.meant, meant); f.meant != meant {
+		return fmt.Errorf("two disks are called %s, %.200q and %.200q: give both, at those paths", f.Name(), f.meant, meant)
+	}
+	return nil
 }
 
 // Disk is a file with all that it needs.
@@ -106,6 +117,9 @@ func (all Files) Disks(known []*Disk) ([]*Disk, error) {
 		}
 		if failed[i] != nil {
 			return nil, failed[i]
+		}
+		if slices.ContainsFunc(known, func(d *Disk) bool { return found[i].Uses(d.File) }) {
+			return nil, fmt.Errorf("%s is newer than the disk that the description names: have that written again", f.Name())
 		}
 		disks = append(disks, found[i])
 	}

@@ -35,7 +35,7 @@ func load(t testing.TB, dir, name string) []byte {
 }
 
 func fileOf(path string, b []byte) *File {
-	return &File{path, io.NewSectionReader(bytes.NewReader(b), 0, int64(len(b)))}
+	return &File{Path: path, SectionReader: io.NewSectionReader(bytes.NewReader(b), 0, int64(len(b)))}
 }
 
 // flatten makes the file "got" of those that are given.
@@ -84,6 +84,8 @@ func TestFlatten(t *testing.T) {
 		"vmdk, flat and cut":           {flat + "truncate -s 1M d-flat.vmdk", "d.vmdk d-flat.vmdk", "truncated"},
 		"vmdk with a parent":           {child, "top d.vmdk d-flat.vmdk", ""},
 		"vmdk, the parent has changed": {child + "qemu-io -c 'write 0 4k' d.vmdk", "top d.vmdk d-flat.vmdk", "put together"},
+		"vmdk, no word of its parent":  {flat + "sed -i s/=ffffffff/=1234/ d.vmdk", "d.vmdk d-flat.vmdk", "has a parent"},
+		"qcow2, two bases of one name": {qcow2s + "qemu-img create -f qcow2 -u -b /other/raw -F raw more 3M", "mid more raw", "two disks"},
 		"vhd":                          {vpc, "d.vhd", ""},
 		"vhd, fixed":                   {random + "qemu-img convert -O vpc -o force_size,subformat=fixed raw d.vhd", "d.vhd", ""},
 		"vhd, cut":                     {vpc + "truncate -s 1M d.vhd", "d.vhd", "truncated"},

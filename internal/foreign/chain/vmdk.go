@@ -32,7 +32,7 @@ type piece struct {
 
 var (
 	anyExtent  = regexp.MustCompile(`^(RW|RDONLY|NOACCESS)\s`)
-	extentLine = regexp.MustCompile(`^(?:RW|RDONLY)\s+(\d{1,15})\s+(FLAT|VMFS|SPARSE|VMFSSPARSE|SESPARSE)\s+"([^"]+)"\s*(\d{1,15})?$`)
+	extentLine = regexp.MustCompile(`^(?:RW|RDONLY)\s+(\d{1,15})\s+(FLAT|VMFS|SPARSE|VMFSSPARSE)\s+"([^"]+)"\s*(\d{1,15})?$`)
 	idLine     = regexp.MustCompile(`^(parent)?CID=[0-9a-fA-F]{1,8}$`)
 	parentLine = regexp.MustCompile(`^parentFileNameHint\s*=\s*"(.+)"$`)
 )
@@ -65,6 +65,9 @@ func (d *Disk) readVMDK(all Files) (on base, err error) {
 	if !holdsData && d.pieces == nil || len(text) == maxDescription {
 		return on, d.damaged()
 	}
+	if ids := strings.ToLower(d.ids); on.file == nil && strings.Contains(ids, "parentcid=") && !strings.Contains(ids, "parentcid=ffffffff") {
+		return on, fmt.Errorf("%s has a parent, and does not say which", d.Name())
+	}
 	return on, nil
 }
 
@@ -85,10 +88,13 @@ func (p piece) flat() bool { return p.kind == "FLAT" || p.kind == "VMFS" }
 
 // check refuses a piece that is cut, which QEMU would fill up with zeros, or that leads to other files.
 func (p piece) check() error {
-	switch {
+	switch head := p.file.At(0, sector); {
 	case p.flat() && (p.offset+p.sectors)*sector > p.file.Size():
 		return p.file.damaged()
-	case !p.flat() && string(p.file.At(0, len(sparseMark))) == sparseMark:
+	case p.flat():
+	case len(head) < sector, bytes.HasPrefix(head, []byte("COWD")) && int64(binary.LittleEndian.Uint32(head[28:]))*sector > p.file.Size():
+		return p.file.damaged() // ESXi's kind says where its next free sector is
+	case bytes.HasPrefix(head, []byte(sparseMark)):
 		if err := image.CheckVMDKPiece(p.file, p.file.Size()); err != nil {
 			return fmt.Errorf("%s: %w", p.file.Name(), err)
 		}
