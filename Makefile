@@ -9,8 +9,10 @@ export PATH := $(or $(shell scripts/go.sh),$(error no Go))$(if $(PATH),:)$(PATH)
 endif
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null)
 LDFLAGS := -s -w -X main.version=$(VERSION)
-TOOL    := go tool -modfile=tools/go.mod
-BUF     := go tool -modfile=tools/buf/go.mod buf
+# As argon is built: what one step has compiled, the next need not.
+GO      := CGO_ENABLED=0 GOFLAGS="-trimpath $(GOFLAGS)" go
+TOOL    := $(GO) tool -modfile=tools/go.mod
+BUF     := $(GO) tool -modfile=tools/buf/go.mod buf
 GUEST   := build/tiny.img
 PROGRAM := build/program
 
@@ -31,12 +33,12 @@ help: ## what can be made
 
 .PHONY: build
 build: within ## bin/argon
-	CGO_ENABLED=0 go build -trimpath -tags within -ldflags '$(LDFLAGS)' -o bin/argon ./cmd/argon
+	$(GO) build -tags within -ldflags '$(LDFLAGS)' -o bin/argon ./cmd/argon
 
 .PHONY: within
 within: ## the small programs that argon has within itself
-	CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o internal/container/programs/ ./cmd/keeper ./cmd/maker
-	CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o internal/image/bootdisk/program ./cmd/guestinit
+	$(GO) build -ldflags '-s -w' -o internal/container/programs/ ./cmd/keeper ./cmd/maker
+	$(GO) build -ldflags '-s -w' -o internal/image/bootdisk/program ./cmd/guestinit
 
 .PHONY: deb
 deb: build ## bin/argon.deb: program, unit, kernel settings and completion
@@ -63,12 +65,12 @@ $(GUEST): $(wildcard test/guest/*)
 	test/guest/tiny.sh $@
 
 $(PROGRAM): test/program/main.go
-	CGO_ENABLED=0 go build -trimpath -o $@ ./test/program
+	$(GO) build -o $@ ./test/program
 
 .PHONY: test
 test: needs-test build $(GUEST) ## unit, simulation and end-to-end tests
 	go test -race -timeout 15m $$(go list ./... | grep -v '/argon/test/\|/mirror/sim$$')
-	go test -timeout 10m ./internal/volume/mirror/sim -seeds 2000 -v
+	$(GO) test -timeout 10m ./internal/volume/mirror/sim -seeds 2000 -v
 	go test -race -p 2 -timeout 60m $$(go list ./test/... | grep -v /soak)
 	go test -race ./test/soak
 
@@ -119,7 +121,7 @@ bench-scale: ## clusters of 50, 500 and 5,000 made-up servers, up to SERVERS: wh
 lint: ## formatting, vet, staticcheck
 	@unformatted=$$($(TOOL) gofumpt -l $$(git ls-files '*.go' ':!*.pb.go' ':!*.connect.go')); \
 		if [[ -n $$unformatted ]]; then echo "lint: not formatted, run make format:" $$unformatted >&2; exit 1; fi
-	go vet ./...
+	$(GO) vet ./...
 	$(TOOL) staticcheck ./...
 
 .PHONY: format
