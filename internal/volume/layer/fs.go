@@ -70,7 +70,10 @@ func IsFull(err error) bool {
 // OS is the real file system.
 type OS struct{}
 
-type osFile struct{ *os.File }
+type osFile struct {
+	*os.File
+	ahead *readAhead
+}
 
 // MkdirAll makes a directory and its parents, for this user only.
 func (OS) MkdirAll(dir string) error { return os.MkdirAll(dir, 0o700) }
@@ -85,7 +88,8 @@ func (OS) Open(name string, create bool) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return osFile{f}, nil
+	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM) // a hint; see readAhead
+	return osFile{f, &readAhead{}}, nil
 }
 
 // Rename renames a file or directory.
@@ -130,8 +134,20 @@ func (OS) Free(dir string) (uint64, error) {
 // page that is not there, leaves it to ReadAt.
 func (f osFile) ReadCached(p []byte, off int64) bool {
 	n, err := unix.Preadv2(int(f.Fd()), [][]byte{p}, off, unix.RWF_NOWAIT)
-	return err == nil && n == len(p)
+	// To read ahead may wait for the disk, which is ReadAt's to do.
+	return err == nil && n == len(p) && f.ahead.passes(off, int64(n))
 }
+
+func (f osFile) ReadAt(p []byte, off int64) (int, error) {
+	for s := f.ahead.next(off, int64(len(p))); s.len() > 0; s.from += aheadStep {
+		_ = unix.Fadvise(int(f.Fd()), s.from, min(aheadStep, s.len()), unix.FADV_WILLNEED)
+	}
+	return f.File.ReadAt(p, off)
+}
+
+// writeSoon is from which size on a write starts for the disk at once, in bytes. Else a stream piles up in memory
+// while the disk idles, and the next flush, whoever's it is, waits for all of it.
+const writeSoon = 256 << 10
 
 // writeStep bounds one write to the kernel, in bytes. A large one makes the page
 // cache keep large folios, and ext4 then looks at every block of a folio for
@@ -147,6 +163,9 @@ func (f osFile) WriteAt(p []byte, off int64) (int, error) {
 		if err != nil {
 			return done, err
 		}
+	}
+	if done >= writeSoon { // what fails of it, the next sync reports
+		_ = unix.SyncFileRange(int(f.Fd()), off, int64(done), unix.SYNC_FILE_RANGE_WRITE)
 	}
 	return done, nil
 }

@@ -246,7 +246,8 @@ type committer struct {
 	queue   sync.Mutex
 	waiting []*request
 
-	turn sync.Mutex // one does it at a time, for all who wait
+	turn   sync.Mutex // one does it at a time, for all who wait
+	stream stream     // of the writes that needed a stamp; guarded by turn
 }
 
 // prepare returns when the range has its stamps, and the newest group holds all
@@ -355,7 +356,8 @@ func sorted(marks map[int]mark) []mark {
 }
 
 func (b *batch) stamp(r *request) {
-	for region := int(r.off / b.g.region); int64(region)*b.g.region < r.off+r.n; region++ {
+	end := b.stampEnd(r)
+	for region := int(r.off / b.g.region); int64(region)*b.g.region < end; region++ {
 		if m := b.marks[region]; b.c.stamps[region].Load() < r.stamp && m.stamp < r.stamp {
 			m.region, m.stamp = region, r.stamp
 			b.marks[region] = m
@@ -458,8 +460,11 @@ func (c *chain) copy(to File, slot uint8, s span) error {
 // copyStep is how much is copied at once, in bytes.
 const copyStep = 256 << 10
 
+var copyBuffers = sync.Pool{New: func() any { return new([copyStep]byte) }}
+
 func (c *chain) copyData(to File, slot uint8, s span) error {
-	buf := make([]byte, min(copyStep, s.len()))
+	buf := copyBuffers.Get().(*[copyStep]byte)
+	defer copyBuffers.Put(buf)
 	for at := s.from; at < s.to; at += int64(len(buf)) {
 		p := buf[:min(int64(len(buf)), s.to-at)]
 		if err := c.readSlot(slot, p, at); err != nil {

@@ -1,0 +1,59 @@
+package layer
+
+import (
+	"path/filepath"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/volume/wire"
+)
+
+// A stream is read ahead of, each byte once and never far; other reads are not.
+func TestReadAhead(t *testing.T) {
+	var r readAhead
+	for i := range int64(100) {
+		if s := r.next(i*7919%100<<20, 4096); s.len() > 0 {
+			t.Fatalf("a random read asks for %v", s)
+		}
+	}
+	const n = 64 << 10
+	asked := int64(0)
+	for off := int64(0); off < 64<<20; off += n {
+		if off > 1<<20 && asked < off+n {
+			t.Fatalf("%d was not asked for", off)
+		}
+		if r.passes(off, n) {
+			continue
+		}
+		s := r.next(off, n)
+		if s.from < asked || s.to > off+n+aheadMost {
+			t.Fatalf("at %d, after %d, it asks for %v", off, asked, s)
+		}
+		asked = s.to
+	}
+}
+
+// A long stream seldom waits for a stamp, and no more than a little beyond it counts as changed.
+func TestStampsAhead(t *testing.T) {
+	const region, written = 64 << 10, 256
+	dir := filepath.Join(t.TempDir(), "replica")
+	if err := Create(OS{}, dir, Superblock{RegionSize: region, Size: 512 * region, Generation: 1, Health: wire.Good}); err != nil {
+		t.Fatal(err)
+	}
+	f, err := Open(OS{}, dir, "", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	waits := 0
+	for off := int64(0); off < written*region; off += region {
+		if !f.Ready(off, region, 2) {
+			waits++
+		}
+		if err := f.Write(make([]byte, region), off, 2); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if waits > stampsAfter+written/stampsAhead || !f.Ready(0, written*region, 2) || f.Ready((written+stampsAhead)*region, region, 2) {
+		t.Errorf("it has waited %d times, or the wrong regions have stamps", waits)
+	}
+}
