@@ -33,8 +33,8 @@ cat >"$root/DEBIAN/control" <<-CONTROL
 	Section: admin
 	Priority: optional
 	Depends: iproute2
-	Recommends: qemu-system-x86, qemu-utils, runc
-	Suggests: grub-common, ovmf, swtpm
+	Recommends: qemu-system-x86, qemu-utils, runc, xfsprogs
+	Suggests: grub-common, ovmf, smartmontools, swtpm
 	Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)
 	Description: makes a set of Linux servers one machine
 	 Their disks form one replicated store, and virtual machines run on any server

@@ -250,8 +250,8 @@ type plan struct {
 	st      *catalog.State
 	now     time.Time
 	allowed bool
-	// bad: the disk can't be used.
-	bad  bool
+	// own has this server's disks as they are now.
+	own  *argonv1.Server
 	jobs map[string]job
 	// starts are those of guests that wait for their turn, by machine.
 	starts map[string]job

@@ -2,40 +2,47 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/record"
 )
 
-// This file keeps it in this server's record whether its disk can be used, and
+// This file keeps it in this server's record whether its disks can be used, and
 // deletes what had to be left on one that could not.
 
-// diskUse is what is known of this server's disk. The agent's mu guards it.
+// diskUse is what is known of this server's disks. The agent's mu guards it.
 type diskUse struct {
 	// leftovers are replicas that are to be deleted when the disk can be used, by volume.
 	leftovers map[string][]uint32
-	// measured is when the disk was looked at last, fill how full it was.
+	// measured is when they were looked at last, usage what was found, and fill how full each was.
 	measured time.Time
-	fill     fill
+	usage    *argonv1.Usage
+	fill     map[string]fill
 }
 
 func (p *plan) planDisk() {
 	a := p.agent
-	server, is := p.st.Servers.Get(a.ServerID), a.Space.Disk()
+	server := p.st.Servers.Get(a.ServerID)
+	p.own = &argonv1.Server{Meta: server.GetMeta(), Disks: withObserved(server, a.Space.Disks(), p.now)}
 	if server == nil {
 		return
 	}
-	p.bad = is.GetProblem() != ""
-	if len(server.GetDisks()) != 1 || server.GetDisks()[0].GetPath() != is.GetPath() || server.GetDisks()[0].GetProblem() != is.GetProblem() {
-		p.add("disk", job{step: "record disk", run: func(ctx context.Context) error { return a.recordDisk(ctx, server, is) }})
+	if !sameDisks(server.GetDisks(), p.own.GetDisks()) {
+		p.add("disk", job{step: "record disks", run: a.recordDisks})
 	}
-	if p.bad {
+	for _, d := range p.own.GetDisks() {
+		if d.GetLeaving() && d.GetName() != "" && !p.anyReplicaOn(d.GetName()) {
+			p.add("disk/"+d.GetName(), job{step: "give up", run: func(context.Context) error { return a.Space.GiveUp(d.GetName()) }})
+		}
+	}
+	if record.BadDisk(p.own) != nil {
 		return
 	}
 	for id, replicas := range a.disk.leftovers {
@@ -45,43 +52,96 @@ func (p *plan) planDisk() {
 	}
 }
 
-func (a *Agent) recordDisk(ctx context.Context, known *argonv1.Server, is *argonv1.Disk) error {
-	var was string
+func (p *plan) anyReplicaOn(disk string) bool {
+	for _, r := range placement.ReplicasOn(p.st, p.agent.ServerID) {
+		if r.GetDisk() == disk {
+			return true
+		}
+	}
+	return false
+}
+
+// withObserved are the disks as they were observed, with what operators have said of them in the record.
+func withObserved(s *argonv1.Server, observed []*argonv1.Disk, now time.Time) []*argonv1.Disk {
+	for _, d := range observed {
+		was := record.Disk(s, record.DiskName(d))
+		if was != nil {
+			d.Class, d.Leaving, d.Since = was.GetClass(), was.GetLeaving(), was.GetSince()
+		}
+		if was == nil || was.GetProblem() != d.GetProblem() {
+			d.Since = timestamppb.New(now)
+		}
+	}
+	return observed
+}
+
+func sameDisks(a, b []*argonv1.Disk) bool {
+	return slices.EqualFunc(a, b, func(a, b *argonv1.Disk) bool { return proto.Equal(a, b) })
+}
+
+func (a *Agent) recordDisks(ctx context.Context) error {
+	var was *argonv1.Server
 	bounded, cancel := recording(ctx)
 	defer cancel()
-	_, err := a.Store.Servers.Update(bounded, a.ServerID, func(s *argonv1.Server) error {
-		was = record.BadDisk(s).GetProblem()
-		if len(s.GetDisks()) == 1 && s.GetDisks()[0].GetPath() == is.GetPath() && was == is.GetProblem() {
+	is, err := a.Store.Servers.Update(bounded, a.ServerID, func(s *argonv1.Server) error {
+		was = proto.CloneOf(s)
+		if s.Disks = withObserved(s, a.Space.Disks(), a.Now()); sameDisks(was.GetDisks(), s.GetDisks()) {
 			return ErrOvertaken
 		}
-		is.Since = timestamppb.New(a.Now())
-		s.Disks = []*argonv1.Disk{is}
 		return nil
 	})
-	switch {
-	case errors.Is(err, ErrOvertaken):
-		return err
-	case err != nil:
-		return fmt.Errorf("record the state of the disk: %w", err)
+	if err != nil {
+		return fmt.Errorf("record the state of the disks: %w", err)
 	}
-	a.tell(ctx, diskEvent(known, was, is))
+	for _, e := range diskEvents(was, is) {
+		a.tell(ctx, e)
+	}
 	return nil
 }
 
-// diskEvent tells of a disk that fails, or is well again; nil: neither.
-func diskEvent(s *argonv1.Server, was string, is *argonv1.Disk) *argonv1.Event {
-	e := &argonv1.Event{Kind: "server", SubjectId: s.GetMeta().GetId(), SubjectName: s.GetMeta().GetName()}
-	switch {
-	case was == "" && is.GetProblem() != "":
-		e.Severity, e.Reason = argonv1.Severity_SEVERITY_ERROR, "disk-failed"
-		e.Message = fmt.Sprintf("the disk at %s is not used any more: %s; its replicas are made elsewhere", is.GetPath(), is.GetProblem())
-	case was != "" && is.GetProblem() == "":
-		e.Severity, e.Reason = argonv1.Severity_SEVERITY_INFO, "disk-repaired"
-		e.Message = fmt.Sprintf("the disk at %s works again", is.GetPath())
-	default:
-		return nil
+// diskEvents tell of disks that come, fail, are well again, and go.
+func diskEvents(was, is *argonv1.Server) (events []*argonv1.Event) {
+	tell := func(d *argonv1.Disk, severity argonv1.Severity, reason, what string) {
+		events = append(events, record.ServerEvent(is, severity, reason, record.DescribeDisk(d)+" "+what))
 	}
-	return e
+	for _, d := range is.GetDisks() {
+		switch before := record.Disk(was, record.DiskName(d)); {
+		case record.Works(before) && !record.Works(d):
+			tell(d, argonv1.Severity_SEVERITY_ERROR, "disk-failed", "is not used any more: "+d.GetProblem()+"; its replicas are made elsewhere")
+		case !record.Works(before) && record.Works(d):
+			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-repaired", "works again")
+		case before == nil && d.GetName() != "":
+			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-added", "is used from now on")
+		}
+	}
+	for _, d := range was.GetDisks() {
+		if record.Disk(is, record.DiskName(d)) == nil {
+			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-removed", "is given up, and can be pulled")
+		}
+	}
+	return events
+}
+
+// planChoice records the disk of a new replica before anything is made there: if the disk hangs, the leader
+// knows what to make anew. One that exists is from before this server had several.
+func (p *plan) planChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.Replica, exists bool) {
+	name := record.MainDisk
+	if !exists {
+		name = disks.Choose(v)
+	}
+	if name == "" {
+		return // the leader has another one made elsewhere
+	}
+	p.add(replicaJob(v, r), job{step: "choose disk", run: func(ctx context.Context) error {
+		_, err := p.agent.updateReplica(ctx, v, r.GetId(), func(_ *argonv1.Volume, r *argonv1.Replica) error {
+			if !record.AwaitsDisk(r) {
+				return ErrOvertaken
+			}
+			r.Disk = name
+			return nil
+		})
+		return err
+	}})
 }
 
 // leaveReplica takes a replica off the record that is to be deleted, though its

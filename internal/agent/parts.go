@@ -100,9 +100,11 @@ type Replicas interface {
 type Space interface {
 	// Measure lists replicas in the same order each time.
 	Measure() (*argonv1.Usage, error)
-	// Disk is where replicas lie, and whether that can be used now. It waits for
-	// nothing.
-	Disk() *argonv1.Disk
+	// Disks are where replicas lie, and whether that can be used now. It waits for
+	// nothing, and what it returns is the caller's.
+	Disks() []*argonv1.Disk
+	// GiveUp ends the use of one that was added. That there is none is no error.
+	GiveUp(name string) error
 }
 
 // Images keeps this server's copies of images.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -101,26 +102,29 @@ func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen replicaSeen) (st
 
 func (p *plan) planReplicas() {
 	a := p.agent
-	for v := range p.st.VolumesOn(a.ServerID) {
-		id := v.GetMeta().GetId()
-		for _, r := range v.GetReplicas() {
-			if r.GetServerId() != a.ServerID {
-				continue
-			}
-			seen := p.seeBase(v)
-			seen.bad = p.bad
-			seen.exists = slices.Contains(a.replicas[id], r.GetId())
-			seen.spare = v.GetAttachment() == nil && slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
-				return o.GetId() != r.GetId() && record.InSync(o) && placement.Alive(p.st, o.GetServerId())
-			})
-			step, behind := nextForReplica(v, r, seen)
-			p.addReplica(step, v, r, behind)
+	disks := sync.OnceValue(func() *placement.Disks { return placement.DisksOf(p.st, p.own, a.disk.usage) })
+	for v, r := range placement.ReplicasOn(p.st, a.ServerID) {
+		seen := p.seeBase(v, r)
+		seen.bad = record.OnBadDisk(p.own, r)
+		seen.exists = slices.Contains(a.replicas[v.GetMeta().GetId()], r.GetId())
+		if record.AwaitsDisk(r) && len(p.own.GetDisks()) > 1 {
+			p.planChoice(disks(), v, r, seen.exists)
+			continue
 		}
+		seen.spare = v.GetAttachment() == nil && slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
+			return o.GetId() != r.GetId() && record.InSync(o) && placement.Alive(p.st, o.GetServerId())
+		})
+		step, behind := nextForReplica(v, r, seen)
+		p.addReplica(step, v, r, behind)
 	}
 }
 
+func replicaJob(v *argonv1.Volume, r *argonv1.Replica) string {
+	return fmt.Sprintf("replica/%s/%d", v.GetMeta().GetId(), r.GetId())
+}
+
 // seeBase looks whether what a volume is made from lies here.
-func (p *plan) seeBase(v *argonv1.Volume) replicaSeen {
+func (p *plan) seeBase(v *argonv1.Volume, r *argonv1.Replica) replicaSeen {
 	a, base := p.agent, v.GetBase()
 	if id := base.GetImageId(); id != "" {
 		image := p.st.Images.Get(id)
@@ -130,20 +134,20 @@ func (p *plan) seeBase(v *argonv1.Volume) replicaSeen {
 	snapshot := record.Snapshot(parent, base.GetSnapshotId())
 	return replicaSeen{
 		baseRecorded: snapshot != nil,
-		hasBase:      slices.Contains(record.SnapshotServers(parent, snapshot), a.ServerID),
+		hasBase:      placement.HasParent(p.st, v, a.ServerID, record.DiskOf(r)),
 	}
 }
 
 func (p *plan) addReplica(step replicaStep, v *argonv1.Volume, r *argonv1.Replica, behind bool) {
 	a := p.agent
-	j, key := job{step: step.String()}, fmt.Sprintf("replica/%s/%d", v.GetMeta().GetId(), r.GetId())
+	j, key := job{step: step.String()}, replicaJob(v, r)
 	switch step {
 	case keep:
 		return
 	case fetchImage:
 		j.run = func(ctx context.Context) error { return a.askForImage(ctx, v.GetBase().GetImageId()) }
 	case createReplica:
-		j.waits, j.run = true, func(ctx context.Context) error { return a.createReplica(ctx, v, r.GetId(), behind) }
+		j.waits, j.run = true, func(ctx context.Context) error { return a.createReplica(ctx, v, r, behind) }
 	case giveUpReplica:
 		j.run = func(ctx context.Context) error { return a.giveUpReplica(ctx, v, r) }
 	case removeReplica:
@@ -175,9 +179,9 @@ func (a *Agent) askForImage(ctx context.Context, imageID string) error {
 	return nil
 }
 
-func (a *Agent) createReplica(ctx context.Context, v *argonv1.Volume, replicaID uint32, behind bool) error {
-	volumeID := v.GetMeta().GetId()
-	req := device.ReplicaSpec{Store: v.GetStore(), VolumeID: volumeID, ReplicaID: replicaID, SizeBytes: v.GetSizeBytes(), Behind: behind}
+func (a *Agent) createReplica(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica, behind bool) error {
+	volumeID, replicaID := v.GetMeta().GetId(), r.GetId()
+	req := device.ReplicaSpec{Store: v.GetStore(), VolumeID: volumeID, ReplicaID: replicaID, Disk: record.DiskOf(r), SizeBytes: v.GetSizeBytes(), Behind: behind}
 	if !behind {
 		req.Base = v.GetBase()
 	}
@@ -206,6 +210,9 @@ func (a *Agent) enlist(ctx context.Context, v *argonv1.Volume, req device.Replic
 	_, err := a.updateReplica(bounded, v, req.ReplicaID, func(v *argonv1.Volume, r *argonv1.Replica) error {
 		if r.GetState() != argonv1.ReplicaState_REPLICA_STATE_CREATING || req.Base != nil && !proto.Equal(req.Base, v.GetBase()) {
 			return ErrOvertaken
+		}
+		if record.DiskOf(r) != req.Disk { // the second disk came while it was made
+			r.Disk = req.Disk
 		}
 		r.Incarnation, r.Based, r.EqualBefore, r.Since = made.Incarnation, req.Base != nil, 0, timestamppb.New(a.Now())
 		switch {

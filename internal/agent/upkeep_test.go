@@ -185,7 +185,7 @@ func TestFill(t *testing.T) {
 	} {
 		u := &argonv1.Usage{FreeBytes: step.free, TotalBytes: 100 * gib, ReserveBytes: gib}
 		next := fillOf(u, 5*gib, state)
-		if e := fillEvent(s, state, next, "x"); next != step.state || e.GetReason() != step.reason {
+		if e := fillEvent(s, "main", state, next, "x"); next != step.state || e.GetReason() != step.reason {
 			t.Errorf("%d GiB free: %v, event %q; want %v, %q", step.free/gib, next, e.GetReason(), step.state, step.reason)
 		}
 		state = next

@@ -48,7 +48,9 @@ func (a *Agent) measure(ctx context.Context, known *argonv1.Usage, server *argon
 	}
 	now := a.Now()
 	u.ServerId, u.Measured = a.ServerID, timestamppb.New(now)
-	a.tell(ctx, a.judge(server, u))
+	for _, e := range a.judge(server, u) {
+		a.tell(ctx, e)
+	}
 	tooSoon := now.Sub(known.GetMeasured().AsTime()).Abs() < record.ReportPause(a.View.State().Servers.Len())
 	if tooSoon || !worthTelling(known, u) {
 		return nil
@@ -59,13 +61,20 @@ func (a *Agent) measure(ctx context.Context, known *argonv1.Usage, server *argon
 	return nil
 }
 
-// judge is the event that goes with what was measured; nil if none does.
-func (a *Agent) judge(server *argonv1.Server, u *argonv1.Usage) *argonv1.Event {
+// judge notes what was measured, and returns the events that go with it.
+func (a *Agent) judge(server *argonv1.Server, u *argonv1.Usage) (events []*argonv1.Event) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	before := a.disk.fill
-	a.disk.fill = fillOf(u, placement.Reserve(u.GetTotalBytes()), before)
-	return fillEvent(server, before, a.disk.fill, humanize.IBytes(u.GetFreeBytes()))
+	a.disk.usage, a.disk.fill = u, map[string]fill{}
+	for _, d := range u.GetDisks() {
+		name, one := d.GetName(), &argonv1.Usage{FreeBytes: d.GetFreeBytes(), TotalBytes: d.GetTotalBytes(), ReserveBytes: u.GetReserveBytes()}
+		a.disk.fill[name] = fillOf(one, placement.Reserve(d.GetTotalBytes()), before[name])
+		if e := fillEvent(server, name, before[name], a.disk.fill[name], humanize.IBytes(d.GetFreeBytes())); e != nil {
+			events = append(events, e)
+		}
+	}
+	return events
 }
 
 // worthTelling: a change of half a hundredth at once, any within tellAtLeast.
@@ -141,20 +150,20 @@ func fillOf(u *argonv1.Usage, keep uint64, before fill) fill {
 }
 
 // fillEvent tells of a change; nil if there is nothing to tell.
-func fillEvent(s *argonv1.Server, before, now fill, free string) *argonv1.Event {
+func fillEvent(s *argonv1.Server, disk string, before, now fill, free string) *argonv1.Event {
 	e := &argonv1.Event{Kind: "server", SubjectId: s.GetMeta().GetId(), SubjectName: s.GetMeta().GetName()}
 	switch {
 	case now == before || now == roomy && before == fillUnknown:
 		return nil
 	case now == full:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_ERROR, "disk-full"
-		e.Message = fmt.Sprintf("its disk is full but for %s: writers are about to wait; remove snapshots or volumes, or add disk", free)
+		e.Message = fmt.Sprintf("its disk %s is full but for %s: writers are about to wait; remove snapshots or volumes, or add disk", disk, free)
 	case now == low && before != full:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_WARNING, "disk-low"
-		e.Message = fmt.Sprintf("its disk has %s free, less than its reserve: it gets no new replicas; remove snapshots or volumes, or add disk", free)
+		e.Message = fmt.Sprintf("its disk %s has %s free, less than its reserve: it gets no new replicas; remove snapshots or volumes, or add disk", disk, free)
 	case now == roomy:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_INFO, "disk-roomy"
-		e.Message = fmt.Sprintf("its disk has %s free again", free)
+		e.Message = fmt.Sprintf("its disk %s has %s free again", disk, free)
 	default:
 		return nil
 	}

@@ -540,13 +540,15 @@ type fakeSpace host
 func (s *fakeSpace) Measure() (*argonv1.Usage, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return &argonv1.Usage{FreeBytes: 50*gib - s.used, TotalBytes: 100 * gib, ReserveBytes: gib}, nil
+	return &argonv1.Usage{FreeBytes: 50*gib - s.used, TotalBytes: 100 * gib, ReserveBytes: gib, Disks: []*argonv1.DiskUsage{{Name: "main", FreeBytes: 50*gib - s.used, TotalBytes: 100 * gib}}}, nil
 }
 
-func (s *fakeSpace) Disk() *argonv1.Disk {
+func (s *fakeSpace) GiveUp(string) error { return nil }
+
+func (s *fakeSpace) Disks() []*argonv1.Disk {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return &argonv1.Disk{Path: "/volumes", Problem: s.badDisk}
+	return []*argonv1.Disk{{Path: "/volumes", Problem: s.badDisk}}
 }
 
 // fakeImages are the images on a host's disk.

@@ -90,7 +90,7 @@ several), or with --server and a client certificate to any server.`,
 	flags.StringVar(&a.certs, "certs", "", "`DIR` with a client certificate and the list of servers (default $ARGON_CERTS or ~/.config/argon)")
 	addGroup(root, "What runs", a.machineCommand(), a.imageCommand(), a.volumeCommand(), a.snapshotCommand(), a.checkpointCommand(),
 		a.programCommand(), a.busCommand(), a.secretCommand(), a.applyCommand(), a.networkCommand(), a.addressCommand(), a.firewallCommand())
-	addGroup(root, "The cluster", a.statusCommand(), a.eventsCommand(), a.logsCommand(), a.supportCommand(), a.serverCommand(), a.initCommand(), a.joinCommand(),
+	addGroup(root, "The cluster", a.statusCommand(), a.eventsCommand(), a.logsCommand(), a.supportCommand(), a.serverCommand(), a.diskCommand(), a.initCommand(), a.joinCommand(),
 		a.tokenCommand(), a.clientCommand(), a.clusterCommand(), a.balanceCommand(), a.simCommand(), a.upgradeCommand())
 	addGroup(root, "To try it out", a.demoCommand(), a.devCommand())
 	root.AddCommand(a.versionCommand(), a.tunnelCommand(), a.tpmCommand(), a.keeperCommand(), a.makerCommand())

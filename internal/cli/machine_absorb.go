@@ -100,7 +100,7 @@ func takeDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMachine
 		if one.about, err = f.reach().Look(ctx, disk); err != nil {
 			return nil, fmt.Errorf("machine import: host %s: %w", f.host, err)
 		}
-		if err := volumeFor(ctx, c, one, req.GetReplicas()); err != nil {
+		if err := volumeFor(ctx, c, one, req); err != nil {
 			return nil, err
 		}
 		if err := awaitDetached(ctx, c, []string{one.volume}); err != nil {
@@ -165,13 +165,15 @@ func (a *app) copyHost(ctx context.Context, f *absorbFlags, all []taken) error {
 const absorbedLabel = "absorbed"
 
 // volumeFor makes the volume, if there was no copy before. It has whole MiB, and so may be a little larger.
-func volumeFor(ctx context.Context, c *client.Client, one taken, replicas uint32) error {
+func volumeFor(ctx context.Context, c *client.Client, one taken, req *argonv1.CreateMachineRequest) error {
 	const mib = 1 << 20
 	size := (uint64(one.about.Size) + mib - 1) / mib * mib
 	res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: one.volume})
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
-		_, err := client.Call(ctx, c.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: one.volume, SizeBytes: size, Replicas: replicas, Labels: map[string]string{absorbedLabel: one.volume}})
+		_, err := client.Call(ctx, c.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{
+			Name: one.volume, SizeBytes: size, Replicas: req.GetReplicas(), Storage: req.GetStorage(), Labels: map[string]string{absorbedLabel: one.volume},
+		})
 		return err
 	case err != nil:
 		return err

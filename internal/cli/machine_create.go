@@ -107,6 +107,7 @@ func (c *createFlags) addAny(a *app, cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.Uint32Var(&c.req.Replicas, "replicas", 2, "how many servers keep a copy of that disk: 1, 2 or 3")
 	addPublish(cmd, &c.ports)
+	addStorage(cmd, &c.req.Storage)
 	a.addNetworks(cmd, &c.networks)
 	addNewLabels(cmd, &c.req.Labels)
 	flags.StringVar(&c.req.On, "on", "", "start it on this server first (default: the cluster chooses)")

@@ -64,6 +64,7 @@ nothing writes there any more; then the machine takes the host's place.`,
 	spec.add(cmd)
 	addPublish(cmd, &ports)
 	a.addNetworks(cmd, &networks)
+	addStorage(cmd, &req.Storage)
 	running.add(cmd)
 	completeWords(cmd, "format", imageFormats...)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {

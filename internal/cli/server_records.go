@@ -51,7 +51,12 @@ func (a *app) serverShowCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return showOne(a, *f, res.GetServer(), a.serverColumns(), serverDetails)
+		disks := res.GetServer().GetDisks()
+		if err := showOne(a, *f, res.GetServer(), a.serverColumns(), serverDetails); err != nil || *f != formatTable || len(disks) == 0 {
+			return err
+		}
+		fmt.Fprintln(a.out)
+		return printList(a, *f, disks, diskColumns[1:])
 	})
 	return cmd
 }

@@ -22,7 +22,7 @@ func (a *app) volumeCommand() *cobra.Command {
   argon volume connect db`,
 		a.volumeCreateCommand(), a.volumeListCommand(), a.volumeShowCommand(), a.volumeRemoveCommand(),
 		a.volumeConnectCommand(), a.volumePromoteCommand(),
-		a.volumeResizeCommand(), a.volumeFlattenCommand(), a.volumeScrubCommand(),
+		a.volumeSetCommand(), a.volumeResizeCommand(), a.volumeFlattenCommand(), a.volumeScrubCommand(),
 		a.volumeExportCommand(), a.volumeImportCommand())
 }
 
@@ -54,6 +54,7 @@ snapshots, and ties the machine that has it to the server.`,
 	cmd.Flags().StringVar(&snapshot, "snapshot", "", "a clone of this snapshot, `VOLUME/NAME`")
 	cmd.Flags().StringVar(&store, "store", "mirror", "what keeps it: mirror (replicas on several servers) or local")
 	cmd.Flags().StringVar(&req.On, "on", "", "the `SERVER` that keeps a local volume (default: the cluster chooses)")
+	addStorage(cmd, &req.Storage)
 	a.completeFlag(cmd, "image", imageNames)
 	a.completeFlag(cmd, "snapshot", snapshotPaths)
 	a.completeFlag(cmd, "on", serverNames)

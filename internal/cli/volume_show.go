@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"path"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
@@ -82,7 +83,9 @@ func (a *app) replicaColumns(v *argonv1.VolumeView, byID map[string]string) []co
 	}
 	return []column[replica]{
 		{"replica", func(r replica) cell { return number(r.GetId()) }},
-		{"server", func(r replica) cell { return plain(firstOf(byID[r.GetServerId()], r.GetServerId())) }},
+		{"server", func(r replica) cell {
+			return plain(path.Join(firstOf(byID[r.GetServerId()], r.GetServerId()), r.GetDisk()))
+		}},
 		{"state", func(r replica) cell {
 			c := cell{record.Word(r.GetState()), yellow}
 			if record.InSync(r) {
@@ -107,6 +110,8 @@ func (a *app) volumeDetails(servers map[string]string) []column[*argonv1.VolumeV
 			}
 			return plain("mirror")
 		}},
+		{"class", func(v view) cell { return plain(v.GetVolume().GetStorage().GetClass()) }},
+		{"only on", func(v view) cell { return plain(formatLabels(v.GetVolume().GetStorage().GetServerLabels())) }},
 		{"holder", func(v view) cell {
 			id := v.GetVolume().GetAttachment().GetServerId()
 			return plain(firstOf(servers[id], id))

@@ -7,8 +7,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/tidwall/btree"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/placement/balance"
 	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/workload"
@@ -34,6 +37,8 @@ type balancer struct {
 	pace   balance.Pace
 	// asked is the order to move all once that the search is for.
 	asked time.Time
+	// measured are the servers with several disks that have told of them since they were last found even.
+	measured btree.Set[string]
 }
 
 // Balance says what to move now so that servers are evenly full, as far as the cluster's
@@ -46,6 +51,9 @@ func (p *Planner) Balance() []Action {
 	most := max(2, p.st.Leases.Len()/movesOfCluster) - len(balance.UnderWay(p.st))
 	if asked := p.st.Cluster.GetBalancing().AsTime(); !asked.Equal(p.balancer.asked) {
 		p.balancer.asked, p.balancer.search = asked, balance.Search{} // what it passed over may move now
+	}
+	if p.shift(most); len(p.actions) > 0 {
+		return p.actions
 	}
 	set := p.st.Cluster.GetSettings()
 	programs := map[string]string{} // one may have thousands of copies to count
@@ -74,6 +82,21 @@ func (p *Planner) Balance() []Action {
 	return p.actions
 }
 
+// shift evens the disks of so many servers, by one replica each.
+func (p *Planner) shift(most int) {
+	for _, id := range p.balancer.measured.Keys() {
+		if len(p.actions) >= most {
+			return
+		}
+		switch s, known := placement.NextShift(p.st, id); {
+		case !placement.Keeps(p.st, id) || known && s.Volume == nil:
+			p.balancer.measured.Delete(id)
+		case known && len(s.Volume.GetReplicas()) == int(s.Volume.GetReplicasWanted()):
+			p.moveReplica(s.Volume, s.Replica, id, s.To)
+		}
+	}
+}
+
 // anyMissing reports whether a server is lost that may come back: what it has is not made anew
 // elsewhere yet.
 func (p *Planner) anyMissing() bool {
@@ -98,7 +121,7 @@ func (p *Planner) programStays(m *argonv1.Machine) string {
 func (p *Planner) move(m balance.Move) {
 	switch {
 	case m.Volume != nil:
-		p.moveReplica(m)
+		p.moveReplica(m.Volume, m.Replica, m.To, "")
 		return
 	case m.Image != nil:
 		p.moveImage(m)
@@ -116,13 +139,17 @@ func (p *Planner) move(m balance.Move) {
 }
 
 // moveReplica asks for a new replica. Once it is in sync, the old one is spare (dropSurplus).
-func (p *Planner) moveReplica(m balance.Move) {
-	next := proto.CloneOf(m.Volume)
+// disk is empty if the server is to choose.
+func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID, disk string) {
+	next := proto.CloneOf(v)
 	for _, r := range next.GetReplicas() {
-		r.Moving = r.GetServerId() == m.From
+		r.Moving = r.GetId() == old.GetId()
 	}
-	id := p.addReplica(next, m.To)
-	message := fmt.Sprintf("replica %d is made on server %s, and takes the place of the one on %s, which is fuller", id, p.name(m.To), p.name(m.From))
+	id, from := p.addReplica(next, serverID), p.name(old.GetServerId())
+	if disk != "" {
+		next.Replicas[len(next.Replicas)-1].Disk, from = disk, "its disk "+record.DiskOf(old)
+	}
+	message := fmt.Sprintf("replica %d is made on server %s, and takes the place of the one on %s, which is fuller", id, p.name(serverID), from)
 	p.ledger.PutVolume(next)
 	p.act(Action{
 		Why: fmt.Sprintf("volume %s: %s", next.GetMeta().GetName(), message), Put: []proto.Message{next},

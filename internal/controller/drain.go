@@ -34,9 +34,9 @@ func emptied(s *argonv1.Server) string {
 	return "runs no machines any more"
 }
 
-// badDisk reports whether a server's disk is not used.
-func (p *Planner) badDisk(serverID string) bool {
-	return record.BadDisk(p.st.Servers.Get(serverID)) != nil
+// badDisk reports whether a replica's disk is not used.
+func (p *Planner) badDisk(r *argonv1.Replica) bool {
+	return record.OnBadDisk(p.st.Servers.Get(r.GetServerId()), r)
 }
 
 // evacuated reports whether replicas are to leave a server, too.

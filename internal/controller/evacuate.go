@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/record"
 )
 
-// This file has replicas leave an evacuated server a few at a time, by the limits of servers and
+// This file has replicas leave an evacuated server, or a disk, a few at a time, by the limits of servers and
 // links that hold for other moves. What a volume lacks never waits for that.
 
 // evacuation is what one plan knows of replicas that are copied to take the place of others.
@@ -24,18 +24,24 @@ type evacuation struct {
 
 // unhurried is the server that a replica is to leave, if that is the only reason for new ones; else
 // empty. given are the replicas that are not counted on.
-func (p *Planner) unhurried(given []*argonv1.Replica, missing int) (serverID string) {
+func (p *Planner) unhurried(v *argonv1.Volume, given []*argonv1.Replica, missing int) (serverID string) {
 	if len(given) < missing || slices.ContainsFunc(given, func(r *argonv1.Replica) bool {
-		return !p.evacuated(r.GetServerId()) || !record.InSync(r) || !p.working(r)
+		return !p.expelled(v, r) || !record.InSync(r) || !p.working(r)
 	}) {
 		return ""
 	}
 	return given[0].GetServerId()
 }
 
+// expelled reports whether a replica may not stay on its server, or on its disk.
+func (p *Planner) expelled(v *argonv1.Volume, r *argonv1.Replica) bool {
+	s := p.st.Servers.Get(r.GetServerId())
+	return evacuated(s) || record.Misplaced(s, v, r)
+}
+
 // working reports whether a replica's server lives, and its disk.
 func (p *Planner) working(r *argonv1.Replica) bool {
-	return placement.Alive(p.st, r.GetServerId()) && !p.badDisk(r.GetServerId())
+	return placement.Alive(p.st, r.GetServerId()) && !p.badDisk(r)
 }
 
 // heldBack reports whether no more replicas leave a server with this plan.
@@ -69,13 +75,10 @@ func (p *Planner) takeTurn(v *argonv1.Volume, from string, to []string) bool {
 // is away takes nobody's turn.
 func (p *Planner) copying() *balance.Traffic {
 	traffic := balance.NewTraffic(p.st)
-	leaves := func(r *argonv1.Replica) bool {
-		return record.InSync(r) && (r.GetMoving() || p.evacuated(r.GetServerId()))
-	}
 	for _, v := range slices.AppendSeq(slices.Collect(p.st.VolumesMoving()), p.st.VolumesUnsettled()) {
-		i := slices.IndexFunc(v.GetReplicas(), leaves)
+		i := slices.IndexFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return record.InSync(r) && (r.GetMoving() || p.expelled(v, r)) })
 		for _, r := range v.GetReplicas() {
-			if i >= 0 && !record.InSync(r) && !record.BeingRemoved(r) && p.working(r) && !p.evacuated(r.GetServerId()) {
+			if i >= 0 && !record.InSync(r) && !record.BeingRemoved(r) && p.working(r) && !p.expelled(v, r) {
 				traffic.Add(balance.Move{Volume: v, From: v.GetReplicas()[i].GetServerId(), To: r.GetServerId()})
 			}
 		}

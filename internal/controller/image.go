@@ -47,7 +47,7 @@ func (p *Planner) image(i *argonv1.Image) {
 		// With fewer servers than copies wanted, those there are have to do until
 		// others come.
 		found, _ := p.ledger.PlaceReplicas(placement.Replicas{
-			Count: missing, NeedBytes: i.GetSizeBytes(), SizeBytes: i.GetSizeBytes(), Stay: stay, Never: never,
+			Image: true, Count: missing, NeedBytes: i.GetSizeBytes(), SizeBytes: i.GetSizeBytes(), Stay: stay, Never: never,
 			Near: placement.ImageUsers(p.st, i.GetMeta().GetId()),
 		})
 		if len(found) < missing {

@@ -91,9 +91,13 @@ func (p *Planner) writtenOff(serverID string) bool {
 	return true
 }
 
-// usage clears what a server measured that is not part of the cluster any more.
+// usage clears what a server measured that is not part of the cluster any more, and notes who may
+// have uneven disks.
 func (p *Planner) usage(u *argonv1.Usage) {
 	serverID := p.subject.ID
+	if len(u.GetDisks()) > 1 {
+		p.balancer.measured.Insert(serverID)
+	}
 	if p.st.Servers.Get(serverID) == nil {
 		p.act(Action{Why: "the measurements of a server that was removed are cleared", ClearUsage: serverID})
 	}

@@ -53,7 +53,7 @@ func (p *Planner) lose(v *argonv1.Volume, s *argonv1.Snapshot) *argonv1.Event {
 // do without: a clone's replica on the same server reads from it, or it alone
 // has a snapshot.
 func (p *Planner) depended(v *argonv1.Volume, r *argonv1.Replica) bool {
-	if placement.ParentNeeded(p.st, v.GetMeta().GetId(), r.GetServerId()) {
+	if placement.ParentNeeded(p.st, v.GetMeta().GetId(), r) {
 		return true
 	}
 	return slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool {

@@ -36,6 +36,7 @@ func (p *Planner) volume(v *argonv1.Volume) {
 		}
 	} else {
 		p.forget(next)
+		p.callOff(next)
 		events = p.replace(next)
 		p.dropSurplus(next)
 		events = append(events, p.snapshots(next)...)
@@ -56,15 +57,22 @@ func (p *Planner) volume(v *argonv1.Volume) {
 // asWanted reports whether there is plainly nothing to do for a volume. That holds for nearly all of
 // a server that was just lost, and to copy and compare them would be half of that plan.
 func (p *Planner) asWanted(v *argonv1.Volume) bool {
-	leaves := func(r *argonv1.Replica) bool { return record.BeingRemoved(r) || r.GetRetiring() || p.givenUp(r) }
+	leaves := func(r *argonv1.Replica) bool { return record.BeingRemoved(r) || r.GetRetiring() || p.givenUp(v, r) }
 	return !v.GetRemoving() && len(v.GetSnapshots()) == 0 && len(v.GetReplicas()) == int(v.GetReplicasWanted()) &&
 		!slices.ContainsFunc(v.GetReplicas(), leaves) && !baseUnused(v) && !p.scrubDue(v)
 }
 
-// givenUp reports whether another replica is to take this one's place.
-func (p *Planner) givenUp(r *argonv1.Replica) bool {
+// givenUp reports whether another replica is to take this one's place. Of two on one server, as after a disk
+// has recovered, only one counts: the one in sync, else the older.
+func (p *Planner) givenUp(v *argonv1.Volume, r *argonv1.Replica) bool {
 	s := p.st.Servers.Get(r.GetServerId())
-	return p.writtenOff(r.GetServerId()) || evacuated(s) || record.BadDisk(s) != nil || r.GetMoving()
+	leaves := func(r *argonv1.Replica) bool { return r.GetMoving() || record.Misplaced(s, v, r) }
+	return p.writtenOff(r.GetServerId()) || evacuated(s) || leaves(r) || slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
+		if o == r || o.GetServerId() != r.GetServerId() || record.BeingRemoved(o) || leaves(o) {
+			return false
+		}
+		return record.InSync(o) && !record.InSync(r) || record.InSync(o) == record.InSync(r) && o.GetId() < r.GetId()
+	})
 }
 
 // status clears what a holder said of a volume that nobody has attached now.
@@ -111,6 +119,17 @@ func (p *Planner) forget(v *argonv1.Volume) {
 	}
 }
 
+// callOff ends a move for balance whose new replica has to leave its own disk: the old one stays.
+func (p *Planner) callOff(v *argonv1.Volume) {
+	if slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+		return !r.GetMoving() && record.Misplaced(p.st.Servers.Get(r.GetServerId()), v, r)
+	}) {
+		for _, r := range v.GetReplicas() {
+			r.Moving = false
+		}
+	}
+}
+
 // replace asks for new replicas where there are fewer than wanted, not
 // counting those whose servers have been lost for longer than the grace time or
 // are evacuated, or whose disks are not used any more.
@@ -125,7 +144,7 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 	for _, r := range v.GetReplicas() {
 		switch {
 		case record.BeingRemoved(r):
-		case p.givenUp(r):
+		case p.givenUp(v, r):
 			given = append(given, r)
 		default:
 			stay = append(stay, r.GetServerId())
@@ -135,17 +154,16 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 	if missing <= 0 {
 		return nil
 	}
-	leaves := p.unhurried(given, missing)
+	leaves := p.unhurried(v, given, missing)
 	if !p.copyable(v) || p.heldBack(leaves) {
 		p.wait()
 		return nil
 	}
 	// An error says that there are too few servers: then those found have to
 	// do, and the rest is asked for again in the next plan.
-	found, _ := p.ledger.PlaceReplicas(placement.Replicas{
-		Count: missing, NeedBytes: placement.CopyBytes(p.st, v), SizeBytes: max(v.GetSizeBytes(), v.GetWantedBytes()),
-		Near: placement.BaseServers(p.st, v), Coming: placement.BaseComing(p.st, v), Stay: stay, Never: record.ReplicaServers(v),
-	})
+	want := placement.More(p.st, v, missing)
+	want.Stay = stay
+	found, _ := p.ledger.PlaceReplicas(want)
 	if len(found) < missing {
 		p.wait()
 	}
@@ -165,8 +183,10 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 				why = "is fuller"
 			case p.writtenOff(from):
 				severity, why = argonv1.Severity_SEVERITY_WARNING, "has been away for long"
-			case p.badDisk(from):
+			case p.badDisk(given[i]):
 				severity, why = argonv1.Severity_SEVERITY_WARNING, "has a disk that failed"
+			case !p.evacuated(from):
+				why = "may not keep it on disk " + record.DiskOf(given[i])
 			}
 			message = fmt.Sprintf("server %s %s; %s", p.name(from), why, message)
 		}
@@ -208,7 +228,7 @@ func (p *Planner) dropSurplus(v *argonv1.Volume) {
 				continue
 			}
 			all = append(all, r)
-			if record.InSync(r) && placement.Alive(p.st, r.GetServerId()) && !p.evacuated(r.GetServerId()) && !p.badDisk(r.GetServerId()) && !r.GetMoving() {
+			if record.InSync(r) && placement.Alive(p.st, r.GetServerId()) && !p.givenUp(v, r) {
 				good = append(good, r)
 			}
 		}
@@ -216,7 +236,8 @@ func (p *Planner) dropSurplus(v *argonv1.Volume) {
 			return
 		}
 		spare := slices.DeleteFunc(slices.Clone(all), func(r *argonv1.Replica) bool {
-			return !p.mayLeave(v, r) && !p.mayRetire(v, r, good) || p.depended(v, r)
+			needed := len(good) == int(v.GetReplicasWanted()) && slices.Contains(good, r)
+			return needed || !p.mayLeave(v, r) && !p.mayRetire(v, r, good) || p.depended(v, r)
 		})
 		if len(spare) == 0 {
 			return
@@ -257,7 +278,7 @@ func (p *Planner) sparest(good []*argonv1.Replica) func(a, b *argonv1.Replica) i
 		switch {
 		case !record.InSync(r):
 			return 0
-		case !placement.Alive(p.st, r.GetServerId()), p.evacuated(r.GetServerId()), p.badDisk(r.GetServerId()), r.GetMoving():
+		case !slices.Contains(good, r):
 			return 1
 		}
 		return 2
@@ -281,7 +302,7 @@ func (p *Planner) mayLeave(v *argonv1.Volume, r *argonv1.Replica) bool {
 	}
 	atRest := v.GetAttachment() == nil && record.Clean(v)
 	another := slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
-		return o != r && record.InSync(o) && placement.Alive(p.st, o.GetServerId()) && !p.badDisk(o.GetServerId())
+		return o != r && record.InSync(o) && p.working(o)
 	})
 	return atRest && another
 }

@@ -54,7 +54,8 @@ type memberParts struct {
 	observer *controller.Observer
 	events   *catalog.EventQueue
 	images   *image.Store
-	replicas *replica.Store
+	replicas *replica.Disks
+	disks    *disks
 	peers    *peers
 	volumes  *volumes
 	ports    *network.Ports
@@ -108,10 +109,10 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), Free: host.FreeIn, Programs: programs, Log: s.Log}); err != nil {
 		return nil, err
 	}
-	if m.replicas, err = s.openReplicas(clusterID, m.images); err != nil {
+	if m.disks, err = s.openDisks(clusterID, m.images); err != nil {
 		return nil, err
 	}
-	s.disk.UsedBy(m.replicas.Suspend, m.replicas.Resume, m.replicas.Owes)
+	m.replicas = &m.disks.replicas
 	guestPorts := publish.NewGuests(id)
 	m.ports = s.newPorts(m, guestPorts)
 	m.networks = newNetworks(id, s.Address, s.paths.wireguardKey(), m.view, s.cards, s.Log)
@@ -144,7 +145,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		ServerID: id, Store: m.store, View: m.view, Gate: m.gate,
 		Volumes:    m.volumes,
 		Replicas:   replicas{stores, store, s.paths.leftovers()},
-		Space:      space{s.disk, stores, s.paths.images(), s.workloads(m)},
+		Space:      space{m.disks, stores, s.paths.images(), s.workloads(m)},
 		Images:     imageCopies{m.images, m.replicas, m.peers, s.paths, s.Log},
 		Ports:      guestPorts,
 		Networks:   m.networks,
@@ -211,6 +212,9 @@ func (s *server) newReport(m *memberParts) *agent.ServerReport {
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Events: m.events,
 		Observe: func() (*argonv1.Server, error) {
 			capacity, used, err := s.resources.Measure()
+			if _, free, total := s.disks.Measure(); err == nil {
+				capacity.DiskBytes, used.DiskBytes = total, total-free
+			}
 			busy, busyErr := s.busy.Percent(time.Now())
 			processor, called := host.Processor()
 			return &argonv1.Server{
@@ -248,17 +252,6 @@ func (m *memberParts) renewed(ctx context.Context, s *server) func(time.Duration
 			s.metrics.LeaseRenewed(left)
 		}
 	}
-}
-
-func (s *server) openReplicas(clusterID string, images *image.Store) (*replica.Store, error) {
-	boot, err := bootID()
-	if err != nil {
-		return nil, err
-	}
-	return replica.Open(replica.Options{
-		FS: layer.OS{}, Dir: s.paths.volumes(), Other: localDir, ClusterID: clusterID, BootID: boot,
-		ReserveBytes: host.KeepFree, Images: images.Path, Number: anyIncarnation, Log: s.Log,
-	})
 }
 
 func (s *server) openLocal(m *memberParts) (*local.Store, error) {
@@ -332,7 +325,7 @@ func allowServer(st *catalog.State, state tls.ConnectionState) (string, error) {
 func (s *server) rpcParts(m *memberParts) *rpc.Parts {
 	return &rpc.Parts{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view),
-		Members: s.member, Images: m.images, Volumes: m.volumes,
+		Members: s.member, Images: m.images, Disks: m.disks, Volumes: m.volumes,
 		Consoles: consoles{m.agent, s.paths}, Guests: guests{m.agent}, Copies: copies{m.containers, m.agent, func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, m.view) }, m.view}, Peers: m.peers, Route: fabric.Route, Secrets: m.secrets,
 		Now: time.Now, Log: s.Log,
 	}

@@ -122,7 +122,7 @@ func Run(ctx context.Context, o Options) error {
 	defer end(nil)
 	s := &server{
 		started: g.started, restart: func() { end(ErrRestart) },
-		Options: o, paths: g.paths, member: g.member, resources: g.resources, disk: g.disk, ballast: g.ballast,
+		Options: o, paths: g.paths, member: g.member, resources: g.resources, disks: g.disks, ballast: g.ballast,
 		metrics:   metrics.New(o.Version, o.Log),
 		listening: make(chan struct{}), configured: make(chan struct{}), ready: make(chan struct{}), stopped: make(chan struct{}),
 	}
@@ -148,7 +148,7 @@ type server struct {
 	// What the host has, and how it does.
 	resources host.Resources
 	busy      host.Busy
-	disk      *host.Disk
+	disks     *host.Disks
 	ballast   *host.Ballast
 	metrics   *metrics.Server
 	cards     *card.Cards

@@ -56,12 +56,12 @@ func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d, err := host.OpenDisk(p.volumes(), slog.New(slog.DiscardHandler))
+	d, err := host.OpenDisks(t.Context(), p.volumes(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	u, err := space{d, &mirror.Store{Replicas: store}, p.dir, nil}.Measure()
-	if err != nil || u.GetTotalBytes() != 64<<20 || d.State().GetProblem() != "" {
-		t.Errorf("%v is measured of %v, %v", u, d.State(), err)
+	u, err := space{&disks{host: d}, &mirror.Store{Replicas: store}, p.dir, nil}.Measure()
+	if err != nil || u.GetTotalBytes() != 64<<20 || d.All()[0].State().GetProblem() != "" {
+		t.Errorf("%v is measured of %v, %v", u, d.All()[0].State(), err)
 	}
 }

@@ -47,7 +47,7 @@ func (s seeds) Write(ctx context.Context, dir string, m *argonv1.Machine) (strin
 // imageCopies is this server's store of images as the agent sees it.
 type imageCopies struct {
 	store    *image.Store
-	replicas *replica.Store
+	replicas *replica.Disks
 	peers    *peers
 	paths    paths
 	log      *slog.Logger

@@ -39,7 +39,7 @@ func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	base.Go(func() error { return s.member.KeepLease(below, m.view, s.limitLease(below, m), m.renewed(below, s)) })
 	base.Go(func() error { return m.networks.answerWhile(below) })
 	base.Go(func() error { return s.serveData(below, m, data) })
-	base.Go(func() error { return s.disk.Run(below) })
+	base.Go(func() error { return s.disks.Run(below) })
 
 	above, endAbove := context.WithCancel(below)
 	defer endAbove()

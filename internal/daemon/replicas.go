@@ -10,8 +10,6 @@ import (
 	"strings"
 	"syscall"
 
-	"golang.org/x/sys/unix"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/rpc"
@@ -102,25 +100,16 @@ func (v snapshotView) Changed(since uint64, off, n, grain int64, bits []byte) er
 
 // space measures this server's disk; see agent.Space.
 type space struct {
-	disk   *host.Disk
+	*disks
 	store  volume.Store
 	images string // their directory
 	work   *workloads
 }
 
-// Disk implements agent.Space.
-func (s space) Disk() *argonv1.Disk { return s.disk.State() }
-
 // Measure implements agent.Space.
 func (s space) Measure() (*argonv1.Usage, error) {
-	var st unix.Statfs_t
-	if err := unix.Statfs(s.disk.Path(), &st); err != nil {
-		return nil, fmt.Errorf("finding out the free space of %s: %w", s.disk.Path(), err)
-	}
-	block := uint64(st.Bsize)
-	u := &argonv1.Usage{
-		FreeBytes: st.Bavail * block, TotalBytes: (st.Blocks - st.Bfree + st.Bavail) * block, ReserveBytes: host.KeepFree,
-	}
+	u := &argonv1.Usage{ReserveBytes: host.KeepFree}
+	u.Disks, u.FreeBytes, u.TotalBytes = s.host.Measure()
 	list := s.store.List()
 	for _, volumeID := range slices.Sorted(maps.Keys(list)) {
 		for _, id := range slices.Sorted(slices.Values(list[volumeID])) {

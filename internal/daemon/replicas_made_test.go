@@ -5,6 +5,8 @@ import (
 	"os"
 	"testing"
 
+	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
@@ -14,13 +16,17 @@ import (
 func TestReplicasMadeAnewDiffer(t *testing.T) {
 	s := &server{paths: paths{dir: t.TempDir()}}
 	s.Log = slog.New(slog.DiscardHandler)
+	must(t, os.Mkdir(s.paths.volumes(), 0o700))
+	var err error
+	s.disks, err = host.OpenDisks(t.Context(), s.paths.volumes(), s.Log)
+	must(t, err)
 	seen := map[uint64]bool{}
 	for range 3 {
-		store, err := s.openReplicas("c", nil)
+		disks, err := s.openDisks("c", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		made, err := store.Create(replica.CreateSpec{VolumeID: "v", ReplicaID: 1, Size: 1 << 20})
+		made, err := disks.replicas.Create(replica.CreateSpec{Disk: record.MainDisk, VolumeID: "v", ReplicaID: 1, Size: 1 << 20})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -28,7 +34,7 @@ func TestReplicasMadeAnewDiffer(t *testing.T) {
 			t.Errorf("incarnation %d was another's, or is none", made.Incarnation)
 		}
 		seen[made.Incarnation] = true
-		if err := store.Close(); err != nil {
+		if err := disks.replicas.Close(); err != nil {
 			t.Fatal(err)
 		}
 		if err := os.RemoveAll(s.paths.volumes()); err != nil {

@@ -58,9 +58,9 @@ func TestSnapshotsAreStreamed(t *testing.T) {
 		}
 		must(t, view.Close())
 	}
-	disk, err := host.OpenDisk(dir, slog.New(slog.DiscardHandler))
+	disk, err := host.OpenDisks(t.Context(), dir, slog.New(slog.DiscardHandler))
 	must(t, err)
-	u, err := space{disk, volumes.mirror, dir, nil}.Measure()
+	u, err := space{&disks{host: disk}, volumes.mirror, dir, nil}.Measure()
 	must(t, err)
 	if len(u.GetReplicas()) != 1 || u.GetReplicas()[0].GetUsedBytes() == 0 || u.GetFreeBytes() == 0 {
 		t.Errorf("measured %v", u)

@@ -23,7 +23,7 @@ type ground struct {
 	paths     paths
 	lock      *os.File
 	resources host.Resources
-	disk      *host.Disk
+	disks     *host.Disks
 	ballast   *host.Ballast
 	member    *cluster.Member
 	// started is the address that the server was started with; empty if it was
@@ -42,7 +42,7 @@ func stand(ctx context.Context, o *Options) (*ground, error) {
 		g.paths.make,
 		func() (err error) { g.lock, err = g.paths.lock(); return err },
 		func() (err error) { g.resources, err = host.FindResources(g.paths.volumes()); return err },
-		func() (err error) { g.disk, err = host.OpenDisk(g.paths.volumes(), o.Log); return err },
+		func() (err error) { g.disks, err = host.OpenDisks(ctx, g.paths.volumes(), o.Log); return err },
 		func() (err error) { g.ballast, err = host.OpenBallast(o.Dir, o.Log); return err },
 		func() error { return hasRoom(o.Dir, g.ballast) },
 		func() (err error) { g.member, err = o.open(g); return err },

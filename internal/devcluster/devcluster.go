@@ -234,6 +234,9 @@ func (c *Cluster) Down(ctx context.Context, keep Keep) error {
 	if c.network != nil {
 		err = errors.Join(err, c.network.down(ctx))
 	}
+	for _, s := range c.servers {
+		s.unmountAdded()
+	}
 	if c.state.Disk > 0 {
 		err = errors.Join(err, c.each(ctx, func(ctx context.Context, s *Server) error { return s.unmount(ctx) }))
 	}

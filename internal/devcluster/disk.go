@@ -89,6 +89,14 @@ func unmount(ctx context.Context, disk, dir string) error {
 	}
 }
 
+// unmountAdded lets go of the devices that the server has mounted itself.
+func (s *Server) unmountAdded() {
+	dirs, _ := filepath.Glob(filepath.Join(s.Dir, "disks", "d*"))
+	for _, dir := range dirs {
+		_ = unix.Unmount(dir, unix.MNT_DETACH) // it may not be mounted
+	}
+}
+
 // mounted reports whether a directory is a file system of its own.
 func mounted(path string) bool {
 	var dir, parent unix.Stat_t

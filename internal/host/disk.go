@@ -2,6 +2,7 @@ package host
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // Disk is a directory that replicas lie in, and whether it can be used: it is tried
@@ -22,6 +24,12 @@ import (
 // concurrent use.
 type Disk struct {
 	path string
+	// added is what is kept of one that is not the main one.
+	added    added
+	device   uint64 // the number of its file system
+	hardware hardware
+	// fellows is how long the quickest other disk of this server takes for a request; 0: there is none.
+	fellows func() time.Duration
 	// mark is a file that says that the path is a file system of its own, so that
 	// the directory below is not taken for it; parent is where that lies.
 	parent, mark string
@@ -37,6 +45,11 @@ type Disk struct {
 	mu      sync.Mutex
 	problem string
 	missing bool // stays until the daemon has started again
+	// failedAt is when a replica last had an I/O error there; failing is what SMART says, if that is bad.
+	failedAt time.Time
+	failing  string
+	pace     pace
+	growth   growth
 }
 
 const (
@@ -44,15 +57,15 @@ const (
 	// often the disk is tried.
 	diskTick     = 250 * time.Millisecond
 	tryDiskEvery = 5 * time.Second
+	// distrust is how long a disk is not used after an I/O error, though it passes its tries.
+	distrust = 24 * time.Hour
 )
 
 // OpenDisk finds out what lies at a path, which is in the server's directory. A disk
 // that was there and is not mounted has a problem; that is no error.
 func OpenDisk(path string, log *slog.Logger) (*Disk, error) {
-	d := &Disk{
-		path: path, parent: filepath.Dir(path), mark: path + ".mounted", log: log,
-		suspend: func() {}, resume: func() {}, owes: func() bool { return false },
-	}
+	d := newDisk(path, log)
+	d.parent, d.mark = filepath.Dir(path), path+".mounted"
 	device, own, err := d.find()
 	if err != nil {
 		return nil, err
@@ -69,11 +82,34 @@ func OpenDisk(path string, log *slog.Logger) (*Disk, error) {
 	if err != nil {
 		return nil, fmt.Errorf("noting what is mounted at %s: %w", d.path, err)
 	}
-	d.stat = fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(device), unix.Minor(device))
-	if _, err := os.Stat(d.stat); err != nil {
-		d.stat = ""
-	}
+	d.identify(device)
 	return d, nil
+}
+
+func newDisk(path string, log *slog.Logger) *Disk {
+	return &Disk{
+		path: path, log: log, fellows: func() time.Duration { return 0 },
+		suspend: func() {}, resume: func() {}, owes: func() bool { return false },
+	}
+}
+
+// identify finds out what the kernel knows of its device.
+func (d *Disk) identify(device uint64) {
+	d.device = device
+	if _, err := os.Stat(sysOf(device)); err == nil {
+		d.stat, d.hardware = filepath.Join(sysOf(device), "stat"), hardwareOf(sysOf(device))
+	}
+}
+
+// Name is what it is called on its server.
+func (d *Disk) Name() string { return cmp.Or(d.added.Name, record.MainDisk) }
+
+// Failed says that a replica had an I/O error there. A try would not find it: most of a disk with bad sectors
+// works.
+func (d *Disk) Failed() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.failedAt = time.Now()
 }
 
 // UsedBy says how the use of what lies there is ended while the disk hangs, and begun
@@ -96,17 +132,30 @@ func (d *Disk) find() (device uint64, own bool, err error) {
 }
 
 func (d *Disk) miss() {
+	d.Lose(fmt.Sprintf("nothing is mounted there, and a disk was: mount it and start the server again, or, if it is not to come back, delete %s before", d.mark))
+}
+
+// Lose says why it is not used until the daemon has started again.
+func (d *Disk) Lose(why string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.missing = true
-	d.problem = fmt.Sprintf("nothing is mounted there, and a disk was: mount it and start the server again, or, if it is not to come back, delete %s before", d.mark)
+	d.missing, d.problem = true, why
 }
 
 // State is what is known of it now.
 func (d *Disk) State() *argonv1.Disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return &argonv1.Disk{Path: d.path, Problem: d.problem}
+	problem := cmp.Or(d.problem, d.failing)
+	if time.Since(d.failedAt) < distrust {
+		problem = cmp.Or(problem, "it has answered with an I/O error")
+	}
+	if d.pace.slow {
+		problem = cmp.Or(problem, "it answers far more slowly than it did")
+	}
+	return &argonv1.Disk{
+		Name: d.added.Name, Class: d.added.Class, Path: d.path, Problem: problem, Hardware: cmp.Or(d.hardware.String(), d.added.Hardware),
+	}
 }
 
 // set notes what a try has found; empty: it is well.
@@ -118,7 +167,7 @@ func (d *Disk) set(problem string) {
 	}
 	d.mu.Unlock()
 	switch {
-	case was == problem || d.isMissing():
+	case was == problem || d.Missing():
 	case problem == "":
 		d.log.Info("the disk works again", "path", d.path)
 	default:
@@ -126,7 +175,8 @@ func (d *Disk) set(problem string) {
 	}
 }
 
-func (d *Disk) isMissing() bool {
+// Missing reports whether it was lost.
+func (d *Disk) Missing() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.missing
@@ -142,7 +192,11 @@ func (d *Disk) Run(ctx context.Context) error {
 		tried chan error // of the try under way; nil: none is
 	)
 	for {
-		w.see(time.Now(), diskSeen{d.counters(), d.owes()})
+		counted, fellows := d.counters(), d.fellows()
+		w.see(time.Now(), diskSeen{counted, d.owes()})
+		d.mu.Lock()
+		d.pace.see(time.Now(), counted, fellows)
+		d.mu.Unlock()
 		if w.due() {
 			w.begin()
 			tried = make(chan error, 1)
@@ -176,6 +230,10 @@ func (d *Disk) found(err error) {
 
 // try uses the disk a little: a file is written, put on the disk, and read from it.
 func (d *Disk) try() error {
+	if err := d.added.present(); errors.Is(err, errGone) {
+		d.Lose(err.Error())
+		return nil
+	}
 	if _, err := os.Stat(d.mark); err == nil {
 		if _, own, err := d.find(); err == nil && !own {
 			d.miss()

@@ -29,6 +29,7 @@ type counters struct {
 	completed uint64 // requests of all kinds
 	written   uint64 // of these, writes
 	underWay  uint64
+	busy      time.Duration // for how long anything was
 }
 
 // parseCounters reads a device's stat file (Linux, Documentation/block/stat.rst):
@@ -45,7 +46,7 @@ func parseCounters(s string) counters {
 	if len(n) < 11 {
 		return counters{}
 	}
-	c := counters{known: true, completed: n[0] + n[4], written: n[4], underWay: n[8]}
+	c := counters{known: true, completed: n[0] + n[4], written: n[4], underWay: n[8], busy: time.Duration(n[9]) * time.Millisecond}
 	for _, i := range []int{11, 15} {
 		if i < len(n) {
 			c.completed += n[i]

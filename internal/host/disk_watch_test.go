@@ -84,8 +84,8 @@ func FuzzCounters(f *testing.F) {
 
 func TestCounters(t *testing.T) {
 	for text, want := range map[string]counters{
-		"    1 0 8 0 2 0 8 0 3 0 0 4 0 0 0 5 0\n": {true, 12, 2, 3},
-		"1 0 8 0 2 0 8 0 3 0 0":                   {true, 3, 2, 3},
+		"    1 0 8 0 2 0 8 0 3 7 0 4 0 0 0 5 0\n": {true, 12, 2, 3, 7 * time.Millisecond},
+		"1 0 8 0 2 0 8 0 3 0 0":                   {true, 3, 2, 3, 0},
 		"1 2 3 4":                                 {},
 		"1 0 8 0 2 x 8 0 3 0 0":                   {},
 	} {

@@ -44,10 +44,14 @@ func ImageRead(st *catalog.State, imageID, serverID string) bool {
 	return slices.ContainsFunc(OnImage(st, imageID), func(v *argonv1.Volume) bool { return record.ReadsBase(v, serverID) })
 }
 
-// ParentNeeded reports whether a replica on a server reads from the replica that
-// another volume has there: it must stay.
-func ParentNeeded(st *catalog.State, volumeID, serverID string) bool {
-	return slices.ContainsFunc(Clones(st, volumeID, 0), func(v *argonv1.Volume) bool { return record.ReadsBase(v, serverID) })
+// ParentNeeded reports whether a clone's replica on the same disk reads from a volume's replica, or may be
+// made from it: it must stay.
+func ParentNeeded(st *catalog.State, volumeID string, parent *argonv1.Replica) bool {
+	return slices.ContainsFunc(Clones(st, volumeID, 0), func(v *argonv1.Volume) bool {
+		return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+			return record.NeedsBase(v, r) && (record.SameDisk(r, parent) || record.AwaitsDisk(r) && r.GetServerId() == parent.GetServerId())
+		})
+	})
 }
 
 // BaseComing lists the servers that the image of a volume is on its way to.
@@ -79,7 +83,9 @@ func ImageUsers(st *catalog.State, imageID string) []string {
 func BaseServers(st *catalog.State, v *argonv1.Volume) []string {
 	if id := v.GetBase().GetVolumeId(); id != "" {
 		parent := st.Volumes.Get(id)
-		return record.SnapshotServers(parent, record.Snapshot(parent, v.GetBase().GetSnapshotId()))
+		return slices.DeleteFunc(record.SnapshotServers(parent, record.Snapshot(parent, v.GetBase().GetSnapshotId())), func(on string) bool {
+			return !record.AnyDisk(st.Servers.Get(on), func(d *argonv1.Disk) bool { return record.Works(d) && HasParent(st, v, on, record.DiskName(d)) })
+		})
 	}
 	var ids []string
 	for _, c := range st.Images.Get(v.GetBase().GetImageId()).GetCopies() {

@@ -166,6 +166,8 @@ type candidate struct {
 	// What it has free.
 	cpus         uint32
 	memory, disk uint64
+	// coming is what is on its way to its disks, in bytes.
+	coming uint64
 	// perCPU and perByte are the part of the server that one CPU, as promised, and one
 	// byte of memory are.
 	perCPU, perByte float64
@@ -255,7 +257,7 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 	if p&keeping != 0 {
 		size := float64(max(1, have.GetDiskBytes()))
 		coming := awaited(l.st, id)
-		c.disk = freeToKeep(s, coming)
+		c.disk, c.coming = freeToKeep(s, coming), coming
 		c.full = float64(s.GetUsed().GetDiskBytes()+coming) / size
 		c.promised = float64(promisedDisk(l.st, id)) / size
 	}

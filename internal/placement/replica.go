@@ -37,14 +37,33 @@ type Replicas struct {
 	// Never lists further servers that must not get one, such as those that
 	// are about to delete theirs.
 	Never []string
+	// Storage is where they may lie. OnlyMain: on no other disk than that. Image: they are copies of one,
+	// which lie beside the main disk, also when that is to have no replicas.
+	Storage         *argonv1.Storage
+	OnlyMain, Image bool
+}
+
+// More is the wish for further replicas of a volume. A server whose replica has to leave its disk may have the
+// next one on another, and is preferred: so its machine keeps its data near.
+func More(st *catalog.State, v *argonv1.Volume, count int) Replicas {
+	want := Replicas{
+		Count: count, NeedBytes: CopyBytes(st, v), SizeBytes: max(v.GetSizeBytes(), v.GetWantedBytes()),
+		Near: BaseServers(st, v), Coming: BaseComing(st, v), Storage: v.GetStorage(),
+	}
+	for _, r := range v.GetReplicas() {
+		if id := r.GetServerId(); record.Misplaced(st.Servers.Get(id), v, r) {
+			want.Near = append(want.Near, id)
+		} else {
+			want.Never = append(want.Never, id)
+		}
+	}
+	return want
 }
 
 // Another is the wish for a replica that takes the place of the one on a server.
 func Another(st *catalog.State, v *argonv1.Volume, from string) Replicas {
-	want := Replicas{
-		Count: 1, NeedBytes: CopyBytes(st, v), SizeBytes: max(v.GetSizeBytes(), v.GetWantedBytes()),
-		Near: BaseServers(st, v), Coming: BaseComing(st, v), Never: record.ReplicaServers(v),
-	}
+	want := More(st, v, 1)
+	want.Never = record.ReplicaServers(v)
 	for _, id := range want.Never {
 		if id != from {
 			want.Stay = append(want.Stay, id)
@@ -70,7 +89,7 @@ func PlaceReplicas(st *catalog.State, want Replicas) (serverIDs []string, err er
 // PlaceReplicas is the function of that name for who places several things.
 func (l *Ledger) PlaceReplicas(want Replicas) (serverIDs []string, err error) {
 	all := l.candidates()
-	p := replicaChooser{Replicas: &want, is: make([]relation, len(all)), taken: spread{zones: l.zones}}
+	p := replicaChooser{Replicas: &want, st: l.st, is: make([]relation, len(all)), taken: spread{zones: l.zones}}
 	p.relate(l)
 	for len(serverIDs) < want.Count {
 		i := p.best(all)
@@ -96,6 +115,7 @@ const (
 // replicaChooser compares servers for the replicas of one volume.
 type replicaChooser struct {
 	*Replicas
+	st *catalog.State
 	// is has what each server is to the volume, by its place among the candidates.
 	is    []relation
 	taken spread
@@ -124,7 +144,24 @@ func (p *replicaChooser) relate(l *Ledger) {
 // fits reports whether a server can have a replica.
 func (p *replicaChooser) fits(c *candidate, i int) bool {
 	return c.keeps && p.is[i]&barred == 0 && c.disk >= p.room() && (!p.OnlyNear || p.is[i]&isNear != 0) &&
-		CanHold(c.server, p.SizeBytes) && record.BadDisk(c.server) == nil
+		CanHold(c.server, p.SizeBytes) && record.MayHold(c.server, p.Storage) && p.hasDisk(c)
+}
+
+// hasDisk reports whether one of a server's suits, and has room. What is on its way to the server counts against
+// each, as the server may not have chosen yet: so a rebuild rather waits than fills a disk.
+func (p *replicaChooser) hasDisk(c *candidate) bool {
+	return record.AnyDisk(c.server, func(d *argonv1.Disk) bool {
+		return p.suits(d) && (len(c.server.GetDisks()) < 2 || hasRoom(record.DiskUsage(p.st.Usage.Get(c.id()), record.DiskName(d)), c.coming+p.room()))
+	})
+}
+
+// suits reports whether a disk may have one, if it has room.
+func (r *Replicas) suits(d *argonv1.Disk) bool {
+	main := record.DiskName(d) == record.MainDisk
+	if r.Image {
+		return main && record.Works(d)
+	}
+	return record.Takes(d, r.Storage) && (main || !r.OnlyMain)
 }
 
 // best is the place of the best server for the next replica; -1 if there is none. Taking
@@ -206,11 +243,14 @@ const leastRoom = 16 << 20
 // tooFew says why so few servers were found.
 func tooFew(all []candidate, want Replicas, found int) error {
 	var open, bad []*candidate
+	unsuited := 0
 	for i := range all {
 		switch c := &all[i]; {
 		case !c.keeps:
-		case record.BadDisk(c.server) != nil:
+		case !record.AnyDisk(c.server, record.Works):
 			bad = append(bad, c)
+		case !record.MayHold(c.server, want.Storage) || !record.AnyDisk(c.server, want.suits):
+			unsuited++
 		case !want.OnlyNear || slices.Contains(want.Near, c.id()):
 			open = append(open, c)
 		}
@@ -219,6 +259,9 @@ func tooFew(all []candidate, want Replicas, found int) error {
 		return slices.Contains(want.Stay, c.id()) || slices.Contains(want.Never, c.id())
 	})
 	err := want.missing(open, found)
+	if unsuited > 0 {
+		err = fmt.Errorf("%w; not counted, for their labels or disks: %d", err, unsuited)
+	}
 	if len(bad) == 0 {
 		return err
 	}

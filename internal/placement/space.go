@@ -53,13 +53,8 @@ func ReplicaUsage(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) *arg
 // put on a server's disk.
 func awaited(st *catalog.State, serverID string) uint64 {
 	var sum uint64
-	for v := range st.VolumesOn(serverID) {
-		for _, r := range v.GetReplicas() {
-			behind := r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING || r.GetState() == argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
-			if r.GetServerId() == serverID && behind {
-				sum += less(CopyBytes(st, v), ReplicaUsage(st, v, r).GetUsedBytes())
-			}
-		}
+	for v, r := range ReplicasOn(st, serverID) {
+		sum += toCome(st, v, r)
 	}
 	for i := range st.ImagesOn(serverID) {
 		for _, c := range i.GetCopies() {
@@ -69,4 +64,12 @@ func awaited(st *catalog.State, serverID string) uint64 {
 		}
 	}
 	return sum
+}
+
+// toCome is what is still to be copied to a replica, in bytes.
+func toCome(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) uint64 {
+	if record.InSync(r) || record.BeingRemoved(r) {
+		return 0
+	}
+	return less(CopyBytes(st, v), ReplicaUsage(st, v, r).GetUsedBytes())
 }

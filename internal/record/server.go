@@ -36,16 +36,6 @@ func Confined(s *argonv1.Server) bool {
 	return s.GetNeverVotes() && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
-// BadDisk is the first disk of a server that is not used; nil: it uses all of them.
-func BadDisk(s *argonv1.Server) *argonv1.Disk {
-	for _, d := range s.GetDisks() {
-		if d.GetProblem() != "" {
-			return d
-		}
-	}
-	return nil
-}
-
 // InZone reports whether a server is in a zone, or in one that lies in it: hall-1/rack-3 is in
 // hall-1.
 func InZone(s *argonv1.Server, zone string) bool {

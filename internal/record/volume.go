@@ -90,8 +90,13 @@ func MadeFromBase(v *argonv1.Volume, r *argonv1.Replica) bool {
 // there, or is to be made from it: the base must stay.
 func ReadsBase(v *argonv1.Volume, serverID string) bool {
 	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
-		return r.GetServerId() == serverID && !BeingRemoved(r) && (r.GetBased() || MadeFromBase(v, r))
+		return r.GetServerId() == serverID && NeedsBase(v, r)
 	})
+}
+
+// NeedsBase is ReadsBase for one replica.
+func NeedsBase(v *argonv1.Volume, r *argonv1.Replica) bool {
+	return !BeingRemoved(r) && (r.GetBased() || MadeFromBase(v, r))
 }
 
 // Snapshot finds a volume's snapshot by its id; nil if there is none.

@@ -147,9 +147,7 @@ func copyFits(st *catalog.State, v *argonv1.Volume) bool {
 			return true // it is being copied to
 		}
 	}
-	found, _ := placement.PlaceReplicas(st, placement.Replicas{
-		Count: 1, NeedBytes: placement.CopyBytes(st, v), SizeBytes: v.GetSizeBytes(), Near: placement.BaseServers(st, v), Never: record.ReplicaServers(v),
-	})
+	found, _ := placement.PlaceReplicas(st, placement.More(st, v, 1))
 	return len(found) > 0
 }
 

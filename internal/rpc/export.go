@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -168,7 +169,9 @@ func pointOf(s *argonv1.Snapshot) stream.Point {
 
 // open finds the replica here that has the snapshot.
 func (p *Parts) openSnapshot(e toExport) (SnapshotView, error) {
-	for _, r := range e.volume.GetReplicas() {
+	own := p.View.State().Servers.Get(p.ServerID)
+	better := func(a, b *argonv1.Replica) int { return cmp.Compare(promise(own, b), promise(own, a)) }
+	for _, r := range slices.SortedFunc(slices.Values(e.volume.GetReplicas()), better) {
 		if r.GetServerId() == p.ServerID && slices.Contains(e.snapshot.GetReplicaIds(), r.GetId()) {
 			view, err := p.Volumes.OpenSnapshot(e.volume.GetMeta().GetId(), r.GetId(), e.snapshot.GetId())
 			if err != nil {

@@ -56,6 +56,7 @@ type Parts struct {
 	View     *catalog.View
 	Members  Members
 	Images   ImageStore
+	Disks    Disks
 	Volumes  Volumes
 	Consoles Consoles
 	Guests   Guests
@@ -70,6 +71,14 @@ type Parts struct {
 	Route func(to netip.Addr) (source netip.Addr, device string, err error)
 	Now   func() time.Time
 	Log   *slog.Logger
+}
+
+// Disks gives this server more of them.
+type Disks interface {
+	// Look says in a line what is at a path, and whether it is a device; or why it can't be a disk.
+	Look(ctx context.Context, path string) (found string, device bool, err error)
+	// Add makes a disk of it.
+	Add(ctx context.Context, path, class string) (name string, err error)
 }
 
 // Members lets servers and administrators in.

@@ -56,6 +56,7 @@ func serverView(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 			}
 		}
 	}
+	v.Disks = diskViews(st, s)
 	v.Draining = draining(st, s)
 	v.RemovalCosts = removalCosts(st, s)
 	return v
@@ -138,8 +139,8 @@ const (
 
 // volumeHealth says how a volume is and what to do about it.
 func volumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice string) {
-	var alive, set int
-	var away, bad, gone, behind, making []string
+	var set int
+	var good, away, bad, gone, behind, making []string
 	for _, r := range v.GetReplicas() {
 		server := serverName(st, r.GetServerId())
 		up := placement.Alive(st, r.GetServerId())
@@ -149,10 +150,10 @@ func volumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHe
 			switch {
 			case !up:
 				away = append(away, server)
-			case record.BadDisk(st.Servers.Get(r.GetServerId())) != nil:
+			case record.OnBadDisk(st.Servers.Get(r.GetServerId()), r):
 				bad = append(bad, server)
-			default:
-				alive++
+			case !slices.Contains(good, server): // two on one server are lost together
+				good = append(good, server)
 			}
 		case creating:
 			making = append(making, server)
@@ -164,7 +165,7 @@ func volumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHe
 			}
 		}
 	}
-	name, wanted := v.GetMeta().GetName(), int(v.GetReplicasWanted())
+	name, wanted, alive := v.GetMeta().GetName(), int(v.GetReplicasWanted()), len(good)
 	switch {
 	case v.GetRemoving():
 		return beingRemoved, removalAdvice(st, v)
@@ -179,7 +180,7 @@ func volumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHe
 	case alive == 0:
 		return unavailable, fmt.Sprintf("in sync only on %s: start that server", strings.Join(away, ", "))
 	case alive >= wanted:
-		return healthy, scrubAdvice(v)
+		return healthy, cmp.Or(scrubAdvice(v), placeAdvice(st, v))
 	case len(bad) > 0 && len(behind)+len(making) == 0:
 		return degraded, fmt.Sprintf("repair the disk of %s, or add a server for a new replica", strings.Join(bad, ", "))
 	case len(away) > 0:
@@ -288,11 +289,7 @@ func warnings(st *catalog.State) []string {
 		lacks = append(lacks, serverLacks(s)...)
 	}
 	for _, s := range sorted(&st.Servers) {
-		for _, d := range s.GetDisks() {
-			if d.GetProblem() != "" {
-				w = append(w, fmt.Sprintf("the disk at %s on server %s is not used: %s", d.GetPath(), s.GetMeta().GetName(), d.GetProblem()))
-			}
-		}
+		w = append(w, diskWarnings(st, s)...)
 		if why := s.GetDirectoryProblem(); why != "" {
 			w = append(w, fmt.Sprintf("on server %s %s: its records live on what was kept for them: free some space there", s.GetMeta().GetName(), why))
 		}

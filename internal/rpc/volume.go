@@ -40,7 +40,7 @@ func (s volumeService) CreateVolume(ctx context.Context, req *connect.Request[ar
 		_, err := p.planVolume(st, txn, newVolume{
 			name: m.GetName(), size: m.GetSizeBytes(), replicas: m.GetReplicas(),
 			image: m.GetImage(), parent: m.GetSnapshotVolume(), snapshot: m.GetSnapshot(),
-			store: m.GetStore(), on: m.GetOn(), labels: meta.GetLabels(),
+			store: m.GetStore(), on: m.GetOn(), labels: meta.GetLabels(), storage: m.GetStorage(),
 		})
 		return err
 	})
@@ -75,8 +75,9 @@ type newVolume struct {
 	// machine is the id of the one that it is made with, and goes with.
 	machine string
 	store   argonv1.VolumeStore
-	on      string         // the server that keeps a local one; empty: any
-	medium  argonv1.Medium // a clone of a snapshot is what its parent is
+	on      string           // the server that keeps a local one; empty: any
+	medium  argonv1.Medium   // a clone of a snapshot is what its parent is
+	storage *argonv1.Storage // as well, if this says nothing
 }
 
 // planVolume puts a new volume into a transaction, with its replicas placed as
@@ -119,14 +120,25 @@ func (p *Parts) planVolume(st *catalog.State, txn *catalog.Txn, want newVolume) 
 		v.FloppyBytes = from.size
 	}
 	if parent, ok := byName(&st.Volumes, want.parent); ok {
-		v.Medium, v.FloppyBytes = parent.GetMedium(), parent.GetFloppyBytes()
+		v.Medium, v.FloppyBytes, v.Storage = parent.GetMedium(), parent.GetFloppyBytes(), parent.GetStorage()
 	}
-	servers, err := p.Ledgers.Of(st).PlaceReplicas(placement.Replicas{
-		Count: int(replicas), SizeBytes: size, Near: placement.BaseServers(st, v), Coming: placement.BaseComing(st, v), OnlyNear: v.GetBase().GetVolumeId() != "",
-		Never: never,
-	})
+	if proto.Size(want.storage) > 0 {
+		if err := setStorage(st, v, want.storage); err != nil {
+			return nil, err
+		}
+	}
+	return v, p.placeVolume(st, txn, v, never)
+}
+
+// placeVolume gives a new volume its first replicas. Those of a clone begin where its snapshot is, and move from there.
+func (p *Parts) placeVolume(st *catalog.State, txn *catalog.Txn, v *argonv1.Volume, never []string) error {
+	want := placement.More(st, v, int(v.GetReplicasWanted()))
+	if want.Never, want.OnlyMain = never, record.Local(v); record.OnlyInParent(v) {
+		want.OnlyNear, want.Storage = true, nil
+	}
+	servers, err := p.Ledgers.Of(st).PlaceReplicas(want)
 	if len(servers) == 0 {
-		return nil, failure(reasonNoRoom, "%s: %w", resource{"volume", want.name}, err)
+		return failure(reasonNoRoom, "%s: %w", resource{"volume", v.GetMeta().GetName()}, err)
 	}
 	for _, id := range servers {
 		v.Replicas = append(v.Replicas, &argonv1.Replica{
@@ -135,7 +147,7 @@ func (p *Parts) planVolume(st *catalog.State, txn *catalog.Txn, want newVolume) 
 		v.NextReplicaId++
 	}
 	txn.Create(v)
-	return v, nil
+	return nil
 }
 
 // checkStore refuses what a volume's store can't do, and fills in what was left open. It
@@ -521,7 +533,7 @@ func promotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*argonv1
 	}
 	var found *argonv1.Replica
 	for _, r := range v.GetReplicas() {
-		if r.GetServerId() == server.GetMeta().GetId() {
+		if r.GetServerId() == server.GetMeta().GetId() && (found == nil || promise(server, r) > promise(server, found)) {
 			found = r
 		}
 	}

@@ -56,7 +56,8 @@ func (*replicas) Flatten(context.Context, string, uint32) (bool, error) { return
 type bare struct{}
 
 func (bare) Measure() (*argonv1.Usage, error) { return &argonv1.Usage{}, nil }
-func (bare) Disk() *argonv1.Disk              { return &argonv1.Disk{} }
+func (bare) Disks() []*argonv1.Disk           { return []*argonv1.Disk{{}} }
+func (bare) GiveUp(string) error              { return nil }
 func (bare) Close(string)                     {}
 func (bare) Release(*argonv1.Machine) error   { return nil }
 func (bare) Make(string) (string, error)      { return "", nil }

@@ -50,6 +50,8 @@ type ReplicaSpec struct {
 	VolumeID  string
 	ReplicaID uint32
 	SizeBytes uint64
+	// Disk is the name of the one that it is to lie on.
+	Disk string
 	// Base is what it begins with, an image or a snapshot that lies here; nil:
 	// zeros.
 	Base *argonv1.Base

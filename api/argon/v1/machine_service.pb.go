@@ -162,7 +162,9 @@ type CreateMachineRequest struct {
 	// disk is empty.
 	Cd string `protobuf:"bytes,10,opt,name=cd,proto3" json:"cd,omitempty"`
 	// The same for a floppy.
-	Floppy        string `protobuf:"bytes,11,opt,name=floppy,proto3" json:"floppy,omitempty"`
+	Floppy string `protobuf:"bytes,11,opt,name=floppy,proto3" json:"floppy,omitempty"`
+	// Where the disks may lie that are made with it.
+	Storage       *Storage `protobuf:"bytes,12,opt,name=storage,proto3" json:"storage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -272,6 +274,13 @@ func (x *CreateMachineRequest) GetFloppy() string {
 		return x.Floppy
 	}
 	return ""
+}
+
+func (x *CreateMachineRequest) GetStorage() *Storage {
+	if x != nil {
+		return x.Storage
+	}
+	return nil
 }
 
 type CreateMachineResponse struct {
@@ -3140,7 +3149,7 @@ var File_argon_v1_machine_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/machine_service.proto\x12\bargon.v1\x1a!argon/v1/checkpoint_service.proto\x1a\x16argon/v1/machine.proto\x1a\x16argon/v1/program.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\"\xd3\x02\n" +
+	"\x1eargon/v1/machine_service.proto\x12\bargon.v1\x1a!argon/v1/checkpoint_service.proto\x1a\x16argon/v1/machine.proto\x1a\x16argon/v1/program.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\"\xd3\x02\n" +
 	"\vMachineView\x12+\n" +
 	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x12\x1f\n" +
 	"\vserver_name\x18\x02 \x01(\tR\n" +
@@ -3154,7 +3163,7 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\rnetwork_names\x18\b \x03(\tR\fnetworkNames\x12$\n" +
 	"\vcpu_percent\x18\t \x01(\rH\x00R\n" +
 	"cpuPercent\x88\x01\x01B\x0e\n" +
-	"\f_cpu_percent\"\xaa\x03\n" +
+	"\f_cpu_percent\"\xd7\x03\n" +
 	"\x14CreateMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12\x14\n" +
@@ -3168,7 +3177,8 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\avolumes\x18\t \x03(\v2\x17.argon.v1.ProgramVolumeR\avolumes\x12\x0e\n" +
 	"\x02cd\x18\n" +
 	" \x01(\tR\x02cd\x12\x16\n" +
-	"\x06floppy\x18\v \x01(\tR\x06floppy\x1a9\n" +
+	"\x06floppy\x18\v \x01(\tR\x06floppy\x12+\n" +
+	"\astorage\x18\f \x01(\v2\x11.argon.v1.StorageR\astorage\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"d\n" +
@@ -3469,105 +3479,107 @@ var file_argon_v1_machine_service_proto_goTypes = []any{
 	(*Machine)(nil),                   // 55: argon.v1.Machine
 	(*MachineSpec)(nil),               // 56: argon.v1.MachineSpec
 	(*ProgramVolume)(nil),             // 57: argon.v1.ProgramVolume
-	(MachineState)(0),                 // 58: argon.v1.MachineState
-	(BootFrom)(0),                     // 59: argon.v1.BootFrom
-	(*fieldmaskpb.FieldMask)(nil),     // 60: google.protobuf.FieldMask
-	(*PublishedPort)(nil),             // 61: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),          // 62: argon.v1.NetworkInterface
-	(*CheckpointView)(nil),            // 63: argon.v1.CheckpointView
-	(*durationpb.Duration)(nil),       // 64: google.protobuf.Duration
-	(*FirstBoot)(nil),                 // 65: argon.v1.FirstBoot
+	(*Storage)(nil),                   // 58: argon.v1.Storage
+	(MachineState)(0),                 // 59: argon.v1.MachineState
+	(BootFrom)(0),                     // 60: argon.v1.BootFrom
+	(*fieldmaskpb.FieldMask)(nil),     // 61: google.protobuf.FieldMask
+	(*PublishedPort)(nil),             // 62: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),          // 63: argon.v1.NetworkInterface
+	(*CheckpointView)(nil),            // 64: argon.v1.CheckpointView
+	(*durationpb.Duration)(nil),       // 65: google.protobuf.Duration
+	(*FirstBoot)(nil),                 // 66: argon.v1.FirstBoot
 }
 var file_argon_v1_machine_service_proto_depIdxs = []int32{
 	55, // 0: argon.v1.MachineView.machine:type_name -> argon.v1.Machine
 	56, // 1: argon.v1.CreateMachineRequest.spec:type_name -> argon.v1.MachineSpec
 	51, // 2: argon.v1.CreateMachineRequest.labels:type_name -> argon.v1.CreateMachineRequest.LabelsEntry
 	57, // 3: argon.v1.CreateMachineRequest.volumes:type_name -> argon.v1.ProgramVolume
-	0,  // 4: argon.v1.CreateMachineResponse.machine:type_name -> argon.v1.MachineView
-	58, // 5: argon.v1.ListMachinesRequest.states:type_name -> argon.v1.MachineState
-	52, // 6: argon.v1.ListMachinesRequest.labels:type_name -> argon.v1.ListMachinesRequest.LabelsEntry
-	0,  // 7: argon.v1.ListMachinesResponse.machines:type_name -> argon.v1.MachineView
-	0,  // 8: argon.v1.GetMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 9: argon.v1.WatchMachineResponse.machine:type_name -> argon.v1.MachineView
-	59, // 10: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
-	0,  // 11: argon.v1.StartMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 12: argon.v1.StopMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 13: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 14: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 15: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.MachineView
-	56, // 16: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
-	60, // 17: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
-	61, // 18: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
-	53, // 19: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
-	62, // 20: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
-	0,  // 21: argon.v1.SetMachineResponse.machine:type_name -> argon.v1.MachineView
-	63, // 22: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
-	0,  // 23: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 24: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 25: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.MachineView
-	64, // 26: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
-	0,  // 27: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 28: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
-	65, // 29: argon.v1.SetFirstBootRequest.first_boot:type_name -> argon.v1.FirstBoot
-	0,  // 30: argon.v1.SetFirstBootResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 31: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
-	54, // 32: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
-	0,  // 33: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 34: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
-	3,  // 35: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
-	5,  // 36: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
-	7,  // 37: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
-	9,  // 38: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
-	11, // 39: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
-	13, // 40: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
-	31, // 41: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
-	33, // 42: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
-	35, // 43: argon.v1.MachineService.SetFirstBoot:input_type -> argon.v1.SetFirstBootRequest
-	21, // 44: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
-	15, // 45: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
-	17, // 46: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
-	19, // 47: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
-	23, // 48: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
-	25, // 49: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
-	27, // 50: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
-	29, // 51: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
-	39, // 52: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
-	37, // 53: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
-	41, // 54: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
-	43, // 55: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
-	45, // 56: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
-	47, // 57: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
-	49, // 58: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
-	2,  // 59: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
-	4,  // 60: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
-	6,  // 61: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
-	8,  // 62: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
-	10, // 63: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
-	12, // 64: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
-	14, // 65: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
-	32, // 66: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
-	34, // 67: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
-	36, // 68: argon.v1.MachineService.SetFirstBoot:output_type -> argon.v1.SetFirstBootResponse
-	22, // 69: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
-	16, // 70: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
-	18, // 71: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
-	20, // 72: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
-	24, // 73: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
-	26, // 74: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
-	28, // 75: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
-	30, // 76: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
-	40, // 77: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
-	38, // 78: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
-	42, // 79: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
-	44, // 80: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
-	46, // 81: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
-	48, // 82: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
-	50, // 83: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
-	59, // [59:84] is the sub-list for method output_type
-	34, // [34:59] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	58, // 4: argon.v1.CreateMachineRequest.storage:type_name -> argon.v1.Storage
+	0,  // 5: argon.v1.CreateMachineResponse.machine:type_name -> argon.v1.MachineView
+	59, // 6: argon.v1.ListMachinesRequest.states:type_name -> argon.v1.MachineState
+	52, // 7: argon.v1.ListMachinesRequest.labels:type_name -> argon.v1.ListMachinesRequest.LabelsEntry
+	0,  // 8: argon.v1.ListMachinesResponse.machines:type_name -> argon.v1.MachineView
+	0,  // 9: argon.v1.GetMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 10: argon.v1.WatchMachineResponse.machine:type_name -> argon.v1.MachineView
+	60, // 11: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
+	0,  // 12: argon.v1.StartMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 13: argon.v1.StopMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 14: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 15: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 16: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.MachineView
+	56, // 17: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
+	61, // 18: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
+	62, // 19: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
+	53, // 20: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
+	63, // 21: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
+	0,  // 22: argon.v1.SetMachineResponse.machine:type_name -> argon.v1.MachineView
+	64, // 23: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
+	0,  // 24: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 25: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 26: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.MachineView
+	65, // 27: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
+	0,  // 28: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
+	0,  // 29: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
+	66, // 30: argon.v1.SetFirstBootRequest.first_boot:type_name -> argon.v1.FirstBoot
+	0,  // 31: argon.v1.SetFirstBootResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 32: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
+	54, // 33: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
+	0,  // 34: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 35: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
+	3,  // 36: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
+	5,  // 37: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
+	7,  // 38: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
+	9,  // 39: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
+	11, // 40: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
+	13, // 41: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
+	31, // 42: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
+	33, // 43: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
+	35, // 44: argon.v1.MachineService.SetFirstBoot:input_type -> argon.v1.SetFirstBootRequest
+	21, // 45: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
+	15, // 46: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
+	17, // 47: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
+	19, // 48: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
+	23, // 49: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
+	25, // 50: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
+	27, // 51: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
+	29, // 52: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
+	39, // 53: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
+	37, // 54: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
+	41, // 55: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
+	43, // 56: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
+	45, // 57: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
+	47, // 58: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
+	49, // 59: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
+	2,  // 60: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
+	4,  // 61: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
+	6,  // 62: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
+	8,  // 63: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
+	10, // 64: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
+	12, // 65: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
+	14, // 66: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
+	32, // 67: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
+	34, // 68: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
+	36, // 69: argon.v1.MachineService.SetFirstBoot:output_type -> argon.v1.SetFirstBootResponse
+	22, // 70: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
+	16, // 71: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
+	18, // 72: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
+	20, // 73: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
+	24, // 74: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
+	26, // 75: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
+	28, // 76: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
+	30, // 77: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
+	40, // 78: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
+	38, // 79: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
+	42, // 80: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
+	44, // 81: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
+	46, // 82: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
+	48, // 83: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
+	50, // 84: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
+	60, // [60:85] is the sub-list for method output_type
+	35, // [35:60] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_service_proto_init() }
@@ -3578,6 +3590,7 @@ func file_argon_v1_machine_service_proto_init() {
 	file_argon_v1_checkpoint_service_proto_init()
 	file_argon_v1_machine_proto_init()
 	file_argon_v1_program_proto_init()
+	file_argon_v1_volume_proto_init()
 	file_argon_v1_machine_service_proto_msgTypes[0].OneofWrappers = []any{}
 	file_argon_v1_machine_service_proto_msgTypes[47].OneofWrappers = []any{
 		(*ImportMachineRequest_Machine)(nil),

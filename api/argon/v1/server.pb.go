@@ -770,7 +770,15 @@ type Disk struct {
 	// elsewhere. Empty: it is well.
 	Problem string `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
 	// When the problem began, or ended.
-	Since         *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
+	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
+	// Unique on its server, and never used again. Empty: "main", the one in the server's directory.
+	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	// What kind it is, in an operator's word; volumes may ask for one.
+	Class string `protobuf:"bytes,5,opt,name=class,proto3" json:"class,omitempty"`
+	// It is to be emptied. One that was added is then given up.
+	Leaving bool `protobuf:"varint,6,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	// By what a person finds it, as far as the kernel has said: device, model, serial number and slot.
+	Hardware      string `protobuf:"bytes,7,opt,name=hardware,proto3" json:"hardware,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -826,6 +834,113 @@ func (x *Disk) GetSince() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Disk) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Disk) GetClass() string {
+	if x != nil {
+		return x.Class
+	}
+	return ""
+}
+
+func (x *Disk) GetLeaving() bool {
+	if x != nil {
+		return x.Leaving
+	}
+	return false
+}
+
+func (x *Disk) GetHardware() string {
+	if x != nil {
+		return x.Hardware
+	}
+	return ""
+}
+
+// DiskUsage is what was measured of one disk.
+type DiskUsage struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Name       string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	FreeBytes  uint64                 `protobuf:"varint,2,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	TotalBytes uint64                 `protobuf:"varint,3,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
+	// For how many hundredths of the last minute it had work.
+	BusyPercent uint32 `protobuf:"varint,4,opt,name=busy_percent,json=busyPercent,proto3" json:"busy_percent,omitempty"`
+	// By how much it becomes fuller in a day, going by the last one; 0: it does not, or that is not known.
+	DailyBytes    uint64 `protobuf:"varint,5,opt,name=daily_bytes,json=dailyBytes,proto3" json:"daily_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskUsage) Reset() {
+	*x = DiskUsage{}
+	mi := &file_argon_v1_server_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskUsage) ProtoMessage() {}
+
+func (x *DiskUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskUsage.ProtoReflect.Descriptor instead.
+func (*DiskUsage) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DiskUsage) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DiskUsage) GetFreeBytes() uint64 {
+	if x != nil {
+		return x.FreeBytes
+	}
+	return 0
+}
+
+func (x *DiskUsage) GetTotalBytes() uint64 {
+	if x != nil {
+		return x.TotalBytes
+	}
+	return 0
+}
+
+func (x *DiskUsage) GetBusyPercent() uint32 {
+	if x != nil {
+		return x.BusyPercent
+	}
+	return 0
+}
+
+func (x *DiskUsage) GetDailyBytes() uint64 {
+	if x != nil {
+		return x.DailyBytes
+	}
+	return 0
+}
+
 // ClosedPort is a published port that a server can't open.
 type ClosedPort struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -840,7 +955,7 @@ type ClosedPort struct {
 
 func (x *ClosedPort) Reset() {
 	*x = ClosedPort{}
-	mi := &file_argon_v1_server_proto_msgTypes[4]
+	mi := &file_argon_v1_server_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -852,7 +967,7 @@ func (x *ClosedPort) String() string {
 func (*ClosedPort) ProtoMessage() {}
 
 func (x *ClosedPort) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[4]
+	mi := &file_argon_v1_server_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -865,7 +980,7 @@ func (x *ClosedPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClosedPort.ProtoReflect.Descriptor instead.
 func (*ClosedPort) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ClosedPort) GetPort() uint32 {
@@ -913,7 +1028,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_argon_v1_server_proto_msgTypes[5]
+	mi := &file_argon_v1_server_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -925,7 +1040,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[5]
+	mi := &file_argon_v1_server_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -938,7 +1053,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Drain) GetSince() *timestamppb.Timestamp {
@@ -985,7 +1100,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_argon_v1_server_proto_msgTypes[6]
+	mi := &file_argon_v1_server_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -997,7 +1112,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[6]
+	mi := &file_argon_v1_server_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1010,7 +1125,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Lease) GetServerId() string {
@@ -1056,7 +1171,7 @@ type Usage struct {
 	Measured    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=measured,proto3" json:"measured,omitempty"`
 	Replicas    []*ReplicaUsage        `protobuf:"bytes,3,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	ImagesBytes uint64                 `protobuf:"varint,4,opt,name=images_bytes,json=imagesBytes,proto3" json:"images_bytes,omitempty"`
-	// Of the file system below the server's directory.
+	// Of all its disks that work.
 	FreeBytes  uint64 `protobuf:"varint,5,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
 	TotalBytes uint64 `protobuf:"varint,6,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
 	// Kept free: writes wait before they would need it.
@@ -1064,14 +1179,15 @@ type Usage struct {
 	// Of the machines and copies of programs that run there, as far as it can be told.
 	Workloads []*WorkloadUsage `protobuf:"bytes,8,rep,name=workloads,proto3" json:"workloads,omitempty"`
 	// What the card with the server's address carries each way; 0 if it does not say.
-	LinkBytesPerSecond uint64 `protobuf:"varint,9,opt,name=link_bytes_per_second,json=linkBytesPerSecond,proto3" json:"link_bytes_per_second,omitempty"`
+	LinkBytesPerSecond uint64       `protobuf:"varint,9,opt,name=link_bytes_per_second,json=linkBytesPerSecond,proto3" json:"link_bytes_per_second,omitempty"`
+	Disks              []*DiskUsage `protobuf:"bytes,10,rep,name=disks,proto3" json:"disks,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_argon_v1_server_proto_msgTypes[7]
+	mi := &file_argon_v1_server_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1083,7 +1199,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[7]
+	mi := &file_argon_v1_server_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1096,7 +1212,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Usage) GetServerId() string {
@@ -1162,6 +1278,13 @@ func (x *Usage) GetLinkBytesPerSecond() uint64 {
 	return 0
 }
 
+func (x *Usage) GetDisks() []*DiskUsage {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
 // WorkloadUsage is what a machine takes of its server.
 type WorkloadUsage struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -1180,7 +1303,7 @@ type WorkloadUsage struct {
 
 func (x *WorkloadUsage) Reset() {
 	*x = WorkloadUsage{}
-	mi := &file_argon_v1_server_proto_msgTypes[8]
+	mi := &file_argon_v1_server_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1192,7 +1315,7 @@ func (x *WorkloadUsage) String() string {
 func (*WorkloadUsage) ProtoMessage() {}
 
 func (x *WorkloadUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[8]
+	mi := &file_argon_v1_server_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1205,7 +1328,7 @@ func (x *WorkloadUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkloadUsage.ProtoReflect.Descriptor instead.
 func (*WorkloadUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *WorkloadUsage) GetMachineId() string {
@@ -1308,11 +1431,24 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"Encryption\x12\x1d\n" +
 	"\n" +
 	"public_key\x18\x01 \x01(\tR\tpublicKey\x12\x1b\n" +
-	"\tin_kernel\x18\x02 \x01(\bR\binKernel\"f\n" +
+	"\tin_kernel\x18\x02 \x01(\bR\binKernel\"\xc6\x01\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x120\n" +
-	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"i\n" +
+	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x12\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x12\x14\n" +
+	"\x05class\x18\x05 \x01(\tR\x05class\x12\x18\n" +
+	"\aleaving\x18\x06 \x01(\bR\aleaving\x12\x1a\n" +
+	"\bhardware\x18\a \x01(\tR\bhardware\"\xa3\x01\n" +
+	"\tDiskUsage\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"free_bytes\x18\x02 \x01(\x04R\tfreeBytes\x12\x1f\n" +
+	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
+	"totalBytes\x12!\n" +
+	"\fbusy_percent\x18\x04 \x01(\rR\vbusyPercent\x12\x1f\n" +
+	"\vdaily_bytes\x18\x05 \x01(\x04R\n" +
+	"dailyBytes\"i\n" +
 	"\n" +
 	"ClosedPort\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12\x1d\n" +
@@ -1330,7 +1466,7 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x06run_id\x18\x02 \x01(\tR\x05runId\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12+\n" +
 	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x1a\n" +
-	"\brevision\x18\x05 \x01(\x03R\brevision\"\x82\x03\n" +
+	"\brevision\x18\x05 \x01(\x03R\brevision\"\xad\x03\n" +
 	"\x05Usage\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x126\n" +
 	"\bmeasured\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bmeasured\x122\n" +
@@ -1342,7 +1478,9 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"totalBytes\x12#\n" +
 	"\rreserve_bytes\x18\a \x01(\x04R\freserveBytes\x125\n" +
 	"\tworkloads\x18\b \x03(\v2\x17.argon.v1.WorkloadUsageR\tworkloads\x121\n" +
-	"\x15link_bytes_per_second\x18\t \x01(\x04R\x12linkBytesPerSecond\"\xe4\x01\n" +
+	"\x15link_bytes_per_second\x18\t \x01(\x04R\x12linkBytesPerSecond\x12)\n" +
+	"\x05disks\x18\n" +
+	" \x03(\v2\x13.argon.v1.DiskUsageR\x05disks\"\xe4\x01\n" +
 	"\rWorkloadUsage\x12\x1d\n" +
 	"\n" +
 	"machine_id\x18\x01 \x01(\tR\tmachineId\x12\x1f\n" +
@@ -1382,7 +1520,7 @@ func file_argon_v1_server_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_argon_v1_server_proto_goTypes = []any{
 	(VoterRole)(0),                // 0: argon.v1.VoterRole
 	(Processor)(0),                // 1: argon.v1.Processor
@@ -1391,42 +1529,44 @@ var file_argon_v1_server_proto_goTypes = []any{
 	(*NetworkCard)(nil),           // 4: argon.v1.NetworkCard
 	(*Encryption)(nil),            // 5: argon.v1.Encryption
 	(*Disk)(nil),                  // 6: argon.v1.Disk
-	(*ClosedPort)(nil),            // 7: argon.v1.ClosedPort
-	(*Drain)(nil),                 // 8: argon.v1.Drain
-	(*Lease)(nil),                 // 9: argon.v1.Lease
-	(*Usage)(nil),                 // 10: argon.v1.Usage
-	(*WorkloadUsage)(nil),         // 11: argon.v1.WorkloadUsage
-	(*Meta)(nil),                  // 12: argon.v1.Meta
-	(*Resources)(nil),             // 13: argon.v1.Resources
-	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 15: google.protobuf.Duration
-	(*ReplicaUsage)(nil),          // 16: argon.v1.ReplicaUsage
+	(*DiskUsage)(nil),             // 7: argon.v1.DiskUsage
+	(*ClosedPort)(nil),            // 8: argon.v1.ClosedPort
+	(*Drain)(nil),                 // 9: argon.v1.Drain
+	(*Lease)(nil),                 // 10: argon.v1.Lease
+	(*Usage)(nil),                 // 11: argon.v1.Usage
+	(*WorkloadUsage)(nil),         // 12: argon.v1.WorkloadUsage
+	(*Meta)(nil),                  // 13: argon.v1.Meta
+	(*Resources)(nil),             // 14: argon.v1.Resources
+	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
+	(*ReplicaUsage)(nil),          // 17: argon.v1.ReplicaUsage
 }
 var file_argon_v1_server_proto_depIdxs = []int32{
-	12, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
+	13, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
 	0,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
-	13, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
-	13, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
+	14, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
+	14, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
 	2,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
-	8,  // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
-	14, // 6: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
+	9,  // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
+	15, // 6: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
 	6,  // 7: argon.v1.Server.disks:type_name -> argon.v1.Disk
-	7,  // 8: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
+	8,  // 8: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
 	5,  // 9: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
 	4,  // 10: argon.v1.Server.cards:type_name -> argon.v1.NetworkCard
 	1,  // 11: argon.v1.Server.processor:type_name -> argon.v1.Processor
-	14, // 12: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
-	14, // 13: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
-	14, // 14: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
-	15, // 15: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	14, // 16: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
-	16, // 17: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
-	11, // 18: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	15, // 12: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
+	15, // 13: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
+	15, // 14: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
+	16, // 15: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	15, // 16: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
+	17, // 17: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
+	12, // 18: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
+	7,  // 19: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_proto_init() }
@@ -1442,7 +1582,7 @@ func file_argon_v1_server_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_proto_rawDesc), len(file_argon_v1_server_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -80,6 +80,349 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{0}
 }
 
+type AddDiskRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Server string                 `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	// On that server.
+	Path  string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Class string `protobuf:"bytes,3,opt,name=class,proto3" json:"class,omitempty"`
+	// Only say what is there, or refuse it.
+	DryRun        bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddDiskRequest) Reset() {
+	*x = AddDiskRequest{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddDiskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddDiskRequest) ProtoMessage() {}
+
+func (x *AddDiskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddDiskRequest.ProtoReflect.Descriptor instead.
+func (*AddDiskRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *AddDiskRequest) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
+func (x *AddDiskRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *AddDiskRequest) GetClass() string {
+	if x != nil {
+		return x.Class
+	}
+	return ""
+}
+
+func (x *AddDiskRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+type AddDiskResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What is at the path, in a line.
+	Found string `protobuf:"bytes,1,opt,name=found,proto3" json:"found,omitempty"`
+	// It is a device.
+	Formats bool `protobuf:"varint,2,opt,name=formats,proto3" json:"formats,omitempty"`
+	// The new disk's name; empty after a dry run.
+	Disk          string `protobuf:"bytes,3,opt,name=disk,proto3" json:"disk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddDiskResponse) Reset() {
+	*x = AddDiskResponse{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddDiskResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddDiskResponse) ProtoMessage() {}
+
+func (x *AddDiskResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddDiskResponse.ProtoReflect.Descriptor instead.
+func (*AddDiskResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *AddDiskResponse) GetFound() string {
+	if x != nil {
+		return x.Found
+	}
+	return ""
+}
+
+func (x *AddDiskResponse) GetFormats() bool {
+	if x != nil {
+		return x.Formats
+	}
+	return false
+}
+
+func (x *AddDiskResponse) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+type SetDiskRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The server's.
+	Name    string  `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Disk    string  `protobuf:"bytes,2,opt,name=disk,proto3" json:"disk,omitempty"`
+	Class   *string `protobuf:"bytes,3,opt,name=class,proto3,oneof" json:"class,omitempty"`
+	Leaving *bool   `protobuf:"varint,4,opt,name=leaving,proto3,oneof" json:"leaving,omitempty"`
+	// As in the server's meta.revision when it was read; 0: whatever it is now.
+	Revision      int64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetDiskRequest) Reset() {
+	*x = SetDiskRequest{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetDiskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetDiskRequest) ProtoMessage() {}
+
+func (x *SetDiskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetDiskRequest.ProtoReflect.Descriptor instead.
+func (*SetDiskRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *SetDiskRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetDiskRequest) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+func (x *SetDiskRequest) GetClass() string {
+	if x != nil && x.Class != nil {
+		return *x.Class
+	}
+	return ""
+}
+
+func (x *SetDiskRequest) GetLeaving() bool {
+	if x != nil && x.Leaving != nil {
+		return *x.Leaving
+	}
+	return false
+}
+
+func (x *SetDiskRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type SetDiskResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Server        *ServerView            `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetDiskResponse) Reset() {
+	*x = SetDiskResponse{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetDiskResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetDiskResponse) ProtoMessage() {}
+
+func (x *SetDiskResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetDiskResponse.ProtoReflect.Descriptor instead.
+func (*SetDiskResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *SetDiskResponse) GetServer() *ServerView {
+	if x != nil {
+		return x.Server
+	}
+	return nil
+}
+
+// DiskView is a disk with what other records say of it.
+type DiskView struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its server's name.
+	Server string `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	Disk   *Disk  `protobuf:"bytes,2,opt,name=disk,proto3" json:"disk,omitempty"`
+	// Absent: it was not measured.
+	Usage    *DiskUsage `protobuf:"bytes,3,opt,name=usage,proto3" json:"usage,omitempty"`
+	Replicas uint32     `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// The volumes that its failure would leave without a replica in sync, and with a single one.
+	LostWithIt    []string `protobuf:"bytes,5,rep,name=lost_with_it,json=lostWithIt,proto3" json:"lost_with_it,omitempty"`
+	LeftWithOne   []string `protobuf:"bytes,6,rep,name=left_with_one,json=leftWithOne,proto3" json:"left_with_one,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskView) Reset() {
+	*x = DiskView{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskView) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskView) ProtoMessage() {}
+
+func (x *DiskView) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskView.ProtoReflect.Descriptor instead.
+func (*DiskView) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DiskView) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
+func (x *DiskView) GetDisk() *Disk {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
+}
+
+func (x *DiskView) GetUsage() *DiskUsage {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
+}
+
+func (x *DiskView) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *DiskView) GetLostWithIt() []string {
+	if x != nil {
+		return x.LostWithIt
+	}
+	return nil
+}
+
+func (x *DiskView) GetLeftWithOne() []string {
+	if x != nil {
+		return x.LeftWithOne
+	}
+	return nil
+}
+
 type FindRouteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty: the server that is asked.
@@ -92,7 +435,7 @@ type FindRouteRequest struct {
 
 func (x *FindRouteRequest) Reset() {
 	*x = FindRouteRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[0]
+	mi := &file_argon_v1_server_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -104,7 +447,7 @@ func (x *FindRouteRequest) String() string {
 func (*FindRouteRequest) ProtoMessage() {}
 
 func (x *FindRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[0]
+	mi := &file_argon_v1_server_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -117,7 +460,7 @@ func (x *FindRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRouteRequest.ProtoReflect.Descriptor instead.
 func (*FindRouteRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *FindRouteRequest) GetServer() string {
@@ -146,7 +489,7 @@ type FindRouteResponse struct {
 
 func (x *FindRouteResponse) Reset() {
 	*x = FindRouteResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[1]
+	mi := &file_argon_v1_server_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -158,7 +501,7 @@ func (x *FindRouteResponse) String() string {
 func (*FindRouteResponse) ProtoMessage() {}
 
 func (x *FindRouteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[1]
+	mi := &file_argon_v1_server_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -171,7 +514,7 @@ func (x *FindRouteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRouteResponse.ProtoReflect.Descriptor instead.
 func (*FindRouteResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FindRouteResponse) GetSource() string {
@@ -200,7 +543,7 @@ type DiagnoseRequest struct {
 
 func (x *DiagnoseRequest) Reset() {
 	*x = DiagnoseRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[2]
+	mi := &file_argon_v1_server_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -212,7 +555,7 @@ func (x *DiagnoseRequest) String() string {
 func (*DiagnoseRequest) ProtoMessage() {}
 
 func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[2]
+	mi := &file_argon_v1_server_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -225,7 +568,7 @@ func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnoseRequest.ProtoReflect.Descriptor instead.
 func (*DiagnoseRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DiagnoseRequest) GetServer() string {
@@ -255,7 +598,7 @@ type DiagnoseResponse struct {
 
 func (x *DiagnoseResponse) Reset() {
 	*x = DiagnoseResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[3]
+	mi := &file_argon_v1_server_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -267,7 +610,7 @@ func (x *DiagnoseResponse) String() string {
 func (*DiagnoseResponse) ProtoMessage() {}
 
 func (x *DiagnoseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[3]
+	mi := &file_argon_v1_server_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -280,7 +623,7 @@ func (x *DiagnoseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnoseResponse.ProtoReflect.Descriptor instead.
 func (*DiagnoseResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DiagnoseResponse) GetFile() string {
@@ -321,14 +664,15 @@ type ServerView struct {
 	// What is on its disk, as it measured it.
 	Usage *Usage `protobuf:"bytes,8,opt,name=usage,proto3" json:"usage,omitempty"`
 	// It tells others the catalog (Cluster.relay_ids).
-	Relay         bool `protobuf:"varint,9,opt,name=relay,proto3" json:"relay,omitempty"`
+	Relay         bool        `protobuf:"varint,9,opt,name=relay,proto3" json:"relay,omitempty"`
+	Disks         []*DiskView `protobuf:"bytes,10,rep,name=disks,proto3" json:"disks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServerView) Reset() {
 	*x = ServerView{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[4]
+	mi := &file_argon_v1_server_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -340,7 +684,7 @@ func (x *ServerView) String() string {
 func (*ServerView) ProtoMessage() {}
 
 func (x *ServerView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[4]
+	mi := &file_argon_v1_server_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -353,7 +697,7 @@ func (x *ServerView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerView.ProtoReflect.Descriptor instead.
 func (*ServerView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ServerView) GetServer() *Server {
@@ -419,6 +763,13 @@ func (x *ServerView) GetRelay() bool {
 	return false
 }
 
+func (x *ServerView) GetDisks() []*DiskView {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
 // Whereabouts is where a server is reached.
 type Whereabouts struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -437,7 +788,7 @@ type Whereabouts struct {
 
 func (x *Whereabouts) Reset() {
 	*x = Whereabouts{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[5]
+	mi := &file_argon_v1_server_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -449,7 +800,7 @@ func (x *Whereabouts) String() string {
 func (*Whereabouts) ProtoMessage() {}
 
 func (x *Whereabouts) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[5]
+	mi := &file_argon_v1_server_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -462,7 +813,7 @@ func (x *Whereabouts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Whereabouts.ProtoReflect.Descriptor instead.
 func (*Whereabouts) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Whereabouts) GetServerId() string {
@@ -537,7 +888,7 @@ type ReadLogRequest struct {
 
 func (x *ReadLogRequest) Reset() {
 	*x = ReadLogRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[6]
+	mi := &file_argon_v1_server_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -549,7 +900,7 @@ func (x *ReadLogRequest) String() string {
 func (*ReadLogRequest) ProtoMessage() {}
 
 func (x *ReadLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[6]
+	mi := &file_argon_v1_server_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -562,7 +913,7 @@ func (x *ReadLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReadLogRequest) GetServer() string {
@@ -602,7 +953,7 @@ type ReadLogResponse struct {
 
 func (x *ReadLogResponse) Reset() {
 	*x = ReadLogResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[7]
+	mi := &file_argon_v1_server_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -614,7 +965,7 @@ func (x *ReadLogResponse) String() string {
 func (*ReadLogResponse) ProtoMessage() {}
 
 func (x *ReadLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[7]
+	mi := &file_argon_v1_server_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -627,7 +978,7 @@ func (x *ReadLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogResponse.ProtoReflect.Descriptor instead.
 func (*ReadLogResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReadLogResponse) GetLines() []string {
@@ -653,7 +1004,7 @@ type SetServerRequest struct {
 
 func (x *SetServerRequest) Reset() {
 	*x = SetServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[8]
+	mi := &file_argon_v1_server_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +1016,7 @@ func (x *SetServerRequest) String() string {
 func (*SetServerRequest) ProtoMessage() {}
 
 func (x *SetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[8]
+	mi := &file_argon_v1_server_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +1029,7 @@ func (x *SetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServerRequest.ProtoReflect.Descriptor instead.
 func (*SetServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SetServerRequest) GetName() string {
@@ -728,7 +1079,7 @@ type SetServerRolesRequest struct {
 
 func (x *SetServerRolesRequest) Reset() {
 	*x = SetServerRolesRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[9]
+	mi := &file_argon_v1_server_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -740,7 +1091,7 @@ func (x *SetServerRolesRequest) String() string {
 func (*SetServerRolesRequest) ProtoMessage() {}
 
 func (x *SetServerRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[9]
+	mi := &file_argon_v1_server_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -753,7 +1104,7 @@ func (x *SetServerRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServerRolesRequest.ProtoReflect.Descriptor instead.
 func (*SetServerRolesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SetServerRolesRequest) GetName() string {
@@ -786,7 +1137,7 @@ type SetServerRolesResponse struct {
 
 func (x *SetServerRolesResponse) Reset() {
 	*x = SetServerRolesResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[10]
+	mi := &file_argon_v1_server_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -798,7 +1149,7 @@ func (x *SetServerRolesResponse) String() string {
 func (*SetServerRolesResponse) ProtoMessage() {}
 
 func (x *SetServerRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[10]
+	mi := &file_argon_v1_server_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -811,7 +1162,7 @@ func (x *SetServerRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServerRolesResponse.ProtoReflect.Descriptor instead.
 func (*SetServerRolesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SetServerRolesResponse) GetServer() *ServerView {
@@ -831,7 +1182,7 @@ type SetServerResponse struct {
 
 func (x *SetServerResponse) Reset() {
 	*x = SetServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[11]
+	mi := &file_argon_v1_server_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -843,7 +1194,7 @@ func (x *SetServerResponse) String() string {
 func (*SetServerResponse) ProtoMessage() {}
 
 func (x *SetServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[11]
+	mi := &file_argon_v1_server_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -856,7 +1207,7 @@ func (x *SetServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServerResponse.ProtoReflect.Descriptor instead.
 func (*SetServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetServerResponse) GetServer() *ServerView {
@@ -876,7 +1227,7 @@ type MeetServersRequest struct {
 
 func (x *MeetServersRequest) Reset() {
 	*x = MeetServersRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[12]
+	mi := &file_argon_v1_server_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -888,7 +1239,7 @@ func (x *MeetServersRequest) String() string {
 func (*MeetServersRequest) ProtoMessage() {}
 
 func (x *MeetServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[12]
+	mi := &file_argon_v1_server_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -901,7 +1252,7 @@ func (x *MeetServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeetServersRequest.ProtoReflect.Descriptor instead.
 func (*MeetServersRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MeetServersRequest) GetAddresses() []string {
@@ -921,7 +1272,7 @@ type MeetServersResponse struct {
 
 func (x *MeetServersResponse) Reset() {
 	*x = MeetServersResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[13]
+	mi := &file_argon_v1_server_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -933,7 +1284,7 @@ func (x *MeetServersResponse) String() string {
 func (*MeetServersResponse) ProtoMessage() {}
 
 func (x *MeetServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[13]
+	mi := &file_argon_v1_server_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -946,7 +1297,7 @@ func (x *MeetServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeetServersResponse.ProtoReflect.Descriptor instead.
 func (*MeetServersResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MeetServersResponse) GetMet() []*Whereabouts {
@@ -965,7 +1316,7 @@ type IntroduceRequest struct {
 
 func (x *IntroduceRequest) Reset() {
 	*x = IntroduceRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[14]
+	mi := &file_argon_v1_server_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -977,7 +1328,7 @@ func (x *IntroduceRequest) String() string {
 func (*IntroduceRequest) ProtoMessage() {}
 
 func (x *IntroduceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[14]
+	mi := &file_argon_v1_server_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -990,7 +1341,7 @@ func (x *IntroduceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IntroduceRequest.ProtoReflect.Descriptor instead.
 func (*IntroduceRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *IntroduceRequest) GetSelf() *Whereabouts {
@@ -1011,7 +1362,7 @@ type IntroduceResponse struct {
 
 func (x *IntroduceResponse) Reset() {
 	*x = IntroduceResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[15]
+	mi := &file_argon_v1_server_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1023,7 +1374,7 @@ func (x *IntroduceResponse) String() string {
 func (*IntroduceResponse) ProtoMessage() {}
 
 func (x *IntroduceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[15]
+	mi := &file_argon_v1_server_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1036,7 +1387,7 @@ func (x *IntroduceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IntroduceResponse.ProtoReflect.Descriptor instead.
 func (*IntroduceResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *IntroduceResponse) GetSelf() *Whereabouts {
@@ -1069,7 +1420,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[16]
+	mi := &file_argon_v1_server_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1081,7 +1432,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[16]
+	mi := &file_argon_v1_server_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1094,7 +1445,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListServersRequest) GetPageSize() uint32 {
@@ -1136,7 +1487,7 @@ type ListServersResponse struct {
 
 func (x *ListServersResponse) Reset() {
 	*x = ListServersResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[17]
+	mi := &file_argon_v1_server_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1148,7 +1499,7 @@ func (x *ListServersResponse) String() string {
 func (*ListServersResponse) ProtoMessage() {}
 
 func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[17]
+	mi := &file_argon_v1_server_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1161,7 +1512,7 @@ func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersResponse.ProtoReflect.Descriptor instead.
 func (*ListServersResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListServersResponse) GetServers() []*ServerView {
@@ -1187,7 +1538,7 @@ type GetServerRequest struct {
 
 func (x *GetServerRequest) Reset() {
 	*x = GetServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[18]
+	mi := &file_argon_v1_server_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1199,7 +1550,7 @@ func (x *GetServerRequest) String() string {
 func (*GetServerRequest) ProtoMessage() {}
 
 func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[18]
+	mi := &file_argon_v1_server_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1212,7 +1563,7 @@ func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerRequest.ProtoReflect.Descriptor instead.
 func (*GetServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetServerRequest) GetName() string {
@@ -1231,7 +1582,7 @@ type GetServerResponse struct {
 
 func (x *GetServerResponse) Reset() {
 	*x = GetServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[19]
+	mi := &file_argon_v1_server_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1243,7 +1594,7 @@ func (x *GetServerResponse) String() string {
 func (*GetServerResponse) ProtoMessage() {}
 
 func (x *GetServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[19]
+	mi := &file_argon_v1_server_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1256,7 +1607,7 @@ func (x *GetServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerResponse.ProtoReflect.Descriptor instead.
 func (*GetServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetServerResponse) GetServer() *ServerView {
@@ -1279,7 +1630,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[20]
+	mi := &file_argon_v1_server_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1291,7 +1642,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[20]
+	mi := &file_argon_v1_server_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1304,7 +1655,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RemoveServerRequest) GetName() string {
@@ -1336,7 +1687,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[21]
+	mi := &file_argon_v1_server_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1348,7 +1699,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[21]
+	mi := &file_argon_v1_server_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1361,7 +1712,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{26}
 }
 
 type DrainServerRequest struct {
@@ -1379,7 +1730,7 @@ type DrainServerRequest struct {
 
 func (x *DrainServerRequest) Reset() {
 	*x = DrainServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[22]
+	mi := &file_argon_v1_server_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1391,7 +1742,7 @@ func (x *DrainServerRequest) String() string {
 func (*DrainServerRequest) ProtoMessage() {}
 
 func (x *DrainServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[22]
+	mi := &file_argon_v1_server_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1404,7 +1755,7 @@ func (x *DrainServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainServerRequest.ProtoReflect.Descriptor instead.
 func (*DrainServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DrainServerRequest) GetName() string {
@@ -1444,7 +1795,7 @@ type DrainServerResponse struct {
 
 func (x *DrainServerResponse) Reset() {
 	*x = DrainServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[23]
+	mi := &file_argon_v1_server_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1456,7 +1807,7 @@ func (x *DrainServerResponse) String() string {
 func (*DrainServerResponse) ProtoMessage() {}
 
 func (x *DrainServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[23]
+	mi := &file_argon_v1_server_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1469,7 +1820,7 @@ func (x *DrainServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainServerResponse.ProtoReflect.Descriptor instead.
 func (*DrainServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DrainServerResponse) GetServer() *ServerView {
@@ -1491,7 +1842,7 @@ type ActivateServerRequest struct {
 
 func (x *ActivateServerRequest) Reset() {
 	*x = ActivateServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[24]
+	mi := &file_argon_v1_server_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1854,7 @@ func (x *ActivateServerRequest) String() string {
 func (*ActivateServerRequest) ProtoMessage() {}
 
 func (x *ActivateServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[24]
+	mi := &file_argon_v1_server_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1867,7 @@ func (x *ActivateServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateServerRequest.ProtoReflect.Descriptor instead.
 func (*ActivateServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ActivateServerRequest) GetName() string {
@@ -1542,7 +1893,7 @@ type ActivateServerResponse struct {
 
 func (x *ActivateServerResponse) Reset() {
 	*x = ActivateServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[25]
+	mi := &file_argon_v1_server_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1554,7 +1905,7 @@ func (x *ActivateServerResponse) String() string {
 func (*ActivateServerResponse) ProtoMessage() {}
 
 func (x *ActivateServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[25]
+	mi := &file_argon_v1_server_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1567,7 +1918,7 @@ func (x *ActivateServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateServerResponse.ProtoReflect.Descriptor instead.
 func (*ActivateServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ActivateServerResponse) GetServer() *ServerView {
@@ -1581,7 +1932,35 @@ var File_argon_v1_server_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/server_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"D\n" +
+	"\x1dargon/v1/server_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"k\n" +
+	"\x0eAddDiskRequest\x12\x16\n" +
+	"\x06server\x18\x01 \x01(\tR\x06server\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
+	"\x05class\x18\x03 \x01(\tR\x05class\x12\x17\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"U\n" +
+	"\x0fAddDiskResponse\x12\x14\n" +
+	"\x05found\x18\x01 \x01(\tR\x05found\x12\x18\n" +
+	"\aformats\x18\x02 \x01(\bR\aformats\x12\x12\n" +
+	"\x04disk\x18\x03 \x01(\tR\x04disk\"\xa4\x01\n" +
+	"\x0eSetDiskRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x19\n" +
+	"\x05class\x18\x03 \x01(\tH\x00R\x05class\x88\x01\x01\x12\x1d\n" +
+	"\aleaving\x18\x04 \x01(\bH\x01R\aleaving\x88\x01\x01\x12\x1a\n" +
+	"\brevision\x18\x05 \x01(\x03R\brevisionB\b\n" +
+	"\x06_classB\n" +
+	"\n" +
+	"\b_leaving\"?\n" +
+	"\x0fSetDiskResponse\x12,\n" +
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"\xd3\x01\n" +
+	"\bDiskView\x12\x16\n" +
+	"\x06server\x18\x01 \x01(\tR\x06server\x12\"\n" +
+	"\x04disk\x18\x02 \x01(\v2\x0e.argon.v1.DiskR\x04disk\x12)\n" +
+	"\x05usage\x18\x03 \x01(\v2\x13.argon.v1.DiskUsageR\x05usage\x12\x1a\n" +
+	"\breplicas\x18\x04 \x01(\rR\breplicas\x12 \n" +
+	"\flost_with_it\x18\x05 \x03(\tR\n" +
+	"lostWithIt\x12\"\n" +
+	"\rleft_with_one\x18\x06 \x03(\tR\vleftWithOne\"D\n" +
 	"\x10FindRouteRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"C\n" +
@@ -1594,7 +1973,7 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x10DiagnoseResponse\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xb5\x02\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xdf\x02\n" +
 	"\n" +
 	"ServerView\x12(\n" +
 	"\x06server\x18\x01 \x01(\v2\x10.argon.v1.ServerR\x06server\x12\x14\n" +
@@ -1605,7 +1984,9 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\bdraining\x18\x06 \x03(\tR\bdraining\x12#\n" +
 	"\rremoval_costs\x18\a \x03(\tR\fremovalCosts\x12%\n" +
 	"\x05usage\x18\b \x01(\v2\x0f.argon.v1.UsageR\x05usage\x12\x14\n" +
-	"\x05relay\x18\t \x01(\bR\x05relay\"\xe0\x01\n" +
+	"\x05relay\x18\t \x01(\bR\x05relay\x12(\n" +
+	"\x05disks\x18\n" +
+	" \x03(\v2\x12.argon.v1.DiskViewR\x05disks\"\xe0\x01\n" +
 	"\vWhereabouts\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1684,7 +2065,7 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\fROLE_COMPUTE\x10\x01\x12\x0e\n" +
 	"\n" +
 	"ROLE_STORE\x10\x02\x12\r\n" +
-	"\tROLE_VOTE\x10\x032\x8b\a\n" +
+	"\tROLE_VOTE\x10\x032\x8b\b\n" +
 	"\rServerService\x12J\n" +
 	"\vListServers\x12\x1c.argon.v1.ListServersRequest\x1a\x1d.argon.v1.ListServersResponse\x12D\n" +
 	"\tGetServer\x12\x1a.argon.v1.GetServerRequest\x1a\x1b.argon.v1.GetServerResponse\x12M\n" +
@@ -1697,7 +2078,9 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\tIntroduce\x12\x1a.argon.v1.IntroduceRequest\x1a\x1b.argon.v1.IntroduceResponse\x12@\n" +
 	"\aReadLog\x12\x18.argon.v1.ReadLogRequest\x1a\x19.argon.v1.ReadLogResponse0\x01\x12C\n" +
 	"\bDiagnose\x12\x19.argon.v1.DiagnoseRequest\x1a\x1a.argon.v1.DiagnoseResponse0\x01\x12D\n" +
-	"\tFindRoute\x12\x1a.argon.v1.FindRouteRequest\x1a\x1b.argon.v1.FindRouteResponseB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\tFindRoute\x12\x1a.argon.v1.FindRouteRequest\x1a\x1b.argon.v1.FindRouteResponse\x12>\n" +
+	"\aAddDisk\x12\x18.argon.v1.AddDiskRequest\x1a\x19.argon.v1.AddDiskResponse\x12>\n" +
+	"\aSetDisk\x12\x18.argon.v1.SetDiskRequest\x1a\x19.argon.v1.SetDiskResponseB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_server_service_proto_rawDescOnce sync.Once
@@ -1712,87 +2095,102 @@ func file_argon_v1_server_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_server_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_argon_v1_server_service_proto_goTypes = []any{
 	(Role)(0),                      // 0: argon.v1.Role
-	(*FindRouteRequest)(nil),       // 1: argon.v1.FindRouteRequest
-	(*FindRouteResponse)(nil),      // 2: argon.v1.FindRouteResponse
-	(*DiagnoseRequest)(nil),        // 3: argon.v1.DiagnoseRequest
-	(*DiagnoseResponse)(nil),       // 4: argon.v1.DiagnoseResponse
-	(*ServerView)(nil),             // 5: argon.v1.ServerView
-	(*Whereabouts)(nil),            // 6: argon.v1.Whereabouts
-	(*ReadLogRequest)(nil),         // 7: argon.v1.ReadLogRequest
-	(*ReadLogResponse)(nil),        // 8: argon.v1.ReadLogResponse
-	(*SetServerRequest)(nil),       // 9: argon.v1.SetServerRequest
-	(*SetServerRolesRequest)(nil),  // 10: argon.v1.SetServerRolesRequest
-	(*SetServerRolesResponse)(nil), // 11: argon.v1.SetServerRolesResponse
-	(*SetServerResponse)(nil),      // 12: argon.v1.SetServerResponse
-	(*MeetServersRequest)(nil),     // 13: argon.v1.MeetServersRequest
-	(*MeetServersResponse)(nil),    // 14: argon.v1.MeetServersResponse
-	(*IntroduceRequest)(nil),       // 15: argon.v1.IntroduceRequest
-	(*IntroduceResponse)(nil),      // 16: argon.v1.IntroduceResponse
-	(*ListServersRequest)(nil),     // 17: argon.v1.ListServersRequest
-	(*ListServersResponse)(nil),    // 18: argon.v1.ListServersResponse
-	(*GetServerRequest)(nil),       // 19: argon.v1.GetServerRequest
-	(*GetServerResponse)(nil),      // 20: argon.v1.GetServerResponse
-	(*RemoveServerRequest)(nil),    // 21: argon.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),   // 22: argon.v1.RemoveServerResponse
-	(*DrainServerRequest)(nil),     // 23: argon.v1.DrainServerRequest
-	(*DrainServerResponse)(nil),    // 24: argon.v1.DrainServerResponse
-	(*ActivateServerRequest)(nil),  // 25: argon.v1.ActivateServerRequest
-	(*ActivateServerResponse)(nil), // 26: argon.v1.ActivateServerResponse
-	nil,                            // 27: argon.v1.SetServerRequest.LabelsEntry
-	(*Server)(nil),                 // 28: argon.v1.Server
-	(*Resources)(nil),              // 29: argon.v1.Resources
-	(*Usage)(nil),                  // 30: argon.v1.Usage
-	(*timestamppb.Timestamp)(nil),  // 31: google.protobuf.Timestamp
+	(*AddDiskRequest)(nil),         // 1: argon.v1.AddDiskRequest
+	(*AddDiskResponse)(nil),        // 2: argon.v1.AddDiskResponse
+	(*SetDiskRequest)(nil),         // 3: argon.v1.SetDiskRequest
+	(*SetDiskResponse)(nil),        // 4: argon.v1.SetDiskResponse
+	(*DiskView)(nil),               // 5: argon.v1.DiskView
+	(*FindRouteRequest)(nil),       // 6: argon.v1.FindRouteRequest
+	(*FindRouteResponse)(nil),      // 7: argon.v1.FindRouteResponse
+	(*DiagnoseRequest)(nil),        // 8: argon.v1.DiagnoseRequest
+	(*DiagnoseResponse)(nil),       // 9: argon.v1.DiagnoseResponse
+	(*ServerView)(nil),             // 10: argon.v1.ServerView
+	(*Whereabouts)(nil),            // 11: argon.v1.Whereabouts
+	(*ReadLogRequest)(nil),         // 12: argon.v1.ReadLogRequest
+	(*ReadLogResponse)(nil),        // 13: argon.v1.ReadLogResponse
+	(*SetServerRequest)(nil),       // 14: argon.v1.SetServerRequest
+	(*SetServerRolesRequest)(nil),  // 15: argon.v1.SetServerRolesRequest
+	(*SetServerRolesResponse)(nil), // 16: argon.v1.SetServerRolesResponse
+	(*SetServerResponse)(nil),      // 17: argon.v1.SetServerResponse
+	(*MeetServersRequest)(nil),     // 18: argon.v1.MeetServersRequest
+	(*MeetServersResponse)(nil),    // 19: argon.v1.MeetServersResponse
+	(*IntroduceRequest)(nil),       // 20: argon.v1.IntroduceRequest
+	(*IntroduceResponse)(nil),      // 21: argon.v1.IntroduceResponse
+	(*ListServersRequest)(nil),     // 22: argon.v1.ListServersRequest
+	(*ListServersResponse)(nil),    // 23: argon.v1.ListServersResponse
+	(*GetServerRequest)(nil),       // 24: argon.v1.GetServerRequest
+	(*GetServerResponse)(nil),      // 25: argon.v1.GetServerResponse
+	(*RemoveServerRequest)(nil),    // 26: argon.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),   // 27: argon.v1.RemoveServerResponse
+	(*DrainServerRequest)(nil),     // 28: argon.v1.DrainServerRequest
+	(*DrainServerResponse)(nil),    // 29: argon.v1.DrainServerResponse
+	(*ActivateServerRequest)(nil),  // 30: argon.v1.ActivateServerRequest
+	(*ActivateServerResponse)(nil), // 31: argon.v1.ActivateServerResponse
+	nil,                            // 32: argon.v1.SetServerRequest.LabelsEntry
+	(*Disk)(nil),                   // 33: argon.v1.Disk
+	(*DiskUsage)(nil),              // 34: argon.v1.DiskUsage
+	(*Server)(nil),                 // 35: argon.v1.Server
+	(*Resources)(nil),              // 36: argon.v1.Resources
+	(*Usage)(nil),                  // 37: argon.v1.Usage
+	(*timestamppb.Timestamp)(nil),  // 38: google.protobuf.Timestamp
 }
 var file_argon_v1_server_service_proto_depIdxs = []int32{
-	28, // 0: argon.v1.ServerView.server:type_name -> argon.v1.Server
-	29, // 1: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
-	30, // 2: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
-	31, // 3: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
-	27, // 4: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
-	0,  // 5: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
-	5,  // 6: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
-	5,  // 7: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
-	6,  // 8: argon.v1.MeetServersResponse.met:type_name -> argon.v1.Whereabouts
-	6,  // 9: argon.v1.IntroduceRequest.self:type_name -> argon.v1.Whereabouts
-	6,  // 10: argon.v1.IntroduceResponse.self:type_name -> argon.v1.Whereabouts
-	6,  // 11: argon.v1.IntroduceResponse.others:type_name -> argon.v1.Whereabouts
-	5,  // 12: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
-	5,  // 13: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
-	5,  // 14: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
-	5,  // 15: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
-	17, // 16: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
-	19, // 17: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
-	21, // 18: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
-	23, // 19: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
-	25, // 20: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
-	9,  // 21: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
-	10, // 22: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
-	13, // 23: argon.v1.ServerService.MeetServers:input_type -> argon.v1.MeetServersRequest
-	15, // 24: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
-	7,  // 25: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
-	3,  // 26: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
-	1,  // 27: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
-	18, // 28: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
-	20, // 29: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
-	22, // 30: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
-	24, // 31: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
-	26, // 32: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
-	12, // 33: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
-	11, // 34: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
-	14, // 35: argon.v1.ServerService.MeetServers:output_type -> argon.v1.MeetServersResponse
-	16, // 36: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
-	8,  // 37: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
-	4,  // 38: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
-	2,  // 39: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
-	28, // [28:40] is the sub-list for method output_type
-	16, // [16:28] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	10, // 0: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
+	33, // 1: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
+	34, // 2: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
+	35, // 3: argon.v1.ServerView.server:type_name -> argon.v1.Server
+	36, // 4: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
+	37, // 5: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
+	5,  // 6: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
+	38, // 7: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
+	32, // 8: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
+	0,  // 9: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
+	10, // 10: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
+	10, // 11: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
+	11, // 12: argon.v1.MeetServersResponse.met:type_name -> argon.v1.Whereabouts
+	11, // 13: argon.v1.IntroduceRequest.self:type_name -> argon.v1.Whereabouts
+	11, // 14: argon.v1.IntroduceResponse.self:type_name -> argon.v1.Whereabouts
+	11, // 15: argon.v1.IntroduceResponse.others:type_name -> argon.v1.Whereabouts
+	10, // 16: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
+	10, // 17: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
+	10, // 18: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
+	10, // 19: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
+	22, // 20: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
+	24, // 21: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
+	26, // 22: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
+	28, // 23: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
+	30, // 24: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
+	14, // 25: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
+	15, // 26: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
+	18, // 27: argon.v1.ServerService.MeetServers:input_type -> argon.v1.MeetServersRequest
+	20, // 28: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
+	12, // 29: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
+	8,  // 30: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
+	6,  // 31: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
+	1,  // 32: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
+	3,  // 33: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
+	23, // 34: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
+	25, // 35: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
+	27, // 36: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
+	29, // 37: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
+	31, // 38: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
+	17, // 39: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
+	16, // 40: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
+	19, // 41: argon.v1.ServerService.MeetServers:output_type -> argon.v1.MeetServersResponse
+	21, // 42: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
+	13, // 43: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
+	9,  // 44: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
+	7,  // 45: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
+	2,  // 46: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
+	4,  // 47: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
+	34, // [34:48] is the sub-list for method output_type
+	20, // [20:34] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_service_proto_init() }
@@ -1802,13 +2200,14 @@ func file_argon_v1_server_service_proto_init() {
 	}
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_server_proto_init()
+	file_argon_v1_server_service_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_service_proto_rawDesc), len(file_argon_v1_server_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   27,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

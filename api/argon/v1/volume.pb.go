@@ -352,7 +352,9 @@ type Volume struct {
 	Store  VolumeStore `protobuf:"varint,21,opt,name=store,proto3,enum=argon.v1.VolumeStore" json:"store,omitempty"`
 	Medium Medium      `protobuf:"varint,22,opt,name=medium,proto3,enum=argon.v1.Medium" json:"medium,omitempty"`
 	// How much of it a floppy is: a drive tells the format by that.
-	FloppyBytes   uint64 `protobuf:"varint,23,opt,name=floppy_bytes,json=floppyBytes,proto3" json:"floppy_bytes,omitempty"`
+	FloppyBytes uint64 `protobuf:"varint,23,opt,name=floppy_bytes,json=floppyBytes,proto3" json:"floppy_bytes,omitempty"`
+	// Absent: anywhere.
+	Storage       *Storage `protobuf:"bytes,24,opt,name=storage,proto3" json:"storage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -548,6 +550,68 @@ func (x *Volume) GetFloppyBytes() uint64 {
 	return 0
 }
 
+func (x *Volume) GetStorage() *Storage {
+	if x != nil {
+		return x.Storage
+	}
+	return nil
+}
+
+// Storage says where a volume's replicas may lie.
+type Storage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only on disks of this class; empty: any.
+	Class string `protobuf:"bytes,1,opt,name=class,proto3" json:"class,omitempty"`
+	// Only on servers that have all these labels.
+	ServerLabels  map[string]string `protobuf:"bytes,2,rep,name=server_labels,json=serverLabels,proto3" json:"server_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Storage) Reset() {
+	*x = Storage{}
+	mi := &file_argon_v1_volume_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Storage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Storage) ProtoMessage() {}
+
+func (x *Storage) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Storage.ProtoReflect.Descriptor instead.
+func (*Storage) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Storage) GetClass() string {
+	if x != nil {
+		return x.Class
+	}
+	return ""
+}
+
+func (x *Storage) GetServerLabels() map[string]string {
+	if x != nil {
+		return x.ServerLabels
+	}
+	return nil
+}
+
 type Replica struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Unique in its volume, never used again.
@@ -575,14 +639,16 @@ type Replica struct {
 	// out. Set by the controller only.
 	Retiring bool `protobuf:"varint,11,opt,name=retiring,proto3" json:"retiring,omitempty"`
 	// Another one takes its place on an emptier server. Set by the controller only.
-	Moving        bool `protobuf:"varint,12,opt,name=moving,proto3" json:"moving,omitempty"`
+	Moving bool `protobuf:"varint,12,opt,name=moving,proto3" json:"moving,omitempty"`
+	// Which of its server's disks it lies on. Empty: the main one; or, while it is being made, any.
+	Disk          string `protobuf:"bytes,13,opt,name=disk,proto3" json:"disk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Replica) Reset() {
 	*x = Replica{}
-	mi := &file_argon_v1_volume_proto_msgTypes[1]
+	mi := &file_argon_v1_volume_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -594,7 +660,7 @@ func (x *Replica) String() string {
 func (*Replica) ProtoMessage() {}
 
 func (x *Replica) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[1]
+	mi := &file_argon_v1_volume_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -607,7 +673,7 @@ func (x *Replica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replica.ProtoReflect.Descriptor instead.
 func (*Replica) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Replica) GetId() uint32 {
@@ -694,6 +760,13 @@ func (x *Replica) GetMoving() bool {
 	return false
 }
 
+func (x *Replica) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
 // Snapshot is a volume's content at one instant. One that is deleted goes from
 // the record; then its replicas give its space back.
 type Snapshot struct {
@@ -725,7 +798,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_argon_v1_volume_proto_msgTypes[2]
+	mi := &file_argon_v1_volume_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -737,7 +810,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[2]
+	mi := &file_argon_v1_volume_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -750,7 +823,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Snapshot) GetId() uint32 {
@@ -848,7 +921,7 @@ type Base struct {
 
 func (x *Base) Reset() {
 	*x = Base{}
-	mi := &file_argon_v1_volume_proto_msgTypes[3]
+	mi := &file_argon_v1_volume_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -860,7 +933,7 @@ func (x *Base) String() string {
 func (*Base) ProtoMessage() {}
 
 func (x *Base) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[3]
+	mi := &file_argon_v1_volume_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -873,7 +946,7 @@ func (x *Base) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Base.ProtoReflect.Descriptor instead.
 func (*Base) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Base) GetImageId() string {
@@ -922,7 +995,7 @@ type Scrub struct {
 
 func (x *Scrub) Reset() {
 	*x = Scrub{}
-	mi := &file_argon_v1_volume_proto_msgTypes[4]
+	mi := &file_argon_v1_volume_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -934,7 +1007,7 @@ func (x *Scrub) String() string {
 func (*Scrub) ProtoMessage() {}
 
 func (x *Scrub) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[4]
+	mi := &file_argon_v1_volume_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -947,7 +1020,7 @@ func (x *Scrub) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scrub.ProtoReflect.Descriptor instead.
 func (*Scrub) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Scrub) GetWanted() uint64 {
@@ -1011,7 +1084,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_argon_v1_volume_proto_msgTypes[5]
+	mi := &file_argon_v1_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1023,7 +1096,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[5]
+	mi := &file_argon_v1_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1036,7 +1109,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Attachment) GetServerId() string {
@@ -1096,7 +1169,7 @@ type VolumeStatus struct {
 
 func (x *VolumeStatus) Reset() {
 	*x = VolumeStatus{}
-	mi := &file_argon_v1_volume_proto_msgTypes[6]
+	mi := &file_argon_v1_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1108,7 +1181,7 @@ func (x *VolumeStatus) String() string {
 func (*VolumeStatus) ProtoMessage() {}
 
 func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[6]
+	mi := &file_argon_v1_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1121,7 +1194,7 @@ func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatus.ProtoReflect.Descriptor instead.
 func (*VolumeStatus) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *VolumeStatus) GetVolumeId() string {
@@ -1201,7 +1274,7 @@ type ResyncProgress struct {
 
 func (x *ResyncProgress) Reset() {
 	*x = ResyncProgress{}
-	mi := &file_argon_v1_volume_proto_msgTypes[7]
+	mi := &file_argon_v1_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1213,7 +1286,7 @@ func (x *ResyncProgress) String() string {
 func (*ResyncProgress) ProtoMessage() {}
 
 func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[7]
+	mi := &file_argon_v1_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1226,7 +1299,7 @@ func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncProgress.ProtoReflect.Descriptor instead.
 func (*ResyncProgress) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ResyncProgress) GetReplicaId() uint32 {
@@ -1280,7 +1353,7 @@ type ReplicaUsage struct {
 
 func (x *ReplicaUsage) Reset() {
 	*x = ReplicaUsage{}
-	mi := &file_argon_v1_volume_proto_msgTypes[8]
+	mi := &file_argon_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1292,7 +1365,7 @@ func (x *ReplicaUsage) String() string {
 func (*ReplicaUsage) ProtoMessage() {}
 
 func (x *ReplicaUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[8]
+	mi := &file_argon_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1305,7 +1378,7 @@ func (x *ReplicaUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaUsage.ProtoReflect.Descriptor instead.
 func (*ReplicaUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReplicaUsage) GetVolumeId() string {
@@ -1347,7 +1420,7 @@ var File_argon_v1_volume_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcc\x06\n" +
+	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf9\x06\n" +
 	"\x06Volume\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -1378,7 +1451,14 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\bmade_for\x18\x14 \x01(\tR\amadeFor\x12+\n" +
 	"\x05store\x18\x15 \x01(\x0e2\x15.argon.v1.VolumeStoreR\x05store\x12(\n" +
 	"\x06medium\x18\x16 \x01(\x0e2\x10.argon.v1.MediumR\x06medium\x12!\n" +
-	"\ffloppy_bytes\x18\x17 \x01(\x04R\vfloppyBytes\"\xfb\x02\n" +
+	"\ffloppy_bytes\x18\x17 \x01(\x04R\vfloppyBytes\x12+\n" +
+	"\astorage\x18\x18 \x01(\v2\x11.argon.v1.StorageR\astorage\"\xaa\x01\n" +
+	"\aStorage\x12\x14\n" +
+	"\x05class\x18\x01 \x01(\tR\x05class\x12H\n" +
+	"\rserver_labels\x18\x02 \x03(\v2#.argon.v1.Storage.ServerLabelsEntryR\fserverLabels\x1a?\n" +
+	"\x11ServerLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8f\x03\n" +
 	"\aReplica\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12,\n" +
@@ -1393,7 +1473,8 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\x05based\x18\n" +
 	" \x01(\bR\x05based\x12\x1a\n" +
 	"\bretiring\x18\v \x01(\bR\bretiring\x12\x16\n" +
-	"\x06moving\x18\f \x01(\bR\x06moving\"\xb7\x03\n" +
+	"\x06moving\x18\f \x01(\bR\x06moving\x12\x12\n" +
+	"\x04disk\x18\r \x01(\tR\x04disk\"\xb7\x03\n" +
 	"\bSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12-\n" +
@@ -1508,7 +1589,7 @@ func file_argon_v1_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_argon_v1_volume_proto_goTypes = []any{
 	(Medium)(0),                   // 0: argon.v1.Medium
 	(VolumeStore)(0),              // 1: argon.v1.VolumeStore
@@ -1516,43 +1597,47 @@ var file_argon_v1_volume_proto_goTypes = []any{
 	(SnapshotState)(0),            // 3: argon.v1.SnapshotState
 	(VolumeCondition)(0),          // 4: argon.v1.VolumeCondition
 	(*Volume)(nil),                // 5: argon.v1.Volume
-	(*Replica)(nil),               // 6: argon.v1.Replica
-	(*Snapshot)(nil),              // 7: argon.v1.Snapshot
-	(*Base)(nil),                  // 8: argon.v1.Base
-	(*Scrub)(nil),                 // 9: argon.v1.Scrub
-	(*Attachment)(nil),            // 10: argon.v1.Attachment
-	(*VolumeStatus)(nil),          // 11: argon.v1.VolumeStatus
-	(*ResyncProgress)(nil),        // 12: argon.v1.ResyncProgress
-	(*ReplicaUsage)(nil),          // 13: argon.v1.ReplicaUsage
-	nil,                           // 14: argon.v1.Snapshot.LabelsEntry
-	(*Meta)(nil),                  // 15: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(*Storage)(nil),               // 6: argon.v1.Storage
+	(*Replica)(nil),               // 7: argon.v1.Replica
+	(*Snapshot)(nil),              // 8: argon.v1.Snapshot
+	(*Base)(nil),                  // 9: argon.v1.Base
+	(*Scrub)(nil),                 // 10: argon.v1.Scrub
+	(*Attachment)(nil),            // 11: argon.v1.Attachment
+	(*VolumeStatus)(nil),          // 12: argon.v1.VolumeStatus
+	(*ResyncProgress)(nil),        // 13: argon.v1.ResyncProgress
+	(*ReplicaUsage)(nil),          // 14: argon.v1.ReplicaUsage
+	nil,                           // 15: argon.v1.Storage.ServerLabelsEntry
+	nil,                           // 16: argon.v1.Snapshot.LabelsEntry
+	(*Meta)(nil),                  // 17: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
 }
 var file_argon_v1_volume_proto_depIdxs = []int32{
-	15, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
-	6,  // 1: argon.v1.Volume.replicas:type_name -> argon.v1.Replica
-	10, // 2: argon.v1.Volume.attachment:type_name -> argon.v1.Attachment
-	7,  // 3: argon.v1.Volume.snapshots:type_name -> argon.v1.Snapshot
-	8,  // 4: argon.v1.Volume.base:type_name -> argon.v1.Base
-	9,  // 5: argon.v1.Volume.scrub:type_name -> argon.v1.Scrub
+	17, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
+	7,  // 1: argon.v1.Volume.replicas:type_name -> argon.v1.Replica
+	11, // 2: argon.v1.Volume.attachment:type_name -> argon.v1.Attachment
+	8,  // 3: argon.v1.Volume.snapshots:type_name -> argon.v1.Snapshot
+	9,  // 4: argon.v1.Volume.base:type_name -> argon.v1.Base
+	10, // 5: argon.v1.Volume.scrub:type_name -> argon.v1.Scrub
 	1,  // 6: argon.v1.Volume.store:type_name -> argon.v1.VolumeStore
 	0,  // 7: argon.v1.Volume.medium:type_name -> argon.v1.Medium
-	2,  // 8: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
-	16, // 9: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
-	3,  // 10: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
-	16, // 11: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
-	14, // 12: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
-	16, // 13: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
-	16, // 14: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
-	4,  // 15: argon.v1.VolumeStatus.condition:type_name -> argon.v1.VolumeCondition
-	12, // 16: argon.v1.VolumeStatus.resyncs:type_name -> argon.v1.ResyncProgress
-	16, // 17: argon.v1.VolumeStatus.updated:type_name -> google.protobuf.Timestamp
-	16, // 18: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	6,  // 8: argon.v1.Volume.storage:type_name -> argon.v1.Storage
+	15, // 9: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
+	2,  // 10: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
+	18, // 11: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
+	3,  // 12: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
+	18, // 13: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
+	16, // 14: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
+	18, // 15: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
+	18, // 16: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
+	4,  // 17: argon.v1.VolumeStatus.condition:type_name -> argon.v1.VolumeCondition
+	13, // 18: argon.v1.VolumeStatus.resyncs:type_name -> argon.v1.ResyncProgress
+	18, // 19: argon.v1.VolumeStatus.updated:type_name -> google.protobuf.Timestamp
+	18, // 20: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_proto_init() }
@@ -1567,7 +1652,7 @@ func file_argon_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_proto_rawDesc), len(file_argon_v1_volume_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   10,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

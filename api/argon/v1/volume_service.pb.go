@@ -202,8 +202,10 @@ type CreateVolumeRequest struct {
 	// Unset: a mirror. A local one is empty at first, and has one replica.
 	Store VolumeStore `protobuf:"varint,7,opt,name=store,proto3,enum=argon.v1.VolumeStore" json:"store,omitempty"`
 	// Of a local one: the server that keeps it. Empty: the cluster chooses.
-	On            string            `protobuf:"bytes,8,opt,name=on,proto3" json:"on,omitempty"`
-	Labels        map[string]string `protobuf:"bytes,9,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	On     string            `protobuf:"bytes,8,opt,name=on,proto3" json:"on,omitempty"`
+	Labels map[string]string `protobuf:"bytes,9,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Absent: anywhere; for a clone, as its parent.
+	Storage       *Storage `protobuf:"bytes,10,opt,name=storage,proto3" json:"storage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -297,6 +299,13 @@ func (x *CreateVolumeRequest) GetOn() string {
 func (x *CreateVolumeRequest) GetLabels() map[string]string {
 	if x != nil {
 		return x.Labels
+	}
+	return nil
+}
+
+func (x *CreateVolumeRequest) GetStorage() *Storage {
+	if x != nil {
+		return x.Storage
 	}
 	return nil
 }
@@ -1037,6 +1046,111 @@ func (x *ResizeVolumeRequest) GetRevision() int64 {
 	return 0
 }
 
+type SetVolumeRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Storage *Storage               `protobuf:"bytes,2,opt,name=storage,proto3" json:"storage,omitempty"`
+	// As in meta.revision when it was read; 0: whatever it is now.
+	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetVolumeRequest) Reset() {
+	*x = SetVolumeRequest{}
+	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetVolumeRequest) ProtoMessage() {}
+
+func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
+func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *SetVolumeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetVolumeRequest) GetStorage() *Storage {
+	if x != nil {
+		return x.Storage
+	}
+	return nil
+}
+
+func (x *SetVolumeRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type SetVolumeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetVolumeResponse) Reset() {
+	*x = SetVolumeResponse{}
+	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetVolumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetVolumeResponse) ProtoMessage() {}
+
+func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
+func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *SetVolumeResponse) GetVolume() *VolumeView {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
 type ResizeVolumeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -1046,7 +1160,7 @@ type ResizeVolumeResponse struct {
 
 func (x *ResizeVolumeResponse) Reset() {
 	*x = ResizeVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1058,7 +1172,7 @@ func (x *ResizeVolumeResponse) String() string {
 func (*ResizeVolumeResponse) ProtoMessage() {}
 
 func (x *ResizeVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1071,7 +1185,7 @@ func (x *ResizeVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ResizeVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ResizeVolumeResponse) GetVolume() *VolumeView {
@@ -1093,7 +1207,7 @@ type ScrubVolumeRequest struct {
 
 func (x *ScrubVolumeRequest) Reset() {
 	*x = ScrubVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1105,7 +1219,7 @@ func (x *ScrubVolumeRequest) String() string {
 func (*ScrubVolumeRequest) ProtoMessage() {}
 
 func (x *ScrubVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1118,7 +1232,7 @@ func (x *ScrubVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ScrubVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ScrubVolumeRequest) GetName() string {
@@ -1146,7 +1260,7 @@ type ScrubVolumeResponse struct {
 
 func (x *ScrubVolumeResponse) Reset() {
 	*x = ScrubVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[18]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1158,7 +1272,7 @@ func (x *ScrubVolumeResponse) String() string {
 func (*ScrubVolumeResponse) ProtoMessage() {}
 
 func (x *ScrubVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[18]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1171,7 +1285,7 @@ func (x *ScrubVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ScrubVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ScrubVolumeResponse) GetVolume() *VolumeView {
@@ -1203,7 +1317,7 @@ type ExportVolumeRequest struct {
 
 func (x *ExportVolumeRequest) Reset() {
 	*x = ExportVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1215,7 +1329,7 @@ func (x *ExportVolumeRequest) String() string {
 func (*ExportVolumeRequest) ProtoMessage() {}
 
 func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1228,7 +1342,7 @@ func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ExportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ExportVolumeRequest) GetVolume() string {
@@ -1274,7 +1388,7 @@ type ExportVolumeResponse struct {
 
 func (x *ExportVolumeResponse) Reset() {
 	*x = ExportVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +1400,7 @@ func (x *ExportVolumeResponse) String() string {
 func (*ExportVolumeResponse) ProtoMessage() {}
 
 func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +1413,7 @@ func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ExportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ExportVolumeResponse) GetPart() isExportVolumeResponse_Part {
@@ -1388,7 +1502,7 @@ type ImportVolumeRequest struct {
 
 func (x *ImportVolumeRequest) Reset() {
 	*x = ImportVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1400,7 +1514,7 @@ func (x *ImportVolumeRequest) String() string {
 func (*ImportVolumeRequest) ProtoMessage() {}
 
 func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1413,7 +1527,7 @@ func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ImportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ImportVolumeRequest) GetPart() isImportVolumeRequest_Part {
@@ -1469,7 +1583,7 @@ type ImportVolumeResponse struct {
 
 func (x *ImportVolumeResponse) Reset() {
 	*x = ImportVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1481,7 +1595,7 @@ func (x *ImportVolumeResponse) String() string {
 func (*ImportVolumeResponse) ProtoMessage() {}
 
 func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1494,7 +1608,7 @@ func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ImportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ImportVolumeResponse) GetProgress() *Progress {
@@ -1530,7 +1644,7 @@ type FlattenVolumeRequest struct {
 
 func (x *FlattenVolumeRequest) Reset() {
 	*x = FlattenVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1542,7 +1656,7 @@ func (x *FlattenVolumeRequest) String() string {
 func (*FlattenVolumeRequest) ProtoMessage() {}
 
 func (x *FlattenVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1555,7 +1669,7 @@ func (x *FlattenVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolumeRequest.ProtoReflect.Descriptor instead.
 func (*FlattenVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FlattenVolumeRequest) GetName() string {
@@ -1581,7 +1695,7 @@ type FlattenVolumeResponse struct {
 
 func (x *FlattenVolumeResponse) Reset() {
 	*x = FlattenVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1593,7 +1707,7 @@ func (x *FlattenVolumeResponse) String() string {
 func (*FlattenVolumeResponse) ProtoMessage() {}
 
 func (x *FlattenVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1606,7 +1720,7 @@ func (x *FlattenVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolumeResponse.ProtoReflect.Descriptor instead.
 func (*FlattenVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FlattenVolumeResponse) GetVolume() *VolumeView {
@@ -1629,7 +1743,7 @@ type ExportVolumeResponse_Header struct {
 
 func (x *ExportVolumeResponse_Header) Reset() {
 	*x = ExportVolumeResponse_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1641,7 +1755,7 @@ func (x *ExportVolumeResponse_Header) String() string {
 func (*ExportVolumeResponse_Header) ProtoMessage() {}
 
 func (x *ExportVolumeResponse_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1654,7 +1768,7 @@ func (x *ExportVolumeResponse_Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeResponse_Header.ProtoReflect.Descriptor instead.
 func (*ExportVolumeResponse_Header) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{20, 0}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{22, 0}
 }
 
 func (x *ExportVolumeResponse_Header) GetVolume() string {
@@ -1700,7 +1814,7 @@ type ImportVolumeRequest_Header struct {
 
 func (x *ImportVolumeRequest_Header) Reset() {
 	*x = ImportVolumeRequest_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[27]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1712,7 +1826,7 @@ func (x *ImportVolumeRequest_Header) String() string {
 func (*ImportVolumeRequest_Header) ProtoMessage() {}
 
 func (x *ImportVolumeRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[27]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1725,7 +1839,7 @@ func (x *ImportVolumeRequest_Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeRequest_Header.ProtoReflect.Descriptor instead.
 func (*ImportVolumeRequest_Header) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{21, 0}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{23, 0}
 }
 
 func (x *ImportVolumeRequest_Header) GetName() string {
@@ -1770,7 +1884,7 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\bactivity\x18\x05 \x03(\tR\bactivity\x12,\n" +
 	"\x05usage\x18\x06 \x03(\v2\x16.argon.v1.ReplicaUsageR\x05usage\x12\x12\n" +
 	"\x04base\x18\a \x01(\tR\x04base\x12\x16\n" +
-	"\x06clones\x18\b \x03(\tR\x06clones\"\xfa\x02\n" +
+	"\x06clones\x18\b \x03(\tR\x06clones\"\xa7\x03\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -1781,7 +1895,9 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\bsnapshot\x18\x06 \x01(\tR\bsnapshot\x12+\n" +
 	"\x05store\x18\a \x01(\x0e2\x15.argon.v1.VolumeStoreR\x05store\x12\x0e\n" +
 	"\x02on\x18\b \x01(\tR\x02on\x12A\n" +
-	"\x06labels\x18\t \x03(\v2).argon.v1.CreateVolumeRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\x06labels\x18\t \x03(\v2).argon.v1.CreateVolumeRequest.LabelsEntryR\x06labels\x12+\n" +
+	"\astorage\x18\n" +
+	" \x01(\v2\x11.argon.v1.StorageR\astorage\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"`\n" +
@@ -1829,7 +1945,13 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"D\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"o\n" +
+	"\x10SetVolumeRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
+	"\astorage\x18\x02 \x01(\v2\x11.argon.v1.StorageR\astorage\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"A\n" +
+	"\x11SetVolumeResponse\x12,\n" +
+	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"D\n" +
 	"\x14ResizeVolumeResponse\x12,\n" +
 	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"D\n" +
 	"\x12ScrubVolumeRequest\x12\x12\n" +
@@ -1881,7 +2003,7 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x16VOLUME_HEALTH_DEGRADED\x10\x02\x12\x1d\n" +
 	"\x19VOLUME_HEALTH_UNAVAILABLE\x10\x03\x12\x1a\n" +
 	"\x16VOLUME_HEALTH_CREATING\x10\x04\x12\x1a\n" +
-	"\x16VOLUME_HEALTH_REMOVING\x10\x052\xc7\a\n" +
+	"\x16VOLUME_HEALTH_REMOVING\x10\x052\x8d\b\n" +
 	"\rVolumeService\x12M\n" +
 	"\fCreateVolume\x12\x1d.argon.v1.CreateVolumeRequest\x1a\x1e.argon.v1.CreateVolumeResponse\x12J\n" +
 	"\vListVolumes\x12\x1c.argon.v1.ListVolumesRequest\x1a\x1d.argon.v1.ListVolumesResponse\x12D\n" +
@@ -1890,7 +2012,8 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\fRemoveVolume\x12\x1d.argon.v1.RemoveVolumeRequest\x1a\x1e.argon.v1.RemoveVolumeResponse\x12R\n" +
 	"\rConnectVolume\x12\x1e.argon.v1.ConnectVolumeRequest\x1a\x1f.argon.v1.ConnectVolumeResponse0\x01\x12S\n" +
 	"\x0ePromoteReplica\x12\x1f.argon.v1.PromoteReplicaRequest\x1a .argon.v1.PromoteReplicaResponse\x12M\n" +
-	"\fResizeVolume\x12\x1d.argon.v1.ResizeVolumeRequest\x1a\x1e.argon.v1.ResizeVolumeResponse\x12P\n" +
+	"\fResizeVolume\x12\x1d.argon.v1.ResizeVolumeRequest\x1a\x1e.argon.v1.ResizeVolumeResponse\x12D\n" +
+	"\tSetVolume\x12\x1a.argon.v1.SetVolumeRequest\x1a\x1b.argon.v1.SetVolumeResponse\x12P\n" +
 	"\rFlattenVolume\x12\x1e.argon.v1.FlattenVolumeRequest\x1a\x1f.argon.v1.FlattenVolumeResponse\x12J\n" +
 	"\vScrubVolume\x12\x1c.argon.v1.ScrubVolumeRequest\x1a\x1d.argon.v1.ScrubVolumeResponse\x12O\n" +
 	"\fExportVolume\x12\x1d.argon.v1.ExportVolumeRequest\x1a\x1e.argon.v1.ExportVolumeResponse0\x01\x12Q\n" +
@@ -1909,7 +2032,7 @@ func file_argon_v1_volume_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_volume_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_argon_v1_volume_service_proto_goTypes = []any{
 	(VolumeHealth)(0),                   // 0: argon.v1.VolumeHealth
 	(*VolumeView)(nil),                  // 1: argon.v1.VolumeView
@@ -1928,74 +2051,82 @@ var file_argon_v1_volume_service_proto_goTypes = []any{
 	(*PromoteReplicaRequest)(nil),       // 14: argon.v1.PromoteReplicaRequest
 	(*PromoteReplicaResponse)(nil),      // 15: argon.v1.PromoteReplicaResponse
 	(*ResizeVolumeRequest)(nil),         // 16: argon.v1.ResizeVolumeRequest
-	(*ResizeVolumeResponse)(nil),        // 17: argon.v1.ResizeVolumeResponse
-	(*ScrubVolumeRequest)(nil),          // 18: argon.v1.ScrubVolumeRequest
-	(*ScrubVolumeResponse)(nil),         // 19: argon.v1.ScrubVolumeResponse
-	(*ExportVolumeRequest)(nil),         // 20: argon.v1.ExportVolumeRequest
-	(*ExportVolumeResponse)(nil),        // 21: argon.v1.ExportVolumeResponse
-	(*ImportVolumeRequest)(nil),         // 22: argon.v1.ImportVolumeRequest
-	(*ImportVolumeResponse)(nil),        // 23: argon.v1.ImportVolumeResponse
-	(*FlattenVolumeRequest)(nil),        // 24: argon.v1.FlattenVolumeRequest
-	(*FlattenVolumeResponse)(nil),       // 25: argon.v1.FlattenVolumeResponse
-	nil,                                 // 26: argon.v1.CreateVolumeRequest.LabelsEntry
-	(*ExportVolumeResponse_Header)(nil), // 27: argon.v1.ExportVolumeResponse.Header
-	(*ImportVolumeRequest_Header)(nil),  // 28: argon.v1.ImportVolumeRequest.Header
-	(*Volume)(nil),                      // 29: argon.v1.Volume
-	(*VolumeStatus)(nil),                // 30: argon.v1.VolumeStatus
-	(*ReplicaUsage)(nil),                // 31: argon.v1.ReplicaUsage
-	(VolumeStore)(0),                    // 32: argon.v1.VolumeStore
-	(*Progress)(nil),                    // 33: argon.v1.Progress
+	(*SetVolumeRequest)(nil),            // 17: argon.v1.SetVolumeRequest
+	(*SetVolumeResponse)(nil),           // 18: argon.v1.SetVolumeResponse
+	(*ResizeVolumeResponse)(nil),        // 19: argon.v1.ResizeVolumeResponse
+	(*ScrubVolumeRequest)(nil),          // 20: argon.v1.ScrubVolumeRequest
+	(*ScrubVolumeResponse)(nil),         // 21: argon.v1.ScrubVolumeResponse
+	(*ExportVolumeRequest)(nil),         // 22: argon.v1.ExportVolumeRequest
+	(*ExportVolumeResponse)(nil),        // 23: argon.v1.ExportVolumeResponse
+	(*ImportVolumeRequest)(nil),         // 24: argon.v1.ImportVolumeRequest
+	(*ImportVolumeResponse)(nil),        // 25: argon.v1.ImportVolumeResponse
+	(*FlattenVolumeRequest)(nil),        // 26: argon.v1.FlattenVolumeRequest
+	(*FlattenVolumeResponse)(nil),       // 27: argon.v1.FlattenVolumeResponse
+	nil,                                 // 28: argon.v1.CreateVolumeRequest.LabelsEntry
+	(*ExportVolumeResponse_Header)(nil), // 29: argon.v1.ExportVolumeResponse.Header
+	(*ImportVolumeRequest_Header)(nil),  // 30: argon.v1.ImportVolumeRequest.Header
+	(*Volume)(nil),                      // 31: argon.v1.Volume
+	(*VolumeStatus)(nil),                // 32: argon.v1.VolumeStatus
+	(*ReplicaUsage)(nil),                // 33: argon.v1.ReplicaUsage
+	(VolumeStore)(0),                    // 34: argon.v1.VolumeStore
+	(*Storage)(nil),                     // 35: argon.v1.Storage
+	(*Progress)(nil),                    // 36: argon.v1.Progress
 }
 var file_argon_v1_volume_service_proto_depIdxs = []int32{
-	29, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
-	30, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus
+	31, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
+	32, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus
 	0,  // 2: argon.v1.VolumeView.health:type_name -> argon.v1.VolumeHealth
-	31, // 3: argon.v1.VolumeView.usage:type_name -> argon.v1.ReplicaUsage
-	32, // 4: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
-	26, // 5: argon.v1.CreateVolumeRequest.labels:type_name -> argon.v1.CreateVolumeRequest.LabelsEntry
-	1,  // 6: argon.v1.CreateVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	0,  // 7: argon.v1.ListVolumesRequest.healths:type_name -> argon.v1.VolumeHealth
-	1,  // 8: argon.v1.ListVolumesResponse.volumes:type_name -> argon.v1.VolumeView
-	1,  // 9: argon.v1.GetVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 10: argon.v1.WatchVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 11: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 12: argon.v1.ResizeVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 13: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	27, // 14: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
-	33, // 15: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
-	28, // 16: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
-	33, // 17: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
-	1,  // 18: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 19: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	2,  // 20: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
-	4,  // 21: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
-	6,  // 22: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
-	8,  // 23: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
-	10, // 24: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
-	12, // 25: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
-	14, // 26: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
-	16, // 27: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
-	24, // 28: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
-	18, // 29: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
-	20, // 30: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
-	22, // 31: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
-	3,  // 32: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
-	5,  // 33: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
-	7,  // 34: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
-	9,  // 35: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
-	11, // 36: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
-	13, // 37: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
-	15, // 38: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
-	17, // 39: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
-	25, // 40: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
-	19, // 41: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
-	21, // 42: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
-	23, // 43: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
-	32, // [32:44] is the sub-list for method output_type
-	20, // [20:32] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	33, // 3: argon.v1.VolumeView.usage:type_name -> argon.v1.ReplicaUsage
+	34, // 4: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
+	28, // 5: argon.v1.CreateVolumeRequest.labels:type_name -> argon.v1.CreateVolumeRequest.LabelsEntry
+	35, // 6: argon.v1.CreateVolumeRequest.storage:type_name -> argon.v1.Storage
+	1,  // 7: argon.v1.CreateVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	0,  // 8: argon.v1.ListVolumesRequest.healths:type_name -> argon.v1.VolumeHealth
+	1,  // 9: argon.v1.ListVolumesResponse.volumes:type_name -> argon.v1.VolumeView
+	1,  // 10: argon.v1.GetVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 11: argon.v1.WatchVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 12: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.VolumeView
+	35, // 13: argon.v1.SetVolumeRequest.storage:type_name -> argon.v1.Storage
+	1,  // 14: argon.v1.SetVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 15: argon.v1.ResizeVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 16: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	29, // 17: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
+	36, // 18: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
+	30, // 19: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
+	36, // 20: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
+	1,  // 21: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 22: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	2,  // 23: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
+	4,  // 24: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
+	6,  // 25: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
+	8,  // 26: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
+	10, // 27: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
+	12, // 28: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
+	14, // 29: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
+	16, // 30: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
+	17, // 31: argon.v1.VolumeService.SetVolume:input_type -> argon.v1.SetVolumeRequest
+	26, // 32: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
+	20, // 33: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
+	22, // 34: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
+	24, // 35: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
+	3,  // 36: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
+	5,  // 37: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
+	7,  // 38: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
+	9,  // 39: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
+	11, // 40: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
+	13, // 41: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
+	15, // 42: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
+	19, // 43: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
+	18, // 44: argon.v1.VolumeService.SetVolume:output_type -> argon.v1.SetVolumeResponse
+	27, // 45: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
+	21, // 46: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
+	23, // 47: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
+	25, // 48: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
+	36, // [36:49] is the sub-list for method output_type
+	23, // [23:36] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_service_proto_init() }
@@ -2005,13 +2136,13 @@ func file_argon_v1_volume_service_proto_init() {
 	}
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_volume_proto_init()
-	file_argon_v1_volume_service_proto_msgTypes[20].OneofWrappers = []any{
+	file_argon_v1_volume_service_proto_msgTypes[22].OneofWrappers = []any{
 		(*ExportVolumeResponse_Header_)(nil),
 		(*ExportVolumeResponse_Data)(nil),
 		(*ExportVolumeResponse_Zeros)(nil),
 		(*ExportVolumeResponse_Progress)(nil),
 	}
-	file_argon_v1_volume_service_proto_msgTypes[21].OneofWrappers = []any{
+	file_argon_v1_volume_service_proto_msgTypes[23].OneofWrappers = []any{
 		(*ImportVolumeRequest_Header_)(nil),
 		(*ImportVolumeRequest_Data)(nil),
 	}
@@ -2021,7 +2152,7 @@ func file_argon_v1_volume_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_service_proto_rawDesc), len(file_argon_v1_volume_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   28,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

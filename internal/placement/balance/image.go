@@ -38,7 +38,7 @@ func (b *balance) anotherCopy(i *argonv1.Image, from string) (Move, bool) {
 	}
 	size := i.GetSizeBytes()
 	to, _ := b.ledger.PlaceReplicas(placement.Replicas{
-		Count: 1, NeedBytes: size, SizeBytes: size, Stay: stay, Never: never,
+		Image: true, Count: 1, NeedBytes: size, SizeBytes: size, Stay: stay, Never: never,
 		Near: placement.ImageUsers(b.st, i.GetMeta().GetId()),
 	})
 	if len(to) == 0 || b.crowded(to[0], from, stay) {

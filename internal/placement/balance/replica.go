@@ -39,7 +39,7 @@ func healthy(v *argonv1.Volume) bool {
 // what clones on its server read.
 func (b *balance) tied(v *argonv1.Volume, r *argonv1.Replica) bool {
 	return slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return slices.Contains(s.GetReplicaIds(), r.GetId()) }) ||
-		placement.ParentNeeded(b.st, v.GetMeta().GetId(), r.GetServerId())
+		placement.ParentNeeded(b.st, v.GetMeta().GetId(), r)
 }
 
 // another is the best move of one replica: to where a new one would be placed, or to where its machine

@@ -134,6 +134,9 @@ type Attachment struct {
 	seen     int64 // newest revision of the record that the core was told
 	ready    chan struct{}
 	isReady  bool
+	// ticks come seldom while it dozes.
+	ticks *time.Ticker
+	dozes bool
 
 	proposals chan Proposal
 	last      chan []Effect // the effects of the end, once
@@ -160,11 +163,7 @@ func Attach(ctx context.Context, opts Options) (*Attachment, error) {
 	if opts.RollEvery != nil {
 		opts.Config.RollEvery = opts.RollEvery()
 	}
-	for _, r := range v.GetReplicas() {
-		if r.GetServerId() == opts.Holder.ServerID {
-			opts.Config.Near = r.GetId()
-		}
-	}
+	opts.Config.ServerID = opts.Holder.ServerID
 	a := &Attachment{
 		opts:      opts,
 		volume:    v,
@@ -175,6 +174,7 @@ func Attach(ctx context.Context, opts Options) (*Attachment, error) {
 		runners:   map[uint32]*runner{},
 		seen:      v.GetMeta().GetRevision(),
 		ready:     make(chan struct{}),
+		ticks:     time.NewTicker(tick),
 		proposals: make(chan Proposal, 1),
 		last:      make(chan []Effect, 1),
 		done:      make(chan struct{}),
@@ -275,6 +275,10 @@ func (a *Attachment) do(atOnce bool, step func(time.Duration) []Effect) {
 	if a.core.Serving() && !a.isReady {
 		a.isReady = true
 		close(a.ready)
+	}
+	if a.dozes && !a.core.Idle() {
+		a.dozes = false
+		a.ticks.Reset(tick)
 	}
 	ends := a.core.Ended() && !wasEnded
 	a.mu.Unlock()
@@ -416,8 +420,7 @@ func (a *Attachment) propose(p Proposal) {
 // watchLoop tells the core of time and of changes in the catalog.
 func (a *Attachment) watchLoop() {
 	defer a.wg.Done()
-	t := time.NewTicker(tick)
-	defer t.Stop()
+	defer a.ticks.Stop()
 	for {
 		changed := a.opts.View.Changed()
 		a.observe()
@@ -427,11 +430,21 @@ func (a *Attachment) watchLoop() {
 				return
 			case <-changed:
 				waiting = false
-			case <-t.C:
-				a.run(a.core.Tick)
+			case <-a.ticks.C:
+				a.run(a.tick)
 			}
 		}
 	}
+}
+
+// tick is a step. The lock is held.
+func (a *Attachment) tick(now time.Duration) []Effect {
+	effects := a.core.Tick(now)
+	if !a.dozes && a.core.Idle() {
+		a.dozes = true
+		a.ticks.Reset(max(tick, a.opts.Config.RollEvery/2))
+	}
+	return effects
 }
 
 func (a *Attachment) observe() {

@@ -19,8 +19,8 @@ type Config struct {
 	// Generation is the volume's, EqualBefore when its replicas in sync were
 	// last known to be equal and flushed.
 	Generation, EqualBefore uint64
-	// Near is the replica on the holder's own server; 0: none.
-	Near uint32
+	// ServerID is the holder's. Its replicas are near: it may have two while one moves to another disk.
+	ServerID string
 	// Continue: what ran on the last attachment goes on with this one, so it
 	// must find every acknowledged write, flushed or not.
 	Continue bool
@@ -33,6 +33,9 @@ type Config struct {
 	// StallAfter is how long a replica that is in reach may owe an answer
 	// before it counts as out of reach.
 	StallAfter time.Duration
+	// A replica whose answers have come more than Late after another's, for SlowAfter, leaves the set. It is copied
+	// to again after SlowRest, and after twice as long each further time (slow.go).
+	Late, SlowAfter, SlowRest time.Duration
 	// RetryAfter is the pause before a full disk, or a copy that failed, is
 	// tried again.
 	RetryAfter time.Duration
@@ -79,6 +82,9 @@ func DefaultConfig() Config {
 		Patience:   2 * time.Second,
 		DropAfter:  time.Second,
 		StallAfter: 20 * time.Second,
+		Late:       250 * time.Millisecond,
+		SlowAfter:  5 * time.Second,
+		SlowRest:   30 * time.Second,
 		RetryAfter: time.Second,
 		RollEvery:  30 * time.Second,
 		Grain:      wire.Grain,
@@ -210,6 +216,7 @@ func (c *Core) event(now time.Duration, step func()) []Effect {
 	if c.phase == settling || c.phase == serving || c.phase == closing {
 		c.review()
 		c.retire()
+		c.shed()
 		c.tryPropose()
 	}
 	switch c.phase {
@@ -254,6 +261,13 @@ func (c *Core) Tick(now time.Duration) []Effect {
 			c.retry(o)
 		}
 	})
+}
+
+// Idle reports whether time brings about nothing but the next roll: then Tick may come seldom.
+func (c *Core) Idle() bool {
+	return c.phase == serving && len(c.inflight)+len(c.blocked) == 0 && c.proposed == nil && c.clock.rollingTo == 0 &&
+		!slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role != member || !p.healthy() || p.owes > 0 }) &&
+		c.scrub.number == 0 && c.dueSnapshot() == nil && !c.rollback.due(c.volume)
 }
 
 // SetRollEvery changes Config.RollEvery.
@@ -351,7 +365,7 @@ func (c *Core) tryOpen() {
 	anyUp := false
 	for _, p := range c.peers {
 		if p.session != 0 && !p.hanging {
-			answers[p.id] = answer{up: true, info: p.info, near: p.id == c.cfg.Near}
+			answers[p.id] = answer{up: true, info: p.info, near: c.near(p)}
 			anyUp = anyUp || c.inSet(p.id)
 		} else {
 			answers[p.id] = answer{gone: p.gone}

@@ -51,10 +51,10 @@ func (a *Attachment) Extents(off, length int64, found func(n int64, hole, zero b
 func (a *Attachment) nearLink() *localLink {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	r := a.runners[a.opts.Config.Near]
-	if r == nil || !a.core.Trusts(a.opts.Config.Near) {
-		return nil
+	for id, r := range a.runners {
+		if link, near := r.link.(*localLink); near && a.core.Trusts(id) {
+			return link
+		}
 	}
-	link, _ := r.link.(*localLink)
-	return link
+	return nil
 }

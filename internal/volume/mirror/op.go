@@ -71,9 +71,11 @@ type op struct {
 	full    uint32 // have no room for it; asked again at retryAt
 	damaged uint32 // members whose copy of what is read is damaged
 	retryAt time.Duration
-	reader  *peer // who reads; nil: nobody can now
-	target  *peer // who is copied to ...
-	run     int   // ... in which of its copies
+	// started is when it did, first when a member had done it; 0: none has.
+	started, first time.Duration
+	reader         *peer // who reads; nil: nobody can now
+	target         *peer // who is copied to ...
+	run            int   // ... in which of its copies
 	// optional: it fails if nobody can read for it.
 	optional bool
 	// missing: somebody does not have the snapshot that it is about.
@@ -192,7 +194,7 @@ func (c *Core) dropBlocked(p *peer) {
 
 func (c *Core) start(o *op) {
 	c.nextID++
-	o.id = c.nextID
+	o.id, o.started = c.nextID, c.now
 	if o.generation == 0 && o.verb != wire.Changed {
 		o.generation = c.clock.generation
 	}
@@ -274,7 +276,7 @@ func (c *Core) assignReader(o *op) {
 		if !p.healthy() || p.role != member || o.damaged&p.bit != 0 {
 			continue
 		}
-		if o.reader == nil || p.id == c.cfg.Near {
+		if o.reader == nil || c.near(p) {
 			o.reader = p
 		}
 	}

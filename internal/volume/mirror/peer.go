@@ -57,6 +57,8 @@ type peer struct {
 	failed      bool
 	reason      string
 
+	lag lag
+
 	// retiring: the record wants it out of the set.
 	retiring bool
 
@@ -71,6 +73,8 @@ type peer struct {
 func (p *peer) healthy() bool {
 	return p.session != 0 && !p.lost && !p.hanging && (p.role == member || p.role == joining && p.caughtUp)
 }
+
+func (c *Core) near(p *peer) bool { return p.serverID == c.cfg.ServerID }
 
 func (c *Core) peer(id uint32) *peer {
 	for _, p := range c.peers {
@@ -341,7 +345,7 @@ func (c *Core) leave(p *peer, reason string) {
 }
 
 func (c *Core) putOutside(p *peer) {
-	p.role, p.lost, p.failed, p.nextCopy, p.copy = outside, false, false, c.now, nil
+	p.role, p.lost, p.failed, p.nextCopy, p.copy = outside, false, false, max(c.now, p.lag.restsUntil), nil
 	c.forget(p)
 }
 

@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	pingEvery = time.Second
+	// pingEvery holds while a link is used, restingPing while it is not: well within the replica's patience.
+	pingEvery, restingPing = time.Second, 10 * time.Second
 	// silence is how long a replica's server may say nothing, though asked,
 	// before its connection counts as broken; half a second less at times. TCP alone would wait for
 	// minutes when packets just vanish.
@@ -43,6 +44,9 @@ type remoteLink struct {
 	err     error // why it ended
 	nextID  uint64
 	pending map[uint64]*Message
+	// used: a message was sent since the last ping. rests: no answer is due, and there is no read deadline.
+	used, rests bool
+	pings       *time.Ticker
 }
 
 // NewRemoteLink seals a replica over an authenticated connection, which it
@@ -60,6 +64,7 @@ func NewRemoteLink(ctx context.Context, nc net.Conn, g wire.Greeting) (Link, wir
 	if err != nil {
 		return nil, wire.Info{}, errors.Join(err, nc.Close())
 	}
+	l.used, l.pings = true, time.NewTicker(pingEvery)
 	l.wg.Go(l.write)
 	l.wg.Go(l.read)
 	return l, info, nil
@@ -164,12 +169,11 @@ func (l *remoteLink) fail(err error) {
 	_ = l.nc.Close()
 }
 
-// write sends messages, and a ping every second, until the queue is closed and
+// write sends messages, and pings, until the queue is closed and
 // empty.
 func (l *remoteLink) write() {
 	defer close(l.written)
-	t := time.NewTicker(pingEvery)
-	defer t.Stop()
+	defer l.pings.Stop()
 	for {
 		select {
 		case m, ok := <-l.queue:
@@ -177,10 +181,43 @@ func (l *remoteLink) write() {
 				return
 			}
 			l.sendAll(m)
-		case <-t.C:
+		case <-l.pings.C:
+			if l.rest() {
+				continue
+			}
 			l.sendAll(&Message{Message: wire.Message{Verb: wire.Ping}, Done: func(wire.Info, error) {}})
 		}
 	}
+}
+
+// rest reports whether the link begins to rest, in place of the next ping.
+func (l *remoteLink) rest() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.used || l.rests || len(l.pending) > 0 {
+		l.used = false
+		return false
+	}
+	l.rests = true
+	l.pings.Reset(restingPing - pingEvery)
+	_ = l.nc.SetReadDeadline(time.Time{}) // the reader finds a connection that is closed
+	return true
+}
+
+// await moves the read deadline, unless the link rests.
+func (l *remoteLink) await() error {
+	// Setting a deadline costs more than looking at the clock.
+	now := time.Now()
+	if l.readBy.Sub(now) >= silence-pingEvery/2 {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.rests {
+		return nil
+	}
+	l.readBy = now.Add(silence)
+	return l.nc.SetReadDeadline(l.readBy)
 }
 
 // sendAll sends a message and what else is queued, in one system call.
@@ -211,6 +248,11 @@ func (l *remoteLink) send(m *Message) {
 
 // expect notes that a message will be answered. The lock is held.
 func (l *remoteLink) expect(m *Message) wire.Header {
+	if l.used = l.used || m.Verb != wire.Ping; l.rests {
+		l.rests = false
+		l.pings.Reset(pingEvery)
+		_ = l.nc.SetReadDeadline(time.Now().Add(silence))
+	}
 	l.nextID++
 	l.pending[l.nextID] = m
 	return wire.HeaderOf(&m.Message, l.nextID)
@@ -257,12 +299,8 @@ func (l *remoteLink) read() {
 }
 
 func (l *remoteLink) readOne(buf []byte) error {
-	// Setting a deadline costs more than looking at the clock.
-	if now := time.Now(); l.readBy.Sub(now) < silence-pingEvery/2 {
-		l.readBy = now.Add(silence)
-		if err := l.nc.SetReadDeadline(l.readBy); err != nil {
-			return err
-		}
+	if err := l.await(); err != nil {
+		return err
 	}
 	h, err := wire.ReadHeader(l.in, buf)
 	if err != nil {

@@ -66,6 +66,7 @@ func (c *Core) changeReply(o *op, p *peer, err error) {
 	switch out := wire.StatusOf(err); {
 	case out == wire.OK:
 		o.pending &^= p.bit
+		c.clockAnswer(o, p)
 		if c.breaks(BreakAckBeforeAll) && o.changes() || c.breaks(BreakFlushBeforeAll) && o.req != nil && o.verb == wire.Flush {
 			c.answer(o)
 		}

@@ -18,7 +18,7 @@ import (
 // made here. See volume.Store.
 type Store struct {
 	ServerID, ClusterID string
-	Replicas            *replica.Store
+	Replicas            replica.Keeper
 	// Connect reaches another server's data port.
 	Connect func(ctx context.Context, serverID string, protocols ...string) (*tls.Conn, error)
 	Catalog Catalog
@@ -50,7 +50,7 @@ func (s *Store) List() map[string][]uint32 {
 
 // Create implements volume.Store.
 func (s *Store) Create(spec volume.ReplicaSpec) (volume.Made, error) {
-	r := replica.CreateSpec{VolumeID: spec.VolumeID, ReplicaID: spec.ReplicaID, Size: int64(spec.SizeBytes), Behind: spec.Behind}
+	r := replica.CreateSpec{VolumeID: spec.VolumeID, ReplicaID: spec.ReplicaID, Disk: spec.Disk, Size: int64(spec.SizeBytes), Behind: spec.Behind}
 	if b := spec.Base; b != nil {
 		r.Base = layer.BaseRef{Image: b.GetImageId(), Volume: b.GetVolumeId(), Snapshot: b.GetSnapshotId()}
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -121,6 +122,7 @@ func (r *Replica) judge(err error) error {
 	r.failure.Lock()
 	defer r.failure.Unlock()
 	if !r.failed.Swap(true) {
+		r.blame(err)
 		sb := r.files.Superblock()
 		r.opts.Log.Error("a replica's disk failed; the copy is not used any more", "volume", sb.VolumeID, "replica", sb.ReplicaID, "err", err)
 		if uerr := r.files.Update(func(sb *layer.Superblock) { sb.Health = wire.Failed }); uerr != nil {
@@ -128,6 +130,13 @@ func (r *Replica) judge(err error) error {
 		}
 	}
 	return fmt.Errorf("%w: %w", ErrFailed, err)
+}
+
+// blame tells of an error that is the disk's, and not only this replica's.
+func (r *Replica) blame(err error) {
+	if r.opts.Failed != nil && errors.Is(err, syscall.EIO) {
+		r.opts.Failed()
+	}
 }
 
 // Session is a holder's right to use a replica, until the next one. Safe for
@@ -194,6 +203,7 @@ func (r *Replica) read(err error) error {
 		return err
 	}
 	if !r.unreadable.Swap(true) {
+		r.blame(err)
 		sb := r.files.Superblock()
 		r.opts.Log.Error("a replica's disk cannot read what it holds", "volume", sb.VolumeID, "replica", sb.ReplicaID, "err", err)
 	}

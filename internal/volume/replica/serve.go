@@ -29,29 +29,33 @@ const (
 	// wants.
 	helloTimeout = 10 * time.Second
 	// idleTimeout is how long a holder is silent, at least, before its
-	// connection is ended; at most twice that. It pings every second.
+	// connection is ended; at most twice that. It pings every ten seconds at least.
 	idleTimeout = 15 * time.Second
 )
 
 // Serve serves one holder's connection, which is one session, until it ends or
 // ctx does. The peer has been authenticated as a server of this cluster. It
 // closes the connection. Garbage ends it with an error.
-func Serve(ctx context.Context, nc net.Conn, store *Store) error {
+func Serve(ctx context.Context, nc net.Conn, store Keeper) error {
 	defer nc.Close()
 	stop := context.AfterFunc(ctx, func() { _ = nc.Close() })
 	defer stop()
 	var watching sync.WaitGroup
 	defer watching.Wait()
-	over, suspended := make(chan struct{}), store.suspension()
+	over := make(chan struct{})
 	defer close(over)
-	watching.Go(func() {
-		select {
-		case <-suspended:
-			_ = nc.Close()
-		case <-over:
-		}
-	})
 	c := &serverConn{nc: nc, below: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10), out: bufio.NewWriterSize(nc, 64<<10), slots: make(chan struct{}, window)}
+	var suspended <-chan struct{}
+	c.found = func(r *Replica) {
+		suspended = r.store.suspension()
+		watching.Go(func() {
+			select {
+			case <-suspended:
+				_ = nc.Close()
+			case <-over:
+			}
+		})
+	}
 	if err := c.hello(store); err != nil {
 		return err
 	}
@@ -80,6 +84,7 @@ type serverConn struct {
 	session *Session
 	slots   chan struct{} // one for each request that is not answered
 	turn    *turn
+	found   func(*Replica) // is told which one the holder wants
 
 	reading sync.Mutex // whose turn it is; guards in, err and readBy
 	in      *bufio.Reader
@@ -139,7 +144,7 @@ func (j *job) release() {
 }
 
 // hello seals the replica for the holder that the connection is from.
-func (c *serverConn) hello(store *Store) error {
+func (c *serverConn) hello(store Keeper) error {
 	if err := c.nc.SetReadDeadline(time.Now().Add(helloTimeout)); err != nil {
 		return err
 	}
@@ -171,14 +176,15 @@ func (c *serverConn) hello(store *Store) error {
 	return err
 }
 
-func (c *serverConn) seal(store *Store, g wire.Greeting) (info wire.Info, err error) {
-	if g.ClusterID != store.opts.ClusterID {
-		return info, fmt.Errorf("a holder of cluster %s: %w", g.ClusterID, ErrForeign)
-	}
+func (c *serverConn) seal(store Keeper, g wire.Greeting) (info wire.Info, err error) {
 	r, err := store.Get(g.VolumeID, g.ReplicaID)
 	if err != nil {
 		return info, err
 	}
+	if g.ClusterID != r.opts.ClusterID {
+		return info, fmt.Errorf("a holder of cluster %s: %w", g.ClusterID, ErrForeign)
+	}
+	c.found(r)
 	c.session, info, err = r.Seal(g.Epoch)
 	return info, err
 }

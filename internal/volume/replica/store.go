@@ -51,6 +51,8 @@ type Options struct {
 	// has had, or an old disk put back would pass for what was made in its place.
 	// nil: 1, which tells nothing apart.
 	Number func() uint64
+	// Failed is told when the disk has answered with an I/O error. May be nil.
+	Failed func()
 	// Hooks break rules. For tests only.
 	Hooks Hooks
 }
@@ -92,7 +94,7 @@ type Info struct {
 	wire.Info
 }
 
-// Store is all replicas of one server. Safe for concurrent use.
+// Store is all replicas of one disk. Safe for concurrent use.
 type Store struct {
 	opts Options
 	owed owed
@@ -201,6 +203,8 @@ type CreateSpec struct {
 	VolumeID  string
 	ReplicaID uint32
 	Size      int64
+	// Disk is the name of its store, for Disks.
+	Disk string
 	// Base is what it begins with; none: zeros.
 	Base layer.BaseRef
 	// Behind: the volume was attached before, so this replica has nothing in

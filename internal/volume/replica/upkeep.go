@@ -142,6 +142,9 @@ func (r *Replica) Flattened() uint64 {
 // Usage is how many bytes the replica takes on the disk, and how many of these
 // only for its snapshots.
 func (r *Replica) Usage() (used, snapshots uint64, err error) {
+	if isClosed(r.store.suspension()) { // the other disks are to be measured, too
+		return 0, 0, ErrSuspended
+	}
 	r.upkeep.Lock()
 	defer r.upkeep.Unlock()
 	if r.closed {
@@ -159,7 +162,10 @@ func (s *Store) needed(volumeID string, id uint32) bool {
 // RemoveImage calls remove unless a replica here reads from the image: then
 // ErrInUse. No replica is made of it meanwhile.
 func (s *Store) RemoveImage(id string, remove func() error) error {
-	s.basing.Lock()
+	// Who has it may wait for a disk that hangs, and the caller holds those of other disks.
+	if !s.basing.TryLock() {
+		return fmt.Errorf("image %s: a replica is being made or deleted: %w", id, ErrInUse)
+	}
 	defer s.basing.Unlock()
 	if s.anyBase(func(b layer.BaseRef) bool { return b.Image == id }) {
 		return fmt.Errorf("image %s: %w", id, ErrInUse)

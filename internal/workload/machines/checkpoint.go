@@ -3,6 +3,7 @@ package machines
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -29,6 +30,19 @@ func BeingSaved(st *catalog.State, m *argonv1.Machine) *argonv1.Checkpoint {
 	return nil
 }
 
+// StorageOf is where a machine's memory may be kept: it has what its disks have, and
+// stays on the servers that those are for. nil: anywhere.
+func StorageOf(st *catalog.State, m *argonv1.Machine) *argonv1.Storage {
+	labels := map[string]string{}
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		maps.Copy(labels, st.Volumes.Get(id).GetStorage().GetServerLabels())
+	}
+	if len(labels) == 0 {
+		return nil
+	}
+	return &argonv1.Storage{ServerLabels: labels}
+}
+
 // MemoryVolume is the volume for the memory of a checkpoint of a machine: thin,
 // as large as the memory could become, and with as many replicas as the machine's
 // disks have. The error says what no server has room for.
@@ -40,13 +54,13 @@ func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID 
 	memory := m.GetSpec().GetMemoryBytes()
 	size := (memory + checkpoint.Overhead(memory) + 1<<20 - 1) &^ (1<<20 - 1)
 	// All that it may come to is there soon, unlike with a disk.
-	servers, err := placement.PlaceReplicas(st, placement.Replicas{Count: int(replicas), NeedBytes: size, SizeBytes: size})
+	servers, err := placement.PlaceReplicas(st, placement.Replicas{Count: int(replicas), NeedBytes: size, SizeBytes: size, Storage: StorageOf(st, m)})
 	if len(servers) == 0 {
 		return nil, fmt.Errorf("there is no room for its memory: %w", err)
 	}
 	v := &argonv1.Volume{
 		Meta:      &argonv1.Meta{Id: volumeID, Name: "memory-" + strings.ToLower(checkpointID)},
-		SizeBytes: size, ReplicasWanted: replicas, NextReplicaId: 1, CheckpointId: checkpointID,
+		SizeBytes: size, ReplicasWanted: replicas, NextReplicaId: 1, CheckpointId: checkpointID, Storage: StorageOf(st, m),
 	}
 	for _, id := range servers {
 		v.Replicas = append(v.Replicas, &argonv1.Replica{

@@ -65,6 +65,10 @@ const (
 	ServerServiceDiagnoseProcedure = "/argon.v1.ServerService/Diagnose"
 	// ServerServiceFindRouteProcedure is the fully-qualified name of the ServerService's FindRoute RPC.
 	ServerServiceFindRouteProcedure = "/argon.v1.ServerService/FindRoute"
+	// ServerServiceAddDiskProcedure is the fully-qualified name of the ServerService's AddDisk RPC.
+	ServerServiceAddDiskProcedure = "/argon.v1.ServerService/AddDisk"
+	// ServerServiceSetDiskProcedure is the fully-qualified name of the ServerService's SetDisk RPC.
+	ServerServiceSetDiskProcedure = "/argon.v1.ServerService/SetDisk"
 )
 
 // ServerServiceClient is a client for the argon.v1.ServerService service.
@@ -98,6 +102,10 @@ type ServerServiceClient interface {
 	// By which way a server's host sends something that is for an address, as its kernel
 	// says. Nothing is sent.
 	FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error)
+	// Gives a server one more disk: an empty device, which gets a file system, or an empty directory.
+	AddDisk(context.Context, *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error)
+	// Changes a disk's class, or has it emptied. Refused if its replicas would have nowhere to go.
+	SetDisk(context.Context, *connect.Request[v1.SetDiskRequest]) (*connect.Response[v1.SetDiskResponse], error)
 }
 
 // NewServerServiceClient constructs a client for the argon.v1.ServerService service. By default, it
@@ -183,6 +191,18 @@ func NewServerServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(serverServiceMethods.ByName("FindRoute")),
 			connect.WithClientOptions(opts...),
 		),
+		addDisk: connect.NewClient[v1.AddDiskRequest, v1.AddDiskResponse](
+			httpClient,
+			baseURL+ServerServiceAddDiskProcedure,
+			connect.WithSchema(serverServiceMethods.ByName("AddDisk")),
+			connect.WithClientOptions(opts...),
+		),
+		setDisk: connect.NewClient[v1.SetDiskRequest, v1.SetDiskResponse](
+			httpClient,
+			baseURL+ServerServiceSetDiskProcedure,
+			connect.WithSchema(serverServiceMethods.ByName("SetDisk")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -200,6 +220,8 @@ type serverServiceClient struct {
 	readLog        *connect.Client[v1.ReadLogRequest, v1.ReadLogResponse]
 	diagnose       *connect.Client[v1.DiagnoseRequest, v1.DiagnoseResponse]
 	findRoute      *connect.Client[v1.FindRouteRequest, v1.FindRouteResponse]
+	addDisk        *connect.Client[v1.AddDiskRequest, v1.AddDiskResponse]
+	setDisk        *connect.Client[v1.SetDiskRequest, v1.SetDiskResponse]
 }
 
 // ListServers calls argon.v1.ServerService.ListServers.
@@ -262,6 +284,16 @@ func (c *serverServiceClient) FindRoute(ctx context.Context, req *connect.Reques
 	return c.findRoute.CallUnary(ctx, req)
 }
 
+// AddDisk calls argon.v1.ServerService.AddDisk.
+func (c *serverServiceClient) AddDisk(ctx context.Context, req *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error) {
+	return c.addDisk.CallUnary(ctx, req)
+}
+
+// SetDisk calls argon.v1.ServerService.SetDisk.
+func (c *serverServiceClient) SetDisk(ctx context.Context, req *connect.Request[v1.SetDiskRequest]) (*connect.Response[v1.SetDiskResponse], error) {
+	return c.setDisk.CallUnary(ctx, req)
+}
+
 // ServerServiceHandler is an implementation of the argon.v1.ServerService service.
 type ServerServiceHandler interface {
 	ListServers(context.Context, *connect.Request[v1.ListServersRequest]) (*connect.Response[v1.ListServersResponse], error)
@@ -293,6 +325,10 @@ type ServerServiceHandler interface {
 	// By which way a server's host sends something that is for an address, as its kernel
 	// says. Nothing is sent.
 	FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error)
+	// Gives a server one more disk: an empty device, which gets a file system, or an empty directory.
+	AddDisk(context.Context, *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error)
+	// Changes a disk's class, or has it emptied. Refused if its replicas would have nowhere to go.
+	SetDisk(context.Context, *connect.Request[v1.SetDiskRequest]) (*connect.Response[v1.SetDiskResponse], error)
 }
 
 // NewServerServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -374,6 +410,18 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(serverServiceMethods.ByName("FindRoute")),
 		connect.WithHandlerOptions(opts...),
 	)
+	serverServiceAddDiskHandler := connect.NewUnaryHandler(
+		ServerServiceAddDiskProcedure,
+		svc.AddDisk,
+		connect.WithSchema(serverServiceMethods.ByName("AddDisk")),
+		connect.WithHandlerOptions(opts...),
+	)
+	serverServiceSetDiskHandler := connect.NewUnaryHandler(
+		ServerServiceSetDiskProcedure,
+		svc.SetDisk,
+		connect.WithSchema(serverServiceMethods.ByName("SetDisk")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.v1.ServerService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case ServerServiceListServersProcedure:
@@ -400,6 +448,10 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 			serverServiceDiagnoseHandler.ServeHTTP(w, r)
 		case ServerServiceFindRouteProcedure:
 			serverServiceFindRouteHandler.ServeHTTP(w, r)
+		case ServerServiceAddDiskProcedure:
+			serverServiceAddDiskHandler.ServeHTTP(w, r)
+		case ServerServiceSetDiskProcedure:
+			serverServiceSetDiskHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -455,4 +507,12 @@ func (UnimplementedServerServiceHandler) Diagnose(context.Context, *connect.Requ
 
 func (UnimplementedServerServiceHandler) FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.FindRoute is not implemented"))
+}
+
+func (UnimplementedServerServiceHandler) AddDisk(context.Context, *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.AddDisk is not implemented"))
+}
+
+func (UnimplementedServerServiceHandler) SetDisk(context.Context, *connect.Request[v1.SetDiskRequest]) (*connect.Response[v1.SetDiskResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.SetDisk is not implemented"))
 }

@@ -58,6 +58,8 @@ const (
 	// VolumeServiceResizeVolumeProcedure is the fully-qualified name of the VolumeService's
 	// ResizeVolume RPC.
 	VolumeServiceResizeVolumeProcedure = "/argon.v1.VolumeService/ResizeVolume"
+	// VolumeServiceSetVolumeProcedure is the fully-qualified name of the VolumeService's SetVolume RPC.
+	VolumeServiceSetVolumeProcedure = "/argon.v1.VolumeService/SetVolume"
 	// VolumeServiceFlattenVolumeProcedure is the fully-qualified name of the VolumeService's
 	// FlattenVolume RPC.
 	VolumeServiceFlattenVolumeProcedure = "/argon.v1.VolumeService/FlattenVolume"
@@ -88,6 +90,8 @@ type VolumeServiceClient interface {
 	PromoteReplica(context.Context, *connect.Request[v1.PromoteReplicaRequest]) (*connect.Response[v1.PromoteReplicaResponse], error)
 	// Answers once the volume has the size.
 	ResizeVolume(context.Context, *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error)
+	// Says where its replicas may lie. Those that lie elsewhere then move, also while it is used.
+	SetVolume(context.Context, *connect.Request[v1.SetVolumeRequest]) (*connect.Response[v1.SetVolumeResponse], error)
 	// Has the replicas copy what they need of the volume's base, in the
 	// background.
 	FlattenVolume(context.Context, *connect.Request[v1.FlattenVolumeRequest]) (*connect.Response[v1.FlattenVolumeResponse], error)
@@ -159,6 +163,12 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(volumeServiceMethods.ByName("ResizeVolume")),
 			connect.WithClientOptions(opts...),
 		),
+		setVolume: connect.NewClient[v1.SetVolumeRequest, v1.SetVolumeResponse](
+			httpClient,
+			baseURL+VolumeServiceSetVolumeProcedure,
+			connect.WithSchema(volumeServiceMethods.ByName("SetVolume")),
+			connect.WithClientOptions(opts...),
+		),
 		flattenVolume: connect.NewClient[v1.FlattenVolumeRequest, v1.FlattenVolumeResponse](
 			httpClient,
 			baseURL+VolumeServiceFlattenVolumeProcedure,
@@ -196,6 +206,7 @@ type volumeServiceClient struct {
 	connectVolume  *connect.Client[v1.ConnectVolumeRequest, v1.ConnectVolumeResponse]
 	promoteReplica *connect.Client[v1.PromoteReplicaRequest, v1.PromoteReplicaResponse]
 	resizeVolume   *connect.Client[v1.ResizeVolumeRequest, v1.ResizeVolumeResponse]
+	setVolume      *connect.Client[v1.SetVolumeRequest, v1.SetVolumeResponse]
 	flattenVolume  *connect.Client[v1.FlattenVolumeRequest, v1.FlattenVolumeResponse]
 	scrubVolume    *connect.Client[v1.ScrubVolumeRequest, v1.ScrubVolumeResponse]
 	exportVolume   *connect.Client[v1.ExportVolumeRequest, v1.ExportVolumeResponse]
@@ -242,6 +253,11 @@ func (c *volumeServiceClient) ResizeVolume(ctx context.Context, req *connect.Req
 	return c.resizeVolume.CallUnary(ctx, req)
 }
 
+// SetVolume calls argon.v1.VolumeService.SetVolume.
+func (c *volumeServiceClient) SetVolume(ctx context.Context, req *connect.Request[v1.SetVolumeRequest]) (*connect.Response[v1.SetVolumeResponse], error) {
+	return c.setVolume.CallUnary(ctx, req)
+}
+
 // FlattenVolume calls argon.v1.VolumeService.FlattenVolume.
 func (c *volumeServiceClient) FlattenVolume(ctx context.Context, req *connect.Request[v1.FlattenVolumeRequest]) (*connect.Response[v1.FlattenVolumeResponse], error) {
 	return c.flattenVolume.CallUnary(ctx, req)
@@ -278,6 +294,8 @@ type VolumeServiceHandler interface {
 	PromoteReplica(context.Context, *connect.Request[v1.PromoteReplicaRequest]) (*connect.Response[v1.PromoteReplicaResponse], error)
 	// Answers once the volume has the size.
 	ResizeVolume(context.Context, *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error)
+	// Says where its replicas may lie. Those that lie elsewhere then move, also while it is used.
+	SetVolume(context.Context, *connect.Request[v1.SetVolumeRequest]) (*connect.Response[v1.SetVolumeResponse], error)
 	// Has the replicas copy what they need of the volume's base, in the
 	// background.
 	FlattenVolume(context.Context, *connect.Request[v1.FlattenVolumeRequest]) (*connect.Response[v1.FlattenVolumeResponse], error)
@@ -345,6 +363,12 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(volumeServiceMethods.ByName("ResizeVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
+	volumeServiceSetVolumeHandler := connect.NewUnaryHandler(
+		VolumeServiceSetVolumeProcedure,
+		svc.SetVolume,
+		connect.WithSchema(volumeServiceMethods.ByName("SetVolume")),
+		connect.WithHandlerOptions(opts...),
+	)
 	volumeServiceFlattenVolumeHandler := connect.NewUnaryHandler(
 		VolumeServiceFlattenVolumeProcedure,
 		svc.FlattenVolume,
@@ -387,6 +411,8 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 			volumeServicePromoteReplicaHandler.ServeHTTP(w, r)
 		case VolumeServiceResizeVolumeProcedure:
 			volumeServiceResizeVolumeHandler.ServeHTTP(w, r)
+		case VolumeServiceSetVolumeProcedure:
+			volumeServiceSetVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceFlattenVolumeProcedure:
 			volumeServiceFlattenVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceScrubVolumeProcedure:
@@ -434,6 +460,10 @@ func (UnimplementedVolumeServiceHandler) PromoteReplica(context.Context, *connec
 
 func (UnimplementedVolumeServiceHandler) ResizeVolume(context.Context, *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.ResizeVolume is not implemented"))
+}
+
+func (UnimplementedVolumeServiceHandler) SetVolume(context.Context, *connect.Request[v1.SetVolumeRequest]) (*connect.Response[v1.SetVolumeResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.SetVolume is not implemented"))
 }
 
 func (UnimplementedVolumeServiceHandler) FlattenVolume(context.Context, *connect.Request[v1.FlattenVolumeRequest]) (*connect.Response[v1.FlattenVolumeResponse], error) {

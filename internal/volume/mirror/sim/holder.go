@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -77,11 +78,10 @@ func (h *holder) begin(v *argonv1.Volume, clean bool) {
 	cfg.Generation, cfg.EqualBefore = v.GetGeneration(), v.GetEqualBefore()
 	cfg.Chunks, cfg.Grain, cfg.RollEvery, cfg.ScrubPace = 2, grain, rollEvery, 8*volumeSize
 	cfg.StallAfter = 3 * time.Second
-	for _, r := range v.GetReplicas() {
-		if r.GetServerId() == h.server.name {
-			cfg.Near = r.GetId()
-		}
+	if h.w.touchy {
+		cfg.Late, cfg.SlowAfter, cfg.SlowRest = 2*time.Millisecond, 20*time.Millisecond, 20*time.Millisecond
 	}
+	cfg.ServerID = h.server.name
 	h.seen, h.epoch = v.GetMeta().GetRevision(), v.GetEpoch()
 	h.w.trace("holder %d on %s attaches in epoch %d (clean before: %v)", h.number, h.server.name, v.GetEpoch(), clean)
 	h.core = mirror.NewCore(cfg, v)
@@ -108,7 +108,9 @@ func (h *holder) do(step func(time.Duration) []mirror.Effect) {
 
 func (h *holder) tick() {
 	if h.alive() {
-		h.do(h.core.Tick)
+		if !h.core.Idle() || h.w.now%rollEvery < 100*time.Millisecond { // as seldom as an attachment
+			h.do(h.core.Tick)
+		}
 		h.w.after(100*time.Millisecond, h.tick)
 	}
 }
@@ -153,6 +155,9 @@ func (h *holder) carryOut(effects []mirror.Effect) {
 			h.size = e.Grown
 		case e.Note != nil:
 			h.w.trace("holder %d: %s", h.number, e.Note.Message)
+			if strings.HasSuffix(e.Note.Message, mirror.Slow) {
+				h.w.stats.Shed++
+			}
 		}
 	}
 	if h.core.Serving() && !h.served {

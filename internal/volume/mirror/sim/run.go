@@ -21,7 +21,7 @@ func Run(o Options) Result {
 		o.Length = 20 * time.Second
 	}
 	w := newWorld(o)
-	w.based = o.Seed%3 == 0
+	w.based, w.twins, w.touchy = o.Seed%3 == 0, o.Seed%5 == 4, o.Seed%7 >= 5
 	if err := w.build(1 + w.rng.IntN(3)); err != nil {
 		w.fail("building the world: %w", err)
 		return w.result()
@@ -62,6 +62,9 @@ func (w *world) build(replicas int) error {
 	// One server more than replicas: a holder need not have one.
 	for n := 1; n <= replicas+1; n++ {
 		s := newServer(w, n)
+		if w.twins && n == 2 {
+			s.name = w.servers[0].name
+		}
 		w.servers = append(w.servers, s)
 		if err := s.open(); err != nil {
 			return err
@@ -112,7 +115,7 @@ func (w *world) heal() {
 		s.fs.Full = false
 		s.diskGoesOn()
 		s.repairDisk()
-		s.start()
+		s.startDisk()
 	}
 	whole := func() bool {
 		v := w.catalog.volume

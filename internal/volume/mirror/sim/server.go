@@ -21,7 +21,8 @@ const (
 	volumeID  = "volume"
 )
 
-// server is one server: its disk, its replica store, its process.
+// server is one server: its disk, its replica store, its process. Two that have one name are
+// two disks of one server: they fail, hang and fill each by itself, and crash and start together.
 type server struct {
 	w      *world
 	number int // from 1; also its replica's id
@@ -70,6 +71,18 @@ func (s *server) observe(v *argonv1.Volume) {
 // crash ends the server's process; with power also what its disk had not
 // synced. It comes back after a while.
 func (s *server) crash(power bool) {
+	s.eachDisk(func(d *server) { d.crashDisk(power) })
+}
+
+func (s *server) eachDisk(do func(*server)) {
+	for _, d := range s.w.servers {
+		if d.name == s.name {
+			do(d)
+		}
+	}
+}
+
+func (s *server) crashDisk(power bool) {
 	if !s.up {
 		if power { // down already; now its disk forgets, too
 			s.losePower()
@@ -111,7 +124,9 @@ func (s *server) losePower() {
 	s.w.powerLost(s)
 }
 
-func (s *server) start() {
+func (s *server) start() { s.eachDisk((*server).startDisk) }
+
+func (s *server) startDisk() {
 	if s.up {
 		return
 	}

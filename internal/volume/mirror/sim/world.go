@@ -38,6 +38,8 @@ type Result struct {
 	Whole, Partial int
 	// What operators wanted and got.
 	Snapshots, Rollbacks, Grown, Scrubs, Retired, Flattened, Late int
+	// Shed are the replicas that left because they were slow.
+	Shed int
 }
 
 // world is everything there is. One goroutine, one clock, one source of
@@ -61,6 +63,10 @@ type world struct {
 	rollback []opID
 	// fewer: replicas are asked to leave now and then.
 	fewer bool
+	// twins: the first two replicas lie on two disks of one server.
+	twins bool
+	// touchy: holders take a replica for slow that is only a little late.
+	touchy bool
 	// based: the volume begins with an image.
 	based bool
 	// late is the replica that is made of the image while the volume is used

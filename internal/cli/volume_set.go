@@ -1,0 +1,71 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+)
+
+// addStorage gives a command the flags for where volumes may lie. to stays nil without them.
+func addStorage(cmd *cobra.Command, to **argonv1.Storage) {
+	said := func() *argonv1.Storage {
+		*to = cmp.Or(*to, &argonv1.Storage{ServerLabels: map[string]string{}})
+		return *to
+	}
+	cmd.Flags().Func("class", "keep the data only on disks of this `CLASS`", func(class string) error {
+		said().Class = class
+		return nil
+	})
+	cmd.Flags().Func("only-on", "keep the data only on servers with this label, `KEY=VALUE`; repeated", func(label string) error {
+		key, value, _ := strings.Cut(label, "=")
+		if key != "" && value != "" {
+			said().ServerLabels[key] = value
+		} else if label != "" {
+			return errors.New("write it KEY=VALUE")
+		}
+		return nil
+	})
+}
+
+func (a *app) volumeSetCommand() *cobra.Command {
+	var said *argonv1.Storage
+	cmd := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Say where a volume may lie, also while it is used",
+		Long: `Says on which class of disks, and on which servers, a volume may lie. Replicas
+that lie elsewhere move: the new one is made before the old one goes. An empty
+value allows all again.`,
+		Example:           "  argon volume set db --class nvme\n  argon volume set db --only-on country=ch",
+		Args:              takes("NAME"),
+		ValidArgsFunction: a.complete(volumeNames),
+	}
+	f := addFormat(cmd)
+	addStorage(cmd, &said)
+	cmd.MarkFlagsOneRequired("class", "only-on")
+	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+		now, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		v := now.GetVolume().GetVolume()
+		want := cmp.Or(v.GetStorage(), &argonv1.Storage{})
+		if cmd.Flags().Changed("class") {
+			want.Class = said.GetClass()
+		}
+		if cmd.Flags().Changed("only-on") {
+			want.ServerLabels = said.GetServerLabels()
+		}
+		res, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: args[0], Storage: want, Revision: v.GetMeta().GetRevision()})
+		if err != nil {
+			return err
+		}
+		return a.printVolume(*f, res.GetVolume())
+	})
+	return cmd
+}

@@ -1,0 +1,91 @@
+package daemon
+
+import (
+	"context"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/volume/layer"
+	"github.com/argon-cluster/argon/internal/volume/replica"
+)
+
+// disks are this server's, each with a store of replicas.
+type disks struct {
+	host     *host.Disks
+	replicas replica.Disks
+	options  replica.Options
+}
+
+// openDisks fails only for the main disk: any other is one of several.
+func (s *server) openDisks(clusterID string, images *image.Store) (*disks, error) {
+	boot, err := bootID()
+	if err != nil {
+		return nil, err
+	}
+	d := &disks{host: s.disks, options: replica.Options{
+		FS: layer.OS{}, Other: localDir, ClusterID: clusterID, BootID: boot,
+		ReserveBytes: host.KeepFree, Images: images.Path, Number: anyIncarnation, Log: s.Log,
+	}}
+	all := s.disks.All()
+	if err := d.open(all[0]); err != nil {
+		return nil, err
+	}
+	for _, disk := range all[1:] {
+		d.openOrLose(disk)
+	}
+	return d, nil
+}
+
+func (d *disks) open(disk *host.Disk) error {
+	options := d.options
+	options.Dir = disk.Path()
+	options.Failed = func() {
+		if len(d.host.All()) > 1 { // the only one is needed, if only to make that replica anew
+			disk.Failed()
+		}
+	}
+	store, err := replica.Open(options)
+	if err != nil {
+		return err
+	}
+	disk.UsedBy(store.Suspend, store.Resume, store.Owes)
+	d.replicas.Add(disk.Name(), store)
+	return nil
+}
+
+func (d *disks) openOrLose(disk *host.Disk) {
+	if disk.Missing() {
+		return
+	}
+	if err := d.open(disk); err != nil {
+		disk.Lose(err.Error())
+	}
+}
+
+// Look implements rpc.Disks.
+func (d *disks) Look(ctx context.Context, path string) (string, bool, error) {
+	return d.host.Look(ctx, path)
+}
+
+// Add implements rpc.Disks.
+func (d *disks) Add(ctx context.Context, path, class string) (string, error) {
+	return d.host.Add(ctx, path, class, d.openOrLose)
+}
+
+// Disks implements agent.Space.
+func (d *disks) Disks() (list []*argonv1.Disk) {
+	for _, disk := range d.host.All() {
+		list = append(list, disk.State())
+	}
+	return list
+}
+
+// GiveUp implements agent.Space.
+func (d *disks) GiveUp(name string) error {
+	return d.host.GiveUp(name, func() {
+		if store := d.replicas.Drop(name); store != nil {
+			_ = store.Close() // nothing there is needed
+		}
+	})
+}

@@ -1,0 +1,120 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/backoff"
+)
+
+// This file asks the kernel, util-linux and smartctl about block devices.
+
+func sysOf(device uint64) string {
+	return fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(device), unix.Minor(device))
+}
+
+// hardware is by what a person finds a device. What is not known is empty.
+type hardware struct{ device, model, serial, slot string }
+
+// hardwareOf reads a device's directory in sysfs; for a partition, that of its disk.
+func hardwareOf(dir string) hardware {
+	dir, _ = filepath.EvalSymlinks(dir)
+	if _, err := os.Stat(filepath.Join(dir, "partition")); err == nil {
+		dir = filepath.Dir(dir)
+	}
+	read := func(name string, skip int) string {
+		b, _ := os.ReadFile(filepath.Join(dir, name))
+		return strings.Join(strings.FieldsFunc(string(b[min(skip, len(b)):]), func(r rune) bool { return r <= ' ' || r > '~' }), " ")
+	}
+	h := hardware{device: "/dev/" + filepath.Base(dir), model: read("device/model", 0)}
+	h.serial = cmp.Or(read("device/serial", 0), read("serial", 0), read("device/vpd_pg80", 4))
+	if bays, _ := filepath.Glob(filepath.Join(dir, "device", "enclosure_device:*")); len(bays) > 0 {
+		_, h.slot, _ = strings.Cut(filepath.Base(bays[0]), ":")
+	} else if on, err := filepath.EvalSymlinks(filepath.Join(dir, "device")); err == nil {
+		h.slot = cmp.Or(read("device/address", 0), filepath.Base(on))
+	}
+	return h
+}
+
+func (h hardware) String() string {
+	text := h.device
+	for _, part := range [][2]string{{", ", h.model}, {", serial ", h.serial}, {", slot ", h.slot}} {
+		if part[1] != "" {
+			text += part[0] + part[1]
+		}
+	}
+	return text
+}
+
+// output runs a program of a Debian package. Its error has the first line of what that said.
+func output(ctx context.Context, debian, program string, args ...string) ([]byte, error) {
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.WaitDelay = time.Second
+	out, err := cmd.Output()
+	if exit := new(exec.ExitError); errors.As(err, &exit) {
+		line, _, _ := strings.Cut(string(exit.Stderr), "\n")
+		return out, fmt.Errorf("%s: %s", program, cmp.Or(line, err.Error()))
+	}
+	if errors.Is(err, exec.ErrNotFound) {
+		return nil, fmt.Errorf("that needs %s: install %s", program, debian)
+	}
+	return out, err
+}
+
+// emptyDevice returns a device's size in bytes, unless it is in use or something is on it.
+func emptyDevice(ctx context.Context, path string) (int64, error) {
+	f, err := os.OpenFile(path, os.O_RDONLY|os.O_EXCL, 0)
+	if errors.Is(err, unix.EBUSY) {
+		return 0, errors.New("it is mounted, or a part of a RAID or of LVM: see `lsblk`")
+	}
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	out, err := output(ctx, "util-linux", "wipefs", "--no-act", "--noheadings", "--output", "TYPE", path)
+	if err != nil {
+		return 0, err
+	}
+	if found := slices.Compact(strings.Fields(string(out))); len(found) > 0 {
+		return 0, fmt.Errorf("it has %s on it: if nobody needs that, run `wipefs --all %s` there", strings.Join(found, ", "), path)
+	}
+	return f.Seek(0, io.SeekEnd)
+}
+
+// smartEvery is how often SMART is asked.
+const smartEvery = 10 * time.Minute
+
+// watchSMART asks until ctx ends. Without smartctl, or a device that it knows, nothing is said.
+func (d *Disk) watchSMART(ctx context.Context) {
+	for d.hardware.model != "" {
+		// Its exit status is a set of findings.
+		out, _ := output(ctx, "smartmontools", "smartctl", "--json", "--health", "--nocheck=standby", d.hardware.device)
+		if smartFails(out) {
+			d.mu.Lock()
+			d.failing = "SMART says that it is about to fail"
+			d.mu.Unlock()
+		}
+		if backoff.Sleep(ctx, smartEvery) != nil {
+			return
+		}
+	}
+}
+
+func smartFails(report []byte) bool {
+	var said struct {
+		Status struct{ Passed *bool } `json:"smart_status"`
+	}
+	return json.Unmarshal(report, &said) == nil && said.Status.Passed != nil && !*said.Status.Passed
+}

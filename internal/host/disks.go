@@ -1,0 +1,200 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/record"
+)
+
+// Disks are all of a server: the main one, and those that were added. The list of those is a file in the server's
+// directory, so that they are there before the catalog is. Safe for concurrent use.
+type Disks struct {
+	// dir has the list, and a directory for each device to be mounted at.
+	dir string
+	log *slog.Logger
+
+	changing sync.Mutex // one disk is added or given up at a time; guards list
+	list     diskList
+
+	mu      sync.Mutex
+	all     []*Disk
+	changed chan struct{}
+}
+
+type diskList struct {
+	// Count is how many were ever added.
+	Count int     `json:"count"`
+	Disks []added `json:"disks"`
+}
+
+// added is what is kept of a disk.
+type added struct {
+	Name string `json:"name"`
+	// Root has the directory for replicas, and a file that is named after ID. If Device, ID is that of the
+	// file system which is mounted there.
+	Root   string `json:"root"`
+	ID     string `json:"id"`
+	Device bool   `json:"device"`
+	// Class and Hardware are what they were when it was added.
+	Class    string `json:"class"`
+	Hardware string `json:"hardware"`
+}
+
+func (a added) mark() string    { return filepath.Join(a.Root, "argon-disk-"+a.ID) }
+func (a added) volumes() string { return filepath.Join(a.Root, "volumes") }
+
+var errGone = errors.New("it is not there: replace it, or put it back and start the server again")
+
+// present fails if something else is at its place, such as the empty directory below it.
+func (a added) present() error {
+	if a.ID == "" {
+		return nil
+	}
+	_, err := os.Stat(a.mark())
+	if errors.Is(err, fs.ErrNotExist) {
+		return errGone
+	}
+	return err
+}
+
+// mount has a device's file system at its place.
+func (a added) mount(ctx context.Context, source string) error {
+	if err := os.MkdirAll(a.Root, 0o700); err != nil {
+		return err
+	}
+	_, err := output(ctx, "mount", "mount", "-t", "xfs", "-o", "noatime,nodev,nosuid", source, a.Root)
+	return err
+}
+
+// OpenDisks finds and mounts them. main is in the server's directory. One that is not there has a problem; that is
+// no error.
+func OpenDisks(ctx context.Context, main string, log *slog.Logger) (*Disks, error) {
+	d := &Disks{dir: filepath.Join(filepath.Dir(main), "disks"), log: log, changed: make(chan struct{}, 1)}
+	first, err := OpenDisk(main, log)
+	if err != nil {
+		return nil, err
+	}
+	d.take(first)
+	text, err := os.ReadFile(d.listPath())
+	if errors.Is(err, fs.ErrNotExist) {
+		return d, nil
+	}
+	if err := cmp.Or(err, json.Unmarshal(text, &d.list)); err != nil {
+		return nil, fmt.Errorf("reading %s: %w", d.listPath(), err)
+	}
+	for _, a := range d.list.Disks {
+		if a.Device && errors.Is(a.present(), errGone) {
+			if err := a.mount(ctx, "UUID="+a.ID); err != nil {
+				log.Error("a disk can't be mounted", "disk", a.Name, "err", err)
+			}
+		}
+		d.take(d.open(a))
+	}
+	return d, nil
+}
+
+func (d *Disks) listPath() string { return filepath.Join(d.dir, "list.json") }
+
+func (d *Disks) open(a added) *Disk {
+	disk := newDisk(a.volumes(), d.log)
+	disk.added = a
+	var st unix.Stat_t
+	if err := cmp.Or(a.present(), unix.Stat(a.volumes(), &st)); err != nil {
+		disk.Lose(err.Error())
+	} else {
+		disk.identify(st.Dev)
+	}
+	return disk
+}
+
+func (d *Disks) take(disk *Disk) {
+	disk.fellows = func() (least time.Duration) {
+		for _, other := range d.All() {
+			other.mu.Lock()
+			if each := other.pace.each; other != disk && each > 0 && (least == 0 || each < least) {
+				least = each
+			}
+			other.mu.Unlock()
+		}
+		return least
+	}
+	d.set(append(d.All(), disk))
+}
+
+func (d *Disks) set(all []*Disk) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.all = all
+	select {
+	case d.changed <- struct{}{}:
+	default:
+	}
+}
+
+// All has the main one first.
+func (d *Disks) All() []*Disk {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.Clone(d.all)
+}
+
+// Run watches each until it is given up, or ctx ends.
+func (d *Disks) Run(ctx context.Context) error {
+	var watchers sync.WaitGroup
+	defer watchers.Wait()
+	watched := map[*Disk]context.CancelFunc{}
+	for {
+		all := d.All()
+		for _, disk := range all {
+			if watched[disk] == nil {
+				ctx, cancel := context.WithCancel(ctx)
+				watched[disk] = cancel
+				watchers.Go(func() { _ = disk.Run(ctx) })
+				watchers.Go(func() { disk.watchSMART(ctx) })
+			}
+		}
+		for disk, cancel := range watched {
+			if !slices.Contains(all, disk) {
+				cancel()
+				delete(watched, disk)
+			}
+		}
+		select {
+		case <-d.changed:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// Measure looks at those that work, and at the main one.
+func (d *Disks) Measure() (list []*argonv1.DiskUsage, free, total uint64) {
+	for i, disk := range d.All() {
+		var st unix.Statfs_t
+		if i > 0 && !record.Works(disk.State()) || unix.Statfs(disk.path, &st) != nil {
+			continue
+		}
+		// Space that the file system reserves for root counts for nobody.
+		u := &argonv1.DiskUsage{Name: disk.Name(), FreeBytes: st.Bavail * uint64(st.Bsize), TotalBytes: (st.Blocks - st.Bfree + st.Bavail) * uint64(st.Bsize)}
+		disk.mu.Lock()
+		u.BusyPercent = uint32(disk.pace.busy*10) * 10 // in steps, so that a quiet server has nothing to tell
+		u.DailyBytes = disk.growth.daily(reading{time.Now(), u.GetTotalBytes() - u.GetFreeBytes()})
+		disk.mu.Unlock()
+		list, free, total = append(list, u), free+u.GetFreeBytes(), total+u.GetTotalBytes()
+	}
+	return list, free, total
+}

@@ -1,0 +1,217 @@
+package rpc
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/placement"
+	"github.com/argon-cluster/argon/internal/record"
+)
+
+// This file: the disks of servers, and where volumes may lie on them.
+
+// AddDisk is carried out by the server that has the disk. It answers when that has told of it.
+func (s serverService) AddDisk(ctx context.Context, req *connect.Request[argonv1.AddDiskRequest]) (*connect.Response[argonv1.AddDiskResponse], error) {
+	m := req.Msg
+	p, err := s.parts()
+	if err := cmp.Or(err, checkClass(m.GetClass())); err != nil {
+		return nil, err
+	}
+	if m.GetServer() == "" {
+		return nil, invalid("name the server that has the disk")
+	}
+	there, err := s.elsewhere(m.GetServer(), req.Header())
+	if err != nil {
+		return nil, err
+	}
+	if there == nil {
+		return answer(p.addDisk(ctx, m))
+	}
+	servers, err := p.Peers.Servers(there.GetMeta().GetId())
+	if err != nil {
+		return nil, err
+	}
+	res, err := servers.AddDisk(ctx, handedOn(p, m))
+	if err != nil {
+		return nil, err
+	}
+	return answer(res.Msg, nil)
+}
+
+func (p *Parts) addDisk(ctx context.Context, m *argonv1.AddDiskRequest) (res *argonv1.AddDiskResponse, err error) {
+	res, is := &argonv1.AddDiskResponse{}, resource{"server", m.GetServer()}
+	if own := p.View.State().Servers.Get(p.ServerID); own.GetWitness() || own.GetKeepsNothing() {
+		return nil, failure(reasonUnsuitable, "%s keeps no volumes: see `argon server set --roles`", is)
+	}
+	if res.Found, res.Formats, err = p.Disks.Look(ctx, m.GetPath()); err == nil && !m.GetDryRun() {
+		res.Disk, err = p.Disks.Add(ctx, m.GetPath(), m.GetClass())
+	}
+	if err != nil {
+		return nil, failure(reasonUnsuitable, "%s: %s: %w", is, m.GetPath(), err)
+	}
+	_, err = p.await(ctx, func(st *catalog.State) bool {
+		return m.GetDryRun() || record.Disk(st.Servers.Get(p.ServerID), res.GetDisk()) != nil
+	})
+	return res, err
+}
+
+func checkClass(class string) error {
+	if class == "" {
+		return nil
+	}
+	return checkName("class", class)
+}
+
+// SetDisk implements the service.
+func (s serverService) SetDisk(ctx context.Context, req *connect.Request[argonv1.SetDiskRequest]) (*connect.Response[argonv1.SetDiskResponse], error) {
+	m := req.Msg
+	view, err := s.changeServer(ctx, m, "", "", func(st *catalog.State, server *argonv1.Server) error {
+		d := record.Disk(server, m.GetDisk())
+		if d == nil {
+			return notFound("disk", m.GetDisk())
+		}
+		if m.Class != nil {
+			d.Class = m.GetClass()
+		}
+		if m.Leaving != nil {
+			d.Leaving = m.GetLeaving()
+		}
+		if stuck := stranded(st, server, d); len(stuck) > 0 {
+			return failure(reasonWouldLoseData, "%s: disk %s holds %s, for which there is no other: add a disk first", resource{"server", m.GetName()}, m.GetDisk(), some("volume", stuck))
+		}
+		return checkClass(m.GetClass())
+	})
+	return answer(&argonv1.SetDiskResponse{Server: view}, err)
+}
+
+// stranded are the volumes whose replicas would have to leave a disk, and have nowhere to go. next is its server as
+// it would be.
+func stranded(st *catalog.State, next *argonv1.Server, d *argonv1.Disk) (names []string) {
+	id, after := next.GetMeta().GetId(), st.Clone()
+	after.Servers.Put(id, next)
+	ledger := placement.NewLedger(after)
+	for v, r := range placement.ReplicasOn(st, id) {
+		if record.DiskOf(r) != record.DiskName(d) || record.BeingRemoved(r) || !record.Misplaced(next, v, r) {
+			continue
+		}
+		want := placement.More(after, v, 1)
+		if found, _ := ledger.PlaceReplicas(want); record.Local(v) || len(found) == 0 && len(want.Never) < int(v.GetReplicasWanted()) {
+			names = append(names, v.GetMeta().GetName())
+		}
+	}
+	return names
+}
+
+// SetVolume implements the service.
+func (s volumeService) SetVolume(ctx context.Context, req *connect.Request[argonv1.SetVolumeRequest]) (*connect.Response[argonv1.SetVolumeResponse], error) {
+	p, err := s.parts()
+	if err != nil {
+		return nil, err
+	}
+	id, err := p.changeVolume(ctx, req.Msg, func(st *catalog.State, v *argonv1.Volume) error { return setStorage(st, v, req.Msg.GetStorage()) })
+	if err != nil {
+		return nil, err
+	}
+	st, err := p.fresh(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return answer(&argonv1.SetVolumeResponse{Volume: volumeView(st, st.Volumes.Get(id))}, nil)
+}
+
+// setStorage says where a volume may lie, unless too few servers could have it then.
+func setStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) error {
+	if v.Storage = nil; proto.Size(want) == 0 {
+		return nil
+	}
+	is, suit, classes := resource{"volume", v.GetMeta().GetName()}, 0, map[string]bool{"": true}
+	for s := range st.Servers.Values() {
+		for _, d := range s.GetDisks() {
+			classes[d.GetClass()] = true
+		}
+		if !s.GetWitness() && !s.GetKeepsNothing() && record.MayHold(s, want) && record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.Takes(d, want) }) {
+			suit++
+		}
+	}
+	switch {
+	case !classes[want.GetClass()]:
+		return invalid("%s: no disk is of class %.60q: see `argon disk ls`", is, want.GetClass())
+	case suit < int(v.GetReplicasWanted()):
+		return failure(reasonNoRoom, "%s needs %d servers with those labels and a disk of that class, and has %d: see `argon disk ls`", is, v.GetReplicasWanted(), suit)
+	}
+	v.Storage = want
+	return mirrored(v, "it can't be told where to lie")
+}
+
+// diskViews are a server's disks, with what their failure would leave.
+func diskViews(st *catalog.State, s *argonv1.Server) (views []*argonv1.DiskView) {
+	id, byName := s.GetMeta().GetId(), map[string]*argonv1.DiskView{}
+	for _, d := range s.GetDisks() {
+		name := record.DiskName(d)
+		byName[name] = &argonv1.DiskView{Server: s.GetMeta().GetName(), Disk: d, Usage: record.DiskUsage(st.Usage.Get(id), name)}
+		views = append(views, byName[name])
+	}
+	for v, r := range placement.ReplicasOn(st, id) {
+		view := byName[record.DiskOf(r)]
+		if view == nil {
+			continue
+		}
+		view.Replicas++
+		others := slices.DeleteFunc(record.InSyncSet(v), func(o *argonv1.Replica) bool {
+			return o == r || !placement.Alive(st, o.GetServerId()) || record.OnBadDisk(st.Servers.Get(o.GetServerId()), o)
+		})
+		switch {
+		case !record.InSync(r):
+		case len(others) == 0:
+			view.LostWithIt = append(view.LostWithIt, v.GetMeta().GetName())
+		case len(others) == 1:
+			view.LeftWithOne = append(view.LeftWithOne, v.GetMeta().GetName())
+		}
+	}
+	return views
+}
+
+// fullSoon is from how many days before it a full disk is warned of.
+const fullSoon = 14
+
+func diskWarnings(st *catalog.State, s *argonv1.Server) (w []string) {
+	for _, d := range s.GetDisks() {
+		which := record.DescribeDisk(d) + " on server " + s.GetMeta().GetName()
+		switch days, grows := record.DaysLeft(record.DiskUsage(st.Usage.Get(s.GetMeta().GetId()), record.DiskName(d))); {
+		case !record.Works(d):
+			w = append(w, which+" is not used: "+d.GetProblem())
+		case grows && days < fullSoon:
+			w = append(w, fmt.Sprintf("%s is full within %d days if it goes on so: see `argon disk ls`", which, days+1))
+		}
+	}
+	return w
+}
+
+// placeAdvice tells of a replica that is still where it may not stay; empty: none is.
+func placeAdvice(st *catalog.State, v *argonv1.Volume) string {
+	for _, r := range record.InSyncSet(v) {
+		if record.Misplaced(st.Servers.Get(r.GetServerId()), v, r) {
+			return fmt.Sprintf("replica %d leaves disk %s of server %s as soon as another is made where it may lie", r.GetId(), record.DiskOf(r), serverName(st, r.GetServerId()))
+		}
+	}
+	return ""
+}
+
+// promise ranks a server's replicas of one volume, where it has two: the higher, the more it can give.
+func promise(s *argonv1.Server, r *argonv1.Replica) uint64 {
+	switch {
+	case r.GetState() == creating || record.BeingRemoved(r) || record.OnBadDisk(s, r):
+		return 0
+	case record.InSync(r):
+		return math.MaxUint64
+	}
+	return 1 + r.GetEqualBefore()
+}

@@ -1,0 +1,112 @@
+package e2e_test
+
+import (
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// Two servers get disks, and a machine's volume moves to them by its class. One disk after the other is slow, hangs,
+// fails and is gone; each time the replica is made on another of that server. The guest counts on, and loses nothing.
+func TestSeveralDisks(t *testing.T) {
+	t.Parallel()
+	first, second, third, tiny := harness.NewDevice(t, 1<<30), harness.NewDevice(t, 1<<30), harness.NewDevice(t, 1<<30), harness.NewDevice(t, 8<<20)
+	dir := t.TempDir()
+	must(t, unix.Mount("none", dir, "tmpfs", 0, "size=1g"))
+	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	c := harness.Up(t, devcluster.Options{Servers: 2})
+	s, other := counting(t, c, "2", "--on", "s1"), c.S(2)
+	w := c.Watch(port, s)
+	argon := func(command string) string { t.Helper(); return c.Argon(s, strings.Fields(command)...) }
+	refused := func(command, want string) {
+		t.Helper()
+		if got := c.ArgonFails(s, strings.Fields(command)...); !strings.Contains(got, want) {
+			t.Errorf("%s: %s; want %q in it", command, got, want)
+		}
+	}
+	told := func(what string) {
+		t.Helper()
+		c.Eventually("an event says: "+what, func() bool { return strings.Contains(argon("events -o json"), what) })
+	}
+	lies := func(volume, want string) {
+		t.Helper()
+		c.Eventually(volume+" lies on "+want, func() bool { return placesOf(c, s, volume) == want })
+		counts(c, w, 3)
+	}
+
+	refused("volume set counter --class nvme", "no disk is of class")
+	refused("disk rm s1 main", "add a disk first")
+	refused("disk add s2 --yes "+tiny.Path, "at least")
+	run(t, "mkfs.ext4", "-q", tiny.Path)
+	refused("disk add s2 --yes "+tiny.Path, "it has ext4 on it")
+	refused("disk add s2 "+first.Path, "not confirmed")
+	argon("disk add s2 --class nvme --yes " + first.Path)
+	refused("disk add s2 --yes "+first.Path, "disk d1 already")
+	refused("disk add s1 --yes "+first.Path, "is mounted")
+	refused("volume set counter --class nvme", "needs 2 servers")
+	argon("disk add s1 --class nvme " + dir)
+	counts(c, w, 3)
+	argon("snapshot create counter then")
+	argon("volume create clone --snapshot counter/then --class nvme")
+	argon("volume set counter --class nvme")
+	lies(machine, "s1/d1 s2/d1")
+	lies("clone", "s1/d1 s2/d1")
+	refused("disk rm s2 d1", "add a disk first")
+	refused("disk set s2 d1 --class tape", "add a disk first")
+
+	first.Delay.Store(int64(time.Second))
+	began := time.Now()
+	told(mirror.Slow)
+	t.Logf("a slow disk has held the guest up for %s", time.Since(began))
+	argon("disk add s2 --class nvme --yes " + second.Path)
+	first.Delay.Store(0)
+	first.Hangs.Store(true)
+	told("disk d1 (" + first.Path + ") is not used any more")
+	lies(machine, "s1/d1 s2/d2")
+	argon("disk rm s2 d1")
+	told("disk d1 (" + first.Path + ") is given up")
+	first.Hangs.Store(false)
+
+	second.Fails.Store(true)
+	told("disk d2 (" + second.Path + ") is not used any more")
+	argon("disk replace s2 d2 --yes " + third.Path)
+	lies(machine, "s1/d1 s2/d3")
+	told("disk d2 (" + second.Path + ") is given up")
+
+	must(t, other.Kill(t.Context()))
+	must(t, unix.Unmount(filepath.Join(other.Dir, "disks", "d3"), unix.MNT_DETACH)) // as after a boot
+	must(t, other.Start(t.Context()))
+	argon("volume set counter --class=")
+	counts(c, w, 3)
+	lies(machine, "s1/d1 s2/d3")
+	must(t, unix.Unmount(dir, unix.MNT_DETACH))
+	lies(machine, "s1/main s2/d3")
+	wholeAgain(t, c, s, w)
+	argon("machine restart counter")
+	c.Eventually("it has found its count", func() bool { boots, _ := w.Boots(); return len(boots) == 2 })
+	counts(c, w, 3)
+	t.Logf("\n%s\n%s", argon("disk ls"), argon("disk show s2 d3"))
+}
+
+// placesOf are the disks of a volume's replicas; empty unless all are in sync.
+func placesOf(c *harness.Cluster, s *devcluster.Server, volume string) string {
+	v, _ := c.Volume(s, volume)
+	var places []string
+	for _, r := range v.GetVolume().GetReplicas() {
+		if !record.InSync(r) {
+			return ""
+		}
+		places = append(places, c.ByID(s, r.GetServerId()).Name+"/"+record.DiskOf(r))
+	}
+	slices.Sort(places)
+	return strings.Join(places, " ")
+}
