@@ -5,11 +5,14 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // load is one way to use a disk.
@@ -18,6 +21,9 @@ type load struct {
 	rw    string
 	block string
 	depth int
+	// more are arguments of fio. cold: the page cache is emptied before.
+	more []string
+	cold bool
 }
 
 // target is something that fio can measure.
@@ -62,11 +68,18 @@ func fio(b *testing.B, l load, t target, long time.Duration) result {
 		"--name=x", "--rw=" + l.rw, "--bs=" + l.block, fmt.Sprintf("--iodepth=%d", l.depth),
 		fmt.Sprintf("--size=%dm", *volumeMiB), "--time_based", fmt.Sprintf("--runtime=%dms", long.Milliseconds()),
 		"--randrepeat=0", "--output-format=json",
-	}, t.args...)
+	}, slices.Concat(l.more, t.args)...)
+	unix.Sync() // of the run before
+	if l.cold {
+		must(b, os.WriteFile("/proc/sys/vm/drop_caches", []byte("1"), 0))
+	}
 	before := cpuOf(b, t)
 	cmd := exec.Command("fio", args...)
 	out, err := cmd.Output()
 	must(b, err)
+	flushed := time.Now()
+	unix.Sync()
+	flush := time.Since(flushed)
 	used := cpuOf(b, t) - before + cmd.ProcessState.SystemTime() + cmd.ProcessState.UserTime()
 	type side struct {
 		IOPS float64 `json:"iops"`
@@ -89,6 +102,9 @@ func fio(b *testing.B, l load, t target, long time.Duration) result {
 	}
 	if s.Ops == 0 {
 		b.Fatalf("fio did nothing:\n%s", out)
+	}
+	if l.rw == "write" { // a stream counts until it is on the disk
+		s.IOPS = s.Ops / (s.Ops/s.IOPS + flush.Seconds())
 	}
 	return result{
 		iops: s.IOPS, p50: s.Lat.Percentile["50.000000"] / 1000, p99: s.Lat.Percentile["99.000000"] / 1000,

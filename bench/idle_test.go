@@ -2,8 +2,11 @@ package bench_test
 
 import (
 	"bytes"
+	"cmp"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -50,6 +53,28 @@ func BenchmarkIdle(b *testing.B) {
 		b.ReportMetric(100*share, "%CPU/"+s.Name)
 	}
 	b.ReportMetric(0, "ns/op")
+}
+
+// BenchmarkIdleVolumes measures what an attached volume adds to that, of all servers together.
+func BenchmarkIdleVolumes(b *testing.B) {
+	const volumes = 60
+	for _, binary := range slices.Compact([]string{"", *earlier}) {
+		b.Run(filepath.Base(cmp.Or(binary, "this")), func(b *testing.B) {
+			c := harness.Up(b, devcluster.Options{Servers: 2, Binary: binary})
+			first := aVolume(b, c, "first")
+			share := func() float64 {
+				time.Sleep(3 * time.Second)
+				before := cpuOf(b, first)
+				time.Sleep(idleTime / 3)
+				return 100 * float64(cpuOf(b, first)-before) / float64(idleTime/3)
+			}
+			without := share()
+			for i := range volumes {
+				aVolume(b, c, fmt.Sprint("v", i))
+			}
+			b.ReportMetric((share()-without)/volumes, "%CPU/volume")
+		})
+	}
 }
 
 // clockTick is the kernel's unit in /proc/PID/stat, on every Linux.

@@ -21,7 +21,7 @@ var (
 func BenchmarkSnapshot(b *testing.B) {
 	needFio(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3})
-	l := load{"4k random write, 32 at a time", "randwrite", "4k", 32}
+	l := loads[1]
 	var before, after []result
 	for i := range *snapshotRounds {
 		name := fmt.Sprintf("bench-%d", i)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,15 +21,24 @@ import (
 var (
 	volumeMiB = flag.Int("volume-mib", 2048, "size of the volume that is measured")
 	fioTime   = flag.Duration("fio-time", 5*time.Second, "how long each measurement takes")
+	earlier   = flag.String("before", "", "another build of argon, which is measured by turns with this one")
+	only      = flag.String("loads", "", "only the loads whose names match this")
 	fioRounds = flag.Int("fio-rounds", 5, "how often each is repeated; the median counts")
 )
 
+// once goes through the whole target one time.
+var once = []string{"--time_based=0", "--runtime=0"}
+
 var loads = []load{
-	{"4k random write, 1 at a time", "randwrite", "4k", 1},
-	{"4k random write, 32 at a time", "randwrite", "4k", 32},
-	{"4k random read, 32 at a time", "randread", "4k", 32},
-	{"1 MiB write, 8 at a time", "write", "1m", 8},
-	{"1 MiB read, 8 at a time", "read", "1m", 8},
+	{name: "4k random write, 1 at a time", rw: "randwrite", block: "4k", depth: 1},
+	{name: "4k random write, 32 at a time", rw: "randwrite", block: "4k", depth: 32},
+	{name: "4k write + flush, 1 at a time", rw: "randwrite", block: "4k", depth: 1, more: []string{"--fsync=1"}},
+	{name: "4k random read, 32 at a time", rw: "randread", block: "4k", depth: 32},
+	{name: "1 MiB write, 8 at a time, until on disk", rw: "write", block: "1m", depth: 8, more: once},
+	{name: "cold 4k random read, 32 at a time", rw: "randread", block: "4k", depth: 32, cold: true},
+	{name: "cold 1 MiB read, 8 at a time", rw: "read", block: "1m", depth: 8, more: once, cold: true},
+	{name: "1 MiB read, 8 at a time", rw: "read", block: "1m", depth: 8},
+	{name: "4k random write, 32 at a time, after those reads", rw: "randwrite", block: "4k", depth: 32},
 }
 
 // BenchmarkVolume compares a volume with two replicas, used on its holder, with
@@ -39,6 +49,11 @@ func BenchmarkVolume(b *testing.B) {
 	needFio(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3})
 	targets := []target{aVolume(b, c, "bench"), aFile(b)}
+	if *earlier != "" {
+		t := aVolume(b, harness.Up(b, devcluster.Options{Servers: 3, Binary: *earlier}), "bench")
+		t.name = "before"
+		targets = append(targets, t)
+	}
 	if missing := lacking("ceph-mon", "ceph-mgr", "ceph-osd", "ceph", "rbd"); len(missing) == 0 {
 		targets = append(targets, cephImage(b))
 	} else {
@@ -49,6 +64,9 @@ func BenchmarkVolume(b *testing.B) {
 	}
 	b.Log("| load | | IOPS | p50 | p99 | p99 : p50 | CPU | volume : this |")
 	for _, l := range loads {
+		if !regexp.MustCompile(*only).MatchString(l.name) {
+			continue
+		}
 		results := make([][]result, len(targets))
 		for range *fioRounds {
 			for i, t := range targets {
