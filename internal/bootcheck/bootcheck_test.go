@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -26,10 +27,31 @@ mkfs.ext2 -qF -d boot -E offset=1048576 disk 4M
 mkfs.ext4 -qF -d root -E offset=5242880 disk 6M
 `
 
-func TestLook(t *testing.T) {
+func needFUSE(t *testing.T) {
+	t.Helper()
 	if f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0); err != nil || f.Close() != nil || os.Geteuid() != 0 {
 		t.Skip("needs root and FUSE")
 	}
+}
+
+// A look ends, though another mount namespace was made during it.
+func TestHideBesideAContainer(t *testing.T) {
+	needFUSE(t)
+	_, hide, err := show(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	container := exec.Command("sleep", "3600")
+	container.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
+	err = container.Start()
+	if hide(); err != nil {
+		t.Fatal(err)
+	}
+	_, _ = container.Process.Kill(), container.Wait()
+}
+
+func TestLook(t *testing.T) {
+	needFUSE(t)
 	for _, c := range []struct {
 		guest, bus string
 		want       []string

@@ -124,7 +124,17 @@ func show(disks []*io.SectionReader) (paths []string, hide func(), err error) {
 		top.AddChild(strconv.Itoa(i), top.NewPersistentInode(context.Background(), &file{disk: d}, fs.StableAttr{}), false)
 		paths = append(paths, filepath.Join(at, strconv.Itoa(i)))
 	}
-	return paths, func() { _ = server.Unmount(); remove() }, nil
+	return paths, func() { unmount(server, at); remove() }, nil
+}
+
+// unmount uses force where it may: a container that has started meanwhile has a copy of the mount, which would
+// else be waited for.
+func unmount(server *fuse.Server, at string) {
+	if syscall.Unmount(at, syscall.MNT_FORCE|syscall.MNT_DETACH) == nil {
+		server.Wait()
+		return
+	}
+	_ = server.Unmount()
 }
 
 // file is a disk. Nothing can write to it.

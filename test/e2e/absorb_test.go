@@ -30,7 +30,7 @@ func TestImportOfHost(t *testing.T) {
 			t.Errorf("into somebody's volume, or from a disk that has shrunk: %s", err)
 		}
 	}
-	c.Argon(s, append(host, "--last", "--stop", "sync", "--hardware", "virtio", "--memory", "128MiB", "--networks", "1", "--publish", "8080:80")...)
+	c.Argon(s, append(host, "--last", "--stop", "sync", "--hardware", "virtio", "--firmware", "bios", "--memory", "128MiB", "--networks", "1", "--publish", "8080:80")...)
 	c.Argon(s, "machine", "start", machine)
 	c.Running(s, machine)
 	counts(c, c.Watch(port, c.Servers()...), 3)
