@@ -121,6 +121,11 @@ func (a *app) take(ctx context.Context, c *client.Client, s step) (err error) {
 			a.warn(res.GetWarnings())
 			return err
 		}
+		if slices.ContainsFunc(s.changes, func(c apply.Change) bool { return under(c.Mask, []string{"storage"}) }) {
+			if _, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, Storage: as.GetStorage()}); err != nil {
+				return err
+			}
+		}
 		_, err = client.Call(ctx, c.Volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: s.Name, SizeBytes: as.GetSizeBytes()})
 	case *argonv1.CreateProgramRequest:
 		if isNew {

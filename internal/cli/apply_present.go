@@ -94,7 +94,7 @@ func (p *present) readVolumes(ctx context.Context, c *client.Client) error {
 		v := view.GetVolume()
 		p.add("volume", v.GetMeta(), &argonv1.CreateVolumeRequest{
 			Name: v.GetMeta().GetName(), SizeBytes: v.GetSizeBytes(), Replicas: v.GetReplicasWanted(),
-			Store: cmp.Or(v.GetStore(), argonv1.VolumeStore_VOLUME_STORE_MIRROR),
+			Store: cmp.Or(v.GetStore(), argonv1.VolumeStore_VOLUME_STORE_MIRROR), Storage: v.GetStorage(),
 		})
 	}
 	return err
@@ -175,7 +175,7 @@ func (s step) String() string {
 // changeable are the fields that can be changed of what is there, with all below them.
 var changeable = map[string][]string{
 	"network": {"spec.lan.range", "spec.lan.gateway", "spec.lan.bgp_peer"},
-	"volume":  {"size_bytes"},
+	"volume":  {"size_bytes", "storage"},
 	"machine": {
 		"stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_loss", "spec.checkpoint_every", "spec.checkpoints_kept",
 		"spec.stop_timeout", "spec.ports", "spec.moves", "spec.priority", "spec.apart", "spec.together", "spec.container",
@@ -188,7 +188,7 @@ var changeable = map[string][]string{
 // onlyNew are the fields that say how a thing begins, and nothing of what it is then.
 var onlyNew = map[string][]string{
 	"volume":  {"image", "snapshot_volume", "snapshot", "on"},
-	"machine": {"image", "disk_bytes", "replicas", "on", "spec.first_boot", "spec.container.image_id"},
+	"machine": {"image", "disk_bytes", "replicas", "storage", "cd", "floppy", "on", "spec.first_boot", "spec.container.image_id"},
 }
 
 // ofNewVolume are the fields of a program's volume that say how it begins.

@@ -10,6 +10,8 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/dustin/go-humanize/english"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/placement"
@@ -145,7 +147,8 @@ func setStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) err
 	case !classes[want.GetClass()]:
 		return invalid("%s: no disk is of class %.60q: see `argon disk ls`", is, want.GetClass())
 	case suit < int(v.GetReplicasWanted()):
-		return failure(reasonNoRoom, "%s needs %d servers with those labels and a disk of that class, and has %d: see `argon disk ls`", is, v.GetReplicasWanted(), suit)
+		return failure(reasonNoRoom, "%s needs %s with those labels and a disk of that class, and has %d: see `argon disk ls`",
+			is, english.Plural(int(v.GetReplicasWanted()), "server", ""), suit)
 	}
 	v.Storage = want
 	return mirrored(v, "it can't be told where to lie")

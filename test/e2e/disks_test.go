@@ -57,9 +57,9 @@ func TestSeveralDisks(t *testing.T) {
 	counts(c, w, 3)
 	argon("snapshot create counter then")
 	argon("volume create clone --snapshot counter/then --class nvme")
+	lies("clone", "s1/d1 s2/d1")
 	argon("volume set counter --class nvme")
 	lies(machine, "s1/d1 s2/d1")
-	lies("clone", "s1/d1 s2/d1")
 	refused("disk rm s2 d1", "add a disk first")
 	refused("disk set s2 d1 --class tape", "add a disk first")
 
