@@ -8,6 +8,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/record"
 	device "github.com/argon-cluster/argon/internal/volume"
 )
@@ -62,11 +63,9 @@ func nextInside(v *argonv1.Volume, r *argonv1.Replica, seen device.Inside) (step
 
 func (p *plan) planUpkeep() {
 	a := p.agent
-	for v := range p.st.VolumesOn(a.ServerID) {
-		for _, r := range v.GetReplicas() {
-			if r.GetServerId() == a.ServerID && slices.Contains(a.replicas[v.GetMeta().GetId()], r.GetId()) {
-				p.planInside(v, r)
-			}
+	for v, r := range placement.ReplicasOn(p.st, a.ServerID) {
+		if slices.Contains(a.replicas[v.GetMeta().GetId()], r.GetId()) {
+			p.planInside(v, r)
 		}
 	}
 }

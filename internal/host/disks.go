@@ -188,8 +188,7 @@ func (d *Disks) Measure() (list []*argonv1.DiskUsage, free, total uint64) {
 		if i > 0 && !record.Works(disk.State()) || unix.Statfs(disk.path, &st) != nil {
 			continue
 		}
-		// Space that the file system reserves for root counts for nobody.
-		u := &argonv1.DiskUsage{Name: disk.Name(), FreeBytes: st.Bavail * uint64(st.Bsize), TotalBytes: (st.Blocks - st.Bfree + st.Bavail) * uint64(st.Bsize)}
+		u := &argonv1.DiskUsage{Name: disk.Name(), FreeBytes: st.Bavail * uint64(st.Bsize), TotalBytes: usableBytes(&st)}
 		disk.mu.Lock()
 		u.BusyPercent = uint32(disk.pace.busy*10) * 10 // in steps, so that a quiet server has nothing to tell
 		u.DailyBytes = disk.growth.daily(reading{time.Now(), u.GetTotalBytes() - u.GetFreeBytes()})

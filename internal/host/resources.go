@@ -45,12 +45,14 @@ func (r Resources) Measure() (capacity, used *argonv1.Resources, err error) {
 	if err := unix.Statfs(r.dir, &st); err != nil {
 		return nil, nil, fmt.Errorf("finding out the size of the disk of %s: %w", r.dir, err)
 	}
-	block := uint64(st.Bsize)
-	// Space that the file system reserves for root counts for nobody.
-	size := (st.Blocks - st.Bfree + st.Bavail) * block
-	capacity = &argonv1.Resources{Cpus: uint32(runtime.NumCPU()), MemoryBytes: total, DiskBytes: size, LargestFileBytes: r.largestFile}
-	used = &argonv1.Resources{MemoryBytes: total - min(total, available), DiskBytes: (st.Blocks - st.Bfree) * block}
+	capacity = &argonv1.Resources{Cpus: uint32(runtime.NumCPU()), MemoryBytes: total, DiskBytes: usableBytes(&st), LargestFileBytes: r.largestFile}
+	used = &argonv1.Resources{MemoryBytes: total - min(total, available), DiskBytes: (st.Blocks - st.Bfree) * uint64(st.Bsize)}
 	return capacity, used, nil
+}
+
+// usableBytes is the size of a file system. Space that it reserves for root counts for nobody.
+func usableBytes(st *unix.Statfs_t) uint64 {
+	return (st.Blocks - st.Bfree + st.Bavail) * uint64(st.Bsize)
 }
 
 // largestFile finds, by trying on a file without a name, how large one can be

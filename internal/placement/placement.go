@@ -43,12 +43,8 @@ func allocatedToRun(st *catalog.State, s *argonv1.Server, serverID string) (cpus
 
 // promisedDisk is the disk that records give away on a server.
 func promisedDisk(st *catalog.State, serverID string) (sum uint64) {
-	for v := range st.VolumesOn(serverID) {
-		for _, r := range v.GetReplicas() {
-			if r.GetServerId() == serverID {
-				sum += v.GetSizeBytes()
-			}
-		}
+	for v := range ReplicasOn(st, serverID) {
+		sum += v.GetSizeBytes()
 	}
 	for i := range st.ImagesOn(serverID) {
 		sum += i.GetSizeBytes()

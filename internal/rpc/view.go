@@ -49,12 +49,8 @@ func serverView(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 			v.Machines++
 		}
 	}
-	for vol := range st.VolumesOn(id) {
-		for _, r := range vol.GetReplicas() {
-			if r.GetServerId() == id {
-				v.Replicas++
-			}
-		}
+	for range placement.ReplicasOn(st, id) {
+		v.Replicas++
 	}
 	v.Disks = diskViews(st, s)
 	v.Draining = draining(st, s)
