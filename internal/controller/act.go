@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -101,7 +102,7 @@ func (o Options) carryOut(ctx context.Context, p *Planner, round []Action) (made
 func (o Options) change(ctx context.Context, actions []Action) (done, left []Action, err error) {
 	switch err := o.commit(ctx, actions...); {
 	case err == nil:
-		return actions, nil, o.clear(ctx, actions)
+		return o.clear(ctx, actions)
 	case len(actions) > 1 && !catalog.Unavailable(err) && ctx.Err() == nil:
 		// One stands in the way of the others. Halves find it with a fifth of the transactions.
 		first, second := actions[:len(actions)/2], actions[len(actions)/2:]
@@ -136,27 +137,39 @@ func (o Options) commit(ctx context.Context, actions ...Action) error {
 	return txn.Commit(ctx)
 }
 
-// clear does what is no part of a transaction.
-func (o Options) clear(ctx context.Context, done []Action) error {
-	for _, a := range done {
+// clear does what is no part of a transaction, and returns the actions for which it could not.
+func (o Options) clear(ctx context.Context, actions []Action) (done, left []Action, failed error) {
+	for _, a := range actions {
 		var err error
-		if a.ClearStatus != "" {
-			err = o.Store.DeleteVolumeStatus(ctx, a.ClearStatus)
-		}
-		if err == nil && a.ClearUsage != "" {
-			err = o.Store.DeleteUsage(ctx, a.ClearUsage)
-		}
-		if err == nil && a.Balanced {
-			_, err = o.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.Balancing = nil })
+		switch {
+		case a.ClearStatus == "" && a.ClearUsage == "" && !a.Balanced:
+		case failed != nil: // each would wait as long
+			err = failed
+		default:
+			err = o.clearFor(ctx, a)
 		}
 		if err != nil {
-			return fmt.Errorf("%s: %w", a.Why, err)
+			left, failed = append(left, a), cmp.Or(failed, fmt.Errorf("%s: %w", a.Why, err))
+			continue
 		}
-		if !a.OnlyNews {
+		if done = append(done, a); !a.OnlyNews {
 			o.Log.Info(a.Why)
 		}
 	}
-	return nil
+	return done, left, failed
+}
+
+func (o Options) clearFor(ctx context.Context, a Action) (err error) {
+	if a.ClearStatus != "" {
+		err = o.Store.DeleteVolumeStatus(ctx, a.ClearStatus)
+	}
+	if err == nil && a.ClearUsage != "" {
+		err = o.Store.DeleteUsage(ctx, a.ClearUsage)
+	}
+	if err == nil && a.Balanced {
+		_, err = o.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.Balancing = nil })
+	}
+	return err
 }
 
 // tell appends the actions' events.

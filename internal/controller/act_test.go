@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"testing"
@@ -68,5 +69,20 @@ func TestOvertakenActionsHoldUpNobody(t *testing.T) {
 		if (m.GetAssignment().GetServerId() == "s") != (i != 2) {
 			t.Errorf("machine %d is on %q", i, m.GetAssignment().GetServerId())
 		}
+	}
+}
+
+// What is no part of a transaction can fail after it. No record changes then, so nothing else has it planned again.
+func TestWhatIsNotClearedIsLeft(t *testing.T) {
+	store, err := catalog.Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: "c"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ended, end := context.WithCancel(t.Context())
+	end()
+	actions := []Action{{ClearStatus: "v"}, {Why: "news", OnlyNews: true}, {ClearUsage: "s"}, {Balanced: true}}
+	done, left, err := Options{Store: store, Log: slog.New(slog.DiscardHandler)}.change(ended, actions)
+	if err == nil || len(done) != 1 || len(left) != 3 {
+		t.Errorf("made is %v, left is %v, %v", done, left, err)
 	}
 }

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"context"
 	"log/slog"
 	"slices"
 	"sync"
@@ -15,6 +16,8 @@ const (
 	checkEvery = 10 * time.Second
 	// checkShare bounds what that may take: one part in so many of the time.
 	checkShare = 1000
+	// syncPatience bounds how long planning waits for a check.
+	syncPatience = 200 * time.Millisecond
 )
 
 // check plans for the whole catalog now and then, beside the planning of what has
@@ -26,6 +29,10 @@ type check struct {
 	running sync.WaitGroup
 	// found has what there seemed to be something to do for; nil while none runs.
 	found chan finding
+	// ahead: the leader has made changes that its view may not show yet. In such a view they seem to be missed.
+	ahead bool
+	// sync waits until the view has all that was written.
+	sync func(context.Context) error
 }
 
 type finding struct {
@@ -35,7 +42,7 @@ type finding struct {
 
 // missed is what a planner has missed that has just found nothing to do. It begins the
 // next check when it is time.
-func (c *check) missed(p *Planner, s sight) []Action {
+func (c *check) missed(ctx context.Context, p *Planner, s sight) []Action {
 	if c.found == nil {
 		if time.Now().After(c.next) {
 			c.begin(s)
@@ -44,6 +51,13 @@ func (c *check) missed(p *Planner, s sight) []Action {
 	}
 	select {
 	case f := <-c.found:
+		if len(f.records) > 0 && c.ahead {
+			ctx, cancel := context.WithTimeout(ctx, syncPatience)
+			defer cancel()
+			c.ahead = c.sync(ctx) != nil
+			c.found <- f // for the next sight
+			return nil
+		}
 		c.found, c.next = nil, time.Now().Add(max(checkEvery, checkShare*f.took))
 		if len(f.records) == 0 {
 			return nil

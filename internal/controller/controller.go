@@ -54,7 +54,7 @@ func Run(ctx context.Context, o Options) error {
 	}
 	tick := time.NewTicker(o.Tick)
 	defer tick.Stop()
-	p, c := NewPlanner(), &check{log: o.Log}
+	p, c := NewPlanner(), &check{log: o.Log, sync: o.Observer.view.Sync}
 	p.slice = planSlice
 	defer c.running.Wait()
 	for {
@@ -66,11 +66,12 @@ func Run(ctx context.Context, o Options) error {
 			if o.Planned(took); c.next.IsZero() { // a new leader plans everything anyway
 				c.next = began.Add(checkShare * took)
 			}
-			if len(p.backlog) == 0 && !slices.ContainsFunc(plan, func(a Action) bool { return !a.OnlyNews }) {
-				if plan = append(plan, c.missed(p, s)...); len(plan) == 0 {
+			if len(p.backlog) == 0 && !changes(plan) {
+				if plan = append(plan, c.missed(ctx, p, s)...); len(plan) == 0 {
 					plan = p.Balance()
 				}
 			}
+			c.ahead = c.ahead || changes(plan)
 			if err := o.act(ctx, p, plan); err != nil {
 				o.Log.Warn("the catalog did not take a change; it is planned again", "err", err)
 			}
@@ -87,4 +88,9 @@ func Run(ctx context.Context, o Options) error {
 		case <-tick.C:
 		}
 	}
+}
+
+// changes reports whether a plan changes a record.
+func changes(plan []Action) bool {
+	return slices.ContainsFunc(plan, func(a Action) bool { return !a.OnlyNews })
 }

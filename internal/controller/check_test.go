@@ -1,0 +1,35 @@
+package controller
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// A change that the leader has made and does not see yet was not missed. One that is still to be made in a
+// view that has caught up was.
+func TestCheckWaitsForOwnChanges(t *testing.T) {
+	for _, made := range []bool{true, false} {
+		f := newFixture("a")
+		f.VolumeStatus.Put("v", &argonv1.VolumeStatus{VolumeId: "v"})
+		s, p := sight{st: f.State, now: noon, seen: f.watched(noon)}, NewPlanner()
+		c := &check{log: slog.New(slog.DiscardHandler), ahead: changes(p.Plan(s.st, catalog.Changes{All: true}, s.now, s.seen))}
+		c.sync = func(context.Context) error {
+			if s.st = s.st.Clone(); made {
+				s.st.VolumeStatus.Delete("v")
+			}
+			return nil
+		}
+		var missed []Action
+		for range 3 {
+			missed = append(missed, c.missed(t.Context(), p, s)...)
+			c.running.Wait()
+		}
+		if changes(missed) == made {
+			t.Errorf("made %v: missed is %v", made, missed)
+		}
+	}
+}
