@@ -151,6 +151,7 @@ func suspendedAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Serv
 		t.Errorf("it was at %+v, and is at %+v", before, now)
 	}
 	must(t, home.Start(t.Context()))
+	c.Alive(other, home)
 	oneCopy(c)
 	c.Eventually("its memory is used up", func() bool {
 		return !strings.Contains(c.Argon(other, "volume", "ls", "--all"), "memory-")
@@ -195,6 +196,7 @@ func lostAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 		t.Errorf("it was at %+v and came to %d, and is at %+v", before, lost, now)
 	}
 	must(t, home.Start(t.Context()))
+	c.Alive(other, home)
 	oneCopy(c)
 	if told("machine-resumed-from") == resumed {
 		t.Error("nobody says that it was resumed")

@@ -85,6 +85,7 @@ func TestSeveralDisks(t *testing.T) {
 	must(t, other.Kill(t.Context()))
 	must(t, unix.Unmount(filepath.Join(other.Dir, "disks", "d3"), unix.MNT_DETACH)) // as after a boot
 	must(t, other.Start(t.Context()))
+	c.Alive(s, other)
 	argon("volume set counter --class=")
 	counts(c, w, 3)
 	lies(machine, "s1/d1 s2/d3")

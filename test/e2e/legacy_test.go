@@ -56,6 +56,7 @@ func TestOldSystem(t *testing.T) {
 	c.Running(left, machine, other.Name)
 	counts(c, w, 3)
 	must(t, other.Start(t.Context()))
+	c.Alive(left, other)
 	c.Argon(left, "machine", "stop", machine)
 	c.Argon(left, "machine", "resume", machine, "--from", "then")
 	c.Running(left, machine)

@@ -142,6 +142,7 @@ func depart(t *testing.T, c *harness.Cluster) *journey {
 	if leaderOf(c, from) == j.third {
 		j.to, j.third = j.third, j.to
 	}
+	c.Alive(j.third, j.to)
 	j.api = c.API(j.third)
 	res, err := client.Call(t.Context(), j.api.Machines.MigrateMachine, &argonv1.MigrateMachineRequest{
 		Name: machine, ToServer: j.to.Name, Timeout: durationpb.New(8 * time.Second),

@@ -20,7 +20,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 	c.Eventually("its certificate confines it", func() bool {
 		return strings.Contains(logOf(t, worker), "this server's certificate was renewed")
 	})
-	must(t, worker.Reload())
+	replaceDaemon(c, worker, (*devcluster.Server).Reload)
 	refusals := func() (all []string) {
 		for _, voter := range c.Servers()[:3] {
 			for line := range strings.Lines(logOf(t, voter)) {
@@ -34,8 +34,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 
 	home := counting(t, c, "3")
 	if home != worker {
-		c.Argon(s, "machine", "migrate", machine, "--to", worker.Name)
-		c.Running(s, machine, home.Name)
+		c.Migrate(s, machine, worker)
 	}
 	early := refusals() // of what it had begun as one that may vote
 	w := c.Watch(port, c.Servers()...)
@@ -64,7 +63,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 	counts(c, w, 3)
 	must(t, worker.Start(t.Context()))
 	c.Healthy(s, machine)
-	c.Argon(s, "machine", "migrate", machine, "--to", worker.Name)
+	c.Migrate(s, machine, worker)
 	counts(c, w, 3)
 	c.Argon(s, "machine", "stop", machine)
 	c.Argon(s, "machine", "rm", machine, "--force")

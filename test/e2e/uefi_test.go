@@ -60,6 +60,7 @@ func TestUEFI(t *testing.T) {
 
 	w.Stop() // its count goes back, too
 	must(t, c.S(2).Start(t.Context()))
+	c.Alive(s, c.S(2))
 	c.Argon(s, "machine", "stop", machine, "--force")
 	c.Argon(s, "machine", "resume", machine, "--from", "then")
 	says(recall, "1:kept1")

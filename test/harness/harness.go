@@ -308,3 +308,15 @@ func (c *Cluster) Healthy(s *devcluster.Server, volume string) {
 		return err == nil && v.GetHealth() == argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
 	})
 }
+
+// Alive waits until a server has its lease, as seen by server s. One that was just started answers before that, and
+// its replicas may be in sync before.
+func (c *Cluster) Alive(s, server *devcluster.Server) {
+	c.T.Helper()
+	c.Eventually(server.Name+" has its lease", func() bool {
+		res, _ := c.Status(s)
+		return slices.ContainsFunc(res.GetServers(), func(v *argonv1.ServerView) bool {
+			return v.GetAlive() && v.GetServer().GetMeta().GetName() == server.Name
+		})
+	})
+}

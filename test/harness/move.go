@@ -21,6 +21,7 @@ type Move struct {
 // Migrate moves a machine, and returns how it went as its record says.
 func (c *Cluster) Migrate(s *devcluster.Server, machine string, to *devcluster.Server) Move {
 	c.T.Helper()
+	c.Alive(s, to)
 	c.Argon(s, "machine", "migrate", machine, "--to", to.Name)
 	v, err := c.Machine(s, machine)
 	if err != nil {
