@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -78,12 +79,17 @@ func (a *app) machineDiskAddCommand() *cobra.Command {
 		Example: "  argon machine disk add db data\n  argon machine disk add db logs --size 50GiB",
 	}
 	cmd.Flags().Var(&size, "size", "make the volume first, empty and this large")
+	var storage *argonv1.Storage
+	addStorage(cmd, &storage)
 	a.changesMachine(cmd, func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, volume string) error {
+		if storage != nil && size.bytes == 0 {
+			return errors.New("--class and --only-on go with --size: for a volume that is there, see `argon volume set`")
+		}
 		req.Attach = []string{volume}
 		if _, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: req.GetName()}); err != nil || size.bytes == 0 {
 			return err
 		}
-		if _, err := waiting(ctx, a, "making volume "+volume, c.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: volume, SizeBytes: size.bytes}); err != nil {
+		if _, err := waiting(ctx, a, "making volume "+volume, c.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: volume, SizeBytes: size.bytes, Storage: storage}); err != nil {
 			return err
 		}
 		fmt.Fprintf(a.err, "volume %s was made\n", volume)

@@ -112,7 +112,7 @@ func (p *Parts) planMachine(st *catalog.State, txn *catalog.Txn, req *argonv1.Cr
 		}
 		m.Spec.VolumeIds = slices.Insert(m.Spec.VolumeIds, 0, disk.GetMeta().GetId())
 	}
-	if err := p.addStores(st, txn, m, cmp.Or(disk.GetReplicasWanted(), st.Volumes.Get(m.GetSpec().GetVolumeIds()[0]).GetReplicasWanted())); err != nil {
+	if err := p.addStores(st, txn, m, cmp.Or(disk, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0]))); err != nil {
 		return nil, nil, err
 	}
 	if err := cmp.Or(p.setDrive(st, txn, m, cd, req.GetCd(), false), p.setDrive(st, txn, m, floppy, req.GetFloppy(), false), checkBoot(st, m)); err != nil {

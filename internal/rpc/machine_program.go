@@ -39,7 +39,7 @@ func (p *Parts) planOwnProgram(st *catalog.State, txn *catalog.Txn, m *argonv1.M
 	}
 	c.Mounts = nil
 	for _, v := range req.GetVolumes() {
-		id, err := p.volumeAt(st, txn, m, v)
+		id, err := p.volumeAt(st, txn, m, v, req.GetStorage())
 		if err != nil {
 			return err
 		}
@@ -50,14 +50,14 @@ func (p *Parts) planOwnProgram(st *catalog.State, txn *catalog.Txn, m *argonv1.M
 }
 
 // volumeAt takes a volume for a machine's program, or makes it if it is not there.
-func (p *Parts) volumeAt(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, v *argonv1.ProgramVolume) (id string, err error) {
+func (p *Parts) volumeAt(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, v *argonv1.ProgramVolume, storage *argonv1.Storage) (id string, err error) {
 	if _, there := byName(&st.Volumes, v.GetName()); there {
 		return takeVolume(st, txn, m, v.GetName(), false)
 	}
 	if err := checkName("volume", v.GetName()); err != nil {
 		return "", err
 	}
-	want := newVolume{name: v.GetName(), size: cmp.Or(v.GetSizeBytes(), newVolumeBytes), replicas: v.GetReplicas()}
+	want := newVolume{name: v.GetName(), size: cmp.Or(v.GetSizeBytes(), newVolumeBytes), replicas: v.GetReplicas(), storage: storage}
 	if v.GetLocal() {
 		want.store = argonv1.VolumeStore_VOLUME_STORE_LOCAL
 	}

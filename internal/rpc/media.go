@@ -27,12 +27,14 @@ func onlyDisks(st *catalog.State, ids []string) []string {
 
 // addStores gives a machine the volumes in which its hardware remembers something, if it has none. One with UEFI
 // of before starts with settings as new each time.
-func (p *Parts) addStores(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, replicas uint32) error {
+func (p *Parts) addStores(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, first *argonv1.Volume) error {
 	for _, medium := range hardware.Stores(m.GetSpec()) {
 		if mediumOf(st, m, medium) != nil {
 			continue
 		}
-		if err := p.addMedium(st, txn, m, newVolume{name: ownName(st, m, record.Word(medium)), size: mib, replicas: replicas, medium: medium}); err != nil {
+		// It has the keys to the first disk, and so is kept as that is.
+		want := newVolume{name: ownName(st, m, record.Word(medium)), size: mib, replicas: first.GetReplicasWanted(), storage: first.GetStorage(), medium: medium}
+		if err := p.addMedium(st, txn, m, want); err != nil {
 			return err
 		}
 	}

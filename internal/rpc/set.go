@@ -151,7 +151,7 @@ func (p *Parts) setDevices(st *catalog.State, txn *catalog.Txn, m *argonv1.Machi
 		m.Assignment.InForce = record.InForce(old)
 	}
 	if changes(req, "firmware") || changesBelow(req, "model") {
-		if err := p.addStores(st, txn, m, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0]).GetReplicasWanted()); err != nil {
+		if err := p.addStores(st, txn, m, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0])); err != nil {
 			return err
 		}
 	}

@@ -77,7 +77,7 @@ type newVolume struct {
 	store   argonv1.VolumeStore
 	on      string           // the server that keeps a local one; empty: any
 	medium  argonv1.Medium   // a clone of a snapshot is what its parent is
-	storage *argonv1.Storage // as well, if this says nothing
+	storage *argonv1.Storage // as well, in what this does not say
 }
 
 // planVolume puts a new volume into a transaction, with its replicas placed as
@@ -123,7 +123,10 @@ func (p *Parts) planVolume(st *catalog.State, txn *catalog.Txn, want newVolume) 
 		v.Medium, v.FloppyBytes, v.Storage = parent.GetMedium(), parent.GetFloppyBytes(), parent.GetStorage()
 	}
 	if proto.Size(want.storage) > 0 {
-		if err := setStorage(st, v, want.storage); err != nil {
+		both := &argonv1.Storage{}
+		proto.Merge(both, v.GetStorage())
+		proto.Merge(both, want.storage)
+		if err := setStorage(st, v, both); err != nil {
 			return nil, err
 		}
 	}
