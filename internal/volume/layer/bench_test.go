@@ -1,26 +1,38 @@
 package layer_test
 
 import (
+	"errors"
+	"fmt"
 	"math/rand/v2"
+	"os"
 	"path"
 	"testing"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// BenchmarkFirstWrite writes 4 KiB to one block after the other, in random
-// order, after a snapshot of a volume that was filled, and partly written again
-// at random.
+// BenchmarkFirstWrite writes 4 KiB to each block, 32 at a time and in random order, after a snapshot of a volume that
+// was filled and is not in memory. A region has 16 blocks: smaller ones show what smaller blocks would bring. TMPDIR
+// chooses the file system.
 func BenchmarkFirstWrite(b *testing.B) {
+	for _, block := range []int64{64 << 10, 16 << 10} {
+		b.Run(fmt.Sprintf("%dKiB", block>>10), func(b *testing.B) { firstWrites(b, block) })
+	}
+}
+
+func firstWrites(b *testing.B, block int64) {
 	dir := path.Join(b.TempDir(), "v", "1")
 	must := func(err error) {
 		if err != nil {
 			b.Fatal(err)
 		}
 	}
-	const block, blocks = 64 << 10, 8192
+	const blocks, writers = 4096, 32
 	sb := someBlock()
-	sb.RegionSize, sb.Size = layer.RegionSize, block*blocks
+	sb.RegionSize, sb.Size = uint32(16*block), uint64(block*blocks)
 	must(layer.Create(layer.OS{}, dir, sb))
 	f, err := layer.Open(layer.OS{}, dir, "b", nil)
 	must(err)
@@ -33,22 +45,20 @@ func BenchmarkFirstWrite(b *testing.B) {
 	for off := int64(0); off < block*blocks; off += layer.RegionSize {
 		must(f.Write(p, off, 2))
 	}
-	must(f.SyncData())
-	rng := rand.New(rand.NewPCG(1, 1))
-	for range 20000 {
-		must(f.Write(p[:4096], rng.Int64N(block*blocks/4096)*4096, 2))
-	}
-	var order []int
-	generation, id := uint64(2), uint32(0)
-	b.SetBytes(block)
-	for b.Loop() {
-		if len(order) == 0 {
-			order = rng.Perm(blocks)
-			id++
-			generation++
-			must(f.Snapshot(id, generation))
+	for id := uint32(1); b.Loop(); id++ {
+		b.StopTimer()
+		generation := uint64(id) + 2
+		must(errors.Join(f.Snapshot(id, generation), f.SyncData()))
+		below, err := os.Open(path.Join(dir, fmt.Sprintf("layer-%08d.data", id-1)))
+		must(err)
+		must(errors.Join(unix.Fadvise(int(below.Fd()), 0, 0, unix.FADV_DONTNEED), below.Close()))
+		b.StartTimer()
+		var g errgroup.Group
+		g.SetLimit(writers)
+		for _, n := range rand.Perm(blocks) {
+			g.Go(func() error { return f.Write(p[:4096], int64(n)*block, generation) })
 		}
-		must(f.Write(p[:4096], int64(order[0])*block+rng.Int64N(16)*4096, generation))
-		order = order[1:]
+		must(errors.Join(g.Wait(), f.SyncData()))
 	}
+	b.ReportMetric(float64(b.N*blocks)/b.Elapsed().Seconds(), "writes/s")
 }

@@ -14,6 +14,8 @@ type layerFiles struct {
 	table *table
 	// dirty: it was written when it was the top, and not synced since.
 	dirty atomic.Bool
+	// copied: the file system could not share the last block that was taken from it.
+	copied atomic.Bool
 }
 
 func (s *layerFiles) close() error { return errors.Join(s.data.Close(), s.table.file.Close()) }

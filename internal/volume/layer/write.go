@@ -2,7 +2,6 @@ package layer
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -231,9 +230,10 @@ type request struct {
 	thin   bool   // pages of zeros become holes
 	keep   bool   // nothing will: the blocks are only brought up
 
-	rest []span // what of the range is still to be written, when it is done
-	done bool
-	err  error
+	below []fetched // what it has to bring up
+	rest  []span    // what of the range is still to be written, when it is done
+	done  bool
+	err   error
 }
 
 func (r *request) span() span { return span{r.off, r.off + r.n} }
@@ -256,6 +256,10 @@ func (f *Files) prepare(r *request) error {
 	if f.noted(r.off, r.n, r.stamp) {
 		r.rest = []span{r.span()}
 		return nil
+	}
+	defer r.release()
+	if err := f.fetch(r); err != nil {
+		return err
 	}
 	f.commit.queue.Lock()
 	f.commit.waiting = append(f.commit.waiting, r)
@@ -384,12 +388,16 @@ func (b *batch) bringUp(r *request) error {
 		case r.covers(s):
 			own = appendSpan(own, s)
 		default:
-			b.wants = appendSpan(b.wants, s)
+			if i := slices.IndexFunc(r.below, func(f fetched) bool { return f.span == s }); i >= 0 {
+				r.below[i].wanted = true
+			} else {
+				b.wants = appendSpan(b.wants, s)
+			}
 			r.rest = appendSpan(r.rest, part)
 		}
 		b.hold(block)
 	}
-	if err := b.copyUp(); err != nil {
+	if err := b.copyUp(r); err != nil {
 		return err
 	}
 	for _, s := range own {
@@ -411,68 +419,4 @@ func (b *batch) hold(block int64) {
 	m.set |= b.g.mask(block)
 	b.marks[region] = m
 	b.held[block] = true
-}
-
-// copyUp copies what is wanted from where it is now: compacting may move it until the
-// lock is held, and then gives its old place back. Nobody writes it.
-func (b *batch) copyUp() error {
-	wants := b.wants
-	b.wants = nil
-	if b.f.hooks.ForgetCopyUp {
-		return nil
-	}
-	b.f.maps.RLock()
-	defer b.f.maps.RUnlock()
-	for _, w := range wants {
-		err := b.c.runs(b.g, w.from, w.len(), b.c.slot, func(s span, slot uint8) (bool, error) {
-			return true, b.c.copy(b.into.data, slot, s)
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// copy makes a range of a file what it is in a slot.
-func (c *chain) copy(to File, slot uint8, s span) error {
-	l := c.bySlot[slot]
-	if l != nil && to.Share(l.data, s.from, s.len()) {
-		return nil
-	}
-	at := s.from
-	var failed error
-	err := c.slotExtents(slot, s, func(n int64, hole bool) bool {
-		if hole {
-			failed = to.Punch(at, n) // an attempt that failed may have left something
-		} else {
-			failed = c.copyData(to, slot, span{at, at + n})
-		}
-		at += n
-		return failed == nil
-	})
-	if err = errors.Join(err, failed); err != nil {
-		return fmt.Errorf("copy %d bytes at %d from the layer below: %w", s.len(), s.from, err)
-	}
-	return nil
-}
-
-// copyStep is how much is copied at once, in bytes.
-const copyStep = 256 << 10
-
-var copyBuffers = sync.Pool{New: func() any { return new([copyStep]byte) }}
-
-func (c *chain) copyData(to File, slot uint8, s span) error {
-	buf := copyBuffers.Get().(*[copyStep]byte)
-	defer copyBuffers.Put(buf)
-	for at := s.from; at < s.to; at += int64(len(buf)) {
-		p := buf[:min(int64(len(buf)), s.to-at)]
-		if err := c.readSlot(slot, p, at); err != nil {
-			return err
-		}
-		if _, err := to.WriteAt(p, at); err != nil {
-			return err
-		}
-	}
-	return nil
 }

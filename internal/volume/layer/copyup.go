@@ -1,0 +1,121 @@
+package layer
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+)
+
+// This file copies blocks between layers.
+
+// fetched is what a block is below the newest group.
+type fetched struct {
+	span
+	buffer *[copyStep]byte
+	// wanted: nobody else has brought the block up meanwhile.
+	wanted bool
+}
+
+// fetch reads the blocks at a request's ends that it has to bring up, before it waits for the turn: so all who wait
+// have the disk read at once. What it has read stays true, as nobody writes below the newest group. It does not ask
+// where the holes are: SEEK_HOLE walks a file up to the next one, and a full volume has none.
+func (f *Files) fetch(r *request) error {
+	c, g := f.chain.Load(), f.geometry()
+	if c.where == nil || g.block > copyStep {
+		return nil
+	}
+	for _, block := range slices.Compact([]int64{r.off / g.block, (r.off + r.n - 1) / g.block}) {
+		s, slot := g.span(block), c.slot(block)
+		if l := c.bySlot[slot]; c.writable[slot] || r.covers(s) || l != nil && !l.copied.Load() {
+			continue
+		}
+		buffer := copyBuffers.Get().(*[copyStep]byte)
+		r.below = append(r.below, fetched{span: s, buffer: buffer})
+		if err := f.ReadAt(buffer[:s.len()], s.from); err != nil { // which finds it if it has been moved since
+			return fmt.Errorf("read %d bytes at %d from the layer below: %w", s.len(), s.from, err)
+		}
+	}
+	return nil
+}
+
+func (r *request) release() {
+	for _, f := range r.below {
+		copyBuffers.Put(f.buffer)
+	}
+	r.below = nil
+}
+
+// copyUp copies what is wanted from where it is now: compacting may move it until the
+// lock is held, and then gives its old place back. Nobody writes it.
+func (b *batch) copyUp(r *request) error {
+	wants := b.wants
+	b.wants = nil
+	if b.f.hooks.ForgetCopyUp {
+		return nil
+	}
+	for _, f := range r.below {
+		if f.wanted {
+			if err := putThin(b.into.data, f.from, f.buffer[:f.len()]); err != nil {
+				return fmt.Errorf("copy %d bytes at %d from the layer below: %w", f.len(), f.from, err)
+			}
+		}
+	}
+	b.f.maps.RLock()
+	defer b.f.maps.RUnlock()
+	for _, w := range wants {
+		err := b.c.runs(b.g, w.from, w.len(), b.c.slot, func(s span, slot uint8) (bool, error) {
+			return true, b.c.copy(b.into.data, slot, s)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copy makes a range of a file what it is in a slot.
+func (c *chain) copy(to File, slot uint8, s span) error {
+	l := c.bySlot[slot]
+	if l != nil {
+		shared := to.Share(l.data, s.from, s.len())
+		if l.copied.Store(!shared); shared {
+			return nil
+		}
+	}
+	at := s.from
+	var failed error
+	err := c.slotExtents(slot, s, func(n int64, hole bool) bool {
+		if hole {
+			failed = to.Punch(at, n) // an attempt that failed may have left something
+		} else {
+			failed = c.copyData(to, slot, span{at, at + n})
+		}
+		at += n
+		return failed == nil
+	})
+	if err = errors.Join(err, failed); err != nil {
+		return fmt.Errorf("copy %d bytes at %d from the layer below: %w", s.len(), s.from, err)
+	}
+	return nil
+}
+
+// copyStep is how much is copied at once, in bytes.
+const copyStep = 256 << 10
+
+var copyBuffers = sync.Pool{New: func() any { return new([copyStep]byte) }}
+
+func (c *chain) copyData(to File, slot uint8, s span) error {
+	buf := copyBuffers.Get().(*[copyStep]byte)
+	defer copyBuffers.Put(buf)
+	for at := s.from; at < s.to; at += int64(len(buf)) {
+		p := buf[:min(int64(len(buf)), s.to-at)]
+		if err := c.readSlot(slot, p, at); err != nil {
+			return err
+		}
+		if _, err := to.WriteAt(p, at); err != nil {
+			return err
+		}
+	}
+	return nil
+}
