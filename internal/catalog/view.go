@@ -60,6 +60,8 @@ type View struct {
 	advanced, changed chan struct{}
 	// among are closed when a record of their kinds is.
 	among []kindsWaiter
+	// ofVolume are by the volume's id: see VolumeChanged.
+	ofVolume map[string]chan struct{}
 	// ended is closed when Run has.
 	ended chan struct{}
 	feeds map[*Feed]struct{}
@@ -82,7 +84,7 @@ func NewView(s *Store, log *slog.Logger) *View {
 	turns := max(1, runtime.GOMAXPROCS(0)/2)
 	return &View{
 		store: s, log: log, silence: silence, ask: make(chan struct{}, 1), heard: time.Now(),
-		ended: make(chan struct{}), volumes: map[string]int{},
+		ended: make(chan struct{}), volumes: map[string]int{}, ofVolume: map[string]chan struct{}{},
 		advanced: make(chan struct{}), changed: make(chan struct{}), feeds: map[*Feed]struct{}{},
 		audience: newAudience(), turns: make(chan struct{}, turns), firstTurns: make(chan struct{}, turns),
 	}
@@ -112,6 +114,33 @@ func (v *View) ChangedAmong(kinds ...string) <-chan struct{} {
 		i, v.among = len(v.among), append(v.among, kindsWaiter{kinds, make(chan struct{})})
 	}
 	return v.among[i].changed
+}
+
+// VolumeChanged is Changed for a holder, which works from one volume's record and from leases. A server may hold
+// hundreds, and each of those changes with every roll.
+func (v *View) VolumeChanged(id string) <-chan struct{} {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.ofVolume[id] == nil {
+		v.ofVolume[id] = make(chan struct{})
+	}
+	return v.ofVolume[id]
+}
+
+// wakeHolders needs mu.
+func (v *View) wakeHolders(changes Changes) {
+	if changes.Any(KindLease) {
+		for _, changed := range v.ofVolume {
+			close(changed)
+		}
+		clear(v.ofVolume)
+	}
+	for r := range changes.Refs {
+		if changed := v.ofVolume[r.ID]; changed != nil && r.Kind == KindVolume {
+			close(changed)
+			delete(v.ofVolume, r.ID)
+		}
+	}
 }
 
 type kindsWaiter struct {
@@ -427,6 +456,7 @@ func (v *View) publish(st *State, changes Changes) error {
 		}
 		close(v.changed)
 		v.changed = make(chan struct{})
+		v.wakeHolders(changes)
 		for i, w := range v.among {
 			if changes.Any(w.kinds...) {
 				close(w.changed)

@@ -119,11 +119,6 @@ type volumeView struct{ *catalog.View }
 // Volume implements mirror.View.
 func (v volumeView) Volume(id string) *argonv1.Volume { return v.State().Volumes.Get(id) }
 
-// Changed implements mirror.View.
-func (v volumeView) Changed() <-chan struct{} {
-	return v.ChangedAmong(catalog.KindVolume, catalog.KindLease)
-}
-
 // ServerAlive implements mirror.View.
 func (v volumeView) ServerAlive(id string) bool { return placement.Alive(v.State(), id) }
 

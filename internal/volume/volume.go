@@ -6,7 +6,10 @@
 // What must not: any store (mirror/, local/), any protocol (nbd/, wire/).
 package volume
 
-import "errors"
+import (
+	"errors"
+	"runtime"
+)
 
 // SectorSize is the unit of linearizability, in bytes. Requests are aligned
 // to it.
@@ -19,6 +22,13 @@ const MaxRequest = 32 << 20
 // MaxSize is the largest volume, in bytes: what the on-disk format and NBD clients
 // handle well.
 const MaxSize = 64 << 40
+
+// Depth is how many requests of a volume a replica gives its disk at once: enough to keep the disk's queue filled
+// by all cores.
+func Depth() int { return min(max(32, 16*runtime.GOMAXPROCS(0)), MaxInFlight) }
+
+// MaxInFlight is how many requests of its users a volume carries at once.
+const MaxInFlight = 256
 
 // Op says what a request asks for.
 type Op uint8
@@ -74,6 +84,9 @@ type Request struct {
 	// FUA: this request's own effect survives a power cut once Done is
 	// called. For OpWrite, OpZero and OpTrim.
 	FUA bool
+	// Lends: the caller lends its goroutine, which saves waking another one. Submit may use the disk with it, and
+	// then does not return while that hangs, even after Done.
+	Lends bool
 	// Done is called exactly once, from any goroutine; it must not block and
 	// must not call back into the device's Submit on the same stack.
 	Done func(error)

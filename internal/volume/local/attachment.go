@@ -96,7 +96,7 @@ func (a *attachment) begin(before *attachment, replicaID uint32, guestRuns bool)
 	close(a.opened)
 	a.settled()
 	for {
-		changed := a.store.opts.View.Changed()
+		changed := a.store.opts.View.VolumeChanged(a.id)
 		var again <-chan time.Time
 		if err := a.follow(a.store.opts.View.Volume(a.id)); err != nil {
 			again = time.After(retryPauses.Longest)

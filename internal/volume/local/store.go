@@ -39,8 +39,8 @@ type Catalog interface {
 type View interface {
 	// Volume is nil when it is not known.
 	Volume(id string) *argonv1.Volume
-	// Changed is closed at the next change.
-	Changed() <-chan struct{}
+	// VolumeChanged is closed when the volume changes next, at the latest.
+	VolumeChanged(id string) <-chan struct{}
 }
 
 // Options are what a Store needs.

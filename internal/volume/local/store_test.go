@@ -199,7 +199,7 @@ func TestGrowthCutsNothing(t *testing.T) {
 	w := newWorld(t)
 	w.change(func(v *argonv1.Volume) { v.SizeBytes, v.WantedBytes = mib/4, mib/2 })
 	w.attach(false)
-	for changed := w.Records.Changed(); w.Records.Volume("V").GetSizeBytes() != mib/2; changed = w.Records.Changed() {
+	for changed := w.Records.VolumeChanged("V"); w.Records.Volume("V").GetSizeBytes() != mib/2; changed = w.Records.VolumeChanged("V") {
 		select {
 		case <-changed:
 		case <-time.After(time.Second):

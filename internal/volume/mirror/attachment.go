@@ -32,8 +32,8 @@ type View interface {
 	Volume(id string) *argonv1.Volume
 	// ServerAlive reports whether the server has a lease.
 	ServerAlive(id string) bool
-	// Changed is closed at the next change.
-	Changed() <-chan struct{}
+	// VolumeChanged is closed when the volume or a lease changes next, at the latest.
+	VolumeChanged(id string) <-chan struct{}
 }
 
 // Message is one request to a replica, in a session. Nobody else touches its data until
@@ -49,9 +49,8 @@ type Message struct {
 
 // Link is a session with a sealed replica.
 type Link interface {
-	// Send starts a message. now: the caller may be held up for as long as a
-	// system call takes that does not wait, to save waking another goroutine;
-	// Done may then be called before Send returns.
+	// Send starts a message. now: the caller does the work, to save waking another goroutine. The disk of a
+	// replica here may then hold it up, and Done may be called before Send returns.
 	Send(m *Message, now bool)
 	// Close ends the session. clean: nothing is unflushed. free: every message's
 	// Done was called, and nothing touches a buffer. Otherwise the disk hangs, and
@@ -98,11 +97,8 @@ type Group interface {
 	Meet(ctx context.Context, name string, size int) error
 }
 
-// Limits of what an attachment carries at once.
-const (
-	maxInFlight = 256
-	tick        = 100 * time.Millisecond
-)
+// tick is how often the core is told the time while something is under way.
+const tick = 100 * time.Millisecond
 
 // proposePauses are those between attempts to change the record.
 var proposePauses = backoff.Pauses{First: tick, Longest: 2 * time.Second}
@@ -134,7 +130,7 @@ type Attachment struct {
 	seen     int64 // newest revision of the record that the core was told
 	ready    chan struct{}
 	isReady  bool
-	// ticks come seldom while it dozes.
+	// ticks come only for a roll while it dozes.
 	ticks *time.Ticker
 	dozes bool
 
@@ -169,7 +165,7 @@ func Attach(ctx context.Context, opts Options) (*Attachment, error) {
 		volume:    v,
 		start:     time.Now(),
 		log:       opts.Log.With("volume", v.GetMeta().GetName(), "epoch", v.GetEpoch()),
-		slots:     make(chan struct{}, maxInFlight),
+		slots:     make(chan struct{}, volume.MaxInFlight),
 		core:      NewCore(opts.Config, v),
 		runners:   map[uint32]*runner{},
 		seen:      v.GetMeta().GetRevision(),
@@ -196,11 +192,11 @@ func (a *Attachment) Size() int64 { return a.size.Load() }
 // Epoch is the attachment's number.
 func (a *Attachment) Epoch() uint64 { return a.opts.Config.Epoch }
 
-// Submit starts a request; see volume.Device. It blocks while maxInFlight
+// Submit starts a request; see volume.Device. It blocks while volume.MaxInFlight
 // requests are under way.
 func (a *Attachment) Submit(r *volume.Request) {
 	a.slots <- struct{}{}
-	a.do(len(a.slots) <= few, func(now time.Duration) []Effect { return a.core.Submit(now, r) })
+	a.do(r, func(now time.Duration) []Effect { return a.core.Submit(now, r) })
 }
 
 // Ready is closed when the attachment serves for the first time.
@@ -254,10 +250,13 @@ func (a *Attachment) Counters() Counters {
 }
 
 // run lets the core make a step and carries its effects out.
-func (a *Attachment) run(step func(time.Duration) []Effect) { a.do(false, step) }
+func (a *Attachment) run(step func(time.Duration) []Effect) { a.do(nil, step) }
 
-// do is run; atOnce: messages may be sent and even answered by this goroutine.
-func (a *Attachment) do(atOnce bool, step func(time.Duration) []Effect) {
+// do is run for a step that submits a request, whose messages may be sent and even answered by this goroutine.
+func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
+	quiet := r != nil && len(a.slots) <= few
+	// Among many, a write or a large read is better done by another core.
+	lent := r != nil && r.Lends && (quiet || r.Op == volume.OpRead && r.Len <= smallRead)
 	a.mu.Lock()
 	wasEnded := a.core.Ended()
 	var usual struct { // so much needs no memory from the heap
@@ -282,18 +281,7 @@ func (a *Attachment) do(atOnce bool, step func(time.Duration) []Effect) {
 	}
 	ends := a.core.Ended() && !wasEnded
 	a.mu.Unlock()
-	// A session that ended meanwhile takes no message any more. What goes to
-	// other servers goes first: it is on its way while this disk is busy.
-	for _, s := range sends {
-		if !s.local() {
-			s.link.Send(s.m, atOnce)
-		}
-	}
-	for _, s := range sends {
-		if s.local() {
-			s.link.Send(s.m, atOnce)
-		}
-	}
+	sendAll(sends, quiet, lent && len(rest) == 0 && !ends)
 	if ends {
 		// Ending waits for connections, whose goroutines may be ours.
 		a.last <- slices.Clone(rest)
@@ -301,6 +289,25 @@ func (a *Attachment) do(atOnce bool, step func(time.Duration) []Effect) {
 	}
 	for _, e := range rest {
 		a.carryOut(e)
+	}
+}
+
+// smallRead is what is copied in less time than it takes to hand it over, in bytes.
+const smallRead = 16 << 10
+
+// sendAll sends to other servers first: that is on its way while this disk is busy. Only the very last message
+// gets a goroutine that was lent, as nothing may be left to do when a disk keeps it.
+func sendAll(sends []sending, quiet, lent bool) {
+	near := sends[:0]
+	for _, s := range sends {
+		if s.local() {
+			near = append(near, s)
+		} else {
+			s.link.Send(s.m, quiet)
+		}
+	}
+	for i, s := range near {
+		s.link.Send(s.m, lent && i == len(near)-1)
 	}
 }
 
@@ -422,7 +429,7 @@ func (a *Attachment) watchLoop() {
 	defer a.wg.Done()
 	defer a.ticks.Stop()
 	for {
-		changed := a.opts.View.Changed()
+		changed := a.opts.View.VolumeChanged(a.opts.VolumeID)
 		a.observe()
 		for waiting := true; waiting; {
 			select {
@@ -440,9 +447,11 @@ func (a *Attachment) watchLoop() {
 // tick is a step. The lock is held.
 func (a *Attachment) tick(now time.Duration) []Effect {
 	effects := a.core.Tick(now)
-	if !a.dozes && a.core.Idle() {
+	if a.core.Idle() {
 		a.dozes = true
-		a.ticks.Reset(max(tick, a.opts.Config.RollEvery/2))
+		if a.ticks.Stop(); a.core.OwesRoll() {
+			a.ticks.Reset(max(tick, a.opts.Config.RollEvery/2))
+		}
 	}
 	return effects
 }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
@@ -17,6 +18,8 @@ type Session interface {
 	// TryReadAt reads the volume, but only if that does not wait for the disk;
 	// otherwise done is false.
 	TryReadAt(p []byte, off int64) (done bool, err error)
+	// TryWriteAt writes it, but only if that most likely does not.
+	TryWriteAt(p []byte, off int64, generation uint64) (done bool, err error)
 	// Extents calls found for each stretch of the range, hole or data, until
 	// that returns false. Holes read as zeros.
 	Extents(off, n int64, found func(n int64, hole bool) bool) error
@@ -27,11 +30,8 @@ type Session interface {
 }
 
 const (
-	// localWorkers is how many operations on the local replica are under way
-	// at once: enough to keep a disk's queue filled.
-	localWorkers = 32
 	// localQueue has room for everything that a holder has in flight.
-	localQueue = 4 * maxInFlight
+	localQueue = 4 * volume.MaxInFlight
 	// closeTime is how long a session that ends waits for what is under way.
 	closeTime = 2 * time.Second
 )
@@ -48,14 +48,14 @@ type localLink struct {
 
 	mu     sync.Mutex
 	closed bool
+	// workers are started as the messages that are queued or under way, load, come to need them, up to depth.
+	workers, depth int
+	load           atomic.Int32
 }
 
 // NewLocalLink makes a Link of a session on this server, which it owns.
 func NewLocalLink(s Session) Link {
-	l := &localLink{session: s, queue: make(chan *Message, localQueue), done: make(chan struct{}), over: make(chan struct{})}
-	for range localWorkers {
-		l.wg.Go(l.work)
-	}
+	l := &localLink{session: s, depth: volume.Depth(), queue: make(chan *Message, localQueue), done: make(chan struct{}), over: make(chan struct{})}
 	l.wg.Go(func() {
 		select {
 		case <-s.Hangs():
@@ -76,6 +76,10 @@ func (l *localLink) Send(m *Message, now bool) {
 		return
 	}
 	if !now {
+		if l.workers < min(int(l.load.Add(1)), l.depth) {
+			l.workers++
+			l.wg.Go(l.work)
+		}
 		l.queue <- m
 		l.mu.Unlock()
 		return
@@ -83,14 +87,23 @@ func (l *localLink) Send(m *Message, now bool) {
 	l.wg.Add(1)
 	defer l.wg.Done()
 	l.mu.Unlock()
-	// Only what never waits for the disk, or one that hangs would hold up the caller.
-	if m.Verb == wire.Read && m.Snapshot == 0 {
-		if done, err := l.session.TryReadAt(m.Data, m.Off); done {
-			l.finish(m, wire.Info{}, err)
-			return
-		}
+	if done, err := l.try(m); done {
+		l.finish(m, wire.Info{}, err)
+		return
 	}
 	l.Send(m, false)
+}
+
+// try carries out what most likely does not wait for the disk. Of a read that would, the kernel has begun to fetch
+// the pages then.
+func (l *localLink) try(m *Message) (done bool, err error) {
+	switch {
+	case m.Verb == wire.Read && m.Snapshot == 0:
+		return l.session.TryReadAt(m.Data, m.Off)
+	case m.Verb == wire.Write && !m.FUA:
+		return l.session.TryWriteAt(m.Data, m.Off, m.Generation)
+	}
+	return false, nil
 }
 
 func (l *localLink) finish(m *Message, info wire.Info, err error) {
@@ -138,6 +151,7 @@ func (l *localLink) work() {
 			continue
 		}
 		info, err := l.session.Do(&m.Message)
+		l.load.Add(-1)
 		l.finish(m, info, err)
 	}
 }

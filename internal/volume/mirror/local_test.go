@@ -30,7 +30,7 @@ func TestLocalDiskHangs(t *testing.T) {
 	c := stuckSession{begun: make(chan struct{}), hangs: make(chan struct{}), goesOn: make(chan struct{})}
 	l := mirror.NewLocalLink(c)
 	written := make(chan error, 1)
-	l.Send(&mirror.Message{Message: wire.Message{Verb: wire.Write, Data: make([]byte, 4096), Len: 4096}, Done: func(_ wire.Info, err error) { written <- err }}, true)
+	l.Send(&mirror.Message{Message: wire.Message{Verb: wire.Write, Data: make([]byte, 4096), Len: 4096}, Done: func(_ wire.Info, err error) { written <- err }}, false)
 	<-c.begun
 	close(c.hangs)
 	<-l.Done()

@@ -1,349 +1,136 @@
 package mirror
 
 import (
-	"bufio"
+	"cmp"
 	"context"
-	"errors"
-	"fmt"
-	"io"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/cork"
+	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-const (
-	// pingEvery holds while a link is used, restingPing while it is not: well within the replica's patience.
-	pingEvery, restingPing = time.Second, 10 * time.Second
-	// silence is how long a replica's server may say nothing, though asked,
-	// before its connection counts as broken; half a second less at times. TCP alone would wait for
-	// minutes when packets just vanish.
-	silence = 3 * time.Second
-)
+// Remote is another server, as the holders on this one reach it. Safe for concurrent use.
+type Remote struct {
+	// Connect makes an authenticated connection to it.
+	Connect func(context.Context) (net.Conn, error)
+	// Lanes is how many connections a session may have beside its first.
+	Lanes int
 
-// remoteLink is a Link to a replica on another server.
-type remoteLink struct {
-	nc net.Conn
-	in *bufio.Reader
-	// readBy is the read deadline.
-	readBy time.Time
-	wg     sync.WaitGroup
-	done   chan struct{} // closed when the connection is of no use any more
-	queue  chan *Message
-	// written is closed when the writer has ended: no message's data is in
-	// use by it any more, and all that were queued are pending.
-	written chan struct{}
-
-	writing sync.Mutex // guards out and what is below
-	out     *bufio.Writer
-	below   *cork.Conn
-
-	mu      sync.Mutex
-	err     error // why it ended
-	nextID  uint64
-	pending map[uint64]*Message
-	// used: a message was sent since the last ping. rests: no answer is due, and there is no read deadline.
-	used, rests bool
-	pings       *time.Ticker
+	round round
 }
 
-// NewRemoteLink seals a replica over an authenticated connection, which it
-// owns from now on. ctx bounds the sealing.
-func NewRemoteLink(ctx context.Context, nc net.Conn, g wire.Greeting) (Link, wire.Info, error) {
-	stop := context.AfterFunc(ctx, func() { _ = nc.SetDeadline(time.Unix(1, 0)) })
-	l := &remoteLink{
-		nc: nc, below: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10), out: bufio.NewWriterSize(nc, 64<<10), done: make(chan struct{}), written: make(chan struct{}),
-		queue: make(chan *Message, localQueue), pending: map[uint64]*Message{},
-	}
-	info, err := l.hello(g)
-	if !stop() && err == nil {
-		err = ctx.Err()
-	}
+// Lanes is Remote.Lanes for so many cores. One core encrypts a connection, at some 10 Gbit/s.
+func Lanes(cores int) int { return min(max(1, cores/2), 8) }
+
+const (
+	// bulk is from which size on a message keeps off the first lane, where flushes and small writes would wait
+	// behind it. crowded is with how much in flight on each lane another one is opened. In bytes.
+	bulk, crowded = 64 << 10, 2 << 20
+	// joinPause is the time after a lane could not be opened.
+	joinPause = 10 * time.Second
+)
+
+// remoteLink is a Link to a replica on another server. Its messages may take any lane: a replica carries them out in
+// any order anyway, and the core never has two in flight whose order matters (I6). When one lane breaks, the link does.
+type remoteLink struct {
+	remote   *Remote
+	greeting wire.Greeting
+	ctx      context.Context // ends with any lane
+	end      context.CancelFunc
+	wg       sync.WaitGroup
+	first    *lane
+
+	mu      sync.Mutex
+	more    []*lane
+	joining bool
+}
+
+// Link seals a replica there. ctx bounds the sealing.
+func (r *Remote) Link(ctx context.Context, g wire.Greeting) (Link, wire.Info, error) {
+	l := &remoteLink{remote: r, greeting: g}
+	first, info, err := l.open(ctx, 0)
 	if err != nil {
-		return nil, wire.Info{}, errors.Join(err, nc.Close())
+		return nil, wire.Info{}, err
 	}
-	l.used, l.pings = true, time.NewTicker(pingEvery)
-	l.wg.Go(l.write)
-	l.wg.Go(l.read)
+	l.first = first
+	l.ctx, l.end = context.WithCancel(context.Background())
+	l.wg.Go(func() { l.keep(first) })
 	return l, info, nil
 }
 
-func (l *remoteLink) hello(g wire.Greeting) (wire.Info, error) {
-	payload := g.Marshal()
-	b := make([]byte, wire.HeaderSize, wire.HeaderSize+len(payload))
-	wire.Header{Verb: wire.Hello, Payload: uint32(len(payload))}.Put(b)
-	if _, err := l.nc.Write(append(b, payload...)); err != nil {
-		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, err)
-	}
-	h, err := wire.ReadHeader(l.in, b)
+func (l *remoteLink) open(ctx context.Context, session uint64) (*lane, wire.Info, error) {
+	nc, err := l.remote.Connect(ctx)
 	if err != nil {
-		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, err)
+		return nil, wire.Info{}, err
 	}
-	answer := make([]byte, h.Payload)
-	if _, err := io.ReadFull(l.in, answer); err != nil {
-		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, err)
-	}
-	if h.Verb != wire.Hello {
-		return wire.Info{}, fmt.Errorf("seal replica %d: answer of verb %d: %w", g.ReplicaID, h.Verb, wire.ErrFrame)
-	}
-	if h.Status != wire.OK {
-		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, h.Err(answer))
-	}
-	return wire.ParseInfo(answer)
+	return newLane(ctx, nc, l.greeting, session)
 }
 
-func (l *remoteLink) Done() <-chan struct{} { return l.done }
+// keep owns a lane until that or the link ends, and then ends both.
+func (l *remoteLink) keep(one *lane) {
+	leave := l.remote.round.enter(one)
+	select {
+	case <-one.done:
+	case <-l.ctx.Done():
+	}
+	l.end()
+	leave()
+	one.close(false)
+}
 
-// few is how many messages may be unanswered for the next to be sent by whoever
-// has it: that saves waking the writer. With more it is better to let the writer
-// send several at once.
-const few = 3
-
-// Send hands a message to the writer, or writes it itself. The queue has room
-// for everything that a holder has in flight.
 func (l *remoteLink) Send(m *Message, now bool) {
-	if now && l.sendNow(m) {
+	if len(m.Data) < bulk {
+		l.first.Send(m, now)
 		return
+	}
+	l.bulkLane().Send(m, now)
+}
+
+// bulkLane is the one with the least to do. Most volumes never need more than their first.
+func (l *remoteLink) bulkLane() *lane {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	best := l.first
+	if len(l.more) > 0 {
+		best = slices.MinFunc(l.more, func(a, b *lane) int { return cmp.Compare(a.load.Load(), b.load.Load()) })
+	}
+	if best.load.Load() >= crowded && len(l.more) < l.remote.Lanes && l.first.session != 0 && !l.joining && l.ctx.Err() == nil {
+		l.joining = true
+		l.wg.Go(l.join)
+	}
+	return best
+}
+
+// join adds a lane. The link works without it.
+func (l *remoteLink) join() {
+	ctx, cancel := context.WithTimeout(l.ctx, dialTimeout)
+	defer cancel()
+	one, _, err := l.open(ctx, l.first.session)
+	if err == nil && one.session != l.first.session { // an older version has taken the replica over
+		one.close(false)
+		err = wire.ErrSessionOver
+	}
+	if err != nil {
+		_ = backoff.Sleep(l.ctx, joinPause)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.err != nil {
-		go m.Done(wire.Info{}, wire.ErrSessionOver) // Close may have stopped waiting
-		return
+	if l.joining = false; err == nil {
+		l.more = append(l.more, one)
+		l.wg.Go(func() { l.keep(one) })
 	}
-	l.queue <- m
 }
 
-// sendNow writes a message, unless somebody else writes or there is much to
-// write. The connection may end meanwhile; then the reader answers it.
-func (l *remoteLink) sendNow(m *Message) bool {
-	if !l.writing.TryLock() {
-		return false
-	}
-	defer l.writing.Unlock()
-	l.mu.Lock()
-	ok := l.err == nil && len(l.queue) == 0 && len(l.pending) < few
-	var h wire.Header
-	if ok {
-		h = l.expect(m)
-	}
-	l.mu.Unlock()
-	if !ok {
-		return false
-	}
-	l.below.Cork()
-	l.put(h, m)
-	l.flush()
-	return true
-}
+func (l *remoteLink) Done() <-chan struct{} { return l.ctx.Done() }
 
-// Close ends the session. The writer sends what is queued before a clean
-// close; nothing is in flight then.
 func (l *remoteLink) Close(clean bool) (free bool) {
-	if clean {
-		finished := make(chan struct{})
-		l.Send(&Message{Message: wire.Message{Verb: wire.Close}, Done: func(wire.Info, error) { close(finished) }}, false)
-		select {
-		case <-finished:
-		case <-l.done:
-		}
-	}
-	l.fail(net.ErrClosed)
+	l.first.close(clean)
+	l.mu.Lock()
+	l.end() // no lane begins to join after this
+	l.mu.Unlock()
 	l.wg.Wait()
 	return true
-}
-
-// fail ends the connection, once. The reader answers what is pending when it
-// ends: until then buffers may be in use.
-func (l *remoteLink) fail(err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.err != nil {
-		return
-	}
-	l.err = err
-	close(l.done)
-	close(l.queue)
-	_ = l.nc.Close()
-}
-
-// write sends messages, and pings, until the queue is closed and
-// empty.
-func (l *remoteLink) write() {
-	defer close(l.written)
-	defer l.pings.Stop()
-	for {
-		select {
-		case m, ok := <-l.queue:
-			if !ok {
-				return
-			}
-			l.sendAll(m)
-		case <-l.pings.C:
-			if l.rest() {
-				continue
-			}
-			l.sendAll(&Message{Message: wire.Message{Verb: wire.Ping}, Done: func(wire.Info, error) {}})
-		}
-	}
-}
-
-// rest reports whether the link begins to rest, in place of the next ping.
-func (l *remoteLink) rest() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.used || l.rests || len(l.pending) > 0 {
-		l.used = false
-		return false
-	}
-	l.rests = true
-	l.pings.Reset(restingPing - pingEvery)
-	_ = l.nc.SetReadDeadline(time.Time{}) // the reader finds a connection that is closed
-	return true
-}
-
-// await moves the read deadline, unless the link rests.
-func (l *remoteLink) await() error {
-	// Setting a deadline costs more than looking at the clock.
-	now := time.Now()
-	if l.readBy.Sub(now) >= silence-pingEvery/2 {
-		return nil
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.rests {
-		return nil
-	}
-	l.readBy = now.Add(silence)
-	return l.nc.SetReadDeadline(l.readBy)
-}
-
-// sendAll sends a message and what else is queued, in one system call.
-func (l *remoteLink) sendAll(m *Message) {
-	l.writing.Lock()
-	defer l.writing.Unlock()
-	l.below.Cork()
-	l.send(m)
-	for len(l.queue) > 0 {
-		if next, ok := <-l.queue; ok {
-			l.send(next)
-		}
-	}
-	l.flush()
-}
-
-// send writes one message. After an error the rest of the queue only passes
-// through, to be answered.
-func (l *remoteLink) send(m *Message) {
-	l.mu.Lock()
-	h := l.expect(m)
-	failed := l.err != nil
-	l.mu.Unlock()
-	if !failed {
-		l.put(h, m)
-	}
-}
-
-// expect notes that a message will be answered. The lock is held.
-func (l *remoteLink) expect(m *Message) wire.Header {
-	if l.used = l.used || m.Verb != wire.Ping; l.rests {
-		l.rests = false
-		l.pings.Reset(pingEvery)
-		_ = l.nc.SetReadDeadline(time.Now().Add(silence))
-	}
-	l.nextID++
-	l.pending[l.nextID] = m
-	return wire.HeaderOf(&m.Message, l.nextID)
-}
-
-// put writes a frame to the buffer, or, if that is full, to the connection.
-func (l *remoteLink) put(h wire.Header, m *Message) {
-	var head [wire.HeaderSize]byte
-	h.Put(head[:])
-	_, err := l.out.Write(head[:])
-	if err == nil && m.Verb.Carries() {
-		_, err = l.out.Write(m.Data)
-	}
-	if err != nil {
-		l.fail(err)
-	}
-}
-
-func (l *remoteLink) flush() {
-	if err := errors.Join(l.out.Flush(), l.below.Uncork()); err != nil {
-		l.fail(err)
-	}
-}
-
-// read takes answers until the connection ends, and then answers what is left.
-func (l *remoteLink) read() {
-	var buf [wire.HeaderSize]byte
-	for {
-		if err := l.readOne(buf[:]); err != nil {
-			l.fail(err)
-			break
-		}
-	}
-	<-l.written
-	l.writing.Lock() // whoever still writes is through, and nobody begins
-	l.mu.Lock()
-	left := l.pending
-	l.pending = map[uint64]*Message{}
-	l.mu.Unlock()
-	l.writing.Unlock()
-	for _, m := range left {
-		m.Done(wire.Info{}, wire.ErrSessionOver)
-	}
-}
-
-func (l *remoteLink) readOne(buf []byte) error {
-	if err := l.await(); err != nil {
-		return err
-	}
-	h, err := wire.ReadHeader(l.in, buf)
-	if err != nil {
-		return err
-	}
-	l.mu.Lock()
-	m := l.pending[h.ID]
-	delete(l.pending, h.ID)
-	l.mu.Unlock()
-	if m == nil {
-		return fmt.Errorf("an answer to nothing: %w", wire.ErrFrame)
-	}
-	info, status, err := l.payload(h, m)
-	if err != nil {
-		m.Done(wire.Info{}, wire.ErrSessionOver)
-		return err
-	}
-	m.Done(info, status)
-	if errors.Is(status, wire.ErrSessionOver) {
-		return status
-	}
-	return nil
-}
-
-// payload reads what comes with an answer; status is what the answer says, err
-// that the connection is of no use.
-func (l *remoteLink) payload(h wire.Header, m *Message) (info wire.Info, status, err error) {
-	if h.Status == wire.OK && m.Verb.Reads() {
-		if int(h.Payload) != len(m.Data) {
-			return info, nil, fmt.Errorf("%d bytes where %d were asked for: %w", h.Payload, len(m.Data), wire.ErrFrame)
-		}
-		_, err = io.ReadFull(l.in, m.Data)
-		return info, nil, err
-	}
-	b := make([]byte, h.Payload)
-	if _, err = io.ReadFull(l.in, b); err != nil {
-		return info, nil, err
-	}
-	if h.Status != wire.OK {
-		return info, h.Err(b), nil
-	}
-	if m.Verb == wire.BeginSync {
-		info, err = wire.ParseInfo(b)
-	}
-	return info, nil, err
 }

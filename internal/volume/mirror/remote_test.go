@@ -10,7 +10,6 @@ import (
 	"net"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -106,7 +105,8 @@ func (s *replicaServer) link(g wire.Greeting) (mirror.Link, wire.Info, error) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), testWait)
 	defer cancel()
-	return mirror.NewRemoteLink(ctx, s.dial(), g)
+	remote := &mirror.Remote{Lanes: 3, Connect: func(context.Context) (net.Conn, error) { return net.Dial("tcp", s.ln.Addr().String()) }}
+	return remote.Link(ctx, g)
 }
 
 // call sends a message and waits for its answer.
@@ -338,34 +338,6 @@ func TestServeGarbage(t *testing.T) {
 			l.Close(false)
 		})
 	}
-}
-
-// A link that nobody uses pings seldom, lives on, and still finds a replica that has fallen silent.
-func TestLinkRests(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		here, there := net.Pipe()
-		go func() {
-			head, payload := make([]byte, wire.HeaderSize), wire.Info{Health: wire.Good}.Marshal()
-			for range 10 { // answers, and then none
-				h, _ := wire.ReadHeader(there, head)
-				_, _ = io.CopyN(io.Discard, there, int64(h.Payload))
-				wire.Header{Verb: h.Verb, ID: h.ID, Payload: uint32(len(payload))}.Put(head)
-				_, _ = there.Write(append(head, payload...))
-				payload = nil
-			}
-			_, _ = io.Copy(io.Discard, there)
-		}()
-		l, _, err := mirror.NewRemoteLink(t.Context(), here, greeting)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close(false)
-		began := time.Now()
-		<-l.Done()
-		if lived := time.Since(began); lived < 80*time.Second || lived > 100*time.Second {
-			t.Errorf("nine pings and a silence have taken %s", lived)
-		}
-	})
 }
 
 // FuzzServe: whatever comes from a peer, the server neither panics nor hangs.

@@ -62,6 +62,9 @@ func (c *Core) tryRoll() {
 	}
 }
 
+// OwesRoll reports whether an idle volume has a roll before it, or the record of its last.
+func (c *Core) OwesRoll() bool { return c.clock.used || c.clock.equalBefore > c.clock.recorded }
+
 // rolled goes on after a proposal was carried out; the set is still the one
 // before.
 func (c *Core) rolled(p *Proposal, v *argonv1.Volume) {

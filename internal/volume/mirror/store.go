@@ -5,6 +5,9 @@ import (
 	"crypto/tls"
 	"fmt"
 	"log/slog"
+	"net"
+	"runtime"
+	"sync"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -31,6 +34,8 @@ type Store struct {
 	// Note is called for what an operator should know of a volume. May be nil.
 	Note func(volumeID string, n volume.Note)
 	Log  *slog.Logger
+
+	remotes sync.Map // *Remote by the server's id
 }
 
 var (
@@ -171,11 +176,12 @@ func (s *Store) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica,
 	if r.GetServerId() == s.ServerID {
 		return s.here(ctx, v.GetMeta().GetId(), r.GetId(), epoch)
 	}
-	conn, err := s.Connect(ctx, r.GetServerId(), wire.Protocol)
-	if err != nil {
-		return nil, wire.Info{}, err
-	}
-	return NewRemoteLink(ctx, conn, wire.Greeting{
+	serverID := r.GetServerId()
+	remote, _ := s.remotes.LoadOrStore(serverID, &Remote{
+		Connect: func(ctx context.Context) (net.Conn, error) { return s.Connect(ctx, serverID, wire.Protocol) },
+		Lanes:   Lanes(runtime.GOMAXPROCS(0)),
+	})
+	return remote.(*Remote).Link(ctx, wire.Greeting{
 		ClusterID: s.ClusterID, VolumeID: v.GetMeta().GetId(), ReplicaID: r.GetId(), Epoch: epoch,
 	})
 }

@@ -2,8 +2,6 @@ package nbd
 
 import (
 	"bufio"
-	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/nonblock"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
+	"github.com/argon-cluster/argon/internal/volume/turn"
 )
 
 const (
@@ -26,7 +25,8 @@ const (
 	readAhead = 64 << 10
 )
 
-// conn is one client. Its reader runs serve, its writer runs write.
+// conn is one client. It has a writer, and one reader at a time: that lends itself to the device, and another one
+// takes its place when a disk holds it up.
 type conn struct {
 	server  *Server
 	id      uint64
@@ -35,6 +35,7 @@ type conn struct {
 	device  volume.Device
 	log     *slog.Logger
 	session session
+	turn    *turn.Turn     // to read
 	done    chan struct{}  // closed when nothing is left of it
 	tasks   sync.WaitGroup // of requests that are more than one to the device
 
@@ -51,6 +52,7 @@ type conn struct {
 	flying  int        // requests between take and release
 	bytes   int64      // of their buffers
 	nothing bool       // the reader takes no more requests
+	gathers bool       // the reader will see to what is ready
 }
 
 // request is a client's request from the moment it was read until its answer
@@ -112,7 +114,17 @@ func (c *conn) serve() {
 func (c *conn) transmit() error {
 	var wg sync.WaitGroup
 	wg.Go(c.write)
-	err := c.read()
+	ended := make(chan error, 1)
+	// Nobody waits for a reader that was relieved: its disk may hang for ever, and it touches nothing more here.
+	read := func() {
+		if err := c.read(); !errors.Is(err, errRelieved) {
+			ended <- err
+		}
+	}
+	c.turn = turn.New(func() { go read() })
+	defer c.turn.Stop()
+	go read()
+	err := <-ended
 	c.finish()
 	wg.Wait()
 	c.tasks.Wait()
@@ -148,12 +160,18 @@ func (c *conn) setDeadline(t time.Time) error {
 var (
 	errDisconnect = errors.New("the client disconnected")
 	errStopping   = errors.New("the server stops")
+	errRelieved   = errors.New("another one reads")
 	errHangUp     = errors.New("the device was closed")
 )
 
 // read takes requests until the client or the server ends that.
 func (c *conn) read() error {
-	for {
+	c.deliver() // what the reader before has gathered
+	for gathered := 0; ; {
+		if gathered > 0 && (gathered == gatherMost || !c.readFollows()) {
+			gathered = 0
+			c.deliver()
+		}
 		b, err := c.r.Peek(proto.RequestSize)
 		if err != nil {
 			return fmt.Errorf("read request: %w", err)
@@ -169,13 +187,29 @@ func (c *conn) read() error {
 			return errStopping
 		}
 		_, _ = c.r.Discard(proto.RequestSize)
+		if gathered > 0 {
+			gathered++
+		} else if h.Command == proto.CmdRead && c.readFollows() {
+			gathered = 1
+			c.gather()
+		}
 		if err := c.handle(h); err != nil {
 			return err
 		}
 	}
 }
 
-// handle starts a request. An error means that the stream is broken.
+// readFollows reports whether the next request has arrived, and is a read.
+func (c *conn) readFollows() bool {
+	if c.r.Buffered() < proto.RequestSize {
+		return false
+	}
+	b, _ := c.r.Peek(proto.RequestSize)
+	h, ok := proto.ParseRequest(b)
+	return ok && h.Command == proto.CmdRead
+}
+
+// handle starts a request. After an error this reader reads no more.
 func (c *conn) handle(h proto.Request) error {
 	errno := c.session.check(h, c.device.Size())
 	size := 0
@@ -211,7 +245,11 @@ func (c *conn) handle(h proto.Request) error {
 		if c.server.opts.Took != nil {
 			r.submitted = time.Now()
 		}
-		c.device.Submit(&r.dev)
+		r.dev.Lends = true
+		mark := c.turn.Begin()
+		if c.device.Submit(&r.dev); !c.turn.End(mark) {
+			return errRelieved
+		}
 	}
 	return nil
 }
@@ -256,6 +294,8 @@ func (c *conn) take(size int) *request {
 	}
 	c.mu.Lock()
 	for c.flying == maxRequests || c.bytes+bytes > maxBytes {
+		c.gathers = false // only answers make room
+		c.work.Signal()
 		c.room.Wait()
 	}
 	c.flying++
@@ -298,162 +338,4 @@ func (c *conn) release(rs ...*request) {
 	if c.nothing && c.flying == 0 {
 		c.work.Signal() // the writer may go
 	}
-}
-
-// complete answers the request, or hands it to the writer. It is the device's
-// Done.
-func (r *request) complete(err error) {
-	c := r.conn
-	r.err = err
-	if !r.submitted.IsZero() {
-		c.server.opts.Took(r.dev.Op, time.Since(r.submitted))
-	}
-	if c.answerNow(r) {
-		return
-	}
-	c.mu.Lock()
-	c.ready = append(c.ready, r)
-	c.mu.Unlock()
-	c.work.Signal()
-}
-
-// finish tells the writer that no requests follow.
-func (c *conn) finish() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.nothing = true
-	c.work.Signal()
-}
-
-// await waits until something is to be written and returns what was completed
-// meanwhile. It tells when the connection is over.
-func (c *conn) await(into []*request) (ready []*request, over bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for len(c.ready) == 0 && len(c.rest) == 0 && (!c.nothing || c.flying > 0) {
-		c.work.Wait()
-	}
-	ready, c.ready = c.ready, into[:0]
-	return ready, len(ready) == 0 && len(c.rest) == 0
-}
-
-// takeRest returns what is left of an answer. Only who owns writing may ask:
-// else somebody could begin another one meanwhile.
-func (c *conn) takeRest() []byte {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	rest := c.rest
-	c.rest = nil
-	return rest
-}
-
-// write answers requests until none can follow. Once the client takes no more
-// answers it only lets the requests in flight finish.
-func (c *conn) write() {
-	var batch []*request
-	broken := false
-	for {
-		var over bool
-		if batch, over = c.await(batch); over {
-			return
-		}
-		c.writing.Lock()
-		if rest := c.takeRest(); !broken && c.writeAll(rest, batch) != nil {
-			broken = true
-			_ = c.nc.Close() // so that the reader ends, too
-		}
-		c.writing.Unlock()
-		c.release(batch...)
-	}
-}
-
-// writeAll writes what is left of an answer and then whole ones. It owns
-// writing.
-func (c *conn) writeAll(rest []byte, batch []*request) error {
-	out := c.out[:0]
-	if len(rest) > 0 {
-		out = append(out, rest)
-	}
-	var last error
-	for _, r := range batch {
-		if r.unanswered() {
-			last = errHangUp
-			continue
-		}
-		out = r.appendAnswer(out)
-	}
-	c.out = out
-	var err error
-	if c.now != nil {
-		_, err = c.now.WriteAll(out)
-	} else {
-		_, err = out.WriteTo(c.nc)
-	}
-	return cmp.Or(err, last)
-}
-
-// unanswered reports whether the client is to hear nothing of a request.
-func (r *request) unanswered() bool {
-	return r.conn.server.opts.HangUp && errors.Is(r.err, volume.ErrClosed)
-}
-
-// few is how many requests may be in flight for an answer to be written by
-// whoever has it: that saves waking the writer. With more it is better to let
-// the writer send several at once.
-const few = 3
-
-// maxNow bounds an answer that is written at once, in bytes.
-const maxNow = 64 << 10
-
-// answerNow writes an answer, or as much of it as the client's socket takes,
-// unless somebody else writes or there is more to write. It never waits.
-func (c *conn) answerNow(r *request) bool {
-	if c.now == nil || len(r.dev.Data) > maxNow || r.unanswered() || !c.writing.TryLock() {
-		return false
-	}
-	defer c.writing.Unlock()
-	c.mu.Lock()
-	ok := len(c.ready) == 0 && len(c.rest) == 0 && c.flying <= few
-	c.mu.Unlock()
-	if !ok {
-		return false
-	}
-	c.out = r.appendAnswer(c.out[:0])
-	written, err := c.now.WriteNow(c.out)
-	if err != nil {
-		return false // closed: the writer finds out
-	}
-	size := int64(0)
-	for _, b := range c.out {
-		size += int64(len(b))
-	}
-	if written < size {
-		c.mu.Lock()
-		c.rest = bytes.Join(c.out, nil)[written:]
-		c.mu.Unlock()
-		c.work.Signal()
-	}
-	c.release(r)
-	return true
-}
-
-// appendAnswer appends the pieces of the answer.
-func (r *request) appendAnswer(out net.Buffers) net.Buffers {
-	a := reply{cookie: r.cookie, cmd: r.cmd, off: r.dev.Off, errno: r.errno}
-	if a.errno != 0 {
-		a.message = refusals[a.errno]
-	} else if r.err != nil {
-		a.errno, a.message = errnoOf(r.err), r.err.Error()
-	}
-	var payload []byte
-	if a.errno == 0 && (a.cmd == proto.CmdRead || a.cmd == proto.CmdBlockStatus) {
-		payload = r.dev.Data
-	}
-	a.payload = len(payload)
-	r.head = appendReply(r.head[:0], r.conn.session.structured, a)
-	out = append(out, r.head)
-	if len(payload) > 0 {
-		out = append(out, payload)
-	}
-	return out
 }

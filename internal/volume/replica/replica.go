@@ -3,6 +3,7 @@ package replica
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -98,7 +99,7 @@ func (r *Replica) Seal(epoch uint64) (*Session, wire.Info, error) {
 	}
 	r.awaitFailure()
 	r.sealed = max(r.sealed, epoch)
-	r.current = &Session{r: r}
+	r.current = &Session{r: r, number: rand.Uint64() | 1}
 	return r.current, r.Info().Info, nil
 }
 
@@ -141,7 +142,22 @@ func (r *Replica) blame(err error) {
 
 // Session is a holder's right to use a replica, until the next one. Safe for
 // concurrent use on ranges that do not overlap.
-type Session struct{ r *Replica }
+type Session struct {
+	r *Replica
+	// number is what more connections join it by. It is random and not 0, so that no session of another process
+	// has the same (I7).
+	number uint64
+}
+
+// join is the session of that number, unless it is over.
+func (r *Replica) join(number uint64) (*Session, error) {
+	r.ops.RLock()
+	defer r.ops.RUnlock()
+	if r.current == nil || r.current.number != number {
+		return nil, wire.ErrSessionOver
+	}
+	return r.current, nil
+}
 
 // do runs an operation unless the session is over or the disk has failed.
 func (s *Session) do(op func(*Replica) error) error {

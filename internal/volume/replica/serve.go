@@ -13,14 +13,11 @@ import (
 
 	"github.com/argon-cluster/argon/internal/cork"
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/turn"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
 const (
-	// workers is how many goroutines serve a connection: all but one may be
-	// carrying a request out. Those who wait for the disk together are served
-	// together: by its queue, or by one sync of what their writes need first.
-	workers = 33
 	// window is how many requests of one connection may be unanswered before
 	// no more are read. It is more than a holder ever has in flight, or a slow
 	// disk would hide its pings.
@@ -28,12 +25,12 @@ const (
 	// helloTimeout bounds how long a connection may take to say what it
 	// wants.
 	helloTimeout = 10 * time.Second
-	// idleTimeout is how long a holder is silent, at least, before its
-	// connection is ended; at most twice that. It pings every ten seconds at least.
-	idleTimeout = 15 * time.Second
+	// writeTimeout is how long a holder may take no answer, at least, before its connection is ended; at most twice
+	// that. It may be silent for ever: TCP's keepalive finds one that is gone.
+	writeTimeout = 15 * time.Second
 )
 
-// Serve serves one holder's connection, which is one session, until it ends or
+// Serve serves one holder's connection, which begins a session or joins one, until it ends or
 // ctx does. The peer has been authenticated as a server of this cluster. It
 // closes the connection. Garbage ends it with an error.
 func Serve(ctx context.Context, nc net.Conn, store Keeper) error {
@@ -59,13 +56,11 @@ func Serve(ctx context.Context, nc net.Conn, store Keeper) error {
 	if err := c.hello(store); err != nil {
 		return err
 	}
-	c.turn = newTurn(c.giveTurn)
-	defer c.turn.stop()
-	var wg sync.WaitGroup
-	for range workers {
-		wg.Go(c.work)
-	}
-	wg.Wait()
+	c.turn = turn.New(c.giveTurn)
+	defer c.turn.Stop()
+	c.depth, c.started = volume.Depth(), 1
+	c.workers.Go(c.work)
+	c.workers.Wait()
 	// A session that was not closed clean ends with the next one: until then
 	// nobody uses it.
 	if isClosed(suspended) || errors.Is(c.err, io.EOF) || errors.Is(c.err, cork.ErrCut) || ctx.Err() != nil || errors.Is(c.err, net.ErrClosed) {
@@ -83,19 +78,24 @@ type serverConn struct {
 	nc      net.Conn
 	session *Session
 	slots   chan struct{} // one for each request that is not answered
-	turn    *turn
+	turn    *turn.Turn
 	found   func(*Replica) // is told which one the holder wants
 
-	reading sync.Mutex // whose turn it is; guards in, err and readBy
+	reading sync.Mutex // whose turn it is; guards in and err
 	in      *bufio.Reader
-	err     error     // why no more is read
-	readBy  time.Time // the read deadline
+	err     error // why no more is read
 	head    [wire.HeaderSize]byte
 
-	mu    sync.Mutex
-	busy  int    // workers that carry a request out
-	stuck int    // of them, those that lost their turn to the disk
-	todo  []*job // requests that found all others busy
+	// depth is how many workers may be busy. Those who wait for the disk together are served together: by its queue,
+	// or by one sync of what their writes need first.
+	depth   int
+	workers sync.WaitGroup
+
+	mu      sync.Mutex
+	started int    // workers: one more than were ever busy
+	busy    int    // workers that carry a request out
+	stuck   int    // of them, those that lost their turn to the disk
+	todo    []*job // requests that found all others busy
 
 	writing sync.Mutex // guards out, broken and writeBy
 	out     *bufio.Writer
@@ -165,18 +165,18 @@ func (c *serverConn) hello(store Keeper) error {
 		return err
 	}
 	answer := &job{head: wire.Header{Verb: wire.Hello, ID: h.ID}}
-	info, err := c.seal(store, g)
+	info, err := c.seal(store, g, h.Base)
 	answer.judge(err)
 	if err == nil {
-		answer.data = info.Marshal()
+		answer.data, answer.head.Base = info.Marshal(), c.session.number
 	}
-	if werr := errors.Join(c.put(answer), c.send()); werr != nil {
+	if werr := errors.Join(c.nc.SetReadDeadline(time.Time{}), c.put(answer), c.send()); werr != nil {
 		return werr
 	}
 	return err
 }
 
-func (c *serverConn) seal(store Keeper, g wire.Greeting) (info wire.Info, err error) {
+func (c *serverConn) seal(store Keeper, g wire.Greeting, join uint64) (info wire.Info, err error) {
 	r, err := store.Get(g.VolumeID, g.ReplicaID)
 	if err != nil {
 		return info, err
@@ -185,6 +185,10 @@ func (c *serverConn) seal(store Keeper, g wire.Greeting) (info wire.Info, err er
 		return info, fmt.Errorf("a holder of cluster %s: %w", g.ClusterID, ErrForeign)
 	}
 	c.found(r)
+	if join != 0 {
+		c.session, err = r.join(join)
+		return r.Info().Info, err
+	}
 	c.session, info, err = r.Seal(g.Epoch)
 	return info, err
 }
@@ -229,12 +233,20 @@ func (c *serverConn) work() {
 func (c *serverConn) claim(j *job) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.busy == workers-1 {
+	if c.busy == c.depth {
 		c.todo = append(c.todo, j)
 		return false
 	}
-	c.busy++
+	c.occupy()
 	return true
+}
+
+// occupy counts a worker as busy, and sees that another one is there to read. It needs mu.
+func (c *serverConn) occupy() {
+	if c.busy++; c.busy >= c.started {
+		c.started++
+		c.workers.Go(c.work)
+	}
 }
 
 // finish ends a request, and takes the next that has been waiting, if there is
@@ -296,7 +308,7 @@ func (c *serverConn) tryOut(j *job) (kept bool) {
 	if h.FUA || h.Verb != wire.Write && (h.Verb != wire.Read || h.Snapshot != 0) || h.Len > atOnce || !c.mayTry() {
 		return true
 	}
-	mark := c.turn.begin()
+	mark := c.turn.Begin()
 	var err error
 	if h.Verb == wire.Write {
 		j.done, err = c.session.TryWriteAt(j.data, h.Off, h.Generation)
@@ -304,7 +316,7 @@ func (c *serverConn) tryOut(j *job) (kept bool) {
 		j.take(int(h.Len))
 		j.done, err = c.session.TryReadAt(j.data, h.Off)
 	}
-	kept = c.turn.end(mark)
+	kept = c.turn.End(mark)
 	if j.done && h.Verb == wire.Write || !j.done && h.Verb == wire.Read {
 		j.release()
 	}
@@ -318,13 +330,13 @@ func (c *serverConn) tryOut(j *job) (kept bool) {
 func (c *serverConn) mayTry() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.busy < workers-1 && c.stuck == 0
+	return c.busy < c.depth && c.stuck == 0
 }
 
 // giveTurn takes the turn from a worker that the disk holds up, for another one.
 func (c *serverConn) giveTurn() {
 	c.mu.Lock()
-	c.busy++
+	c.occupy()
 	c.stuck++
 	c.mu.Unlock()
 	c.reading.Unlock()
@@ -338,21 +350,14 @@ func (c *serverConn) unstick() {
 	c.stuck--
 }
 
-// deadline is a new one, if the old one is due to be moved.
+// deadline is a new one, if the old one is due to be moved: that costs more than looking at the clock.
 func deadline(old time.Time) (by time.Time, due bool) {
 	now := time.Now()
-	return now.Add(2 * idleTimeout), old.Sub(now) < idleTimeout
+	return now.Add(2 * writeTimeout), old.Sub(now) < writeTimeout
 }
 
 // next reads one request.
 func (c *serverConn) next(j *job) error {
-	// Setting a deadline costs more than looking at the clock.
-	if by, due := deadline(c.readBy); due {
-		c.readBy = by
-		if err := c.nc.SetReadDeadline(by); err != nil {
-			return err
-		}
-	}
 	var err error
 	if j.head, err = wire.ReadHeader(c.in, c.head[:]); err != nil {
 		return err

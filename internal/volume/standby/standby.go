@@ -44,6 +44,7 @@ func (d *Device) Submit(r *volume.Request) {
 	d.mu.Lock()
 	to, closed := d.to, d.closed
 	if to == nil && !closed {
+		r.Lends = false // another goroutine hands it over
 		d.waiting = append(d.waiting, r)
 	}
 	d.mu.Unlock()

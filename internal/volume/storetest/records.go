@@ -72,8 +72,8 @@ func (r *Records) Volume(id string) *argonv1.Volume {
 // ServerAlive says that all are.
 func (r *Records) ServerAlive(string) bool { return true }
 
-// Changed is closed at the next change.
-func (r *Records) Changed() <-chan struct{} {
+// VolumeChanged is closed at the next change of any.
+func (r *Records) VolumeChanged(string) <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.changed

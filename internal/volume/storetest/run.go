@@ -263,7 +263,7 @@ func (s *subject) growth() {
 	})
 	s.must(err)
 	for {
-		changed := s.w.Records.Changed()
+		changed := s.w.Records.VolumeChanged("")
 		if s.record().GetSizeBytes() == 2*size {
 			break
 		}

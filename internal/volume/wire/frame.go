@@ -18,7 +18,7 @@
 //	16  offset     u64
 //	24  length     u64  of the range, in bytes; BeginSync, Resize: the volume's size
 //	32  generation u64  of a change; Changed: since which; status Sealed: the epoch
-//	40  base       u64  of BeginSync
+//	40  base       u64  of BeginSync; Hello: the session to join, and in the answer the session
 //	48  snapshot   u32
 //	52  payload    u32  how many bytes follow
 //	56  crc32c     u32  of the 56 bytes before

@@ -226,7 +226,8 @@ func (d dialer) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica,
 	h.conns = append(h.conns, far)
 	h.serving.Go(func() { _ = replica.Serve(context.Background(), far, store) })
 	h.mu.Unlock()
-	return mirror.NewRemoteLink(ctx, near, wire.Greeting{ClusterID: clusterID, VolumeID: volumeID, ReplicaID: r.GetId(), Epoch: epoch})
+	remote := &mirror.Remote{Connect: func(context.Context) (net.Conn, error) { return near, nil }}
+	return remote.Link(ctx, wire.Greeting{ClusterID: clusterID, VolumeID: volumeID, ReplicaID: r.GetId(), Epoch: epoch})
 }
 
 // attach takes the volume on a host.

@@ -1,4 +1,8 @@
-package replica
+// Package turn lets the goroutine that reads a connection carry out what it has read, without the connection
+// standing still when a disk holds that goroutine up.
+//
+// What lives here: the watch. What must not: what is read, and what is carried out (nbd/, replica/).
+package turn
 
 import (
 	"math"
@@ -10,10 +14,9 @@ import (
 // another one gets the turn; at most twice that.
 const stuckAfter = 100 * time.Millisecond
 
-// turn watches the worker that reads a connection while it carries out what
-// should not wait for the disk. If that does wait, another worker must read: a
-// holder whose pings are not answered takes the whole replica for lost.
-type turn struct {
+// Turn watches the worker that reads a connection while it carries out what should not wait for the disk. If that
+// does wait, another worker must read. Only who has the turn may call Begin.
+type Turn struct {
 	lost  func() // gives the turn away
 	timer *time.Timer
 
@@ -22,31 +25,32 @@ type turn struct {
 	seen     uint64 // the step when it was last looked at
 }
 
-func newTurn(lost func()) *turn {
-	t := &turn{lost: lost}
+// New makes one. lost is called, by another goroutine, when a worker has lost the turn.
+func New(lost func()) *Turn {
+	t := &Turn{lost: lost}
 	// Its callback uses it, so it is there before it runs.
 	t.timer = time.AfterFunc(math.MaxInt64, t.look)
 	return t
 }
 
-// begin is called before an operation.
-func (t *turn) begin() (mark uint64) {
+// Begin is called before an operation.
+func (t *Turn) Begin() (mark uint64) {
 	mark = t.step.Add(1)
 	t.watch()
 	return mark
 }
 
-// end is called after it, and reports whether the worker still has the turn.
-func (t *turn) end(mark uint64) (kept bool) { return t.step.CompareAndSwap(mark, mark+1) }
+// End is called after it, and reports whether the worker still has the turn.
+func (t *Turn) End(mark uint64) (kept bool) { return t.step.CompareAndSwap(mark, mark+1) }
 
 // watch makes sure that somebody looks; while nothing happens nobody does.
-func (t *turn) watch() {
+func (t *Turn) watch() {
 	if t.watching.CompareAndSwap(false, true) {
 		t.timer.Reset(stuckAfter)
 	}
 }
 
-func (t *turn) look() {
+func (t *Turn) look() {
 	s := t.step.Load()
 	under := s%2 == 1
 	if under && s == t.seen && t.step.CompareAndSwap(s, s+1) {
@@ -63,4 +67,5 @@ func (t *turn) look() {
 	t.timer.Reset(stuckAfter)
 }
 
-func (t *turn) stop() { t.timer.Stop() }
+// Stop ends the watch.
+func (t *Turn) Stop() { t.timer.Stop() }

@@ -1,4 +1,4 @@
-package replica
+package turn
 
 import (
 	"sync/atomic"
@@ -10,18 +10,18 @@ import (
 func TestTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var losses atomic.Int32
-		turn := newTurn(func() { losses.Add(1) })
+		turn := New(func() { losses.Add(1) })
 		for range 100 {
-			mark := turn.begin()
+			mark := turn.Begin()
 			time.Sleep(stuckAfter * 3 / 4)
-			if !turn.end(mark) {
+			if !turn.End(mark) {
 				t.Fatal("lost though it came back in time")
 			}
 		}
 		for range 2 {
-			mark := turn.begin()
+			mark := turn.Begin()
 			time.Sleep(10 * stuckAfter)
-			if turn.end(mark) {
+			if turn.End(mark) {
 				t.Error("kept though it was stuck")
 			}
 		}
@@ -33,11 +33,11 @@ func TestTurn(t *testing.T) {
 			t.Error("watched though nothing happens")
 		}
 		// The next is watched again.
-		mark := turn.begin()
+		mark := turn.Begin()
 		time.Sleep(10 * stuckAfter)
-		if turn.end(mark) {
+		if turn.End(mark) {
 			t.Error("kept though it was stuck, after a rest")
 		}
-		turn.stop()
+		turn.Stop()
 	})
 }

@@ -1,0 +1,379 @@
+package mirror
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/cork"
+	"github.com/argon-cluster/argon/internal/volume/wire"
+)
+
+const (
+	// pingEvery holds while a lane is used. One that rests is pinged in its round.
+	pingEvery = time.Second
+	// silence is how long a replica's server may say nothing, though asked,
+	// before its connection counts as broken; half a second less at times. TCP alone would wait for
+	// minutes when packets just vanish.
+	silence = 3 * time.Second
+)
+
+// lane is one connection of a session with a replica on another server.
+type lane struct {
+	// session is the replica's number for it. 0: that is of an older version, where no lane can join or rest.
+	session uint64
+	// load is how many bytes the messages have that are not answered.
+	load atomic.Int64
+
+	nc net.Conn
+	in *bufio.Reader
+	// readBy is the read deadline.
+	readBy time.Time
+	wg     sync.WaitGroup
+	done   chan struct{} // closed when the connection is of no use any more
+	queue  chan *Message
+	// written is closed when the writer has ended: no message's data is in
+	// use by it any more, and all that were queued are pending.
+	written chan struct{}
+
+	writing sync.Mutex // guards out and what is below
+	out     *bufio.Writer
+	below   *cork.Conn
+
+	mu      sync.Mutex
+	err     error // why it ended
+	nextID  uint64
+	pending map[uint64]*Message
+	// used: a message was sent since the last ping. rests: no answer is due, and there is no read deadline.
+	used, rests bool
+	pings       *time.Ticker
+}
+
+// newLane seals a replica, or joins a session if that is not 0. It owns the connection from now on. ctx bounds the
+// greeting.
+func newLane(ctx context.Context, nc net.Conn, g wire.Greeting, session uint64) (*lane, wire.Info, error) {
+	stop := context.AfterFunc(ctx, func() { _ = nc.SetDeadline(time.Unix(1, 0)) })
+	l := &lane{
+		session: session, nc: nc, below: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10), out: bufio.NewWriterSize(nc, 64<<10), done: make(chan struct{}), written: make(chan struct{}),
+		queue: make(chan *Message, localQueue), pending: map[uint64]*Message{},
+	}
+	info, err := l.hello(g)
+	if !stop() && err == nil {
+		err = ctx.Err()
+	}
+	if err != nil {
+		return nil, wire.Info{}, errors.Join(err, nc.Close())
+	}
+	l.used, l.pings = true, time.NewTicker(pingEvery)
+	l.wg.Go(l.write)
+	l.wg.Go(l.read)
+	return l, info, nil
+}
+
+func (l *lane) hello(g wire.Greeting) (wire.Info, error) {
+	payload := g.Marshal()
+	b := make([]byte, wire.HeaderSize, wire.HeaderSize+len(payload))
+	wire.Header{Verb: wire.Hello, Base: l.session, Payload: uint32(len(payload))}.Put(b)
+	if _, err := l.nc.Write(append(b, payload...)); err != nil {
+		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, err)
+	}
+	h, err := wire.ReadHeader(l.in, b)
+	if err != nil {
+		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, err)
+	}
+	answer := make([]byte, h.Payload)
+	if _, err := io.ReadFull(l.in, answer); err != nil {
+		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, err)
+	}
+	if h.Verb != wire.Hello {
+		return wire.Info{}, fmt.Errorf("seal replica %d: answer of verb %d: %w", g.ReplicaID, h.Verb, wire.ErrFrame)
+	}
+	if h.Status != wire.OK {
+		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, h.Err(answer))
+	}
+	l.session = h.Base
+	return wire.ParseInfo(answer)
+}
+
+// few is how many messages may be unanswered for the next to be sent by whoever
+// has it: that saves waking the writer. With more it is better to let the writer
+// send several at once.
+const few = 3
+
+// Send hands a message to the writer, or writes it itself. The queue has room
+// for everything that a holder has in flight.
+func (l *lane) Send(m *Message, now bool) {
+	l.load.Add(int64(len(m.Data)))
+	if now && l.sendNow(m) {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.err != nil {
+		go m.Done(wire.Info{}, wire.ErrSessionOver) // Close may have stopped waiting
+		return
+	}
+	l.queue <- m
+}
+
+// sendNow writes a message, unless somebody else writes or there is much to
+// write. The connection may end meanwhile; then the reader answers it.
+func (l *lane) sendNow(m *Message) bool {
+	if !l.writing.TryLock() {
+		return false
+	}
+	defer l.writing.Unlock()
+	l.mu.Lock()
+	ok := l.err == nil && len(l.queue) == 0 && len(l.pending) < few
+	var h wire.Header
+	if ok {
+		h = l.expect(m)
+	}
+	l.mu.Unlock()
+	if !ok {
+		return false
+	}
+	l.below.Cork()
+	l.put(h, m)
+	l.flush()
+	return true
+}
+
+// close ends the lane, and if clean the session. The writer sends what is queued before a clean
+// close; nothing is in flight then.
+func (l *lane) close(clean bool) {
+	if clean {
+		finished := make(chan struct{})
+		l.Send(&Message{Message: wire.Message{Verb: wire.Close}, Done: func(wire.Info, error) { close(finished) }}, false)
+		select {
+		case <-finished:
+		case <-l.done:
+		}
+	}
+	l.fail(net.ErrClosed)
+	l.wg.Wait()
+}
+
+// fail ends the connection, once. The reader answers what is pending when it
+// ends: until then buffers may be in use.
+func (l *lane) fail(err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.err != nil {
+		return
+	}
+	l.err = err
+	close(l.done)
+	close(l.queue)
+	_ = l.nc.Close()
+}
+
+// write sends messages, and pings, until the queue is closed and
+// empty.
+func (l *lane) write() {
+	defer close(l.written)
+	defer l.pings.Stop()
+	for {
+		select {
+		case m, ok := <-l.queue:
+			if !ok {
+				return
+			}
+			l.sendAll(m)
+		case <-l.pings.C:
+			if l.rest() {
+				continue
+			}
+			l.sendAll(ping())
+		}
+	}
+}
+
+func ping() *Message {
+	return &Message{Message: wire.Message{Verb: wire.Ping}, Done: func(wire.Info, error) {}}
+}
+
+// wake has a lane that rests ask whether the other side is there. It never waits: a lane that is locked is used, or
+// ends, which can take seconds.
+func (l *lane) wake() {
+	if !l.mu.TryLock() {
+		return
+	}
+	defer l.mu.Unlock()
+	if l.rests && l.err == nil && len(l.queue) == 0 {
+		l.queue <- ping()
+	}
+}
+
+// silent reports whether the lane has ended because nothing came.
+func (l *lane) silent() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return errors.Is(l.err, os.ErrDeadlineExceeded)
+}
+
+// rest reports whether the lane begins to rest, in place of the next ping.
+func (l *lane) rest() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.used || l.session == 0 || len(l.pending) > 0 {
+		l.used = false
+		return false
+	}
+	l.rests = true
+	l.pings.Stop()
+	_ = l.nc.SetReadDeadline(time.Time{}) // the reader finds a connection that is closed
+	return true
+}
+
+// await moves the read deadline, unless the lane rests.
+func (l *lane) await() error {
+	// Setting a deadline costs more than looking at the clock.
+	now := time.Now()
+	if l.readBy.Sub(now) >= silence-pingEvery/2 {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.rests {
+		return nil
+	}
+	l.readBy = now.Add(silence)
+	return l.nc.SetReadDeadline(l.readBy)
+}
+
+// sendAll sends a message and what else is queued, in one system call.
+func (l *lane) sendAll(m *Message) {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	l.below.Cork()
+	l.send(m)
+	for len(l.queue) > 0 {
+		if next, ok := <-l.queue; ok {
+			l.send(next)
+		}
+	}
+	l.flush()
+}
+
+// send writes one message. After an error the rest of the queue only passes
+// through, to be answered.
+func (l *lane) send(m *Message) {
+	l.mu.Lock()
+	h := l.expect(m)
+	failed := l.err != nil
+	l.mu.Unlock()
+	if !failed {
+		l.put(h, m)
+	}
+}
+
+// expect notes that a message will be answered. The lock is held.
+func (l *lane) expect(m *Message) wire.Header {
+	if l.used = l.used || m.Verb != wire.Ping; l.rests {
+		l.rests = false
+		l.pings.Reset(pingEvery)
+		_ = l.nc.SetReadDeadline(time.Now().Add(silence))
+	}
+	l.nextID++
+	l.pending[l.nextID] = m
+	return wire.HeaderOf(&m.Message, l.nextID)
+}
+
+// put writes a frame to the buffer, or, if that is full, to the connection.
+func (l *lane) put(h wire.Header, m *Message) {
+	var head [wire.HeaderSize]byte
+	h.Put(head[:])
+	_, err := l.out.Write(head[:])
+	if err == nil && m.Verb.Carries() {
+		_, err = l.out.Write(m.Data)
+	}
+	if err != nil {
+		l.fail(err)
+	}
+}
+
+func (l *lane) flush() {
+	if err := errors.Join(l.out.Flush(), l.below.Uncork()); err != nil {
+		l.fail(err)
+	}
+}
+
+// read takes answers until the connection ends, and then answers what is left.
+func (l *lane) read() {
+	var buf [wire.HeaderSize]byte
+	for {
+		if err := l.readOne(buf[:]); err != nil {
+			l.fail(err)
+			break
+		}
+	}
+	<-l.written
+	l.writing.Lock() // whoever still writes is through, and nobody begins
+	l.mu.Lock()
+	left := l.pending
+	l.pending = map[uint64]*Message{}
+	l.mu.Unlock()
+	l.writing.Unlock()
+	for _, m := range left {
+		m.Done(wire.Info{}, wire.ErrSessionOver)
+	}
+}
+
+func (l *lane) readOne(buf []byte) error {
+	if err := l.await(); err != nil {
+		return err
+	}
+	h, err := wire.ReadHeader(l.in, buf)
+	if err != nil {
+		return err
+	}
+	l.mu.Lock()
+	m := l.pending[h.ID]
+	delete(l.pending, h.ID)
+	l.mu.Unlock()
+	if m == nil {
+		return fmt.Errorf("an answer to nothing: %w", wire.ErrFrame)
+	}
+	l.load.Add(-int64(len(m.Data)))
+	info, status, err := l.payload(h, m)
+	if err != nil {
+		m.Done(wire.Info{}, wire.ErrSessionOver)
+		return err
+	}
+	m.Done(info, status)
+	if errors.Is(status, wire.ErrSessionOver) {
+		return status
+	}
+	return nil
+}
+
+// payload reads what comes with an answer; status is what the answer says, err
+// that the connection is of no use.
+func (l *lane) payload(h wire.Header, m *Message) (info wire.Info, status, err error) {
+	if h.Status == wire.OK && m.Verb.Reads() {
+		if int(h.Payload) != len(m.Data) {
+			return info, nil, fmt.Errorf("%d bytes where %d were asked for: %w", h.Payload, len(m.Data), wire.ErrFrame)
+		}
+		_, err = io.ReadFull(l.in, m.Data)
+		return info, nil, err
+	}
+	b := make([]byte, h.Payload)
+	if _, err = io.ReadFull(l.in, b); err != nil {
+		return info, nil, err
+	}
+	if h.Status != wire.OK {
+		return info, h.Err(b), nil
+	}
+	if m.Verb == wire.BeginSync {
+		info, err = wire.ParseInfo(b)
+	}
+	return info, nil, err
+}
