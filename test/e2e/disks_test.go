@@ -1,6 +1,9 @@
 package e2e_test
 
 import (
+	"bytes"
+	"errors"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -16,14 +19,15 @@ import (
 )
 
 // Two servers get disks, and a machine's volume moves to them by its class. One disk after the other is slow, hangs,
-// fails and is gone; each time the replica is made on another of that server. The guest counts on, and loses nothing.
+// fails and is gone; each time the replica is made on another of that server. One is full for a while. The guest and a
+// program count on, and lose nothing.
 func TestSeveralDisks(t *testing.T) {
 	t.Parallel()
 	first, second, third, tiny := harness.NewDevice(t, 1<<30), harness.NewDevice(t, 1<<30), harness.NewDevice(t, 1<<30), harness.NewDevice(t, 8<<20)
 	dir := t.TempDir()
 	must(t, unix.Mount("none", dir, "tmpfs", 0, "size=1g"))
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
-	c := harness.Up(t, devcluster.Options{Servers: 2})
+	c := harness.Up(t, devcluster.Options{Servers: 2, Netns: true})
 	s, other := counting(t, c, "2", "--on", "s1"), c.S(2)
 	w := c.Watch(port, s)
 	argon := func(command string) string { t.Helper(); return c.Argon(s, strings.Fields(command)...) }
@@ -63,13 +67,20 @@ func TestSeveralDisks(t *testing.T) {
 	refused("disk rm s2 d1", "add a disk first")
 	refused("disk set s2 d1 --class tape", "add a disk first")
 
+	argon("volume create data --size 64MiB --class nvme")
+	argon("program run db " + harness.Program(t) + " --one --publish 8081:80 --memory 64MiB --volume data:/data")
+	add := adder(c, "8081")
+	add()
+
 	first.Delay.Store(int64(time.Second))
 	began := time.Now()
 	told(mirror.Slow)
 	t.Logf("a slow disk has held the guest up for %s", time.Since(began))
+	add()
 	argon("disk add s2 --class nvme --yes " + second.Path)
 	first.Delay.Store(0)
 	first.Hangs.Store(true)
+	add()
 	told("disk d1 (" + first.Path + ") is not used any more")
 	lies(machine, "s1/d1 s2/d2")
 	argon("disk rm s2 d1")
@@ -77,25 +88,51 @@ func TestSeveralDisks(t *testing.T) {
 	first.Hangs.Store(false)
 
 	second.Fails.Store(true)
+	add()
 	told("disk d2 (" + second.Path + ") is not used any more")
 	argon("disk replace s2 d2 --yes " + third.Path)
 	lies(machine, "s1/d1 s2/d3")
 	told("disk d2 (" + second.Path + ") is given up")
+
+	lies("clone", "s1/d1 s2/d3")
+	u, wrote := use(c, s, "clone"), make(chan error, 1)
+	filler := fillUp(t, filepath.Join(other.Dir, "disks", "d3"))
+	go func() {
+		_, err := u.WriteAt(bytes.Repeat([]byte{1}, 24<<20), 0)
+		wrote <- err
+	}()
+	told("volume-full")
+	must(t, errors.Join(os.Remove(filler), <-wrote))
+	u.end()
+	add()
 
 	must(t, other.Kill(t.Context()))
 	must(t, unix.Unmount(filepath.Join(other.Dir, "disks", "d3"), unix.MNT_DETACH)) // as after a boot
 	must(t, other.Start(t.Context()))
 	c.Alive(s, other)
 	argon("volume set counter --class=")
+	add()
+	lies("data", "s1/d1 s2/d3")
 	counts(c, w, 3)
 	lies(machine, "s1/d1 s2/d3")
 	must(t, unix.Unmount(dir, unix.MNT_DETACH))
 	lies(machine, "s1/main s2/d3")
+	add()
 	wholeAgain(t, c, s, w)
 	argon("machine restart counter")
 	c.Eventually("it has found its count", func() bool { boots, _ := w.Boots(); return len(boots) == 2 })
 	counts(c, w, 3)
 	t.Logf("\n%s\n%s", argon("disk ls"), argon("disk show s2 d3"))
+}
+
+// fillUp leaves a file system 8 MiB, and returns the file that has the rest.
+func fillUp(t *testing.T, dir string) string {
+	t.Helper()
+	var fs unix.Statfs_t
+	f, err := os.Create(filepath.Join(dir, "filler"))
+	must(t, errors.Join(err, unix.Statfs(dir, &fs)))
+	must(t, errors.Join(unix.Fallocate(int(f.Fd()), 0, 0, int64(fs.Bavail)*fs.Bsize-8<<20), f.Close()))
+	return f.Name()
 }
 
 // placesOf are the disks of a volume's replicas; empty unless all are in sync.

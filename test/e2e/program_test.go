@@ -80,24 +80,9 @@ func TestOneCopy(t *testing.T) {
 	c.Argon(s, "program", "run", "db", harness.Program(t), "--one", "--publish", "8080:80", "--memory", "64MiB", "--volume", "dbdata:/data,size=1GiB")
 	v, err := c.ProgramView(s, "db")
 	must(t, err)
-	id, number := v.GetCopies()[0].GetMachine().GetMeta().GetId(), 0
+	id := v.GetCopies()[0].GetMachine().GetMeta().GetId()
 	home := c.ByName(v.GetCopies()[0].GetServerName())
-	add := func() {
-		t.Helper()
-		c.Eventually("the program adds to its data", func() bool {
-			for _, s := range c.Servers() {
-				var n int
-				if _, err := fmt.Sscan(c.Get("http://"+s.Address+":8080/add"), &n); err == nil {
-					if n <= number {
-						t.Fatalf("%d comes after %d", n, number)
-					}
-					number = n
-					return true
-				}
-			}
-			return false
-		})
-	}
+	add := adder(c, "8080")
 	for _, fault := range []struct {
 		what     string
 		do, undo func(s *devcluster.Server) error
@@ -173,4 +158,25 @@ func TestExamples(t *testing.T) {
 		out, err := s.Exec(t.Context(), "program", "logs", "primes")
 		return err == nil && strings.Contains(out, "there are 1270607 primes below 20000000")
 	})
+}
+
+// adder has the program at a port add to the number on its volume, which must never go back.
+func adder(c *harness.Cluster, port string) func() {
+	t, number := c.T, 0
+	return func() {
+		t.Helper()
+		c.Eventually("the program adds to its data", func() bool {
+			for _, s := range c.Servers() {
+				var n int
+				if _, err := fmt.Sscan(c.Get("http://"+s.Address+":"+port+"/add"), &n); err == nil {
+					if n <= number {
+						t.Fatalf("%d comes after %d", n, number)
+					}
+					number = n
+					return true
+				}
+			}
+			return false
+		})
+	}
 }
