@@ -14,7 +14,7 @@ type layerFiles struct {
 	table *table
 	// dirty: it was written when it was the top, and not synced since.
 	dirty atomic.Bool
-	// copied: the file system could not share the last block that was taken from it.
+	// copied: the file system could not share the last block that it got from another layer.
 	copied atomic.Bool
 }
 

@@ -186,7 +186,7 @@ func (f *Files) moveDown(c *chain, i int, p *pick) error {
 		if p.unused[b] {
 			continue
 		}
-		if err := c.copy(lower.data, c.slots[i+1], g.span(b)); err != nil {
+		if err := c.copy(lower, c.slots[i+1], g.span(b)); err != nil {
 			return err
 		}
 	}

@@ -93,6 +93,12 @@ func awaitStack(inner, outer string) {
 // A block that is about to be copied up may be compacted away from where it was found:
 // then it is copied from where it is.
 func TestTidyingBeforeACopyUp(t *testing.T) {
+	t.Run("a layer's first", func(t *testing.T) { tidyBeforeCopyUp(t, 0, "(*batch).copyUp(") })
+	t.Run("a later one", func(t *testing.T) { tidyBeforeCopyUp(t, 512, "(*Files).fetch(") })
+}
+
+// tidyBeforeCopyUp writes so many bytes to another block before; reader is what then reads the block.
+func tidyBeforeCopyUp(t *testing.T, before int, reader string) {
 	const elsewhere = 4 << 20
 	var held, release, punched chan struct{} // nil: nothing waits
 	w := watched{
@@ -122,6 +128,7 @@ func TestTidyingBeforeACopyUp(t *testing.T) {
 		must(f.Snapshot(id+1, uint64(id)+3))
 	}
 	must(f.Forget(2))
+	must(f.Write(block[:before], 2<<20, 9))
 
 	held, release, punched = make(chan struct{}), make(chan struct{}), make(chan struct{})
 	read, compacted, wrote := make(chan error), make(chan error), make(chan error)
@@ -133,7 +140,7 @@ func TestTidyingBeforeACopyUp(t *testing.T) {
 	}()
 	awaitStack("sync.(*RWMutex).Lock(", "(*Files).moved(") // it has copied, and waits for the reader
 	go func() { wrote <- f.Write(block[:512], 512, 9) }()
-	awaitStack("sync.(*RWMutex).RLock(", "(*batch).copyUp(")
+	awaitStack("sync.(*RWMutex).RLock(", reader)
 	close(release)
 	must(<-read)
 	must(<-compacted)

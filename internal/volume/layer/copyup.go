@@ -27,7 +27,7 @@ func (f *Files) fetch(r *request) error {
 	}
 	for _, block := range slices.Compact([]int64{r.off / g.block, (r.off + r.n - 1) / g.block}) {
 		s, slot := g.span(block), c.slot(block)
-		if l := c.bySlot[slot]; c.writable[slot] || r.covers(s) || l != nil && !l.copied.Load() {
+		if shares := c.bySlot[slot] != nil && !c.layers[c.target].copied.Load(); shares || c.writable[slot] || r.covers(s) {
 			continue
 		}
 		buffer := copyBuffers.Get().(*[copyStep]byte)
@@ -65,7 +65,7 @@ func (b *batch) copyUp(r *request) error {
 	defer b.f.maps.RUnlock()
 	for _, w := range wants {
 		err := b.c.runs(b.g, w.from, w.len(), b.c.slot, func(s span, slot uint8) (bool, error) {
-			return true, b.c.copy(b.into.data, slot, s)
+			return true, b.c.copy(b.into, slot, s)
 		})
 		if err != nil {
 			return err
@@ -74,12 +74,12 @@ func (b *batch) copyUp(r *request) error {
 	return nil
 }
 
-// copy makes a range of a file what it is in a slot.
-func (c *chain) copy(to File, slot uint8, s span) error {
-	l := c.bySlot[slot]
+// copy makes a range of a layer what it is in a slot.
+func (c *chain) copy(into *layerFiles, slot uint8, s span) error {
+	l, to := c.bySlot[slot], into.data
 	if l != nil {
 		shared := to.Share(l.data, s.from, s.len())
-		if l.copied.Store(!shared); shared {
+		if into.copied.Store(!shared); shared {
 			return nil
 		}
 	}

@@ -117,7 +117,7 @@ func (f *Files) copyDown(c *chain, spans []span) error {
 	}
 	b := &batch{f: f, c: c, g: f.geometry(), into: c.layers[0], marks: map[int]mark{}, held: map[int64]bool{}}
 	for _, s := range spans {
-		if err := c.copy(b.into.data, 0, s); err != nil {
+		if err := c.copy(b.into, 0, s); err != nil {
 			return err
 		}
 		for block := s.from / b.g.block; block*b.g.block < s.to; block++ {
