@@ -25,7 +25,7 @@ TEST_NEEDS  := gcc=gcc /usr/include/stdlib.h=libc6-dev nbdcopy=libnbd-bin nbdsh=
 	virsh=libvirt-clients debugfs=e2fsprogs mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin \
 	xorriso=xorriso mkfs.xfs=xfsprogs mkfs.btrfs=btrfs-progs curl=curl ssh=openssh-client runc=runc busybox=busybox-static \
 	swtpm=swtpm tpm2=tpm2-tools efibootmgr=efibootmgr /usr/lib/memtest86+/memtest86+x64.iso=memtest86+
-CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph=ceph-common rbd=ceph-common
+CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph=ceph-common rbd=ceph-common nbdkit=nbdkit
 
 .PHONY: help
 help: ## what can be made
@@ -57,7 +57,7 @@ needs-test:
 	@scripts/need.sh $(RUN_NEEDS) $(GUEST_NEEDS) $(TEST_NEEDS)
 
 .PHONY: needs-ceph
-needs-ceph: ## Ceph, which make bench compares with if it is there
+needs-ceph: ## Ceph and nbdkit, which make bench compares with if they are there
 	@scripts/need.sh $(CEPH_NEEDS)
 
 $(GUEST): $(wildcard test/guest/*)

@@ -21,18 +21,24 @@ type load struct {
 	rw    string
 	block string
 	depth int
-	// more are arguments of fio. cold: the page cache is emptied before.
-	more []string
-	cold bool
+	// more are arguments of fio. cold: the page cache is emptied before; warm: all is read before.
+	more       []string
+	cold, warm bool
+	// beside is what goes on meanwhile.
+	beside *load
 }
 
 // target is something that fio can measure.
 type target struct {
 	name string
 	args []string
+	// drive is what QEMU calls it.
+	drive string
 	// pids are the processes that serve it.
 	pids func() []int
 	end  func()
+	// in is the guest that has it as a disk; nil: fio runs here.
+	in *guest
 }
 
 // result is what one run of fio found; latencies in microseconds. cpu is the
@@ -40,9 +46,11 @@ type target struct {
 // operations, in seconds.
 type result struct{ iops, p50, p99, longest, cpu float64 }
 
+func slower(a, b result) int { return cmp.Compare(a.iops, b.iops) }
+
 // median is the run with the median of operations per second.
 func median(all []result) result {
-	sorted := slices.SortedFunc(slices.Values(all), func(a, b result) int { return cmp.Compare(a.iops, b.iops) })
+	sorted := slices.SortedFunc(slices.Values(all), slower)
 	return sorted[len(sorted)/2]
 }
 
@@ -56,38 +64,59 @@ func needFio(b *testing.B) {
 // fill writes all of a target.
 func (t target) fill(b *testing.B) {
 	b.Helper()
-	args := append([]string{"--name=fill", "--rw=write", "--bs=1m", "--iodepth=8", fmt.Sprintf("--size=%dm", *volumeMiB)}, t.args...)
-	if out, err := exec.Command("fio", args...).CombinedOutput(); err != nil {
-		b.Fatalf("filling the %s: %v\n%s", t.name, err, out)
+	fio(b, load{rw: "write", block: "1m", depth: 8, more: once}, t, 0)
+}
+
+// job is fio's arguments for a load.
+func (l load) job(t target, long time.Duration) []string {
+	args := slices.Concat([]string{
+		"--name=" + l.rw, "--new_group", "--rw=" + l.rw, "--bs=" + l.block, fmt.Sprintf("--iodepth=%d", l.depth),
+		fmt.Sprintf("--size=%dm", *volumeMiB), "--time_based", fmt.Sprintf("--runtime=%dms", long.Milliseconds()), "--randrepeat=0",
+	}, l.more, t.args)
+	if l.beside != nil {
+		return append(args, l.beside.job(t, long)...)
 	}
+	return args
+}
+
+// run runs fio, and returns its report and its processor time.
+func (t target) run(b *testing.B, jobs []string) ([]byte, time.Duration) {
+	b.Helper()
+	args := append([]string{"--output-format=json", "--eta=never"}, jobs...)
+	if t.in != nil {
+		before := cpuTime(b, t.in.pid)
+		return t.in.run(b, "fio "+strings.Join(args, " ")), cpuTime(b, t.in.pid) - before
+	}
+	cmd := exec.Command("fio", args...)
+	cmd.Stderr = os.Stderr
+	out, err := cmd.Output()
+	must(b, err)
+	return out, cmd.ProcessState.SystemTime() + cmd.ProcessState.UserTime()
 }
 
 func fio(b *testing.B, l load, t target, long time.Duration) result {
 	b.Helper()
-	args := append([]string{
-		"--name=x", "--rw=" + l.rw, "--bs=" + l.block, fmt.Sprintf("--iodepth=%d", l.depth),
-		fmt.Sprintf("--size=%dm", *volumeMiB), "--time_based", fmt.Sprintf("--runtime=%dms", long.Milliseconds()),
-		"--randrepeat=0", "--output-format=json",
-	}, slices.Concat(l.more, t.args)...)
 	unix.Sync() // of the run before
 	if l.cold {
 		must(b, os.WriteFile("/proc/sys/vm/drop_caches", []byte("1"), 0))
 	}
+	if l.warm {
+		t.run(b, load{rw: "read", block: "1m", depth: 8, more: once}.job(t, 0))
+	}
 	before := cpuOf(b, t)
-	cmd := exec.Command("fio", args...)
-	out, err := cmd.Output()
-	must(b, err)
+	out, own := t.run(b, l.job(t, long))
 	flushed := time.Now()
 	unix.Sync()
 	flush := time.Since(flushed)
-	used := cpuOf(b, t) - before + cmd.ProcessState.SystemTime() + cmd.ProcessState.UserTime()
+	used := cpuOf(b, t) - before + own
+	type latency struct {
+		Max        float64            `json:"max"`
+		Percentile map[string]float64 `json:"percentile"`
+	}
 	type side struct {
 		IOPS float64 `json:"iops"`
 		Ops  float64 `json:"total_ios"`
-		Lat  struct {
-			Max        float64            `json:"max"`
-			Percentile map[string]float64 `json:"percentile"`
-		} `json:"clat_ns"`
+		Lat  latency `json:"clat_ns"`
 	}
 	var report struct {
 		Jobs []struct {

@@ -21,7 +21,7 @@ var (
 func BenchmarkSnapshot(b *testing.B) {
 	needFio(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3})
-	l := loads[1]
+	l := manyWrites
 	var before, after []result
 	for i := range *snapshotRounds {
 		name := fmt.Sprintf("bench-%d", i)

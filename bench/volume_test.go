@@ -2,12 +2,14 @@ package bench_test
 
 import (
 	"bufio"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,11 +31,19 @@ var (
 // once goes through the whole target one time.
 var once = []string{"--time_based=0", "--runtime=0"}
 
+var (
+	manyWrites = load{name: "4k random write, 32 at a time", rw: "randwrite", block: "4k", depth: 32}
+	manyReads  = load{name: "4k random read, 32 at a time", rw: "randread", block: "4k", depth: 32, warm: true}
+	stream     = load{name: "1 MiB write, 8 at a time", rw: "write", block: "1m", depth: 8}
+)
+
 var loads = []load{
 	{name: "4k random write, 1 at a time", rw: "randwrite", block: "4k", depth: 1},
-	{name: "4k random write, 32 at a time", rw: "randwrite", block: "4k", depth: 32},
+	{name: "4k random write, 16 at a time", rw: "randwrite", block: "4k", depth: 16}, // QEMU's most
+	manyWrites,
 	{name: "4k write + flush, 1 at a time", rw: "randwrite", block: "4k", depth: 1, more: []string{"--fsync=1"}},
-	{name: "4k random read, 32 at a time", rw: "randread", block: "4k", depth: 32},
+	{name: "4k write + flush, beside a stream", rw: "randwrite", block: "4k", depth: 1, more: []string{"--fsync=1"}, beside: &stream},
+	manyReads,
 	{name: "1 MiB write, 8 at a time, until on disk", rw: "write", block: "1m", depth: 8, more: once},
 	{name: "cold 4k random read, 32 at a time", rw: "randread", block: "4k", depth: 32, cold: true},
 	{name: "cold 1 MiB read, 8 at a time", rw: "read", block: "1m", depth: 8, more: once, cold: true},
@@ -59,10 +69,46 @@ func BenchmarkVolume(b *testing.B) {
 	} else {
 		b.Logf("Ceph is left out: there is no %s here; make needs-ceph installs it", strings.Join(missing, ", "))
 	}
+	if len(lacking("nbdkit")) == 0 {
+		targets = append(targets, nbdkit(b, "file", emptyFile(b), "fadvise=random"), nbdkit(b, "null", fmt.Sprintf("%dM", *volumeMiB), "--threads=1"))
+	}
+	standStill(b, targets)
+	compare(b, loads, targets)
+}
+
+// standStill reports what the processes of each target use while nothing is asked of them.
+func standStill(b *testing.B, targets []target) {
+	const long = idleTime / 3
+	time.Sleep(long)
+	var before []time.Duration
+	for _, t := range targets {
+		before = append(before, cpuOf(b, t))
+	}
+	time.Sleep(long)
+	for i, t := range targets {
+		b.Logf("| idle | %s | %.1f %% of a core |", t.name, 100*float64(cpuOf(b, t)-before[i])/float64(long))
+	}
+}
+
+// BenchmarkCores measures a volume whose servers may use 1, 2, 4 and more cores, as far as there are.
+func BenchmarkCores(b *testing.B) {
+	needFio(b)
+	var targets []target
+	for cores := 1; cores <= runtime.NumCPU(); cores *= 2 {
+		limit := fmt.Sprint("GOMAXPROCS=", cores)
+		t := aVolume(b, harness.Up(b, devcluster.Options{Servers: 2, Env: []string{limit}}), "bench")
+		t.name = limit
+		targets = append(targets, t)
+	}
+	compare(b, []load{manyWrites, manyReads, stream}, targets)
+}
+
+// compare fills the targets, and measures them by turns beside the first.
+func compare(b *testing.B, loads []load, targets []target) {
 	for _, t := range targets {
 		t.fill(b)
 	}
-	b.Log("| load | | IOPS | p50 | p99 | p99 : p50 | CPU | volume : this |")
+	b.Log("| load | | IOPS | least–most | p50 | p99 | p99 : p50 | CPU | the first : this |")
 	for _, l := range loads {
 		if !regexp.MustCompile(*only).MatchString(l.name) {
 			continue
@@ -76,8 +122,8 @@ func BenchmarkVolume(b *testing.B) {
 		ours := median(results[0])
 		for i, t := range targets {
 			r := median(results[i])
-			b.Logf("| %s | %s | %.0f | %.0f µs | %.0f µs | %.1f | %.2f s | %.2f |",
-				l.name, t.name, r.iops, r.p50, r.p99, r.p99/r.p50, r.cpu, ours.iops/r.iops)
+			b.Logf("| %s | %s | %.0f | %.0f–%.0f | %.0f µs | %.0f µs | %.1f | %.2f s | %.2f |",
+				l.name, t.name, r.iops, slices.MinFunc(results[i], slower).iops, slices.MaxFunc(results[i], slower).iops, r.p50, r.p99, r.p99/r.p50, r.cpu, ours.iops/r.iops)
 		}
 	}
 	b.ReportMetric(0, "ns/op")
@@ -101,7 +147,7 @@ func aVolume(b *testing.B, c *harness.Cluster, name string) target {
 	holder := c.ByID(s, v.GetVolume().GetReplicas()[0].GetServerId())
 	uri, end, err := c.Connect(holder, name)
 	must(b, err)
-	return target{name: "volume", args: []string{"--ioengine=nbd", "--uri=" + uri}, end: end, pids: func() []int {
+	return target{name: "volume", drive: uri, args: []string{"--ioengine=nbd", "--uri=" + uri}, end: end, pids: func() []int {
 		var all []int
 		for _, s := range c.Servers() {
 			pids, err := s.PIDs(devcluster.Daemon)
@@ -112,9 +158,28 @@ func aVolume(b *testing.B, c *harness.Cluster, name string) target {
 	}}
 }
 
-func aFile(b *testing.B) target {
+func emptyFile(b *testing.B) string {
 	file := filepath.Join(b.TempDir(), "raw")
-	return target{name: "file", args: []string{"--ioengine=libaio", "--direct=1", "--filename=" + file}, pids: func() []int { return nil }}
+	must(b, errors.Join(os.WriteFile(file, nil, 0o600), os.Truncate(file, int64(*volumeMiB)<<20)))
+	return file
+}
+
+// nbdkit shows what is left for anything behind an NBD socket: its plugin file keeps one copy in the page cache, without
+// a network, and null does nothing at all.
+func nbdkit(b *testing.B, plugin string, args ...string) target {
+	socket := filepath.Join(b.TempDir(), "socket")
+	cmd := exec.CommandContext(b.Context(), "nbdkit", append([]string{"--foreground", "--unix", socket, plugin}, args...)...)
+	must(b, cmd.Start()) // it listens long before the targets before it are filled
+	b.Cleanup(func() { _ = cmd.Wait() })
+	return target{
+		name: "nbdkit " + plugin, args: []string{"--ioengine=nbd", "--uri=nbd+unix:///?socket=" + socket},
+		pids: func() []int { return []int{cmd.Process.Pid} },
+	}
+}
+
+func aFile(b *testing.B) target {
+	file := emptyFile(b)
+	return target{name: "file", drive: file, args: []string{"--ioengine=libaio", "--direct=1", "--filename=" + file}, pids: func() []int { return nil }}
 }
 
 // cephImage starts a Ceph of its own. See ceph/up.sh.

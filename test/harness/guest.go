@@ -47,6 +47,12 @@ func DebianImage(t testing.TB) string {
 	return build(t, "debian.sh", "debian.img")
 }
 
+// FioImage builds a Debian that runs what it is told at its serial port, and has fio.
+func FioImage(t testing.TB) string {
+	t.Helper()
+	return build(t, "fio.sh", "fio.img")
+}
+
 // OldDebianImage builds one that knows of no virtual machines. root logs in with the key in a file.
 func OldDebianImage(t testing.TB) (image, key string) {
 	t.Helper()

@@ -1,0 +1,33 @@
+#!/bin/bash
+# Builds the disk image of a Debian with fio. It runs nothing but the lines that come at its serial port, and says
+# "ready" before each.
+#
+#   fio.sh OUTPUT
+set -euo pipefail
+
+output=$1
+# One that is newer than this stays.
+if [[ -e $output && ! $0 -nt $output ]]; then
+	exit 0
+fi
+here=$(cd "$(dirname "$0")" && pwd)
+# shellcheck source=/dev/null
+suite=$(. /etc/os-release && [[ $ID == debian ]] && echo "$VERSION_CODENAME" || echo stable)
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+cat >"$work/obey" <<'END'
+#!/bin/sh
+stty -echo
+while printf '\nready\n' && read -r line; do
+	sh -c "$line" </dev/null
+done
+END
+chmod 755 "$work/obey"
+
+mmdebstrap --quiet --variant=minbase --include=linux-image-cloud-amd64,fio --dpkgopt=force-unsafe-io \
+	--customize-hook="copy-in $work/obey /" "$suite" "$work/root.tar" >/dev/null
+mkdir "$work/root"
+tar -C "$work/root" -xf "$work/root.tar" --exclude='./dev/*'
+"$here/disk.sh" "$output" "$work/root" 1000 vmlinuz initrd.img \
+	'root=/dev/vda1 console=ttyS0 quiet mitigations=off no_timer_check init=/obey'
