@@ -93,7 +93,7 @@ type Migrator interface {
 	// on. It returns nil once the guest stands still and only the rest is to
 	// be sent; it owns conn and what belongs to the transfer until Finish or
 	// StopSending. Whatever else ends it, ctx for one, the guest goes on.
-	// progress is told now and then.
+	// progress is told now and then, and at least once.
 	Send(ctx context.Context, conn net.Conn, progress func(Transfer)) error
 	// Finish sends the rest after Send and returns once all of it is on the
 	// other side: from then on the guest stands still until Resume. After an

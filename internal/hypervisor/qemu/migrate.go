@@ -101,13 +101,18 @@ func (g *guest) Send(ctx context.Context, conn net.Conn, progress func(hyperviso
 	}
 	if err = g.beginSending(ctx, conn, emulated); err == nil {
 		allowed := shortest
-		_, err = g.await(ctx, "pre-switchover", func(t hypervisor.Transfer) (err error) {
+		var last hypervisor.Transfer
+		last, err = g.await(ctx, "pre-switchover", func(t hypervisor.Transfer) (err error) {
 			progress(t)
 			if !emulated {
 				allowed, err = g.allow(ctx, allowed, t.Passes)
 			}
 			return err
 		})
+		if err == nil { // a small guest may be that far at the first look
+			progress(last)
+			err = ctx.Err()
+		}
 	}
 	if err == nil {
 		return nil
