@@ -74,6 +74,10 @@ test: needs-test build $(GUEST) ## unit, simulation and end-to-end tests
 	go test -race -p 2 -timeout 60m $$(go list ./test/... | grep -v /soak)
 	go test -race ./test/soak
 
+.PHONY: test-lag
+test-lag: needs-test build $(GUEST) ## the tests with every server's view of the catalog held back: finds races
+	$(GO) test -tags lag -p 2 -timeout 90m ./...
+
 .PHONY: test-long
 test-long: needs-test build ## Debian's own installer, and a Debian that is absorbed while its PostgreSQL commits
 	go test -timeout 60m ./test/e2e -run 'TestDebianInstaller|TestOldHost' -long -v

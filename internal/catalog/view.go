@@ -51,6 +51,7 @@ type View struct {
 	trouble string
 	// vain counts the tries to go on from what is known; see known.
 	vain int
+	lag  lag
 
 	mu    sync.RWMutex
 	state *State
@@ -438,6 +439,9 @@ func (v *View) load(ctx context.Context, patience time.Duration) (*State, error)
 // publish shows a newer state. It refuses an older one: that is of another
 // etcd, or of a copy of it that was restored.
 func (v *View) publish(st *State, changes Changes) error {
+	if !changes.None() {
+		v.lag.wait()
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.state != nil && st.Revision < v.state.Revision {

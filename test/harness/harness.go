@@ -21,6 +21,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/controller"
 	"github.com/argon-cluster/argon/internal/devcluster"
 )
@@ -51,7 +52,11 @@ func Binary(t testing.TB) string {
 	root := Root(t)
 	buildOnce.Do(func() {
 		binary = filepath.Join(root, "build", "test", "argon")
-		for _, cmd := range []*exec.Cmd{exec.Command("make", "within"), Build(binary, "-tags", "within")} {
+		tags := "within"
+		if catalog.Lags {
+			tags += ",lag"
+		}
+		for _, cmd := range []*exec.Cmd{exec.Command("make", "within"), Build(binary, "-tags", tags)} {
 			cmd.Dir = root
 			var out []byte
 			if out, errBuild = cmd.CombinedOutput(); errBuild != nil {
