@@ -113,26 +113,27 @@ func TestTerminal(t *testing.T) {
 func TestExecEnds(t *testing.T) {
 	h := newHost(t)
 	c := h.run(t, shell("sleep 3600"))
-	run := func(ctx context.Context) chan error {
+	// Each sleeps for another time: the first one's sleep outlives its shell.
+	run := func(ctx context.Context, seconds string) chan error {
 		ended := make(chan error, 1)
 		go func() {
-			exit, err := c.Exec(ctx, container.ExecOptions{Args: []string{"sh", "-c", "sleep 36001; true"}})
+			exit, err := c.Exec(ctx, container.ExecOptions{Args: []string{"sh", "-c", "sleep " + seconds + "; true"}})
 			if err == nil {
 				err = errors.New(exit.Signal)
 			}
 			ended <- err
 		}()
-		eventually(t, "it runs", func() bool { return len(pids(t, "sleep\x0036001")) > 0 })
+		eventually(t, "it runs", func() bool { return len(pids(t, "sleep\x00"+seconds)) > 0 })
 		return ended
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	ended := run(ctx)
+	ended := run(ctx, "36001")
 	cancel()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
 		t.Errorf("given up: %v", err)
 	}
 	eventually(t, "its shell has ended", func() bool { return len(pids(t, "sleep 36001")) == 0 })
-	ended = run(t.Context())
+	ended = run(t.Context(), "36002")
 	if err := c.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -65,6 +66,8 @@ type keeper struct {
 	status Status
 	// ended is closed when the container's program has.
 	ended chan struct{}
+	// killed: it is about to.
+	killed atomic.Bool
 }
 
 // errNoMemory: something was killed that makes the container.
@@ -184,6 +187,9 @@ func (k *keeper) state() Status {
 
 // signal sends the program a signal.
 func (k *keeper) signal(s unix.Signal) error {
+	if s == unix.SIGKILL {
+		k.killed.Store(true)
+	}
 	if err := k.main.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("sending %s: %w", unix.SignalName(s), err)
 	}

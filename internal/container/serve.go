@@ -86,7 +86,7 @@ func (k *keeper) answer(l link.Conn) {
 			break
 		}
 		a.Exit, err = k.exec(l, *r.Exec, files)
-		if (err != nil || a.Exit.Signal != "") && k.pause(withIt) {
+		if (err != nil || a.Exit.Signal != "") && (k.killed.Load() || k.pause(withIt)) {
 			return // the container's end says more
 		}
 	default:
@@ -161,7 +161,7 @@ func (k *keeper) beginBeside(e runc.Program, files []*os.File) (one *os.Process,
 		return nil, nil, err
 	}
 	if e.Terminal {
-		return k.runc.ExecTerminal(p)
+		return k.runc.Exec(p, [3]*os.File{})
 	}
 	if len(files) != link.MaxFiles {
 		return nil, nil, io.ErrUnexpectedEOF
@@ -169,6 +169,5 @@ func (k *keeper) beginBeside(e runc.Program, files []*os.File) (one *os.Process,
 	if err := k.users.Give(who, files...); err != nil {
 		return nil, nil, err
 	}
-	one, err = k.runc.Exec(p, [3]*os.File(files))
-	return one, nil, err
+	return k.runc.Exec(p, [3]*os.File(files))
 }

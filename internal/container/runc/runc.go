@@ -16,6 +16,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -38,6 +39,8 @@ const (
 type Runner struct {
 	// calls numbers the files that it is given.
 	calls atomic.Uint64
+	// beside is held while a program is started beside the container's own.
+	beside sync.Mutex
 }
 
 // Program is one that is run in a container.
@@ -74,24 +77,30 @@ func (r *Runner) Start() error {
 	return r.call(exec.Command("runc"), "start", containerID)
 }
 
-// Exec runs another program in it.
-func (r *Runner) Exec(p *specs.Process, stdio [3]*os.File) (*os.Process, error) {
-	file := r.file("process")
-	defer os.Remove(file)
-	if err := write(file, p); err != nil {
-		return nil, err
-	}
-	return r.run(stdio, "exec", "--detach", "--process", file)
-}
-
-// ExecTerminal runs another program in it, with a terminal of its own, which is returned.
-func (r *Runner) ExecTerminal(p *specs.Process) (_ *os.Process, terminal *os.File, err error) {
+// Exec runs another program in it. That has this input and output, or a terminal, which is returned. The caller
+// must wait for it, and start no other child during the call.
+func (r *Runner) Exec(p *specs.Process, stdio [3]*os.File) (one *os.Process, terminal *os.File, err error) {
 	file := r.file("process")
 	defer os.Remove(file)
 	if err := write(file, p); err != nil {
 		return nil, nil, err
 	}
-	return r.runTerminal("exec", "--detach", "--process", file)
+	r.beside.Lock()
+	defer r.beside.Unlock()
+	before, err := processes()
+	if err != nil {
+		return nil, nil, err
+	}
+	args := []string{"exec", "--detach", "--process", file}
+	if p.Terminal {
+		one, terminal, err = r.runTerminal(args...)
+	} else {
+		one, err = r.run(stdio, args...)
+	}
+	if err != nil {
+		return nil, nil, errors.Join(err, reapStrays(before))
+	}
+	return one, terminal, nil
 }
 
 // runTerminal has runc start a program with a terminal of its own, and returns both.

@@ -1,0 +1,35 @@
+package runc
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+)
+
+// The real runc fails so in one of a hundred starts that the container's end cuts short.
+func TestFailedExecLeavesNoChild(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "runc"), []byte("#!/bin/sh\nsleep 60 &\ntrue &\nexit 1\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	own := exec.Command("sleep", "60")
+	if err := errors.Join(unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), own.Start()); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := new(Runner).Exec(&specs.Process{}, [3]*os.File{}); err == nil {
+		t.Error("it did not fail")
+	}
+	if err := own.Process.Kill(); err != nil {
+		t.Errorf("a child from before: %v", err)
+	}
+	_ = own.Wait()
+	if _, err := unix.Wait4(-1, nil, unix.WNOHANG, nil); !errors.Is(err, unix.ECHILD) {
+		t.Errorf("children are left: %v", err)
+	}
+}
