@@ -103,10 +103,6 @@ func (c *confinement) check(ctx context.Context, who, method string, req any) er
 	if err == nil || c.peer(ctx) == "" { // it had only just joined
 		return nil
 	}
-	return c.refuse(who, method, err)
-}
-
-func (c *confinement) refuse(who, method string, err error) error {
 	c.log.Warn("a server that never votes, or was removed, was refused at the catalog", "server", who, "method", method, "err", err)
 	return status.Error(codes.PermissionDenied, err.Error())
 }
@@ -122,7 +118,11 @@ func (c *confinement) stream(srv any, ss grpc.ServerStream, info *grpc.StreamSer
 	case info.FullMethod == etcdserverpb.Watch_Watch_FullMethodName:
 		return handler(srv, watchOf{ss, c, who})
 	}
-	return c.refuse(who, info.FullMethod, errors.New("it is for servers that may vote"))
+	// Nothing permits any other stream, but the server may only just have joined.
+	if err := c.check(ss.Context(), who, info.FullMethod, &etcdserverpb.SnapshotRequest{}); err != nil {
+		return err
+	}
+	return handler(srv, ss)
 }
 
 // watchOf is a confined server's stream of watches.
