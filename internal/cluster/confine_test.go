@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -26,6 +27,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.up()
+	b.settle()
 	b.works()
 	if !b.member.Confined() || a.member.Confined() {
 		t.Fatal("the certificates do not say who votes")
@@ -128,4 +130,24 @@ func TestServerComesToVote(t *testing.T) {
 	w.votes(a, a)
 	b.works()
 	c.works()
+}
+
+// A voter whose view is behind does not take a server that has just joined for one that was removed.
+func TestNewServerIsNotRefused(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	a := w.first()
+	behind := catalog.NewView(a.member.Store(), a.options.Log)
+	ctx, halt := context.WithCancel(t.Context())
+	a.loops.Go(func() { defer halt(); _ = behind.Sync(ctx) })
+	_ = behind.Run(ctx)
+	b := w.join()
+	a.member.confinement.view.Store(behind)
+	a.loops.Go(func() {
+		time.Sleep(300 * time.Millisecond) // the request comes first, as a rule
+		_ = behind.Run(a.ctx)
+	})
+	if err := saveSnapshot(t.Context(), b.member.Client(), t.TempDir()+"/snapshot"); err != nil {
+		t.Error(err)
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -122,6 +123,7 @@ func TestCatalogKeepsRoom(t *testing.T) {
 		if err != nil {
 			t.Fatalf("change %d: %v", i, err)
 		}
+		time.Sleep(upkeepTick / 50) // so small a catalog could be filled between two looks
 	}
 	var made []*argonv1.Machine
 	for err == nil {

@@ -255,6 +255,7 @@ func (w *world) first() *testServer {
 		w.t.Fatal(err)
 	}
 	s.up()
+	s.settle()
 	return s
 }
 
@@ -266,7 +267,19 @@ func (w *world) join() *testServer {
 		w.t.Fatal(err)
 	}
 	s.up()
+	s.settle()
 	return s
+}
+
+// settle waits until a server that is up has a view, and has noted from it who votes.
+func (s *testServer) settle() {
+	s.w.t.Helper()
+	s.w.until("its view", func() error {
+		if s.view.State() == nil || s != s.w.all[0] && len(s.member.anyVoters()) == 0 {
+			return errNotYet
+		}
+		return nil
+	})
 }
 
 func (s *testServer) token(ttl time.Duration) string {
