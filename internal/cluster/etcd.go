@@ -32,6 +32,9 @@ const (
 	// that etcd keeps in memory.
 	etcdSnapshotEntries = 5000
 	etcdCatchUpEntries  = 1000
+	// etcdWindow is how many bytes gRPC may have under way. Left to find that out itself, it answers every
+	// message with a ping, and the ping's answer has silenceWatch ask whether anybody is there.
+	etcdWindow = 4 << 20
 )
 
 // etcdConfig is one etcd member.
@@ -76,7 +79,10 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 	streams, stopping := context.WithCancel(context.WithoutCancel(ctx))
 	var started atomic.Pointer[etcdServer]
 	steering := newSteering(func() bool { s := started.Load(); return s != nil && s.leads() })
-	cfg.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainStreamInterceptor(endStreams(streams), steering.stream)}
+	cfg.GRPCAdditionalServerOptions = []grpc.ServerOption{
+		grpc.ChainStreamInterceptor(endStreams(streams), steering.stream),
+		grpc.StaticStreamWindowSize(etcdWindow), grpc.StaticConnWindowSize(etcdWindow),
+	}
 	if c.confinement != nil {
 		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.confinement.options()...)
 	}
@@ -252,11 +258,15 @@ func newEtcdClient(creds *credentials, endpoints []string, servers *atomic.Int64
 		DialKeepAliveTime:    pingAfter,
 		DialKeepAliveTimeout: pingTimeout,
 		Logger:               zap.NewNop(),
-		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
-			// A server that returns is used again soon.
-			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
-			MinConnectTimeout: pingTimeout,
-		}), grpc.WithChainUnaryInterceptor(withLeader), grpc.WithContextDialer(silence.dial)},
+		DialOptions: []grpc.DialOption{
+			grpc.WithConnectParams(grpc.ConnectParams{
+				// A server that returns is used again soon.
+				Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
+				MinConnectTimeout: pingTimeout,
+			}),
+			grpc.WithChainUnaryInterceptor(withLeader), grpc.WithContextDialer(silence.dial),
+			grpc.WithStaticStreamWindowSize(etcdWindow), grpc.WithStaticConnWindowSize(etcdWindow),
+		},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("make a client of etcd: %w", err)
