@@ -245,7 +245,7 @@ func (c *conn) handle(h proto.Request) error {
 		if c.server.opts.Took != nil {
 			r.submitted = time.Now()
 		}
-		r.dev.Lends = true
+		r.dev.Lends = !c.turn.Stuck()
 		mark := c.turn.Begin()
 		if c.device.Submit(&r.dev); !c.turn.End(mark) {
 			return errRelieved

@@ -94,7 +94,6 @@ type serverConn struct {
 	mu      sync.Mutex
 	started int    // workers: one more than were ever busy
 	busy    int    // workers that carry a request out
-	stuck   int    // of them, those that lost their turn to the disk
 	todo    []*job // requests that found all others busy
 
 	writing sync.Mutex // guards out, broken and writeBy
@@ -276,7 +275,6 @@ func (c *serverConn) read() (j *job, mine bool) {
 			break
 		}
 		if kept := c.tryOut(j); !kept {
-			c.unstick()
 			c.slots <- struct{}{}
 			return j, true
 		}
@@ -325,29 +323,20 @@ func (c *serverConn) tryOut(j *job) (kept bool) {
 }
 
 // mayTry reports whether the worker that reads may try to carry out a request: if
-// the disk holds it up another one must be left to read, and what held up one
-// would hold up others.
+// the disk holds it up another one must be left to read.
 func (c *serverConn) mayTry() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.busy < c.depth && c.stuck == 0
+	return c.busy < c.depth && !c.turn.Stuck()
 }
 
 // giveTurn takes the turn from a worker that the disk holds up, for another one.
 func (c *serverConn) giveTurn() {
 	c.mu.Lock()
 	c.occupy()
-	c.stuck++
 	c.mu.Unlock()
 	c.reading.Unlock()
 	c.flush()
-}
-
-// unstick is for the worker that lost its turn so, when the disk goes on.
-func (c *serverConn) unstick() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.stuck--
 }
 
 // deadline is a new one, if the old one is due to be moved: that costs more than looking at the clock.

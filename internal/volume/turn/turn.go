@@ -21,6 +21,7 @@ type Turn struct {
 	timer *time.Timer
 
 	step     atomic.Uint64 // odd while an operation is under way
+	stuck    atomic.Int32  // workers that have lost the turn, and still wait
 	watching atomic.Bool
 	seen     uint64 // the step when it was last looked at
 }
@@ -41,7 +42,16 @@ func (t *Turn) Begin() (mark uint64) {
 }
 
 // End is called after it, and reports whether the worker still has the turn.
-func (t *Turn) End(mark uint64) (kept bool) { return t.step.CompareAndSwap(mark, mark+1) }
+func (t *Turn) End(mark uint64) (kept bool) {
+	if kept = t.step.CompareAndSwap(mark, mark+1); !kept {
+		t.stuck.Add(-1)
+	}
+	return kept
+}
+
+// Stuck reports whether a worker that has lost the turn still waits. What holds that one up would hold up the
+// next, so whoever reads now should leave the disk to others.
+func (t *Turn) Stuck() bool { return t.stuck.Load() > 0 }
 
 // watch makes sure that somebody looks; while nothing happens nobody does.
 func (t *Turn) watch() {
@@ -54,6 +64,7 @@ func (t *Turn) look() {
 	s := t.step.Load()
 	under := s%2 == 1
 	if under && s == t.seen && t.step.CompareAndSwap(s, s+1) {
+		t.stuck.Add(1)
 		t.lost()
 	}
 	if !under && s == t.seen {
