@@ -14,8 +14,8 @@ type layerFiles struct {
 	table *table
 	// dirty: it was written when it was the top, and not synced since.
 	dirty atomic.Bool
-	// copied: the file system could not share the last block that it got from another layer.
-	copied atomic.Bool
+	// shared and copied say how it has got blocks from other layers so far.
+	shared, copied atomic.Bool
 }
 
 func (s *layerFiles) close() error { return errors.Join(s.data.Close(), s.table.file.Close()) }

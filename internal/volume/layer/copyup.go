@@ -27,7 +27,7 @@ func (f *Files) fetch(r *request) error {
 	}
 	for _, block := range slices.Compact([]int64{r.off / g.block, (r.off + r.n - 1) / g.block}) {
 		s, slot := g.span(block), c.slot(block)
-		if shares := c.bySlot[slot] != nil && !c.layers[c.target].copied.Load(); shares || c.writable[slot] || r.covers(s) {
+		if shares := c.bySlot[slot] != nil && c.layers[c.target].mayShare(); shares || c.writable[slot] || r.covers(s) {
 			continue
 		}
 		buffer := copyBuffers.Get().(*[copyStep]byte)
@@ -38,6 +38,10 @@ func (f *Files) fetch(r *request) error {
 	}
 	return nil
 }
+
+// mayShare reports whether its file system has shared a block, or was not asked yet. One that can may still fail now
+// and then, as when it is full.
+func (l *layerFiles) mayShare() bool { return l.shared.Load() || !l.copied.Load() }
 
 func (r *request) release() {
 	for _, f := range r.below {
@@ -78,10 +82,11 @@ func (b *batch) copyUp(r *request) error {
 func (c *chain) copy(into *layerFiles, slot uint8, s span) error {
 	l, to := c.bySlot[slot], into.data
 	if l != nil {
-		shared := to.Share(l.data, s.from, s.len())
-		if into.copied.Store(!shared); shared {
+		if to.Share(l.data, s.from, s.len()) {
+			into.shared.Store(true)
 			return nil
 		}
+		into.copied.Store(true)
 	}
 	at := s.from
 	var failed error
