@@ -90,5 +90,6 @@ func (a *Agent) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Disk, 
 	}
 	disk, is := v.attachment.Disk(), a.View.State().Volumes.Get(d.GetId())
 	disk.Slot, disk.Bus, disk.Bytes = int(d.GetSlot()), hardware.Disk(m.GetSpec(), is.GetMedium()), int64(is.GetFloppyBytes())
+	disk.Iothread = disk.Bus == hypervisor.VirtIO && hardware.Iothreads(m.GetSpec().GetModel())
 	return disk, nil
 }

@@ -42,6 +42,7 @@ func (h *modelFlags) add(cmd *cobra.Command) {
 	h.singly = []modelFlag{
 		newModelFlag("chipset", "chipset", "its board", func(m *argonv1.Model, e argonv1.Chipset) { m.Chipset = e }),
 		newModelFlag("disk-bus", "disk_bus", "what its disks are on", func(m *argonv1.Model, e argonv1.DiskBus) { m.DiskBus = e }),
+		newModelFlag("iothreads", "iothreads", "a thread for each virtio disk", func(m *argonv1.Model, e argonv1.Iothreads) { m.Iothreads = e }),
 		newModelFlag("card", "card", "its network cards", func(m *argonv1.Model, e argonv1.CardModel) { m.Card = e }),
 		newModelFlag("pointer", "pointer", "its mouse", func(m *argonv1.Model, e argonv1.Pointer) { m.Pointer = e }),
 		newModelFlag("keyboard", "keyboard", "its keyboard", func(m *argonv1.Model, e argonv1.Keyboard) { m.Keyboard = e }),
@@ -77,6 +78,9 @@ func (h *modelFlags) fields() []specField {
 func formatModel(m *argonv1.Model) string {
 	whole := hardware.Of(m)
 	parts := []string{record.Word(whole.GetChipset()), "disks on " + record.Word(whole.GetDiskBus()), "card " + record.Word(whole.GetCard())}
+	if hardware.Iothreads(m) {
+		parts = append(parts, "iothreads")
+	}
 	if hardware.TPM(m) {
 		parts = append(parts, "TPM")
 	}

@@ -29,6 +29,9 @@ func Plain(m *argonv1.Model) bool { return Of(m).GetDiskBus() != virtio }
 // SecureBoot reports whether a guest has that.
 func SecureBoot(m *argonv1.Model) bool { return Of(m).GetSecureBoot() == secure }
 
+// Iothreads reports whether each of a guest's disks has a thread.
+func Iothreads(m *argonv1.Model) bool { return Of(m).GetIothreads() == argonv1.Iothreads_IOTHREADS_ON }
+
 // Bus is the word for what a guest's disks are on.
 func Bus(m *argonv1.Model) string { return record.Word(Of(m).GetDiskBus()) }
 

@@ -71,6 +71,7 @@ func Profiles() []Profile {
 			{argonv1.Keyboard_KEYBOARD_PS2, "every system has it"},
 			{argonv1.Tpm_TPM_OFF, "few need one"},
 			{argonv1.SecureBoot_SECURE_BOOT_OFF, "not all are signed"},
+			{argonv1.Iothreads_IOTHREADS_OFF, "with them it stands still while a disk grows"},
 		}},
 		{"modern", "systems since about 2008 without drivers for virtual machines", []Line{
 			{q35, "PCI Express, as they expect"},
@@ -191,6 +192,9 @@ func Check(m *argonv1.Model) error {
 	}
 	if SecureBoot(m) && Of(m).GetChipset() != q35 {
 		return errors.New("only the chipset q35 protects the keys of Secure Boot: use that one")
+	}
+	if Iothreads(m) && Plain(m) {
+		return errors.New("only disks on virtio have iothreads: use --disk-bus virtio, or --iothreads off")
 	}
 	if whole := Of(m); whole.GetChipset() == q35 && whole.GetDiskBus() == ide {
 		return fmt.Errorf("the chipset q35 has no IDE: use sata, or the chipset pc")

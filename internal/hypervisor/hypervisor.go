@@ -126,6 +126,8 @@ type Disk struct {
 	// ShowErrors: the guest sees an error of the disk. Otherwise it stands still, and
 	// tries again when it is resumed.
 	ShowErrors bool
+	// Iothread: a thread of its own serves it. Only on virtio.
+	Iothread bool
 }
 
 // Firmware is what a guest starts with.

@@ -23,7 +23,7 @@ func TestHardwareChanges(t *testing.T) {
 	must(t, os.WriteFile(floppy, make([]byte, 1440<<10), 0o600))
 	c.Argon(s, "image", "import", "blank", floppy, "--format", "raw")
 	c.Argon(s, "machine", "create", machine, "--image", "tiny", "--memory", "128MiB", "--max-memory", "1GiB", "--max-cpus", "3", "--floppy", "blank",
-		"--network", "lab,ip=10.78.0.9", "--publish", "8080:80", "--replicas", "3", "--on", "s2")
+		"--network", "lab,ip=10.78.0.9", "--publish", "8080:80", "--replicas", "3", "--on", "s2", "--iothreads", "on")
 	w := c.Watch(port, c.Servers()...)
 	counts(c, w, 3)
 	asked := 0
@@ -95,6 +95,7 @@ func badHardware(t *testing.T, c *harness.Cluster) {
 		create + "--boot-from network --network lab":   "--boot-url",
 		create + "--boot-url file:///etc/passwd":       "http or tftp",
 		create + "--secure-boot on --firmware bios":    "--firmware uefi",
+		create + "--iothreads on --disk-bus sata":      "virtio",
 		create + "--secure-boot on --chipset pc":       "q35",
 		create + "--hardware legacy --max-memory 1GiB": "with virtio",
 		"machine set " + machine + " --cpus 4":         "--max-cpus",

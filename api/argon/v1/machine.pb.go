@@ -229,6 +229,56 @@ func (SecureBoot) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{3}
 }
 
+// Whether the hypervisor has a thread for each of its virtio disks.
+type Iothreads int32
+
+const (
+	Iothreads_IOTHREADS_UNSPECIFIED Iothreads = 0
+	Iothreads_IOTHREADS_OFF         Iothreads = 1
+	Iothreads_IOTHREADS_ON          Iothreads = 2
+)
+
+// Enum value maps for Iothreads.
+var (
+	Iothreads_name = map[int32]string{
+		0: "IOTHREADS_UNSPECIFIED",
+		1: "IOTHREADS_OFF",
+		2: "IOTHREADS_ON",
+	}
+	Iothreads_value = map[string]int32{
+		"IOTHREADS_UNSPECIFIED": 0,
+		"IOTHREADS_OFF":         1,
+		"IOTHREADS_ON":          2,
+	}
+)
+
+func (x Iothreads) Enum() *Iothreads {
+	p := new(Iothreads)
+	*p = x
+	return p
+}
+
+func (x Iothreads) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Iothreads) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_machine_proto_enumTypes[4].Descriptor()
+}
+
+func (Iothreads) Type() protoreflect.EnumType {
+	return &file_argon_v1_machine_proto_enumTypes[4]
+}
+
+func (x Iothreads) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Iothreads.Descriptor instead.
+func (Iothreads) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
+}
+
 type Chipset int32
 
 const (
@@ -264,11 +314,11 @@ func (x Chipset) String() string {
 }
 
 func (Chipset) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[4].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[5].Descriptor()
 }
 
 func (Chipset) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[4]
+	return &file_argon_v1_machine_proto_enumTypes[5]
 }
 
 func (x Chipset) Number() protoreflect.EnumNumber {
@@ -277,7 +327,7 @@ func (x Chipset) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Chipset.Descriptor instead.
 func (Chipset) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
 }
 
 type DiskBus int32
@@ -323,11 +373,11 @@ func (x DiskBus) String() string {
 }
 
 func (DiskBus) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[5].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[6].Descriptor()
 }
 
 func (DiskBus) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[5]
+	return &file_argon_v1_machine_proto_enumTypes[6]
 }
 
 func (x DiskBus) Number() protoreflect.EnumNumber {
@@ -336,7 +386,7 @@ func (x DiskBus) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DiskBus.Descriptor instead.
 func (DiskBus) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
 }
 
 type CardModel int32
@@ -384,11 +434,11 @@ func (x CardModel) String() string {
 }
 
 func (CardModel) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[6].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[7].Descriptor()
 }
 
 func (CardModel) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[6]
+	return &file_argon_v1_machine_proto_enumTypes[7]
 }
 
 func (x CardModel) Number() protoreflect.EnumNumber {
@@ -397,7 +447,7 @@ func (x CardModel) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CardModel.Descriptor instead.
 func (CardModel) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
 }
 
 type Pointer int32
@@ -438,11 +488,11 @@ func (x Pointer) String() string {
 }
 
 func (Pointer) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[7].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[8].Descriptor()
 }
 
 func (Pointer) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[7]
+	return &file_argon_v1_machine_proto_enumTypes[8]
 }
 
 func (x Pointer) Number() protoreflect.EnumNumber {
@@ -451,7 +501,7 @@ func (x Pointer) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Pointer.Descriptor instead.
 func (Pointer) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
 }
 
 // What a guest's clock shows when it starts.
@@ -489,11 +539,11 @@ func (x Clock) String() string {
 }
 
 func (Clock) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[8].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[9].Descriptor()
 }
 
 func (Clock) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[8]
+	return &file_argon_v1_machine_proto_enumTypes[9]
 }
 
 func (x Clock) Number() protoreflect.EnumNumber {
@@ -502,7 +552,7 @@ func (x Clock) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Clock.Descriptor instead.
 func (Clock) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
 }
 
 type BootFrom int32
@@ -545,11 +595,11 @@ func (x BootFrom) String() string {
 }
 
 func (BootFrom) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[9].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[10].Descriptor()
 }
 
 func (BootFrom) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[9]
+	return &file_argon_v1_machine_proto_enumTypes[10]
 }
 
 func (x BootFrom) Number() protoreflect.EnumNumber {
@@ -558,7 +608,7 @@ func (x BootFrom) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BootFrom.Descriptor instead.
 func (BootFrom) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
 }
 
 // Priority says who runs first when servers are lost. Machines that need room stop those of a
@@ -600,11 +650,11 @@ func (x Priority) String() string {
 }
 
 func (Priority) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[10].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[11].Descriptor()
 }
 
 func (Priority) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[10]
+	return &file_argon_v1_machine_proto_enumTypes[11]
 }
 
 func (x Priority) Number() protoreflect.EnumNumber {
@@ -613,7 +663,7 @@ func (x Priority) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Priority.Descriptor instead.
 func (Priority) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
 }
 
 type Moves int32
@@ -652,11 +702,11 @@ func (x Moves) String() string {
 }
 
 func (Moves) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[11].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[12].Descriptor()
 }
 
 func (Moves) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[11]
+	return &file_argon_v1_machine_proto_enumTypes[12]
 }
 
 func (x Moves) Number() protoreflect.EnumNumber {
@@ -665,7 +715,7 @@ func (x Moves) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Moves.Descriptor instead.
 func (Moves) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
 }
 
 type Firmware int32
@@ -701,11 +751,11 @@ func (x Firmware) String() string {
 }
 
 func (Firmware) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[12].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[13].Descriptor()
 }
 
 func (Firmware) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[12]
+	return &file_argon_v1_machine_proto_enumTypes[13]
 }
 
 func (x Firmware) Number() protoreflect.EnumNumber {
@@ -714,7 +764,7 @@ func (x Firmware) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Firmware.Descriptor instead.
 func (Firmware) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
 }
 
 // OnLoss says what becomes of a machine whose server is lost.
@@ -755,11 +805,11 @@ func (x OnLoss) String() string {
 }
 
 func (OnLoss) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[13].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[14].Descriptor()
 }
 
 func (OnLoss) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[13]
+	return &file_argon_v1_machine_proto_enumTypes[14]
 }
 
 func (x OnLoss) Number() protoreflect.EnumNumber {
@@ -768,7 +818,7 @@ func (x OnLoss) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnLoss.Descriptor instead.
 func (OnLoss) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
 }
 
 type Wanted int32
@@ -812,11 +862,11 @@ func (x Wanted) String() string {
 }
 
 func (Wanted) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[14].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[15].Descriptor()
 }
 
 func (Wanted) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[14]
+	return &file_argon_v1_machine_proto_enumTypes[15]
 }
 
 func (x Wanted) Number() protoreflect.EnumNumber {
@@ -825,7 +875,7 @@ func (x Wanted) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Wanted.Descriptor instead.
 func (Wanted) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
 }
 
 type MigrationPhase int32
@@ -863,11 +913,11 @@ func (x MigrationPhase) String() string {
 }
 
 func (MigrationPhase) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[15].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[16].Descriptor()
 }
 
 func (MigrationPhase) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[15]
+	return &file_argon_v1_machine_proto_enumTypes[16]
 }
 
 func (x MigrationPhase) Number() protoreflect.EnumNumber {
@@ -876,7 +926,7 @@ func (x MigrationPhase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MigrationPhase.Descriptor instead.
 func (MigrationPhase) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
 }
 
 type MachineState int32
@@ -937,11 +987,11 @@ func (x MachineState) String() string {
 }
 
 func (MachineState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[16].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[17].Descriptor()
 }
 
 func (MachineState) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[16]
+	return &file_argon_v1_machine_proto_enumTypes[17]
 }
 
 func (x MachineState) Number() protoreflect.EnumNumber {
@@ -950,7 +1000,7 @@ func (x MachineState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MachineState.Descriptor instead.
 func (MachineState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
 }
 
 // Machine is a virtual machine. The catalog sees to it that all of its parts
@@ -1478,6 +1528,7 @@ type Model struct {
 	Keyboard      Keyboard   `protobuf:"varint,9,opt,name=keyboard,proto3,enum=argon.v1.Keyboard" json:"keyboard,omitempty"`
 	Tpm           Tpm        `protobuf:"varint,10,opt,name=tpm,proto3,enum=argon.v1.Tpm" json:"tpm,omitempty"`
 	SecureBoot    SecureBoot `protobuf:"varint,11,opt,name=secure_boot,json=secureBoot,proto3,enum=argon.v1.SecureBoot" json:"secure_boot,omitempty"`
+	Iothreads     Iothreads  `protobuf:"varint,12,opt,name=iothreads,proto3,enum=argon.v1.Iothreads" json:"iothreads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1587,6 +1638,13 @@ func (x *Model) GetSecureBoot() SecureBoot {
 		return x.SecureBoot
 	}
 	return SecureBoot_SECURE_BOOT_UNSPECIFIED
+}
+
+func (x *Model) GetIothreads() Iothreads {
+	if x != nil {
+		return x.Iothreads
+	}
+	return Iothreads_IOTHREADS_UNSPECIFIED
 }
 
 // Container is what a copy of a program runs. What is left open is as its image says.
@@ -3450,7 +3508,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x05model\x18\x13 \x01(\v2\x0f.argon.v1.ModelR\x05model\x12\x19\n" +
 	"\bmax_cpus\x18\x14 \x01(\rR\amaxCpus\x12(\n" +
 	"\x10max_memory_bytes\x18\x15 \x01(\x04R\x0emaxMemoryBytes\x12\x19\n" +
-	"\bboot_url\x18\x16 \x01(\tR\abootUrl\"\xd3\x03\n" +
+	"\bboot_url\x18\x16 \x01(\tR\abootUrl\"\x86\x04\n" +
 	"\x05Model\x12\x18\n" +
 	"\aprofile\x18\x01 \x01(\tR\aprofile\x12+\n" +
 	"\achipset\x18\x02 \x01(\x0e2\x11.argon.v1.ChipsetR\achipset\x12,\n" +
@@ -3464,7 +3522,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x03tpm\x18\n" +
 	" \x01(\x0e2\r.argon.v1.TpmR\x03tpm\x125\n" +
 	"\vsecure_boot\x18\v \x01(\x0e2\x14.argon.v1.SecureBootR\n" +
-	"secureBoot\"\xb7\x03\n" +
+	"secureBoot\x121\n" +
+	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\"\xb7\x03\n" +
 	"\tContainer\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
@@ -3645,7 +3704,11 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"SecureBoot\x12\x1b\n" +
 	"\x17SECURE_BOOT_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fSECURE_BOOT_OFF\x10\x01\x12\x12\n" +
-	"\x0eSECURE_BOOT_ON\x10\x02*C\n" +
+	"\x0eSECURE_BOOT_ON\x10\x02*K\n" +
+	"\tIothreads\x12\x19\n" +
+	"\x15IOTHREADS_UNSPECIFIED\x10\x00\x12\x11\n" +
+	"\rIOTHREADS_OFF\x10\x01\x12\x10\n" +
+	"\fIOTHREADS_ON\x10\x02*C\n" +
 	"\aChipset\x12\x17\n" +
 	"\x13CHIPSET_UNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
@@ -3732,125 +3795,127 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 	return file_argon_v1_machine_proto_rawDescData
 }
 
-var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 17)
+var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
 var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_argon_v1_machine_proto_goTypes = []any{
 	(Screen)(0),                   // 0: argon.v1.Screen
 	(Keyboard)(0),                 // 1: argon.v1.Keyboard
 	(Tpm)(0),                      // 2: argon.v1.Tpm
 	(SecureBoot)(0),               // 3: argon.v1.SecureBoot
-	(Chipset)(0),                  // 4: argon.v1.Chipset
-	(DiskBus)(0),                  // 5: argon.v1.DiskBus
-	(CardModel)(0),                // 6: argon.v1.CardModel
-	(Pointer)(0),                  // 7: argon.v1.Pointer
-	(Clock)(0),                    // 8: argon.v1.Clock
-	(BootFrom)(0),                 // 9: argon.v1.BootFrom
-	(Priority)(0),                 // 10: argon.v1.Priority
-	(Moves)(0),                    // 11: argon.v1.Moves
-	(Firmware)(0),                 // 12: argon.v1.Firmware
-	(OnLoss)(0),                   // 13: argon.v1.OnLoss
-	(Wanted)(0),                   // 14: argon.v1.Wanted
-	(MigrationPhase)(0),           // 15: argon.v1.MigrationPhase
-	(MachineState)(0),             // 16: argon.v1.MachineState
-	(*Machine)(nil),               // 17: argon.v1.Machine
-	(*CopyOf)(nil),                // 18: argon.v1.CopyOf
-	(*TaskEnd)(nil),               // 19: argon.v1.TaskEnd
-	(*MachineSpec)(nil),           // 20: argon.v1.MachineSpec
-	(*Model)(nil),                 // 21: argon.v1.Model
-	(*Container)(nil),             // 22: argon.v1.Container
-	(*SecretUse)(nil),             // 23: argon.v1.SecretUse
-	(*Mount)(nil),                 // 24: argon.v1.Mount
-	(*Health)(nil),                // 25: argon.v1.Health
-	(*Limits)(nil),                // 26: argon.v1.Limits
-	(*PublishedPort)(nil),         // 27: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),      // 28: argon.v1.NetworkInterface
-	(*FirstBoot)(nil),             // 29: argon.v1.FirstBoot
-	(*MachineRun)(nil),            // 30: argon.v1.MachineRun
-	(*Resume)(nil),                // 31: argon.v1.Resume
-	(*Assignment)(nil),            // 32: argon.v1.Assignment
-	(*Hardware)(nil),              // 33: argon.v1.Hardware
-	(*Device)(nil),                // 34: argon.v1.Device
-	(*Move)(nil),                  // 35: argon.v1.Move
-	(*Migration)(nil),             // 36: argon.v1.Migration
-	(*MigrationProgress)(nil),     // 37: argon.v1.MigrationProgress
-	(*MigrationReport)(nil),       // 38: argon.v1.MigrationReport
-	(*MachineStatus)(nil),         // 39: argon.v1.MachineStatus
-	(*GuestInfo)(nil),             // 40: argon.v1.GuestInfo
-	(*Meta)(nil),                  // 41: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 42: google.protobuf.Timestamp
-	(Acceleration)(0),             // 43: argon.v1.Acceleration
-	(*durationpb.Duration)(nil),   // 44: google.protobuf.Duration
-	(Processor)(0),                // 45: argon.v1.Processor
+	(Iothreads)(0),                // 4: argon.v1.Iothreads
+	(Chipset)(0),                  // 5: argon.v1.Chipset
+	(DiskBus)(0),                  // 6: argon.v1.DiskBus
+	(CardModel)(0),                // 7: argon.v1.CardModel
+	(Pointer)(0),                  // 8: argon.v1.Pointer
+	(Clock)(0),                    // 9: argon.v1.Clock
+	(BootFrom)(0),                 // 10: argon.v1.BootFrom
+	(Priority)(0),                 // 11: argon.v1.Priority
+	(Moves)(0),                    // 12: argon.v1.Moves
+	(Firmware)(0),                 // 13: argon.v1.Firmware
+	(OnLoss)(0),                   // 14: argon.v1.OnLoss
+	(Wanted)(0),                   // 15: argon.v1.Wanted
+	(MigrationPhase)(0),           // 16: argon.v1.MigrationPhase
+	(MachineState)(0),             // 17: argon.v1.MachineState
+	(*Machine)(nil),               // 18: argon.v1.Machine
+	(*CopyOf)(nil),                // 19: argon.v1.CopyOf
+	(*TaskEnd)(nil),               // 20: argon.v1.TaskEnd
+	(*MachineSpec)(nil),           // 21: argon.v1.MachineSpec
+	(*Model)(nil),                 // 22: argon.v1.Model
+	(*Container)(nil),             // 23: argon.v1.Container
+	(*SecretUse)(nil),             // 24: argon.v1.SecretUse
+	(*Mount)(nil),                 // 25: argon.v1.Mount
+	(*Health)(nil),                // 26: argon.v1.Health
+	(*Limits)(nil),                // 27: argon.v1.Limits
+	(*PublishedPort)(nil),         // 28: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),      // 29: argon.v1.NetworkInterface
+	(*FirstBoot)(nil),             // 30: argon.v1.FirstBoot
+	(*MachineRun)(nil),            // 31: argon.v1.MachineRun
+	(*Resume)(nil),                // 32: argon.v1.Resume
+	(*Assignment)(nil),            // 33: argon.v1.Assignment
+	(*Hardware)(nil),              // 34: argon.v1.Hardware
+	(*Device)(nil),                // 35: argon.v1.Device
+	(*Move)(nil),                  // 36: argon.v1.Move
+	(*Migration)(nil),             // 37: argon.v1.Migration
+	(*MigrationProgress)(nil),     // 38: argon.v1.MigrationProgress
+	(*MigrationReport)(nil),       // 39: argon.v1.MigrationReport
+	(*MachineStatus)(nil),         // 40: argon.v1.MachineStatus
+	(*GuestInfo)(nil),             // 41: argon.v1.GuestInfo
+	(*Meta)(nil),                  // 42: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 43: google.protobuf.Timestamp
+	(Acceleration)(0),             // 44: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 45: google.protobuf.Duration
+	(Processor)(0),                // 46: argon.v1.Processor
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
-	41, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
-	20, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
-	30, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
-	32, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
-	39, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
-	18, // 5: argon.v1.Machine.copy_of:type_name -> argon.v1.CopyOf
-	19, // 6: argon.v1.CopyOf.end:type_name -> argon.v1.TaskEnd
-	42, // 7: argon.v1.TaskEnd.time:type_name -> google.protobuf.Timestamp
-	28, // 8: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
-	27, // 9: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	43, // 10: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
-	12, // 11: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
-	26, // 12: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
-	29, // 13: argon.v1.MachineSpec.first_boot:type_name -> argon.v1.FirstBoot
-	13, // 14: argon.v1.MachineSpec.on_loss:type_name -> argon.v1.OnLoss
-	44, // 15: argon.v1.MachineSpec.checkpoint_every:type_name -> google.protobuf.Duration
-	44, // 16: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
-	22, // 17: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
-	11, // 18: argon.v1.MachineSpec.moves:type_name -> argon.v1.Moves
-	10, // 19: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
-	21, // 20: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
-	4,  // 21: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
-	5,  // 22: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
-	6,  // 23: argon.v1.Model.card:type_name -> argon.v1.CardModel
-	7,  // 24: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
-	8,  // 25: argon.v1.Model.clock:type_name -> argon.v1.Clock
-	9,  // 26: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
+	42, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
+	21, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
+	31, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
+	33, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
+	40, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
+	19, // 5: argon.v1.Machine.copy_of:type_name -> argon.v1.CopyOf
+	20, // 6: argon.v1.CopyOf.end:type_name -> argon.v1.TaskEnd
+	43, // 7: argon.v1.TaskEnd.time:type_name -> google.protobuf.Timestamp
+	29, // 8: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
+	28, // 9: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
+	44, // 10: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	13, // 11: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
+	27, // 12: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
+	30, // 13: argon.v1.MachineSpec.first_boot:type_name -> argon.v1.FirstBoot
+	14, // 14: argon.v1.MachineSpec.on_loss:type_name -> argon.v1.OnLoss
+	45, // 15: argon.v1.MachineSpec.checkpoint_every:type_name -> google.protobuf.Duration
+	45, // 16: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	23, // 17: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
+	12, // 18: argon.v1.MachineSpec.moves:type_name -> argon.v1.Moves
+	11, // 19: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
+	22, // 20: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
+	5,  // 21: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
+	6,  // 22: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
+	7,  // 23: argon.v1.Model.card:type_name -> argon.v1.CardModel
+	8,  // 24: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
+	9,  // 25: argon.v1.Model.clock:type_name -> argon.v1.Clock
+	10, // 26: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
 	0,  // 27: argon.v1.Model.screen:type_name -> argon.v1.Screen
 	1,  // 28: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
 	2,  // 29: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
 	3,  // 30: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
-	24, // 31: argon.v1.Container.mounts:type_name -> argon.v1.Mount
-	25, // 32: argon.v1.Container.health:type_name -> argon.v1.Health
-	23, // 33: argon.v1.Container.secrets:type_name -> argon.v1.SecretUse
-	44, // 34: argon.v1.Health.every:type_name -> google.protobuf.Duration
-	14, // 35: argon.v1.MachineRun.wanted:type_name -> argon.v1.Wanted
-	31, // 36: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
-	9,  // 37: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
-	35, // 38: argon.v1.Assignment.move:type_name -> argon.v1.Move
-	36, // 39: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
-	38, // 40: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	33, // 41: argon.v1.Assignment.in_force:type_name -> argon.v1.Hardware
-	34, // 42: argon.v1.Hardware.disks:type_name -> argon.v1.Device
-	34, // 43: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	45, // 44: argon.v1.Hardware.processor:type_name -> argon.v1.Processor
-	9,  // 45: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	42, // 46: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
-	15, // 47: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	42, // 48: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	42, // 49: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
-	37, // 50: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	44, // 51: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	42, // 52: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	42, // 53: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
-	37, // 54: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	44, // 55: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	42, // 56: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	42, // 57: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	42, // 58: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
-	16, // 59: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	42, // 60: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	43, // 61: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	40, // 62: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	63, // [63:63] is the sub-list for method output_type
-	63, // [63:63] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	4,  // 31: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
+	25, // 32: argon.v1.Container.mounts:type_name -> argon.v1.Mount
+	26, // 33: argon.v1.Container.health:type_name -> argon.v1.Health
+	24, // 34: argon.v1.Container.secrets:type_name -> argon.v1.SecretUse
+	45, // 35: argon.v1.Health.every:type_name -> google.protobuf.Duration
+	15, // 36: argon.v1.MachineRun.wanted:type_name -> argon.v1.Wanted
+	32, // 37: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
+	10, // 38: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
+	36, // 39: argon.v1.Assignment.move:type_name -> argon.v1.Move
+	37, // 40: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
+	39, // 41: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
+	34, // 42: argon.v1.Assignment.in_force:type_name -> argon.v1.Hardware
+	35, // 43: argon.v1.Hardware.disks:type_name -> argon.v1.Device
+	35, // 44: argon.v1.Hardware.networks:type_name -> argon.v1.Device
+	46, // 45: argon.v1.Hardware.processor:type_name -> argon.v1.Processor
+	10, // 46: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
+	43, // 47: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
+	16, // 48: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
+	43, // 49: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	43, // 50: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	38, // 51: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
+	45, // 52: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	43, // 53: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	43, // 54: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	38, // 55: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
+	45, // 56: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	43, // 57: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	43, // 58: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	43, // 59: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	17, // 60: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	43, // 61: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	44, // 62: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	41, // 63: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	64, // [64:64] is the sub-list for method output_type
+	64, // [64:64] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }
@@ -3865,7 +3930,7 @@ func file_argon_v1_machine_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_proto_rawDesc), len(file_argon_v1_machine_proto_rawDesc)),
-			NumEnums:      17,
+			NumEnums:      18,
 			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   0,

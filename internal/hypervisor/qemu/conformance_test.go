@@ -19,6 +19,7 @@ func TestConformance(t *testing.T) {
 		{DiskBus: argonv1.DiskBus_DISK_BUS_SATA, Screen: argonv1.Screen_SCREEN_VMWARE, Keyboard: argonv1.Keyboard_KEYBOARD_USB},
 		{Chipset: argonv1.Chipset_CHIPSET_Q35},
 		{DiskBus: argonv1.DiskBus_DISK_BUS_NVME},
+		{Iothreads: argonv1.Iothreads_IOTHREADS_ON},
 	}
 	for _, p := range hardware.Profiles() {
 		models = append(models, &argonv1.Model{Profile: p.Name})
@@ -31,6 +32,7 @@ func TestConformance(t *testing.T) {
 func conforms(t *testing.T, m *argonv1.Model) {
 	w := newWorld(t)
 	w.spec.Model, w.spec.Disks[0].Bus, w.spec.Networks = hardware.Guest(m, nil), hardware.Disk(&argonv1.MachineSpec{Model: m}, 0), []hypervisor.Network{{Card: hardware.Card(m)}}
+	w.spec.Disks[0].Iothread = hardware.Iothreads(m)
 	hypervisortest.Run(t, hypervisortest.Options{
 		Open: func() (hypervisor.Hypervisor, func()) {
 			h := w.newHypervisor()

@@ -113,6 +113,9 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 		return err
 	}
 	err = g.executeWith(ctx, "blockdev-add", limitedNode(d, servedNode(lowerNode(d.Slot), d)), nil)
+	if err == nil && d.Iothread {
+		err = g.executeWith(ctx, "object-add", map[string]string{"qom-type": "iothread", "id": iothreadID(d.Slot)}, nil)
+	}
 	switch {
 	case err != nil:
 	case inDrive(d):
@@ -143,6 +146,7 @@ func (g *guest) dropDisk(ctx context.Context, slot int) error {
 		}
 	}
 	g.deleteConnections(ctx, slot, nodes)
+	_ = g.executeWith(ctx, "object-del", map[string]string{"id": iothreadID(slot)}, nil) // if it had one
 	return nil
 }
 

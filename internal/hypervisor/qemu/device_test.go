@@ -21,7 +21,7 @@ func TestDevices(t *testing.T) {
 	w := newWorld(t)
 	more := volumetest.New(2<<20, 1)
 	defer more.Close()
-	d := hypervisor.Disk{Slot: 4, Socket: filepath.Join(w.dir, "more.nbd"), Export: "more", Serial: "s2"}
+	d := hypervisor.Disk{Slot: 4, Socket: filepath.Join(w.dir, "more.nbd"), Export: "more", Serial: "s2", Iothread: true}
 	s, err := nbd.Serve(t.Context(), nbd.Options{SocketPath: d.Socket, Device: more, Export: d.Export, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)

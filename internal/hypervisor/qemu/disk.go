@@ -84,7 +84,11 @@ func diskArgs(d hypervisor.Disk) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("disk %d: %w", d.Slot, err)
 	}
-	return []string{"-blockdev", string(backend)}, nil
+	args := []string{"-blockdev", string(backend)}
+	if d.Iothread {
+		args = append(args, "-object", "iothread,id="+iothreadID(d.Slot))
+	}
+	return args, nil
 }
 
 // lowerNode names the lower node of a disk at first.
@@ -99,6 +103,9 @@ func diskDevice(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties
 	p := append(diskOn(d, n, chipset),
 		property{"id", diskNode(d.Slot)}, property{"drive", diskNode(d.Slot)}, property{"serial", d.Serial},
 		property{"bootindex", d.Slot + 1}, property{"write-cache", "on"})
+	if d.Iothread {
+		p = append(p, property{"iothread", iothreadID(d.Slot)})
+	}
 	if d.Bus == hypervisor.NVMe { // it has no more
 		return p
 	}
@@ -124,10 +131,10 @@ func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) er
 	if err := g.executeWith(ctx, "blockdev-add", servedNode(fresh, d), nil); err != nil {
 		return fmt.Errorf("connect to the grown disk: %w", err)
 	}
-	err = g.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{limitedNode(d, fresh)}}, nil)
-	if refused := (*qmp.Error)(nil); errors.As(err, &refused) {
-		_ = g.executeWith(ctx, "blockdev-del", map[string]string{"node-name": fresh}, nil)
-		return fmt.Errorf("guest %s: %w", g.id, hypervisor.ErrOldGuest)
+	if d.Iothread {
+		err = g.withoutIothreads(ctx, func() error { return g.putOn(ctx, d, fresh) })
+	} else {
+		err = g.putOn(ctx, d, fresh)
 	}
 	if err == nil {
 		err = g.executeWith(ctx, "block_resize", map[string]any{"node-name": diskNode(i), "size": bytes}, nil)
@@ -139,6 +146,16 @@ func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) er
 	// either; the first goes by itself.
 	g.deleteConnections(ctx, i, sizes)
 	return nil
+}
+
+// putOn puts a disk's upper node on another lower one.
+func (g *guest) putOn(ctx context.Context, d hypervisor.Disk, lower string) error {
+	err := g.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{limitedNode(d, lower)}}, nil)
+	if refused := (*qmp.Error)(nil); errors.As(err, &refused) {
+		_ = g.executeWith(ctx, "blockdev-del", map[string]string{"node-name": lower}, nil)
+		return fmt.Errorf("guest %s: %w", g.id, hypervisor.ErrOldGuest)
+	}
+	return err
 }
 
 // deleteConnections deletes those of a disk that it does not need.

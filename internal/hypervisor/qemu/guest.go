@@ -11,6 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 	"github.com/argon-cluster/argon/internal/runtime"
@@ -32,6 +34,8 @@ type guest struct {
 	news chan struct{}
 	// noWayOut is Options.NoWayOut.
 	noWayOut bool
+	// runState is shared by those who ask or change whether it runs: see withoutIothreads.
+	runState *semaphore.Weighted
 
 	mu   sync.Mutex
 	qmp  *qmp.Client // nil: not connected
@@ -158,7 +162,11 @@ const statusTimeout = time.Second
 func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
 	bounded, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	s, err := g.status(bounded)
+	var s hypervisor.Status
+	err := g.holding(bounded, 1, func() (err error) {
+		s, err = g.status(bounded)
+		return err
+	})
 	if err != nil && bounded.Err() != nil && ctx.Err() == nil && isStopped(g.pid) {
 		return hypervisor.Status{State: hypervisor.Halted}, nil
 	}
@@ -224,7 +232,9 @@ var (
 
 // Resume implements hypervisor.Guest. A disk that waits in an I/O error tries
 // again.
-func (g *guest) Resume(ctx context.Context) error { return g.execute(ctx, "cont", nil) }
+func (g *guest) Resume(ctx context.Context) error {
+	return g.holding(ctx, 1, func() error { return g.execute(ctx, "cont", nil) })
+}
 
 // Reset implements hypervisor.Guest.
 func (g *guest) Reset(ctx context.Context) error { return g.execute(ctx, "system_reset", nil) }

@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
@@ -244,7 +246,7 @@ func (h *Hypervisor) takeUp(ctx context.Context, id string, pid int) (*guest, er
 		}
 	}
 	g := &guest{
-		id: id, pid: pid, dir: dir, spoolDir: h.opts.SpoolDir, runner: h.opts.Runner, done: done, qmp: client, console: newConsole(dir, pid, h.opts.Log),
+		runState: semaphore.NewWeighted(alone), id: id, pid: pid, dir: dir, spoolDir: h.opts.SpoolDir, runner: h.opts.Runner, done: done, qmp: client, console: newConsole(dir, pid, h.opts.Log),
 		agent: make(chan struct{}, 1), screen: make(chan struct{}, 1), dialling: make(chan struct{}, 1), news: news, noWayOut: h.opts.NoWayOut,
 	}
 	h.wg.Go(func() { g.console.run(h.ctx, done) })

@@ -45,7 +45,7 @@ func (g *guest) Pause(ctx context.Context) error {
 	g.mu.Lock()
 	g.pausedAt = time.Now()
 	g.mu.Unlock()
-	return g.execute(ctx, "stop", nil)
+	return g.holding(ctx, 1, func() error { return g.execute(ctx, "stop", nil) })
 }
 
 // Platform implements hypervisor.Guest.

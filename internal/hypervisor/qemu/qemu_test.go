@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/argon-cluster/argon/internal/cgroup"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -330,7 +331,7 @@ func TestMonitorThatHangs(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-client.Done()
-	g := &guest{dir: dir, pid: os.Getpid(), done: make(chan struct{}), qmp: client, dialling: make(chan struct{}, 1), news: make(chan struct{}, 1)}
+	g := &guest{runState: semaphore.NewWeighted(alone), dir: dir, pid: os.Getpid(), done: make(chan struct{}), qmp: client, dialling: make(chan struct{}, 1), news: make(chan struct{}, 1)}
 	defer g.letGo()
 	patient, giveUp := context.WithCancel(t.Context())
 	first := make(chan error, 1)
