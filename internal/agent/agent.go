@@ -88,7 +88,7 @@ func New(o Options) *Agent {
 		replicas: map[string][]uint32{},
 		images:   map[string]bool{},
 		jobs:     jobs{running: map[string]*job{}, failed: map[string]retry{}},
-		disk:     diskUse{leftovers: map[string][]uint32{}},
+		disk:     diskUse{leftovers: map[Leftover]bool{}},
 		passed:   make(chan struct{}),
 	}
 }
@@ -188,8 +188,8 @@ func (a *Agent) look(ctx context.Context) error {
 	if replicas != nil {
 		a.replicas = replicas
 	}
-	if leftovers != nil {
-		a.disk.leftovers = leftovers
+	for _, l := range leftovers {
+		a.disk.leftovers[l] = true
 	}
 	for _, id := range images {
 		a.images[id] = true

@@ -818,12 +818,14 @@ func TestBadDisk(t *testing.T) {
 		return allInSync(v, 2) && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == "b" })
 	})
 	b.mu.Lock()
-	if len(b.replicas["v"]) != 1 || len(b.leftovers["v"]) != 1 {
+	if len(b.replicas["v"]) != 1 || len(b.leftovers) != 1 {
 		t.Errorf("on the disk are %v, to be deleted %v", b.replicas, b.leftovers)
 	}
+	b.leftovers = append(b.leftovers, Leftover{VolumeID: "w", ReplicaID: 1, Disk: "other"})
 	b.mu.Unlock()
 	b.kill() // what is to be deleted is not forgotten
 	b.start()
+	w.untilHosts("deleted on another disk", func(h *host) bool { return h != b || len(h.leftovers) == 1 && h.leftovers[0].VolumeID == "v" })
 	problem("")
 	w.untilHosts("deleted there", func(h *host) bool { return h != b || len(h.replicas) == 0 && len(h.leftovers) == 0 })
 	for _, reason := range []string{"disk-failed", "disk-repaired"} {

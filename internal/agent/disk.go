@@ -19,8 +19,7 @@ import (
 
 // diskUse is what is known of this server's disks. The agent's mu guards it.
 type diskUse struct {
-	// leftovers are replicas that are to be deleted when the disk can be used, by volume.
-	leftovers map[string][]uint32
+	leftovers map[Leftover]bool
 	// measured is when they were looked at last, usage what was found, and fill how full each was.
 	measured time.Time
 	usage    *argonv1.Usage
@@ -42,12 +41,9 @@ func (p *plan) planDisk() {
 			p.add("disk/"+d.GetName(), job{step: "give up", run: func(context.Context) error { return a.Space.GiveUp(d.GetName()) }})
 		}
 	}
-	if record.BadDisk(p.own) != nil {
-		return
-	}
-	for id, replicas := range a.disk.leftovers {
-		for _, r := range replicas {
-			p.add(fmt.Sprintf("leftover/%s/%d", id, r), job{step: "delete", run: func(context.Context) error { return a.removeLeftover(id, r) }})
+	for l := range a.disk.leftovers {
+		if record.Works(record.Disk(p.own, l.Disk)) {
+			p.add(fmt.Sprintf("leftover/%s/%d", l.VolumeID, l.ReplicaID), job{step: "delete", run: func(context.Context) error { return a.removeLeftover(l) }})
 		}
 	}
 }
@@ -123,10 +119,12 @@ func diskEvents(was, is *argonv1.Server) (events []*argonv1.Event) {
 }
 
 // planChoice records the disk of a new replica before anything is made there: if the disk hangs, the leader
-// knows what to make anew. One that exists is from before this server had several.
+// knows what to make anew. One that exists is from before this server had several, or the catalog was restored.
 func (p *plan) planChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.Replica, exists bool) {
-	name := record.MainDisk
-	if !exists {
+	var name string
+	if exists {
+		name = p.agent.Replicas.Disk(v.GetMeta().GetId(), r.GetId())
+	} else {
 		name = disks.Choose(v)
 	}
 	if name == "" {
@@ -146,29 +144,25 @@ func (p *plan) planChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.
 
 // leaveReplica takes a replica off the record that is to be deleted, though its
 // disk can't be used: its files are deleted when it can.
-func (a *Agent) leaveReplica(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
-	volumeID := v.GetMeta().GetId()
-	if err := a.Replicas.Leave(volumeID, replicaID); err != nil {
+func (a *Agent) leaveReplica(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) error {
+	volumeID, replicaID := v.GetMeta().GetId(), r.GetId()
+	left := Leftover{volumeID, replicaID, record.DiskOf(r)}
+	if err := a.Replicas.Leave(left); err != nil {
 		return fmt.Errorf("leave replica %d on a disk that failed: %w", replicaID, err)
 	}
 	a.mu.Lock()
 	a.replicas[volumeID] = slices.DeleteFunc(a.replicas[volumeID], func(id uint32) bool { return id == replicaID })
-	if !slices.Contains(a.disk.leftovers[volumeID], replicaID) {
-		a.disk.leftovers[volumeID] = append(a.disk.leftovers[volumeID], replicaID)
-	}
+	a.disk.leftovers[left] = true
 	a.mu.Unlock()
 	return a.strikeReplica(ctx, v, replicaID)
 }
 
-func (a *Agent) removeLeftover(volumeID string, replicaID uint32) error {
-	if err := a.Replicas.RemoveLeftover(volumeID, replicaID); err != nil {
-		return fmt.Errorf("delete replica %d, which was left on the disk: %w", replicaID, err)
+func (a *Agent) removeLeftover(l Leftover) error {
+	if err := a.Replicas.RemoveLeftover(l); err != nil {
+		return fmt.Errorf("delete replica %d, which was left on disk %s: %w", l.ReplicaID, l.Disk, err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.disk.leftovers[volumeID] = slices.DeleteFunc(a.disk.leftovers[volumeID], func(id uint32) bool { return id == replicaID })
-	if len(a.disk.leftovers[volumeID]) == 0 {
-		delete(a.disk.leftovers, volumeID)
-	}
+	delete(a.disk.leftovers, l)
 	return nil
 }

@@ -87,13 +87,21 @@ type Replicas interface {
 	List() map[string][]uint32
 	Create(spec device.ReplicaSpec) (device.Made, error)
 	Remove(volumeID string, replicaID uint32) error
-	// Leave notes one that is to be deleted when its disk can be used again; it
-	// touches that disk no more. Leftovers are those that were noted, by volume, and
-	// RemoveLeftover deletes one.
-	Leave(volumeID string, replicaID uint32) error
-	Leftovers() (map[string][]uint32, error)
-	RemoveLeftover(volumeID string, replicaID uint32) error
+	// Disk names the disk that one lies on.
+	Disk(volumeID string, replicaID uint32) string
+	// Leave notes a leftover, and does not touch its disk. Leftovers are those that were
+	// noted, and RemoveLeftover deletes one.
+	Leave(Leftover) error
+	Leftovers() ([]Leftover, error)
+	RemoveLeftover(Leftover) error
 	device.Layered
+}
+
+// Leftover is a replica that is to be deleted when its disk can be used again.
+type Leftover struct {
+	VolumeID  string
+	ReplicaID uint32
+	Disk      string
 }
 
 // Space measures what lies on this server's disk.

@@ -155,7 +155,7 @@ func (p *plan) addReplica(step replicaStep, v *argonv1.Volume, r *argonv1.Replic
 	case leaveReplica:
 		// What was begun with it before may hang.
 		key = "leave/" + key
-		j.run = func(ctx context.Context) error { return a.leaveReplica(ctx, v, r.GetId()) }
+		j.run = func(ctx context.Context) error { return a.leaveReplica(ctx, v, r) }
 	}
 	p.add(key, j)
 }

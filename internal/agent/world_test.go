@@ -262,7 +262,7 @@ type host struct {
 	used     uint64 // of 50 GiB
 	// badDisk is why the disk can't be used, leftovers what is to be deleted then.
 	badDisk   string
-	leftovers map[string][]uint32
+	leftovers []Leftover
 	// attachFails is what the next attachment fails with, attachTakes how long
 	// one takes.
 	attachFails error
@@ -447,35 +447,30 @@ func (r *fakeReplicas) Remove(volumeID string, id uint32) error {
 	return nil
 }
 
-func (r *fakeReplicas) Leave(volumeID string, id uint32) error {
+func (r *fakeReplicas) Disk(string, uint32) string { return record.MainDisk }
+
+func (r *fakeReplicas) Leave(l Leftover) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.leftovers == nil {
-		r.leftovers = map[string][]uint32{}
-	}
-	if !slices.Contains(r.leftovers[volumeID], id) {
-		r.leftovers[volumeID] = append(r.leftovers[volumeID], id)
+	if !slices.Contains(r.leftovers, l) {
+		r.leftovers = append(r.leftovers, l)
 	}
 	return nil
 }
 
-func (r *fakeReplicas) Leftovers() (map[string][]uint32, error) {
+func (r *fakeReplicas) Leftovers() ([]Leftover, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	list := map[string][]uint32{}
-	for v, ids := range r.leftovers {
-		list[v] = slices.Clone(ids)
-	}
-	return list, nil
+	return slices.Clone(r.leftovers), nil
 }
 
-func (r *fakeReplicas) RemoveLeftover(volumeID string, id uint32) error {
-	if err := r.Remove(volumeID, id); err != nil {
+func (r *fakeReplicas) RemoveLeftover(l Leftover) error {
+	if err := r.Remove(l.VolumeID, l.ReplicaID); err != nil {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.leftovers, volumeID)
+	r.leftovers = slices.DeleteFunc(r.leftovers, func(o Leftover) bool { return o == l })
 	return nil
 }
 

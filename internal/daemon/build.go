@@ -144,7 +144,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.agent = agent.New(agent.Options{
 		ServerID: id, Store: m.store, View: m.view, Gate: m.gate,
 		Volumes:    m.volumes,
-		Replicas:   replicas{stores, store, s.paths.leftovers()},
+		Replicas:   replicas{stores, store, m.replicas, s.paths.leftovers()},
 		Space:      space{m.disks, stores, s.paths.images(), s.workloads(m)},
 		Images:     imageCopies{m.images, m.replicas, m.peers, s.paths, s.Log},
 		Ports:      guestPorts,

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"os"
@@ -11,10 +12,13 @@ import (
 	"syscall"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/rpc"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
+	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
 // bootID names this boot of the kernel.
@@ -30,42 +34,55 @@ func bootID() (string, error) {
 type replicas struct {
 	volume.Store
 	volume.Layered
-	// leftovers is a directory, on another disk if there is one, with an empty file
-	// for each replica that is to be deleted when its disk can be used.
+	disks *replica.Disks
+	// leftovers is a directory, on another disk if there is one, with an empty file for each: VOLUME.REPLICA.DISK,
+	// or VOLUME.REPLICA for the main disk.
 	leftovers string
 }
 
+// Disk implements agent.Replicas. Local volumes are all on the main one.
+func (r replicas) Disk(volumeID string, replicaID uint32) string {
+	return cmp.Or(r.disks.Of(volumeID, replicaID), record.MainDisk)
+}
+
+func (r replicas) note(l agent.Leftover) string {
+	name := fmt.Sprintf("%s.%d", l.VolumeID, l.ReplicaID)
+	if l.Disk != record.MainDisk {
+		name += "." + l.Disk
+	}
+	return filepath.Join(r.leftovers, name)
+}
+
 // Leave implements agent.Replicas.
-func (r replicas) Leave(volumeID string, replicaID uint32) error {
-	name := filepath.Join(r.leftovers, fmt.Sprintf("%s.%d", volumeID, replicaID))
-	if err := os.WriteFile(name, nil, 0o600); err != nil {
+func (r replicas) Leave(l agent.Leftover) error {
+	if err := os.WriteFile(r.note(l), nil, 0o600); err != nil {
 		return fmt.Errorf("noting a replica that is to be deleted: %w", err)
 	}
 	return nil
 }
 
 // Leftovers implements agent.Replicas.
-func (r replicas) Leftovers() (map[string][]uint32, error) {
+func (r replicas) Leftovers() (list []agent.Leftover, err error) {
 	entries, err := os.ReadDir(r.leftovers)
 	if err != nil {
 		return nil, fmt.Errorf("looking for replicas that are to be deleted: %w", err)
 	}
-	list := map[string][]uint32{}
 	for _, e := range entries {
-		volumeID, number, _ := strings.Cut(e.Name(), ".")
+		volumeID, rest, _ := strings.Cut(e.Name(), ".")
+		number, disk, _ := strings.Cut(rest, ".")
 		if id, err := strconv.ParseUint(number, 10, 32); err == nil {
-			list[volumeID] = append(list[volumeID], uint32(id))
+			list = append(list, agent.Leftover{VolumeID: volumeID, ReplicaID: uint32(id), Disk: cmp.Or(disk, record.MainDisk)})
 		}
 	}
 	return list, nil
 }
 
 // RemoveLeftover implements agent.Replicas.
-func (r replicas) RemoveLeftover(volumeID string, replicaID uint32) error {
-	if err := r.Remove(volumeID, replicaID); err != nil {
+func (r replicas) RemoveLeftover(l agent.Leftover) error {
+	if err := r.Remove(l.VolumeID, l.ReplicaID); err != nil {
 		return err
 	}
-	if err := os.Remove(filepath.Join(r.leftovers, fmt.Sprintf("%s.%d", volumeID, replicaID))); err != nil {
+	if err := os.Remove(r.note(l)); err != nil {
 		return fmt.Errorf("noting that a replica was deleted: %w", err)
 	}
 	return nil

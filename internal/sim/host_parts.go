@@ -8,7 +8,9 @@ import (
 	"sync"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
@@ -44,9 +46,10 @@ func (r *replicas) Remove(volumeID string, replicaID uint32) error {
 	return nil
 }
 
-func (*replicas) Leave(string, uint32) error                            { return errors.ErrUnsupported }
-func (*replicas) Leftovers() (map[string][]uint32, error)               { return nil, nil }
-func (*replicas) RemoveLeftover(string, uint32) error                   { return nil }
+func (*replicas) Disk(string, uint32) string                            { return record.MainDisk }
+func (*replicas) Leave(agent.Leftover) error                            { return errors.ErrUnsupported }
+func (*replicas) Leftovers() ([]agent.Leftover, error)                  { return nil, nil }
+func (*replicas) RemoveLeftover(agent.Leftover) error                   { return nil }
 func (*replicas) Inside(string, uint32) (volume.Inside, error)          { return volume.Inside{}, nil }
 func (*replicas) Forget(string, uint32, uint32) error                   { return nil }
 func (*replicas) Compact(context.Context, string, uint32) (bool, error) { return false, nil }

@@ -63,6 +63,22 @@ func (d *Disks) Get(volumeID string, replicaID uint32) (r *Replica, err error) {
 	return r, err
 }
 
+// Of names the disk that has a replica; empty: none has.
+func (d *Disks) Of(volumeID string, replicaID uint32) string {
+	r, err := d.Get(volumeID, replicaID)
+	if err != nil {
+		return ""
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for name, s := range d.stores {
+		if s == r.store {
+			return name
+		}
+	}
+	return ""
+}
+
 // List implements Keeper.
 func (d *Disks) List() (list []Info) {
 	for _, s := range d.all() {
