@@ -109,6 +109,7 @@ func TestCatalogKeepsRoom(t *testing.T) {
 	w.quota = 24 * mib
 	s := w.first()
 	store, ctx := s.member.Store(), t.Context()
+	pace := func() { time.Sleep(upkeepTick / 50) } // so small a catalog could be filled between two looks
 	m, err := s.machine("changed", 60_000)
 	if err != nil {
 		t.Fatal(err)
@@ -123,7 +124,7 @@ func TestCatalogKeepsRoom(t *testing.T) {
 		if err != nil {
 			t.Fatalf("change %d: %v", i, err)
 		}
-		time.Sleep(upkeepTick / 50) // so small a catalog could be filled between two looks
+		pace()
 	}
 	var made []*argonv1.Machine
 	for err == nil {
@@ -134,6 +135,7 @@ func TestCatalogKeepsRoom(t *testing.T) {
 		if len(made)*60_000 > 2*int(w.quota) {
 			t.Fatal("nothing was refused")
 		}
+		pace()
 	}
 	if !errors.Is(err, catalog.ErrFull) {
 		t.Fatalf("machine %d: %v", len(made), err)
