@@ -289,6 +289,9 @@ func (s *Store) KeepSecret(ctx context.Context, prefix, name string) error {
 	return nil
 }
 
+// ServerKey is where etcd has a server's record.
+func ServerKey(id string) []byte { return []byte(servers.key(id)) }
+
 // OwnSecret is GetSecret as a member of etcd has it, without asking the others.
 func OwnSecret(ctx context.Context, member *clientv3.Client, name string) ([]byte, error) {
 	return getSecret(ctx, etcd{member}, name, clientv3.WithSerializable())

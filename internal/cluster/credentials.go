@@ -15,7 +15,9 @@ import (
 type credentials struct {
 	present atomic.Pointer[papers]
 	// superseded is told when a server of a later incarnation was met.
-	superseded *supersession
+	superseded *verdict
+	// removed is told when a voter has refused this server as one that was removed.
+	removed *verdict
 }
 
 // papers are credentials at one time. Nobody changes them.
@@ -47,7 +49,7 @@ func newCredentials(authoritiesPEM, certPEM, keyPEM []byte) (*credentials, error
 	if err != nil {
 		return nil, err
 	}
-	c := &credentials{superseded: newSupersession()}
+	c := &credentials{superseded: newVerdict(), removed: newVerdict()}
 	c.present.Store(p)
 	return c, nil
 }

@@ -54,8 +54,10 @@ type etcdConfig struct {
 	heartbeat, election time.Duration
 	// quota is the catalog's, in bytes.
 	quota int64
-	// confinement is for the servers that never vote; nil: they may do everything here.
-	confinement *confinement
+	// guards say which servers may do what here; none: all may do everything.
+	guards []grpc.ServerOption
+	// started is told of the member once it runs. May be nil.
+	started *atomic.Pointer[etcdServer]
 }
 
 // etcdServer is the etcd in this process.
@@ -83,9 +85,7 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 		grpc.ChainStreamInterceptor(endStreams(streams), steering.stream),
 		grpc.StaticStreamWindowSize(etcdWindow), grpc.StaticConnWindowSize(etcdWindow),
 	}
-	if c.confinement != nil {
-		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.confinement.options()...)
-	}
+	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.guards...)
 	e, err := embed.StartEtcd(cfg)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
@@ -100,8 +100,8 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 	}
 	s := &etcdServer{etcd: e, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
 	started.Store(s)
-	if c.confinement != nil {
-		c.confinement.etcd.Store(s)
+	if c.started != nil {
+		c.started.Store(s)
 	}
 	go s.watch(log)
 	return s, nil
@@ -264,7 +264,7 @@ func newEtcdClient(creds *credentials, endpoints []string, servers *atomic.Int64
 				Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
 				MinConnectTimeout: pingTimeout,
 			}),
-			grpc.WithChainUnaryInterceptor(withLeader), grpc.WithContextDialer(silence.dial),
+			grpc.WithChainUnaryInterceptor(creds.noteRemoval, withLeader), grpc.WithContextDialer(silence.dial),
 			grpc.WithStaticStreamWindowSize(etcdWindow), grpc.WithStaticConnWindowSize(etcdWindow),
 		},
 	})

@@ -173,7 +173,8 @@ func (m *Member) keysAssembly(p *parts, st *catalog.State) (*assembly, error) {
 func (m *Member) keysConfig(st *catalog.State) etcdConfig {
 	id, keys := m.about(), st.Cluster.GetKeys().GetId()
 	c := m.etcdConfig(&id)
-	c.clusterID, c.data, c.quota, c.confinement = keys, m.dir.keys(keys), keysQuota, nil
+	c.clusterID, c.data, c.quota = keys, m.dir.keys(keys), keysQuota
+	c.guards, c.started = m.confinement.membersOnly(), nil
 	c.ports.Peer, c.ports.Etcd = KeysPeerPort, KeysPort
 	c.peers = id.ServerID + "=" + urlString(id.Address, KeysPeerPort)
 	return c

@@ -4,18 +4,26 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/argon-cluster/argon/internal/backoff"
 )
 
-// leaderKey holds the id of the server that leads, bound to its lease: a lost
-// server loses its lease and the leadership in one step. It is not among the
-// catalog's records, because no view needs it.
-const leaderKey = "/argon-leader"
+// This file elects the leader (docs/decisions/0064). Any server that may lead takes a lead that is free.
+// The one whose etcd has been elected takes it in any case: so a leader that is lost has a successor after
+// etcd's election, and not a lease later.
+
+const (
+	// leaderKey holds the id of the server that leads, bound to its lease. It is not among the
+	// catalog's records, because no view needs it.
+	leaderKey = "/argon-leader"
+	// yieldsKey is written with it by a leader that gives way when the lead is taken. An older argon does
+	// not look, and keeps the lead.
+	yieldsKey = leaderKey + "/yields"
+)
 
 const (
 	resignTimeout = time.Second
@@ -24,40 +32,45 @@ const (
 	// stepDown is the pause after the leader's work failed: another server
 	// may fare better.
 	stepDown = time.Second
-	// campaignTimeout bounds one attempt to become the leader, and one watch
-	// of who is: where the etcd that was asked has lost its power, the next
-	// attempt asks another.
+	// campaignTimeout bounds one request, and leadWatch one watch of who leads:
+	// where the etcd that was asked has lost its power, the next asks another.
 	campaignTimeout = time.Second
+	leadWatch       = 3 * time.Second
 )
 
 // Lead runs fn while this server is the elected leader, again and again, until
-// ctx ends. fn's context ends promptly when the leadership is lost, at the
-// latest when the server's lease may have ended; fn must then return soon, and
-// what it writes must be guarded by revisions all the same. KeepLease must be
-// running.
+// ctx ends. fn's context ends promptly when another server takes the lead, at the
+// latest when this one's lease may have ended; fn must then return soon. Two may
+// run for a moment, so what fn writes must be guarded by revisions. KeepLease must
+// be running.
 func (m *Member) Lead(ctx context.Context, fn func(context.Context) error) error {
 	p, err := m.running()
 	if err != nil {
 		return err
 	}
 	trouble := logLimiter{log: m.opts.Log, about: "the election cannot go on; trying again"}
+	// claimed is the term of etcd in which this server has last won. It takes the lead from another
+	// server once in each: where its own work fails, that one may go on.
+	var claimed uint64
 	for ctx.Err() == nil {
 		pause := leadPause
 		lease, err := m.waitForLease(ctx)
 		if err != nil {
 			return nil
 		}
-		won, err := p.campaign(ctx, lease)
+		term, elected := m.seat.term()
+		won, err := p.campaign(ctx, lease, term > claimed, elected)
 		switch {
 		case trouble.tell(ctx, err):
-		case won:
-			if err := m.reign(ctx, lease, fn); err != nil && ctx.Err() == nil {
+		case won > 0:
+			claimed = max(claimed, term)
+			if err := m.reign(ctx, p, lease, won, fn); err != nil && ctx.Err() == nil {
 				m.opts.Log.Warn("the leader's work ended; another server may take over", "err", err)
 				pause = stepDown
 			}
 			p.resign(ctx, lease)
 		default:
-			continue // the key has changed
+			continue // something has changed
 		}
 		_ = backoff.Sleep(ctx, pause)
 	}
@@ -79,48 +92,76 @@ func (m *Member) waitForLease(ctx context.Context) (clientv3.LeaseID, error) {
 	}
 }
 
-// campaign tries to become the leader; where another server is, it waits until
-// that changes.
-func (p *parts) campaign(ctx context.Context, lease clientv3.LeaseID) (won bool, err error) {
-	bounded, cancel := context.WithTimeout(ctx, campaignTimeout)
-	defer cancel()
-	res, err := p.client.Txn(bounded).
-		If(clientv3.Compare(clientv3.CreateRevision(leaderKey), "=", 0)).
-		Then(clientv3.OpPut(leaderKey, p.id.ServerID, clientv3.WithLease(lease))).
-		Else(clientv3.OpGet(leaderKey)).
-		Commit()
-	if err != nil {
-		return false, fmt.Errorf("campaign for the leadership: %w", err)
-	}
-	if res.Succeeded {
-		return true, nil
-	}
-	kv := res.Responses[0].GetResponseRange().Kvs[0]
-	if string(kv.Value) == p.id.ServerID {
-		return p.succeedMyself(bounded, lease, kv)
-	}
-	return false, p.awaitChange(ctx, res.Header.Revision+1)
+// lead is who leads, as of a revision of etcd.
+type lead struct {
+	// serverID is empty if nobody does. since is the revision at which it has taken the lead.
+	serverID    string
+	since, asOf int64
+	yields      bool
 }
 
-// succeedMyself takes over from this server under an older lease, from an
-// earlier run or from before it was lost: that leader has ended.
-func (p *parts) succeedMyself(ctx context.Context, lease clientv3.LeaseID, kv *mvccpb.KeyValue) (bool, error) {
-	res, err := p.client.Txn(ctx).
-		If(clientv3.Compare(clientv3.ModRevision(leaderKey), "=", kv.ModRevision)).
-		Then(clientv3.OpPut(leaderKey, p.id.ServerID, clientv3.WithLease(lease))).
-		Commit()
-	if err != nil {
-		return false, fmt.Errorf("take the leadership up again: %w", err)
-	}
-	return res.Succeeded, nil
-}
-
-// awaitChange waits until somebody gives the leadership up or takes it, or for
-// a while.
-func (p *parts) awaitChange(ctx context.Context, revision int64) error {
+// readLead asks one voter, which may be behind: that costs the others nothing.
+func (p *parts) readLead(ctx context.Context) (lead, error) {
 	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
 	defer cancel()
-	for res := range p.client.Watch(clientv3.WithRequireLeader(ctx), leaderKey, clientv3.WithRev(revision)) {
+	res, err := p.client.Get(ctx, leaderKey, clientv3.WithPrefix(), clientv3.WithSerializable())
+	if err != nil {
+		return lead{}, fmt.Errorf("ask who leads: %w", err)
+	}
+	l := lead{asOf: res.Header.Revision}
+	for _, kv := range res.Kvs { // in the order of their keys
+		switch string(kv.Key) {
+		case leaderKey:
+			l.serverID, l.since = string(kv.Value), kv.ModRevision
+		case yieldsKey:
+			l.yields = kv.ModRevision == l.since
+		}
+	}
+	return l, nil
+}
+
+// campaign tries to become the leader, and returns the revision at which it has. It takes the lead from
+// another server only if it may claim it; else it waits until the lead changes or elected is closed, and
+// returns 0.
+func (p *parts) campaign(ctx context.Context, lease clientv3.LeaseID, claim bool, elected <-chan struct{}) (won int64, err error) {
+	l, err := p.readLead(ctx)
+	if err != nil {
+		return 0, err
+	}
+	// Where this server leads, it was in an earlier run or under a lease that it has lost: that has ended.
+	if free := l.serverID == "" || l.serverID == p.id.ServerID; !free && !(claim && l.yields) {
+		return 0, p.awaitChange(ctx, l, elected)
+	}
+	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
+	defer cancel()
+	res, err := p.client.Txn(ctx).
+		If(clientv3.Compare(clientv3.ModRevision(leaderKey), "=", l.since)).
+		Then(clientv3.OpPut(leaderKey, p.id.ServerID, clientv3.WithLease(lease)), clientv3.OpPut(yieldsKey, "", clientv3.WithLease(lease))).
+		Commit()
+	if err != nil {
+		return 0, fmt.Errorf("campaign for the leadership: %w", err)
+	}
+	if !res.Succeeded {
+		return 0, nil
+	}
+	return res.Header.Revision, nil
+}
+
+// awaitChange waits until somebody gives the leadership up or takes it, until stop is closed, or for
+// a while.
+func (p *parts) awaitChange(ctx context.Context, l lead, stop <-chan struct{}) error {
+	ctx, cancel := context.WithTimeout(ctx, leadWatch)
+	var stopping sync.WaitGroup
+	defer stopping.Wait()
+	defer cancel()
+	stopping.Go(func() { // Watch itself waits for a voter, which may be the one that is lost
+		select {
+		case <-stop:
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+	for res := range p.client.Watch(clientv3.WithRequireLeader(ctx), leaderKey, clientv3.WithRev(l.asOf+1)) {
 		if err := res.Err(); err != nil && ctx.Err() == nil {
 			return fmt.Errorf("watch the leadership: %w", err)
 		}
@@ -134,20 +175,33 @@ func (p *parts) awaitChange(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// reign runs fn for as long as this server has the lease.
-func (m *Member) reign(ctx context.Context, lease clientv3.LeaseID, fn func(context.Context) error) error {
+// reign runs fn for as long as this server has the lease, and the lead that it has won at a revision.
+func (m *Member) reign(ctx context.Context, p *parts, lease clientv3.LeaseID, won int64, fn func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		defer cancel()
-		m.whileHeld(ctx, lease)
-	}()
-	defer func() { <-ended }()
+	var looking sync.WaitGroup
+	defer looking.Wait()
 	defer cancel()
+	looking.Go(func() { defer cancel(); m.whileHeld(ctx, lease) })
+	looking.Go(func() { defer cancel(); p.whileLeading(ctx, won) })
 	m.opts.Log.Info("this server leads the cluster")
 	defer m.opts.Log.Info("this server does not lead the cluster any more")
-	return fn(ctx)
+	if err := fn(ctx); ctx.Err() == nil {
+		return err
+	}
+	return nil
+}
+
+// whileLeading returns when another server has taken the lead that was won at a revision, or ctx has ended.
+func (p *parts) whileLeading(ctx context.Context, won int64) {
+	for ctx.Err() == nil {
+		l, err := p.readLead(ctx)
+		if err == nil && l.asOf >= won && l.since != won {
+			return
+		}
+		if err != nil || p.awaitChange(ctx, l, nil) != nil {
+			_ = backoff.Sleep(ctx, leadPause)
+		}
+	}
 }
 
 // whileHeld returns when the lease may have ended, or ctx has.

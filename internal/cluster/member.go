@@ -107,7 +107,7 @@ type Member struct {
 	seat, keys seat
 	// keysURLs is where the others were when keys was started; for RunVoters alone.
 	keysURLs map[string]string
-	// confinement guards the catalog's etcd.
+	// confinement guards both.
 	confinement confinement
 }
 
@@ -337,6 +337,9 @@ func (m *Member) open(ctx context.Context, p *parts, news <-chan struct{}) error
 		if isClosed(p.creds.superseded.told) {
 			return m.noteSuperseded()
 		}
+		if isClosed(p.creds.removed.told) {
+			return p.belongs(nil)
+		}
 		if err == nil || !catalog.Unavailable(err) && !errors.Is(err, context.DeadlineExceeded) && !isClosed(news) || ctx.Err() != nil {
 			return err
 		}
@@ -547,7 +550,8 @@ func (m *Member) etcdConfig(id *identity) etcdConfig {
 		dir: m.dir, data: m.dir.etcd(), clusterID: id.ClusterID, serverID: id.ServerID,
 		address: id.Address, ports: id.Ports,
 		peers:     id.ServerID + "=" + urlString(id.Address, id.Ports.Peer),
-		heartbeat: m.opts.Heartbeat, election: m.opts.Election, quota: m.opts.CatalogQuota, confinement: &m.confinement,
+		heartbeat: m.opts.Heartbeat, election: m.opts.Election, quota: m.opts.CatalogQuota,
+		guards: m.confinement.options(), started: &m.confinement.etcd,
 	}
 }
 

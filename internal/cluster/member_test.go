@@ -312,39 +312,6 @@ func TestOnlyVoterIsRemoved(t *testing.T) {
 	}
 }
 
-func TestRemovedServer(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	a, b := w.first(), w.join()
-	rec, err := b.member.Server(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := a.member.Store().Servers.Delete(t.Context(), rec); err != nil {
-		t.Fatal(err)
-	}
-	if err := a.view.Sync(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := b.member.Store().GetSecret(t.Context(), authoritySecret); err == nil {
-		t.Error("it reads the authority's key")
-	}
-	if err := b.member.Store().Servers.Create(t.Context(), rec); err == nil {
-		t.Error("it puts itself back")
-	}
-	// It finds out while it runs, and after.
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	if err := b.member.RunVoters(ctx, b.view); !errors.Is(err, ErrRemoved) {
-		t.Errorf("got %v", err)
-	}
-	b.down()
-	b.open()
-	if err := b.member.Start(t.Context()); !errors.Is(err, ErrRemoved) {
-		t.Errorf("got %v", err)
-	}
-}
-
 // handshake connects and says what came of it.
 func handshake(t *testing.T, server, client *tls.Config) error {
 	t.Helper()
@@ -440,7 +407,7 @@ func TestClientCertificate(t *testing.T) {
 		t.Errorf("seen as %+v", seen)
 	}
 	// An administrator is no server: not to etcd, either.
-	papers, creds := *a.member.creds.now(), &credentials{superseded: newSupersession()}
+	papers, creds := *a.member.creds.now(), &credentials{superseded: newVerdict()}
 	papers.own = own
 	creds.present.Store(&papers)
 	cli, err := newEtcdClient(creds, []string{urlString(a.options.Address, 7443)}, nil)
@@ -464,38 +431,6 @@ func TestClearedDirectory(t *testing.T) {
 	if left, err := os.ReadDir(string(d)); err != nil || len(left) > 0 {
 		t.Errorf("left in the directory: %v, %v", left, err)
 	}
-}
-
-// Exactly one server leads, and another one does when that one is gone.
-func TestLead(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	a, b, c := w.first(), w.join(), w.join()
-	w.votes(a, a, b, c)
-	if id := leader(w, b); id != a.member.ID() {
-		t.Errorf("%s leads", id)
-	}
-	a.down()
-	w.until("another leads", func() error {
-		if id := b.member.LeaderID(t.Context()); id == "" || id == a.member.ID() {
-			return errNotYet
-		}
-		return nil
-	})
-	if x, y := leader(w, b), leader(w, c); x != y {
-		t.Errorf("%s leads, and %s", x, y)
-	}
-}
-
-func leader(w *world, s *testServer) (id string) {
-	w.t.Helper()
-	w.until("somebody leads", func() error {
-		if id = s.member.LeaderID(w.t.Context()); id == "" {
-			return errNotYet
-		}
-		return nil
-	})
-	return id
 }
 
 // The deadline never passes what others grant, and a lost lease is replaced.

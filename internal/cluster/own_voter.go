@@ -39,6 +39,9 @@ func (m *Member) RunVoters(ctx context.Context, view *catalog.View) error {
 	feed, elsewhere := view.Feed(), false // some server may be where it was not
 	defer feed.Close()
 	for ctx.Err() == nil {
+		if isClosed(p.creds.removed.told) {
+			return p.belongs(nil)
+		}
 		changed := view.Changed()
 		wait := time.Duration(-1)
 		if st, changes := feed.Take(); st != nil {
@@ -69,6 +72,7 @@ func (m *Member) RunVoters(ctx context.Context, view *catalog.View) error {
 		}
 		select {
 		case <-changed:
+		case <-p.creds.removed.told:
 		case <-m.seat.failed():
 			_ = backoff.Sleep(ctx, ownVoterRetry)
 		case <-m.keys.failed():

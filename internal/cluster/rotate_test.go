@@ -108,7 +108,7 @@ func TestAuthorityIsChanged(t *testing.T) {
 		t.Errorf("the last authority's key: %v", err)
 	}
 	// Who has a certificate of the last one is nobody: not even to etcd.
-	papers, stranger := *d.member.creds.now(), &credentials{superseded: newSupersession()}
+	papers, stranger := *d.member.creds.now(), &credentials{superseded: newVerdict()}
 	papers.own = old
 	stranger.present.Store(&papers)
 	if err := handshake(t, a.member.ServerTLS(0), d.member.ClientTLS("")); err != nil {

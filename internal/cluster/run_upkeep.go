@@ -32,7 +32,7 @@ const (
 )
 
 // RunUpkeep keeps room in the catalog until ctx ends, and in what programs keep. Every
-// server runs it; the one whose etcd leads does the work. That is not the leader of the
+// server runs it; the one whose etcd leads does the work. That need not be the leader of the
 // cluster: where etcd takes no writes none can be elected, and where there is a majority
 // of the voters, one of them leads.
 func (m *Member) RunUpkeep(ctx context.Context, view *catalog.View) error {

@@ -144,6 +144,20 @@ func (s *seat) leading() *etcdServer {
 	return s.etcd
 }
 
+// term is raft's while this server's etcd leads the others, and 0 otherwise. elected is closed when they
+// have another leader; nil while no etcd runs.
+func (s *seat) term() (term uint64, elected <-chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.etcd == nil {
+		return 0, nil
+	}
+	if elected = s.etcd.etcd.Server.LeaderChangedNotify(); s.etcd.leads() {
+		term = s.etcd.etcd.Server.Term()
+	}
+	return term, elected
+}
+
 // alone reports whether etcd runs and has no leader.
 func (s *seat) alone() bool {
 	s.mu.Lock()

@@ -96,15 +96,15 @@ func blocksOf(text []byte) [][]byte {
 	return all
 }
 
-// supersession is how a server learns that its incarnation is over.
-type supersession struct {
+// verdict is how a server learns from others that its time in the cluster is over.
+type verdict struct {
 	once sync.Once
 	told chan struct{}
 }
 
-func newSupersession() *supersession { return &supersession{told: make(chan struct{})} }
+func newVerdict() *verdict { return &verdict{told: make(chan struct{})} }
 
-func (s *supersession) tell() { s.once.Do(func() { close(s.told) }) }
+func (v *verdict) tell() { v.once.Do(func() { close(v.told) }) }
 
 func (d directory) supersededFile() string { return d.path("superseded") }
 

@@ -80,6 +80,8 @@ type testServer struct {
 
 	// wrong is how much the wall clock is, in nanoseconds.
 	wrong atomic.Int64
+	// reigns: it does the leader's work.
+	reigns atomic.Bool
 
 	mu     sync.Mutex
 	leases []time.Duration // until when, at each renewal
@@ -157,6 +159,8 @@ func (s *testServer) join() {
 				return nil
 			}
 			return s.member.Lead(ctx, func(ctx context.Context) error {
+				s.reigns.Store(true)
+				defer s.reigns.Store(false)
 				var all sync.WaitGroup
 				defer all.Wait()
 				all.Go(func() { _ = s.member.LeadIntroductions(ctx, s.view) })

@@ -1,0 +1,68 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// A server that was removed reads nothing, writes nothing and keeps no lease alive, and finds out why.
+func TestRemovedServer(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	defer cancel()
+	w := newWorld(t)
+	a, b := w.first(), w.join()
+	store, etcd, keys := b.member.Store(), b.member.Client(), b.keys()
+	rec, err := b.member.Server(ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	lease, err := etcd.Grant(ctx, 3600)
+	if err != nil {
+		t.Fatal(err)
+	}
+	watch := etcd.Watch(ctx, "news", clientv3.WithCreatedNotify())
+	<-watch
+
+	if err := errors.Join(a.member.Store().Servers.Delete(ctx, rec), a.view.Sync(ctx)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := a.member.Client().Put(ctx, "news", "not for it"); err != nil {
+		t.Fatal(err)
+	}
+	for what, try := range map[string]func() error{
+		"reads the authority's key": func() error { _, err := store.GetSecret(ctx, authoritySecret); return err },
+		"reads records":             func() error { _, err := store.Servers.List(ctx); return err },
+		"reads programs' keys":      func() error { _, err := keys.Get(ctx, "k"); return err },
+		"puts itself back":          func() error { return store.Servers.Create(ctx, rec) },
+		"renews a lease":            func() error { _, err := etcd.KeepAliveOnce(ctx, lease.ID); return err },
+		"takes all of etcd's data":  func() error { return saveSnapshot(ctx, etcd, t.TempDir()+"/snapshot") },
+		"hears news on its watch":   func() error { res := <-watch; return res.Err() },
+	} {
+		if try() == nil {
+			t.Errorf("it %s", what)
+		}
+	}
+	if err := b.member.RunVoters(ctx, b.view); !errors.Is(err, ErrRemoved) {
+		t.Errorf("while it runs: %v", err)
+	}
+
+	// Nor does a voter let it in that has just started, and has no view yet.
+	a.down()
+	a.open()
+	if err := a.member.Start(ctx); err != nil {
+		t.Fatal(err)
+	}
+	if !a.member.confinement.knows(ctx, a.member.ID()) || a.member.confinement.belongs(ctx, b.member.ID()) == nil {
+		t.Error("a voter that has just started can't tell who belongs")
+	}
+	a.up()
+	b.down()
+	b.open()
+	if err := b.member.Start(ctx); !errors.Is(err, ErrRemoved) {
+		t.Errorf("at its next start: %v", err)
+	}
+}
