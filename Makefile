@@ -120,6 +120,7 @@ SERVERS ?= 5000
 bench-scale: ## clusters of 50, 500 and 5,000 made-up servers, up to SERVERS: what they cost, and how they stand losses
 	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest $(SERVERS) -v -timeout 60m ./bench
 	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest 500 -voters 3 -steps leader -v ./bench
+	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest 500 -voters 5 -steps faults -v ./bench
 
 .PHONY: lint
 lint: ## formatting, vet, staticcheck

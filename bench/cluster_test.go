@@ -70,8 +70,10 @@ func runCluster(b *testing.B, n int) {
 	}
 	if *voters > 1 {
 		r.step("leader", r.loseLeader)
+		r.step("faults", r.faults)
 	} else {
 		r.step("loss", r.loseServers)
+		r.step("rack", r.loseRack)
 		r.step("restart", r.restart)
 		r.step("join", r.join)
 		r.step("real", r.realServer)
@@ -129,14 +131,6 @@ func (r scaleRun) atRest() {
 	r.row("peers of a server, at most: for volumes; for networks", "%d; %d", volumes, networks)
 }
 
-// some are so many servers, from one on.
-func some(from, n int) (ids []string) {
-	for i := range n {
-		ids = append(ids, sim.ID("s", from+i))
-	}
-	return ids
-}
-
 func (r scaleRun) since(began time.Time, what string, good func(sim.Tally) bool) {
 	ctx, cancel := context.WithTimeout(r.ctx, 2*time.Minute)
 	defer cancel()
@@ -147,7 +141,7 @@ func (r scaleRun) since(began time.Time, what string, good func(sim.Tally) bool)
 
 // loseServers loses some racks, and a relay with them.
 func (r scaleRun) loseServers() {
-	lost := some(max(0, catalog.RelaysWanted(r.servers+*voters)-1), min(100, r.servers/10))
+	lost := sim.Servers(max(0, catalog.RelaysWanted(r.servers+*voters)-1), min(100, r.servers/10))
 	r.Peak()
 	began := time.Now()
 	r.Kill(lost...)
@@ -159,9 +153,47 @@ func (r scaleRun) loseServers() {
 	must(r.b, r.AtRest(r.ctx))
 }
 
+// loseRack has one stay away until its replicas are made anew, with the hours that this takes compressed.
+func (r scaleRun) loseRack() {
+	rack := sim.Servers(r.servers-sim.RackOf(r.servers), sim.RackOf(r.servers))
+	r.Peak()
+	began := time.Now()
+	r.Kill(rack...)
+	r.since(began, fmt.Sprintf("a rack of %d lost for good: all machines run", len(rack)), sim.Tally.Up)
+	r.Compress(60)
+	r.since(time.Now(), "… all replicas are made anew, while a minute passes in a second", sim.Tally.Well)
+	r.Compress(1)
+	began = time.Now()
+	r.Restore(rack...)
+	must(r.b, r.AtRest(r.ctx))
+	r.row("… it comes back all the same", "%.1f s, at most %d writes/s", time.Since(began).Seconds(), r.Peak())
+}
+
+// faults are those of sim's TestFaults, where a plan is long enough to be cut short.
+func (r scaleRun) faults() {
+	if *voters > 3 {
+		must(r.b, r.KillVoter(r.ctx))
+	}
+	n := r.servers / 10
+	lost, others, homeless := sim.Servers(r.servers-n, n), sim.Servers(0, r.servers-n), 0
+	began := time.Now()
+	r.Kill(lost...)
+	_, err := r.Until(r.ctx, "the leader has begun", func(now sim.Tally) bool { homeless = now.Homeless; return homeless < n*sim.MachinesEach })
+	must(r.b, err)
+	_, err = r.KillLeader(r.ctx)
+	must(r.b, err)
+	r.since(began, fmt.Sprintf("%d servers lost, and the leader while %d machines had none: all run", n, homeless), sim.Tally.Up)
+	must(r.b, r.Flap(r.ctx, others, n, 5))
+	must(r.b, r.CutSome(r.ctx, others, r.servers/2, 2*r.Lease()))
+	began = time.Now()
+	r.Restore(lost...)
+	must(r.b, r.AtRest(r.ctx))
+	r.row("a tenth has flapped, half were cut off: all is at rest", "%.1f s", time.Since(began).Seconds())
+}
+
 func (r scaleRun) restart() {
 	began, run, together := time.Now(), r.Begun(), min(max(1, r.servers/50), 50)
-	all := some(0, r.servers)
+	all := sim.Servers(0, r.servers)
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] }) // the first ones are the relays
 	for ids := range slices.Chunk(all, together) {
 		must(r.b, r.Restart(r.ctx, ids...))

@@ -210,6 +210,7 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, patience time.D
 			if !followed {
 				followed = true
 				v.setToldBy(at.GetMeta().GetId())
+				v.log.Info("another server tells the catalog", "teller", at.GetMeta().GetName())
 			}
 			if v.needsAll() || v.source.tellers.Leaves(v.State(), at.GetMeta().GetId(), time.Now()) {
 				return followed, errOtherSource

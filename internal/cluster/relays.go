@@ -13,8 +13,8 @@ import (
 )
 
 // LeadRelays chooses the servers that tell the others the catalog in a large cluster, until ctx ends
-// (docs/decisions/0055). The leader runs it.
-func (m *Member) LeadRelays(ctx context.Context, view *catalog.View) error {
+// (docs/decisions/0055). The leader runs it. There are least of them, or as many as the cluster's size calls for.
+func (m *Member) LeadRelays(ctx context.Context, view *catalog.View, least int) error {
 	p, err := m.running()
 	if err != nil {
 		return err
@@ -26,7 +26,7 @@ func (m *Member) LeadRelays(ctx context.Context, view *catalog.View) error {
 	for ctx.Err() == nil {
 		if st := view.State(); st != nil {
 			are := st.Cluster.GetRelayIds()
-			if next := planRelays(l.electors(st), are, record.VoterGrace(st.Cluster.GetSettings())); !slices.Equal(next, are) {
+			if next := planRelays(l.electors(st), are, least, record.VoterGrace(st.Cluster.GetSettings())); !slices.Equal(next, are) {
 				_, err := p.store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.RelayIds = next })
 				if !trouble.tell(ctx, err) {
 					m.opts.Log.Info("the relays change", "servers", next)
@@ -40,8 +40,8 @@ func (m *Member) LeadRelays(ctx context.Context, view *catalog.View) error {
 
 // planRelays says who should be relays. Those that are stay while they can: a new one has to read
 // everything. New ones are as far from the others as can be.
-func planRelays(servers []elector, are []string, grace time.Duration) (next []string) {
-	wanted := catalog.RelaysWanted(len(servers))
+func planRelays(servers []elector, are []string, least int, grace time.Duration) (next []string) {
+	wanted := max(least, catalog.RelaysWanted(len(servers)))
 	var zones []string
 	var free []elector
 	for _, s := range servers {

@@ -25,7 +25,7 @@ func TestPlanRelays(t *testing.T) {
 			servers = append(servers, elector{id: fmt.Sprintf("%03d", i), zone: fmt.Sprint("rack-", i/40), barred: i < 5})
 		}
 		servers[77].away = c.away
-		if got := strings.Join(planRelays(servers, strings.Fields(c.are), time.Minute), " "); got != c.want {
+		if got := strings.Join(planRelays(servers, strings.Fields(c.are), 0, time.Minute), " "); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

@@ -55,6 +55,8 @@ type Options struct {
 	// smallCluster is up to how many servers each holds the whole catalog; 0: the
 	// constant of that name.
 	smallCluster int
+	// relays is how many a cluster has that is too small to need any.
+	relays int
 	// users are whom guests run as, and keeper keeps sockets; without them, the
 	// daemon's user, and nobody.
 	users  confine.Users

@@ -122,7 +122,7 @@ func (s *server) lead(ctx context.Context, m *memberParts) error {
 	defer s.metrics.Lead(func() int { return len(s.Parts().Warnings(ctx)) })()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return s.member.LeadVoters(ctx, m.view) })
-	g.Go(func() error { return s.member.LeadRelays(ctx, m.view) })
+	g.Go(func() error { return s.member.LeadRelays(ctx, m.view, s.relays) })
 	g.Go(func() error { return s.member.LeadAuthorities(ctx, m.view) })
 	g.Go(func() error { return s.member.LeadIntroductions(ctx, m.view) })
 	g.Go(func() error { return m.leadSecretKey(ctx, s.Log) })

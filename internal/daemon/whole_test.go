@@ -6,12 +6,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -38,9 +40,11 @@ type realServer struct {
 	address string
 	guests  *fake.Hypervisor
 	stop    func()
+	// teller is the name of the server that it has last begun to follow the catalog at.
+	teller atomic.Value
 }
 
-func startServer(t *testing.T, address string) *realServer {
+func startServer(t *testing.T, address string, relays int) *realServer {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "argon-whole-") // short, for the sockets' paths
 	must(t, err)
@@ -49,8 +53,11 @@ func startServer(t *testing.T, address string) *realServer {
 	var running sync.WaitGroup
 	running.Go(func() {
 		err := Run(ctx, Options{
-			Dir: dir, Address: address, Version: "test", Hypervisor: s.guests, Guard: freeGuard{}, smallCluster: 3,
-			Log: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})).With("server", address),
+			Dir: dir, Address: address, Version: "test", Hypervisor: s.guests, Guard: freeGuard{}, smallCluster: 3, relays: relays,
+			Log: slog.New(slog.NewMultiHandler(
+				slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}),
+				slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: s.noteTeller}),
+			)).With("server", address),
 		})
 		if err != nil {
 			t.Errorf("%s: %v", address, err)
@@ -60,6 +67,42 @@ func startServer(t *testing.T, address string) *realServer {
 	s.Client, err = client.Dial(client.Options{Socket: filepath.Join(dir, "run", "admin.sock")})
 	must(t, err)
 	t.Cleanup(func() { s.Close(); s.stop(); must(t, os.RemoveAll(dir)) })
+	return s
+}
+
+func (s *realServer) noteTeller(_ []string, a slog.Attr) slog.Attr {
+	if a.Key == "teller" {
+		s.teller.Store(a.Value.String())
+	}
+	return a
+}
+
+// realCluster is servers s1, s2 and so on.
+type realCluster struct {
+	t             *testing.T
+	prefix, token string
+	relays        int
+	servers       []*realServer
+}
+
+// startCluster makes one with its first server.
+func startCluster(t *testing.T, relays int) (*realCluster, *realServer) {
+	t.Helper()
+	c := &realCluster{t: t, prefix: fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256)), relays: relays}
+	first := startServer(t, c.prefix+"1", relays)
+	called(t, first.Cluster.Init, &argonv1.InitRequest{
+		ClusterName: "test", ServerName: "s1", Settings: &argonv1.Settings{Lease: durationpb.New(10 * time.Second)},
+	}, any1)
+	c.token, c.servers = called(t, first.Cluster.CreateToken, &argonv1.CreateTokenRequest{Servers: 3}, any1).GetToken(), []*realServer{first}
+	return c, first
+}
+
+func (c *realCluster) join(roles ...argonv1.Role) *realServer {
+	c.t.Helper()
+	n := len(c.servers) + 1
+	s := startServer(c.t, fmt.Sprint(c.prefix, n), c.relays)
+	c.servers = append(c.servers, s)
+	called(c.t, s.Cluster.Join, &argonv1.JoinRequest{Address: c.prefix + "1", Token: c.token, ServerName: fmt.Sprint("s", n), Roles: roles}, any1)
 	return s
 }
 
@@ -88,22 +131,11 @@ func any1[M any](*M) bool { return true }
 // TestServerWithItsPart: of four servers three vote. The fourth holds what concerns it,
 // answers every call all the same, runs a machine, and when it is lost others do.
 func TestServerWithItsPart(t *testing.T) {
-	prefix := fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256))
-	servers := []*realServer{startServer(t, prefix+"1")}
-	first := servers[0]
-	called(t, first.Cluster.Init, &argonv1.InitRequest{
-		ClusterName: "test", ServerName: "s1", Settings: &argonv1.Settings{Lease: durationpb.New(10 * time.Second)},
-	}, any1)
-	token := called(t, first.Cluster.CreateToken, &argonv1.CreateTokenRequest{Servers: 3}, any1).GetToken()
-	for i := 2; i <= 4; i++ {
-		s := startServer(t, fmt.Sprint(prefix, i))
-		servers = append(servers, s)
-		called(t, s.Cluster.Join, &argonv1.JoinRequest{Address: prefix + "1", Token: token, ServerName: fmt.Sprint("s", i)}, any1)
-		if i == 3 {
-			called(t, first.Servers.ListServers, &argonv1.ListServersRequest{}, func(r *argonv1.ListServersResponse) bool { return voting(r) == 3 })
-		}
-	}
-	last := servers[3]
+	c, first := startCluster(t, 0)
+	c.join()
+	c.join()
+	called(t, first.Servers.ListServers, &argonv1.ListServersRequest{}, func(r *argonv1.ListServersResponse) bool { return voting(r) == 3 })
+	last := c.join()
 
 	for _, name := range []string{"here", "there"} {
 		called(t, last.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: 1 << 20, Replicas: 2}, any1)
@@ -112,12 +144,6 @@ func TestServerWithItsPart(t *testing.T) {
 		called(t, last.Machines.CreateMachine, &argonv1.CreateMachineRequest{
 			Name: name, On: on, Spec: &argonv1.MachineSpec{VolumeIds: []string{name}, MemoryBytes: 64 << 20},
 		}, any1)
-	}
-	runs := func(on string) func(*argonv1.GetMachineResponse) bool {
-		return func(r *argonv1.GetMachineResponse) bool {
-			m := r.GetMachine().GetMachine()
-			return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_RUNNING && (on == "" || r.GetMachine().GetServerName() == on)
-		}
 	}
 	called(t, last.Machines.GetMachine, &argonv1.GetMachineRequest{Name: "here"}, runs("s4"))
 	called(t, last.Machines.GetMachine, &argonv1.GetMachineRequest{Name: "there"}, runs("s1"))
@@ -161,6 +187,46 @@ func TestServerWithItsPart(t *testing.T) {
 	called(t, first.Machines.GetMachine, &argonv1.GetMachineRequest{Name: "here"}, func(r *argonv1.GetMachineResponse) bool {
 		return runs("")(r) && r.GetMachine().GetServerName() != "s4"
 	})
+}
+
+// runs reports whether a machine does on a server; empty: on any.
+func runs(on string) func(*argonv1.GetMachineResponse) bool {
+	return func(r *argonv1.GetMachineResponse) bool {
+		m := r.GetMachine().GetMachine()
+		return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_RUNNING && (on == "" || r.GetMachine().GetServerName() == on)
+	}
+}
+
+// A relay tells a server what to run, over the network. When it is lost a voter does, and no guest stops.
+func TestRelay(t *testing.T) {
+	c, first := startCluster(t, 1)
+	relay := c.join(argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_VOTE) // no volume is lost with it
+	called(t, first.Servers.ListServers, &argonv1.ListServersRequest{}, func(r *argonv1.ListServersResponse) bool {
+		return slices.ContainsFunc(r.GetServers(), (*argonv1.ServerView).GetRelay)
+	})
+	c.join(argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE)
+	c.join(argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE)
+	var at int // either will do: one that a busy relay has kept waiting shuns it for minutes
+	called(t, first.Servers.ListServers, &argonv1.ListServersRequest{}, func(*argonv1.ListServersResponse) bool {
+		at = slices.IndexFunc(c.servers, func(s *realServer) bool { return s.teller.Load() == "s2" })
+		return at >= 0
+	})
+	follower, on := c.servers[at], fmt.Sprint("s", at+1)
+	run := func(name string) {
+		t.Helper()
+		called(t, first.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: 1 << 20, Replicas: 1}, any1)
+		called(t, first.Machines.CreateMachine, &argonv1.CreateMachineRequest{
+			Name: name, On: on, Spec: &argonv1.MachineSpec{VolumeIds: []string{name}, MemoryBytes: 64 << 20},
+		}, any1)
+		called(t, first.Machines.GetMachine, &argonv1.GetMachineRequest{Name: name}, runs(on))
+	}
+	run("before")
+	guest := follower.guests.Guests()[0]
+	relay.stop()
+	run("after")
+	if !slices.Contains(follower.guests.Guests(), guest) {
+		t.Error("a guest has ended with the relay")
+	}
 }
 
 // voting counts the voters.

@@ -18,13 +18,13 @@ import (
 // attach takes a volume for a machine, and drops the replicas that can't be reached.
 func (s *server) attach(ctx context.Context, volumeID, machineID string) error {
 	_, err := s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error {
-		_, err := mirror.Take(v, volume.Holder{ServerID: s.id, MachineID: machineID}, time.Now())
+		_, err := mirror.Take(v, volume.Holder{ServerID: s.id, MachineID: machineID}, s.w.Now())
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	_, err = s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error { return settle(v, s.w.reaches, false, time.Now()) })
+	_, err = s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error { return settle(v, s.w.reaches, false, s.w.Now()) })
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (s *server) heal(ctx context.Context, v *argonv1.Volume) error {
 			if !s.heals(v) {
 				return catalog.ErrUnchanged
 			}
-			_, err := mirror.Take(v, volume.Holder{ServerID: s.id}, time.Now())
+			_, err := mirror.Take(v, volume.Holder{ServerID: s.id}, s.w.Now())
 			return err
 		})
 		if err != nil {
@@ -99,7 +99,7 @@ func (s *server) heal(ctx context.Context, v *argonv1.Volume) error {
 		if v.GetAttachment().GetServerId() != s.id {
 			return catalog.ErrUnchanged
 		}
-		return settle(v, s.w.reaches, upkeep, time.Now())
+		return settle(v, s.w.reaches, upkeep, s.w.Now())
 	})
 	return err
 }
@@ -134,7 +134,7 @@ func (s *server) roll(ctx context.Context) error {
 		for _, r := range record.InSyncSet(v) {
 			p.InSync = append(p.InSync, mirror.Member{ID: r.GetId(), Incarnation: r.GetIncarnation()})
 		}
-		return mirror.Apply(v, p, time.Now())
+		return mirror.Apply(v, p, s.w.Now())
 	})
 	return err
 }

@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	mathrand "math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -51,6 +52,31 @@ func (w *World) Restore(ids ...string) {
 		}
 	})
 	w.upset(ids)
+}
+
+// Lease is how long that of a server lasts.
+func (w *World) Lease() time.Duration { return record.Lease(w.opts.Settings) }
+
+// Flap cuts so many of some servers off, and has them come back before or after their leases have ended, in
+// so many rounds.
+func (w *World) Flap(ctx context.Context, among []string, n, rounds int) error {
+	for range rounds {
+		if err := w.CutSome(ctx, among, n, mathrand.N(3*w.Lease()/2)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CutSome has so many of some servers reach nobody for a while.
+func (w *World) CutSome(ctx context.Context, among []string, n int, d time.Duration) error {
+	var ids []string
+	for _, i := range mathrand.Perm(len(among))[:n] {
+		ids = append(ids, among[i])
+	}
+	w.Cut(ids...)
+	defer w.Restore(ids...)
+	return backoff.Sleep(ctx, d)
 }
 
 // Restart has the daemons of servers be started again, as an upgrade does: their guests run on. It
@@ -187,19 +213,13 @@ func (w *World) FirstPlan() time.Duration {
 // that one had made its first plan.
 type Takeover struct{ Elected, Planned time.Duration }
 
-// KillLeader has the leader lose its power, with its etcd. It needs three voters.
+// KillLeader has the leader lose its power, with its etcd. It returns when its lease has ended: any other
+// lease that the election has cost has ended by then, too.
 func (w *World) KillLeader(ctx context.Context) (Takeover, error) {
-	if len(w.voters) < 3 {
-		return Takeover{}, errors.New("the other voters would be no majority")
+	old, began := w.leader(), time.Now()
+	if err := w.killVoter(ctx, old); err != nil {
+		return Takeover{}, err
 	}
-	w.reign.mu.Lock()
-	old := w.reign.leader
-	w.reign.mu.Unlock()
-	w.mu.Lock()
-	w.voters = slices.DeleteFunc(w.voters, func(v *voter) bool { return v == old })
-	w.mu.Unlock()
-	began := time.Now()
-	old.crash()
 	for {
 		w.reign.mu.Lock()
 		leader, elected, planned := w.reign.leader, w.reign.elected, w.reign.planned
@@ -211,4 +231,38 @@ func (w *World) KillLeader(ctx context.Context) (Takeover, error) {
 			return Takeover{}, fmt.Errorf("wait for another leader: %w", err)
 		}
 	}
+}
+
+// KillVoter is KillLeader for one that does not lead.
+func (w *World) KillVoter(ctx context.Context) error {
+	leader := w.leader()
+	others := slices.DeleteFunc(slices.Clone(w.voters), func(v *voter) bool { return v == leader })
+	if len(others) == 0 {
+		return errNoMajority
+	}
+	return w.killVoter(ctx, others[len(others)-1])
+}
+
+func (w *World) leader() *voter {
+	w.reign.mu.Lock()
+	defer w.reign.mu.Unlock()
+	return w.reign.leader
+}
+
+var errNoMajority = errors.New("the other voters would be no majority")
+
+func (w *World) killVoter(ctx context.Context, lost *voter) error {
+	if len(w.voters)-1 <= w.opts.Voters/2 {
+		return errNoMajority
+	}
+	w.mu.Lock()
+	w.voters = slices.DeleteFunc(w.voters, func(v *voter) bool { return v == lost })
+	w.mu.Unlock()
+	lost.crash()
+	for w.firstVoter().view.State().Leases.Has(lost.member.ID()) {
+		if err := backoff.Sleep(ctx, look); err != nil {
+			return fmt.Errorf("wait for the end of a lost voter's lease: %w", err)
+		}
+	}
+	return nil
 }

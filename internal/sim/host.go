@@ -51,7 +51,7 @@ func (h *host) start(ctx context.Context) func(time.Duration) {
 	a := agent.New(agent.Options{
 		ServerID: h.id, Store: h.store, View: view, Gate: gate, Hypervisor: watched{&h.guests, h.server},
 		Volumes: h, Replicas: &h.replicas, Space: bare{}, Images: noImages{}, Ports: bare{}, Networks: bare{}, Dirs: bare{},
-		Seeds: bare{}, Transport: noWay{}, StartLimit: jobsAtOnce, Now: time.Now, Log: log,
+		Seeds: bare{}, Transport: noWay{}, StartLimit: jobsAtOnce, Now: h.w.Now, Log: log,
 	})
 	h.loops.Go(func() { _ = view.Run(ctx) })
 	h.loops.Go(func() { _ = gate.Run(ctx, view) })
@@ -95,7 +95,7 @@ func (h *host) Attach(ctx context.Context, req agent.AttachRequest) (agent.Attac
 		if v.GetEpoch() != req.Epoch {
 			return agent.ErrOvertaken
 		}
-		_, err := mirror.Take(v, volume.Holder{ServerID: h.id, MachineID: req.MachineID}, time.Now())
+		_, err := mirror.Take(v, volume.Holder{ServerID: h.id, MachineID: req.MachineID}, h.w.Now())
 		return err
 	})
 	if err != nil {
@@ -196,7 +196,7 @@ func (a *attachment) settle(ctx context.Context, release bool) error {
 		if v.GetEpoch() != a.epoch || v.GetAttachment() == nil {
 			return catalog.ErrUnchanged
 		}
-		return settle(v, a.on.w.reaches, release, time.Now())
+		return settle(v, a.on.w.reaches, release, a.on.w.Now())
 	})
 	return err
 }

@@ -21,6 +21,14 @@ const (
 // and networks.
 func ID(kind string, n int) string { return fmt.Sprintf("%s%025d", kind, n) }
 
+// Servers are the ids of so many servers, from one on.
+func Servers(from, n int) (ids []string) {
+	for i := range n {
+		ids = append(ids, ID("s", from+i))
+	}
+	return ids
+}
+
 // RackOf is how many servers are in a rack, which is a zone.
 func RackOf(servers int) int { return max(1, min(40, servers/5)) }
 

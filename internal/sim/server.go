@@ -97,7 +97,7 @@ func (s *server) reportLoad(ctx context.Context) error {
 		r.Used = &argonv1.Resources{DiskBytes: rand.Uint64N(1 << 30)}
 		return nil
 	})
-	return errors.Join(err, s.store.PutUsage(ctx, &argonv1.Usage{ServerId: s.id, Measured: timestamppb.Now()}))
+	return errors.Join(err, s.store.PutUsage(ctx, &argonv1.Usage{ServerId: s.id, Measured: timestamppb.New(s.w.Now())}))
 }
 
 func (s *server) mayRun() bool { return int64(boottime.Now()) < s.until.Load() }

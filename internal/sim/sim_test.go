@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/test/memory"
 )
 
@@ -28,7 +27,7 @@ func TestFaults(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute) // a hang, not a measure
 	defer cancel()
 	const servers, lease = 10, 8 * time.Second // what two busy cores carry under the race detector
-	w := start(ctx, t, Options{Servers: servers, Agents: 3, Settings: &argonv1.Settings{Lease: durationpb.New(lease), ReplicaGrace: durationpb.New(4 * time.Second)}})
+	w := start(ctx, t, Options{Servers: servers, Agents: 3, Settings: &argonv1.Settings{Lease: durationpb.New(lease)}})
 	until := func(what string, good func(Tally) bool) {
 		t.Helper()
 		if _, err := w.Until(ctx, what, good); err != nil {
@@ -36,33 +35,20 @@ func TestFaults(t *testing.T) {
 		}
 	}
 
-	var lost []string
-	for i := range servers / 10 {
-		lost = append(lost, ID("s", i))
-	}
+	lost, others := Servers(0, 1), Servers(1, servers-1)
 	w.Kill(lost...)
 	until("the leader has begun to place what is lost", func(now Tally) bool { return now.Homeless < len(lost)*MachinesEach })
 	if _, err := w.KillLeader(ctx); err != nil {
 		t.Fatal(err)
 	}
+	w.Compress(200) // replicas are waited for ten minutes, which is longer than this test may take
 	until("all is well without the lost servers and the leader", Tally.Well)
+	w.Compress(1)
 
-	for range 2 {
-		var some []string
-		for _, i := range rand.Perm(servers - len(lost))[:servers/10] {
-			some = append(some, ID("s", len(lost)+i))
-		}
-		w.Cut(some...)
-		_ = backoff.Sleep(ctx, rand.N(lease))
-		w.Restore(some...)
+	if err := errors.Join(w.Flap(ctx, others, servers/10, 2), w.CutSome(ctx, others, servers/2, lease+2*time.Second)); err != nil {
+		t.Fatal(err)
 	}
-	var half []string
-	for _, i := range rand.Perm(servers - len(lost))[:servers/2] {
-		half = append(half, ID("s", len(lost)+i))
-	}
-	w.Cut(half...)
-	_ = backoff.Sleep(ctx, lease+2*time.Second)
-	w.Restore(append(half, lost...)...)
+	w.Restore(lost...)
 	if err := w.AtRest(ctx); err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +78,7 @@ func TestLeaderIsLost(t *testing.T) {
 	if err := w.Join(ctx, 80); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := w.KillLeader(ctx); err != nil { // which takes longer than a lease
+	if _, err := w.KillLeader(ctx); err != nil {
 		t.Fatal(err)
 	}
 	if n := w.Lapses(); n > 0 {

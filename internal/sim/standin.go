@@ -193,7 +193,7 @@ func (s *standIn) epochOf(machineID string) (epoch uint64, here bool) {
 func (s *standIn) report(ctx context.Context, m *argonv1.Machine, state argonv1.MachineState) *argonv1.Machine {
 	next := proto.CloneOf(m)
 	next.Status = &argonv1.MachineStatus{
-		State: state, ServerId: s.id, Epoch: m.GetAssignment().GetEpoch(), Starts: m.GetStatus().GetStarts(), Since: timestamppb.Now(),
+		State: state, ServerId: s.id, Epoch: m.GetAssignment().GetEpoch(), Starts: m.GetStatus().GetStarts(), Since: timestamppb.New(s.w.Now()),
 	}
 	if state == argonv1.MachineState_MACHINE_STATE_RUNNING {
 		next.Status.Starts++

@@ -60,7 +60,7 @@ func (w *World) newVoter(ctx context.Context) (*voter, error) {
 		return nil, err
 	}
 	v := &voter{member: member, view: catalog.NewView(member.Store(), w.opts.Log)}
-	v.observer = controller.NewObserver(v.view, time.Now)
+	v.observer = controller.NewObserver(v.view, w.Now)
 	return v, v.run(w, address)
 }
 
@@ -111,7 +111,7 @@ func (w *World) lead(ctx context.Context, v *voter) error {
 	w.leads(v)
 	var beside sync.WaitGroup
 	defer beside.Wait()
-	beside.Go(func() { _ = v.member.LeadRelays(ctx, v.view) })
+	beside.Go(func() { _ = v.member.LeadRelays(ctx, v.view, 0) })
 	return controller.Run(ctx, controller.Options{
 		ServerID: v.member.ID(), Store: v.member.Store(), Observer: v.observer, Planned: w.planned, Log: w.opts.Log,
 	})

@@ -29,7 +29,7 @@ type Options struct {
 	Dir string
 	// Network is what the voters' addresses begin with, such as "127.77.1.".
 	Network string
-	// Servers are the made-up ones, Voters the real ones beside them: 1 or 3.
+	// Servers are the made-up ones, Voters the real ones beside them: 1, 3 or 5.
 	Servers, Voters int
 	// Agents is how many of the servers run the real agent, evenly among them; the others have stand-ins.
 	Agents int
@@ -70,6 +70,7 @@ type World struct {
 	guests guests
 	watch  *watch
 	reign  reign
+	clock  clock
 
 	mu      sync.RWMutex
 	voters  []*voter
