@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/backoff"
 )
 
-// This file elects the leader (docs/decisions/0064). Any server that may lead takes a lead that is free.
+// This file elects the leader (docs/decisions/0065). Any server that may lead takes a lead that is free.
 // The one whose etcd has been elected takes it in any case: so a leader that is lost has a successor after
 // etcd's election, and not a lease later.
 
