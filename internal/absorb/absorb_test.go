@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/argon-cluster/argon/internal/hardware"
 )
@@ -71,6 +72,41 @@ func TestCopy(t *testing.T) {
 	write()
 	if _, err := h.Copy(t.Context(), disk, about, volume, quiet); err != nil || !bytes.Equal(volume, content) {
 		t.Errorf("the copy after that: %v", err)
+	}
+}
+
+// A copy that breaks off says why, and the next one brings only the rest.
+func TestCopyBreaksOff(t *testing.T) {
+	disk, content := filepath.Join(t.TempDir(), "disk"), make([]byte, 3*BlockSize)
+	_, _ = rand.Read(content)
+	if err := os.WriteFile(disk, content, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	about := About{Size: int64(len(content)), sum: "md5sum"}
+	// whileCopying is a shell that has its way with the script that sends blocks.
+	whileCopying := func(way string) []string {
+		return []string{"/bin/sh", "-c", `s=$(cat); case $s in *END*) printf '%s\n' "$s" | ` + way + `;; *) sh -c "$s";; esac`}
+	}
+	const drops = "echo 'Connection reset by peer' >&2; exit 255"
+	for name, c := range map[string]struct {
+		host Host
+		want string
+		rest int64
+	}{
+		"dropped while comparing": {Host{Shell: []string{"/bin/sh", "-c", "sh -s | head -n 1; " + drops}}, "Connection reset by peer", 3},
+		"dropped within a block":  {Host{Shell: whileCopying("sh -s 2>/dev/null | head -c 6000000; " + drops)}, "Connection reset by peer", 2},
+		"ended without a word":    {Host{Shell: whileCopying("sh -s 2>/dev/null | head -c 6000000")}, "ceased to answer", 2},
+		"a bad sector":            {Host{Shell: whileCopying(`sed 's/dd if/[ $n != 2 ] \&\& &/' | sh -s`)}, "can't read its block 2", 1},
+		"silent for ever":         {Host{Shell: []string{"/bin/sh", "-c", "exec sleep 100000"}, Patience: time.Millisecond}, "has sent nothing", 3},
+	} {
+		volume := make(memory, len(content))
+		if _, err := c.host.Copy(t.Context(), disk, about, volume, quiet); err == nil || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), "begin again") {
+			t.Errorf("%s: %v, want %q", name, err, c.want)
+		}
+		p, err := Host{Shell: []string{"/bin/sh", "-s"}}.Copy(t.Context(), disk, about, volume, quiet)
+		if err != nil || p.Copied != c.rest*BlockSize || !bytes.Equal(volume, content) {
+			t.Errorf("%s: the next copy: %+v, %v", name, p, err)
+		}
 	}
 }
 

@@ -3,7 +3,6 @@ package absorb
 import (
 	"bufio"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -41,11 +40,14 @@ done
 // blocks sends those that are named.
 const blocks = `D=%s
 while read n; do
-	dd if="$D" bs=%d skip=$n count=1 2>/dev/null || exit 1
+	dd if="$D" bs=%d skip=$n count=1 2>/dev/null || { echo "the host can't read its block $n, of %[2]d bytes each" >&2; exit 1; }
 done <<'END'
-%s
+%[3]s
 END
 `
+
+// again is what to do after a copy has failed.
+const again = "when that is mended begin again: what was copied stays"
 
 // Copy makes the volume what the disk is, as far as nobody writes to that meanwhile. progress is told how many
 // bytes are done of how many: first those that are compared, then those that are copied. If it fails, it can be
@@ -54,14 +56,14 @@ func (h Host) Copy(ctx context.Context, disk string, about About, to Target, pro
 	began := time.Now()
 	differ, err := h.compare(ctx, disk, about, to, progress)
 	if err != nil {
-		return Pass{}, fmt.Errorf("compare %s: %w", disk, err)
+		return Pass{}, fmt.Errorf("compare %s: %w; %s", disk, err, again)
 	}
 	p := Pass{Size: about.Size, Compared: time.Since(began)}
 	for _, n := range differ {
 		p.Copied += about.length(n)
 	}
 	if err := h.fetch(ctx, disk, about, differ, to, func(done int64) { progress("copying", done, p.Copied) }); err != nil {
-		return Pass{}, fmt.Errorf("copy %s: %w", disk, err)
+		return Pass{}, fmt.Errorf("copy %s: %w; %s", disk, err, again)
 	}
 	if err := to.Flush(); err != nil {
 		return Pass{}, fmt.Errorf("copy %s: flush the volume: %w", disk, err)
@@ -72,17 +74,14 @@ func (h Host) Copy(ctx context.Context, disk string, about About, to Target, pro
 // length is that of a block: the last one may be shorter.
 func (a About) length(block int64) int64 { return min(BlockSize, a.Size-block*BlockSize) }
 
-// errSilent: the connection has broken, or the disk has shrunk.
-var errSilent = errors.New("the host has ceased to answer: begin again, what was copied stays")
-
 // compare returns the blocks that differ.
 func (h Host) compare(ctx context.Context, disk string, about About, with io.ReaderAt, progress func(string, int64, int64)) (differ []int64, err error) {
 	count := (about.Size + BlockSize - 1) / BlockSize
-	err = h.run(ctx, fmt.Sprintf(bourne(sums), quote(disk), count, BlockSize, about.sum), func(out io.Reader) error {
+	err = h.read(ctx, fmt.Sprintf(bourne(sums), quote(disk), count, BlockSize, about.sum), func(out io.Reader) error {
 		lines, own := bufio.NewScanner(out), make([]byte, BlockSize)
 		for n := range count {
 			if !lines.Scan() {
-				return errSilent
+				return errCutShort
 			}
 			theirs, err := about.sum.said(lines.Text())
 			if err != nil {
@@ -108,12 +107,12 @@ func (h Host) fetch(ctx context.Context, disk string, about About, wanted []int6
 	}
 	list := strings.Trim(fmt.Sprint(wanted), "[]")
 	script := fmt.Sprintf(blocks, quote(disk), BlockSize, strings.ReplaceAll(list, " ", "\n"))
-	return h.run(ctx, script, func(out io.Reader) error {
+	return h.read(ctx, script, func(out io.Reader) error {
 		data, done := make([]byte, BlockSize), int64(0)
 		for _, n := range wanted {
 			data := data[:about.length(n)]
 			if _, err := io.ReadFull(out, data); err != nil {
-				return errSilent
+				return errCutShort
 			}
 			if _, err := to.WriteAt(data, n*BlockSize); err != nil {
 				return fmt.Errorf("write to the volume: %w", err)

@@ -9,6 +9,7 @@ package absorb
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/md5"
 	"errors"
@@ -19,6 +20,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Host is one that runs.
@@ -26,6 +28,9 @@ type Host struct {
 	// Shell runs sh there, as somebody who may read its disks, with the script that it gets: such as
 	// "ssh", "root@old", "sh -s".
 	Shell []string
+	// Patience is for how long it may send nothing while its disk is read; 0: five minutes. A connection that
+	// is cut without a word, by a firewall or with the host's power, would be waited for for hours.
+	Patience time.Duration
 }
 
 // BlockSize is how much is compared at once, in bytes: a checksum costs the host a process or two.
@@ -76,7 +81,7 @@ exit 0
 // Look asks about a disk.
 func (h Host) Look(ctx context.Context, disk string) (About, error) {
 	var about About
-	err := h.run(ctx, fmt.Sprintf(bourne(look), quote(disk)), func(out io.Reader) error {
+	err := h.read(ctx, fmt.Sprintf(bourne(look), quote(disk)), func(out io.Reader) error {
 		var interfaces, devices []string
 		lines := bufio.NewScanner(out)
 		for lines.Scan() {
@@ -120,14 +125,20 @@ func (h Host) Do(ctx context.Context, command string) error {
 	return nil
 }
 
+// errCutShort: a script's output has ended early. The connection has broken, or the disk can't be read or has shrunk.
+var errCutShort = errors.New("the host has ceased to answer")
+
+// goodbye is how long a shell has to end, and to say why, once its output has. What it has started, such as
+// ssh's ProxyCommand, may live on and hold its pipes.
+const goodbye = 5 * time.Second
+
 // run has the host's shell carry out a script, whose output goes to read.
 func (h Host) run(ctx context.Context, script string, read func(io.Reader) error) error {
-	ctx, cancel := context.WithCancel(ctx)
+	running, cancel := context.WithCancel(ctx)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, h.Shell[0], h.Shell[1:]...)
-	cmd.Stdin = strings.NewReader(prelude + script)
+	cmd := exec.CommandContext(running, h.Shell[0], h.Shell[1:]...)
 	var said bytes.Buffer
-	cmd.Stderr = &said
+	cmd.Stdin, cmd.Stderr, cmd.WaitDelay = strings.NewReader(prelude+script), &said, goodbye
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return err
@@ -135,18 +146,50 @@ func (h Host) run(ctx context.Context, script string, read func(io.Reader) error
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+	defer context.AfterFunc(running, func() { _ = out.Close() })()
 	failed := read(out)
-	if failed != nil {
+	if errors.Is(failed, errCutShort) {
+		defer time.AfterFunc(goodbye, cancel).Stop()
+	} else if failed != nil {
 		cancel()
 	}
-	err = cmd.Wait()
-	if failed != nil {
-		return failed
+	if err = cmd.Wait(); errors.Is(err, exec.ErrWaitDelay) {
+		err = nil // the script has succeeded
 	}
-	if lines := strings.Split(strings.TrimSpace(said.String()), "\n"); err != nil && lines[len(lines)-1] != "" {
-		return errors.New(lines[len(lines)-1])
+	lines := strings.Split(strings.TrimSpace(said.String()), "\n")
+	switch last := lines[len(lines)-1]; {
+	case failed == nil && err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case err == nil || last == "":
+		return cmp.Or(failed, err)
+	case failed == nil || errors.Is(failed, errCutShort):
+		return errors.New(last)
 	}
-	return err
+	return failed
+}
+
+// read is run for a script that never keeps silent for long.
+func (h Host) read(ctx context.Context, script string, read func(io.Reader) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	patience := cmp.Or(h.Patience, 5*time.Minute)
+	return h.run(ctx, script, func(out io.Reader) error {
+		return read(watched{out, patience, func() { cancel(fmt.Errorf("the host has sent nothing for %s", patience)) }})
+	})
+}
+
+// watched gives up on a read that takes too long. The time between reads is the volume's, and does not count.
+type watched struct {
+	from     io.Reader
+	patience time.Duration
+	giveUp   func()
+}
+
+func (w watched) Read(p []byte) (int, error) {
+	defer time.AfterFunc(w.patience, w.giveUp).Stop()
+	return w.from.Read(p)
 }
 
 var substitution = regexp.MustCompile(`\$\(([^()]*)\)`)
