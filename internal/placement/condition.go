@@ -67,6 +67,10 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	if d.Started.GetProcessor() != argonv1.Processor_PROCESSOR_UNSPECIFIED {
 		add(errors.New("no server that is alive has the processors that it was started on"), func(s *argonv1.Server) bool { return record.ProcessorFits(d.Started, s) == nil })
 	}
+	if d.Level != argonv1.Processor_PROCESSOR_UNSPECIFIED {
+		add(fmt.Errorf("no server with processors of level %s takes it now: see `argon cluster set --cpu`", record.Word(d.Level)),
+			func(s *argonv1.Server) bool { return !record.ProcessorBelow(s, d.Level) })
+	}
 	return must, only, nil
 }
 
@@ -75,13 +79,14 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 type refusal struct {
 	Need
 	program, networks, kvm bool
+	level                  argonv1.Processor
 }
 
 // plain is the refusal that there may be of a demand; ok: it names nothing else.
 func (d *Demand) plain(only string, must []condition) (r refusal, ok bool) {
-	r = refusal{d.Need, d.Program != "", d.Networks, d.KVM}
+	r = refusal{d.Need, d.Program != "", d.Networks, d.KVM, d.Level}
 	conditions := 0
-	for _, is := range []bool{r.program, r.networks, r.kvm} {
+	for _, is := range []bool{r.program, r.networks, r.kvm, r.level != argonv1.Processor_PROCESSOR_UNSPECIFIED} {
 		if is {
 			conditions++
 		}

@@ -20,6 +20,8 @@ type Demand struct {
 	KVM, TPM bool
 	// Started is what its guest is made of already, and has to find again; nil: there is none yet.
 	Started *argonv1.Hardware
+	// Level is that of the processors which its guest is to find if it boots on KVM; unspecified: any.
+	Level argonv1.Processor
 	// Program is the id of the program that it is a copy of. Copies are spread over
 	// servers, and over zones first. So are machines that are Apart, and others are Together.
 	Program, Apart, Together string

@@ -28,10 +28,23 @@ func ProcessorModels() map[string]argonv1.Processor {
 	}
 }
 
+// ProcessorSet is what the settings say that guests find, by a level or by a model; unspecified: they leave it open.
+func ProcessorSet(s *argonv1.Settings) argonv1.Processor {
+	if model := s.GetProcessorModel(); model != "" {
+		return cmp.Or(ProcessorModels()[model], s.GetProcessor())
+	}
+	return s.GetProcessor()
+}
+
+// ProcessorBelow reports whether a server is known to give guests on KVM less than a level.
+func ProcessorBelow(s *argonv1.Server, level argonv1.Processor) bool {
+	return s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && s.GetProcessor() >= oldestProcessor && s.GetProcessor() < level
+}
+
 // ProcessorNow is what guests find that are started now: what the settings say, or the highest level that all
 // servers have which run guests on KVM.
 func ProcessorNow(s *argonv1.Settings, servers iter.Seq[*argonv1.Server]) argonv1.Processor {
-	if p := cmp.Or(ProcessorModels()[s.GetProcessorModel()], s.GetProcessor()); p != argonv1.Processor_PROCESSOR_UNSPECIFIED {
+	if p := ProcessorSet(s); p != argonv1.Processor_PROCESSOR_UNSPECIFIED {
 		return p
 	}
 	all := newestProcessor

@@ -243,30 +243,40 @@ func catalogWarnings(c *argonv1.CatalogLoad) []string {
 	return nil
 }
 
-// warnings say what stands in the way of surviving the loss of any one server.
-// processorWarnings say which server has older processors than the others, by which all machines go.
+// processorWarnings say which servers have older processors than the others, by which all machines go, or than
+// the settings ask for.
 func processorWarnings(st *catalog.State) []string {
-	if st.Cluster.GetSettings().GetProcessor() != argonv1.Processor_PROCESSOR_UNSPECIFIED {
+	set, newest := record.ProcessorSet(st.Cluster.GetSettings()), argonv1.Processor_PROCESSOR_UNSPECIFIED
+	hosts := slices.DeleteFunc(sorted(&st.Servers), func(s *argonv1.Server) bool {
+		return s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM || s.GetRunsNothing()
+	})
+	below := func(level argonv1.Processor) string {
+		var names []string
+		for _, s := range hosts {
+			if record.ProcessorBelow(s, level) {
+				names = append(names, s.GetMeta().GetName())
+			}
+		}
+		return strings.Join(names, ", ")
+	}
+	if set != argonv1.Processor_PROCESSOR_UNSPECIFIED {
+		if older := below(set); older != "" {
+			return []string{fmt.Sprintf("no machine boots on server %s, whose processors are below level %s: `argon cluster set --cpu auto` goes by what all have", older, record.Word(set))}
+		}
 		return nil
 	}
-	var oldest []string
-	now, newest := record.ProcessorNow(nil, st.Servers.Values()), argonv1.Processor_PROCESSOR_UNSPECIFIED
-	for _, s := range sorted(&st.Servers) {
-		if s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM || s.GetProcessor() == argonv1.Processor_PROCESSOR_UNSPECIFIED {
-			continue
-		}
+	for _, s := range hosts {
 		newest = max(newest, s.GetProcessor())
-		if s.GetProcessor() == now {
-			oldest = append(oldest, s.GetMeta().GetName())
-		}
 	}
-	if newest <= now || len(oldest) == 0 {
+	older := below(newest)
+	if older == "" {
 		return nil
 	}
-	return []string{fmt.Sprintf("machines find processors of level %s only, as server %s has no newer ones: `argon cluster set --cpu %s` leaves that out for them",
-		record.Word(now), strings.Join(oldest, ", "), record.Word(newest))}
+	return []string{fmt.Sprintf("machines find processors of level %s only, as server %s has older ones than the others: `argon cluster set --cpu %s` leaves that out for them",
+		record.Word(record.ProcessorNow(nil, slices.Values(hosts))), older, record.Word(newest))}
 }
 
+// warnings say what stands in the way of surviving the loss of any one server.
 func warnings(st *catalog.State) []string {
 	var w []string
 	var voters, down, lacks []string

@@ -106,6 +106,38 @@ func TestWarnings(t *testing.T) {
 	}
 }
 
+// A server that lowers what all machines find is named, and so is one that has less than was set.
+func TestProcessorWarnings(t *testing.T) {
+	const v2, v3, v4 = argonv1.Processor_PROCESSOR_V2, argonv1.Processor_PROCESSOR_V3, argonv1.Processor_PROCESSOR_V4
+	for name, c := range map[string]struct {
+		set  *argonv1.Settings
+		c    argonv1.Processor // a and b have v3
+		idle bool
+		want string
+	}{
+		"all alike":                   {c: v3},
+		"an older one":                {c: v2, want: "level v2 only, as server c has older ones than the others: `argon cluster set --cpu v3`"},
+		"a newer one":                 {c: v4, want: "level v3 only, as server a, b has"},
+		"an older one that runs none": {c: v2, idle: true},
+		"a newer one that runs none":  {c: v4, idle: true},
+		"a level that all have":       {set: &argonv1.Settings{Processor: v2}, c: v2},
+		"a model that all have":       {set: &argonv1.Settings{ProcessorModel: "Westmere-IBRS"}, c: v2},
+		"each its own":                {set: &argonv1.Settings{Processor: argonv1.Processor_PROCESSOR_HOST}, c: v2},
+		"a level that one lacks":      {set: &argonv1.Settings{Processor: v3}, c: v2, want: "no machine boots on server c,"},
+		"a model that one lacks":      {set: &argonv1.Settings{ProcessorModel: "EPYC-Rome"}, c: v2, want: "no machine boots on server c,"},
+	} {
+		st := servers("a", "b", "c")
+		st.Cluster = &argonv1.Cluster{Settings: c.set}
+		for s := range st.Servers.Values() {
+			s.Acceleration, s.Processor = argonv1.Acceleration_ACCELERATION_KVM, v3
+		}
+		st.Servers.Get("c").Processor, st.Servers.Get("c").RunsNothing = c.c, c.idle
+		if got := strings.Join(warnings(st), "\n"); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
+			t.Errorf("%s: %q, want %q", name, got, c.want)
+		}
+	}
+}
+
 func TestGone(t *testing.T) {
 	st := servers("a")
 	st.Volumes.Put("half", &argonv1.Volume{Replicas: []*argonv1.Replica{{ServerId: "a", State: removing}, {ServerId: "b", State: removing}}})

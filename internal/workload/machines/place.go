@@ -34,6 +34,7 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		Networks: record.InNetwork(m), LANs: lans(st, m), Outside: outside(st, m),
 		Apart: m.GetSpec().GetApart(), Together: m.GetSpec().GetTogether(), TPM: hardware.TPM(m.GetSpec().GetModel()),
 		Volumes: m.GetSpec().GetVolumeIds(), First: m.GetRun().GetStartOn(), At: at, Held: placement.NeedOf(recorded),
+		Level: level(st, m),
 	}
 	if c := m.GetCopyOf(); c != nil {
 		g := st.Programs.Get(c.GetProgramId())
@@ -48,6 +49,17 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		}
 	}
 	return d
+}
+
+// level is that of the processors which a machine is promised if it boots now. On a server that has less its
+// guest would find less than its record says, and other processors after it has moved.
+func level(st *catalog.State, m *argonv1.Machine) argonv1.Processor {
+	p := record.ProcessorSet(st.Cluster.GetSettings())
+	if p == argonv1.Processor_PROCESSOR_HOST || m.GetCopyOf() != nil || m.GetRun().GetResume() != nil ||
+		m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG {
+		return argonv1.Processor_PROCESSOR_UNSPECIFIED
+	}
+	return p
 }
 
 // lans are a machine's networks outside.
@@ -94,7 +106,7 @@ func ElsewhereDemand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		moved.Spec.Acceleration = as
 	}
 	d := Demand(st, moved)
-	d.Started = m.GetAssignment().GetInForce()
+	d.Started, d.Level = m.GetAssignment().GetInForce(), argonv1.Processor_PROCESSOR_UNSPECIFIED // it has its processors
 	d.Not = []string{m.GetAssignment().GetServerId()}
 	return d
 }

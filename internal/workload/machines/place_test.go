@@ -179,3 +179,40 @@ func TestTPMTies(t *testing.T) {
 	}
 	refused(t, CanReceive(f.Relink(), m, "a"), "install swtpm")
 }
+
+// A machine boots only where it finds the processors that the settings promise, and moves only where it finds
+// those that it has booted on.
+func TestProcessorsTie(t *testing.T) {
+	const kvm, v2, v3 = argonv1.Acceleration_ACCELERATION_KVM, argonv1.Processor_PROCESSOR_V2, argonv1.Processor_PROCESSOR_V3
+	for name, set := range map[string]*argonv1.Settings{"a level": {Processor: v3}, "a model": {ProcessorModel: "EPYC-Rome"}} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture("old", "new")
+			f.Cluster = &argonv1.Cluster{Settings: set}
+			for server, has := range map[string]argonv1.Processor{"old": v2, "new": v3} {
+				f.Servers.Get(server).Acceleration, f.Servers.Get(server).Processor = kvm, has
+			}
+			runs := f.machine("runs", "new") // so that the old one has more room
+			m := f.machine("m", "")
+			if on, err := Place(f.ledger(), m); on != "new" || err != nil {
+				t.Errorf("it is placed on %q, %v", on, err)
+			}
+
+			runs.Status.Acceleration, runs.Assignment.InForce = kvm, &argonv1.Hardware{Processor: v3}
+			refused(t, CanReceive(f.Relink(), runs, "old"), "level v3")
+			_, err := PlaceElsewhere(f.ledger(), runs)
+			refused(t, err, "processors that it was started on")
+			runs.Assignment.InForce.Processor = v2
+			if on, err := PlaceElsewhere(f.ledger(), runs); on != "old" || err != nil {
+				t.Errorf("one that has booted before it was set goes to %q, %v", on, err)
+			}
+
+			f.Leases.Delete("new")
+			_, err = Place(f.ledger(), m)
+			refused(t, err, "level v3")
+			m.Spec.Acceleration = argonv1.Acceleration_ACCELERATION_TCG
+			if on, err := Place(f.ledger(), m); on != "old" || err != nil {
+				t.Errorf("one that is emulated is placed on %q, %v", on, err)
+			}
+		})
+	}
+}
