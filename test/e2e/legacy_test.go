@@ -4,11 +4,9 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
-	"os/exec"
-	"slices"
+	"path"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/devcluster"
@@ -63,36 +61,33 @@ func TestOldSystem(t *testing.T) {
 	c.Eventually("it goes on from its memory", func() bool { return strings.Contains(c.Argon(left, "machine", "show", machine), "running") })
 }
 
-// Debian's own installer boots from a CD, finds the card of the legacy profile, and reaches its mirror. The
-// test ends there: the rest of the installer is in packages that not every mirror has.
+// Debian's own installer boots from a CD, finds the card of the legacy profile, gets an address, and asks its
+// mirror. The test ends there: the mirror has nothing, and the drivers for disks are among what it would send.
 func TestDebianInstaller(t *testing.T) {
 	takesLong(t)
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 2})
+	c := harness.Up(t, devcluster.Options{Servers: 1, Netns: true})
 	s := c.S(1)
-	c.Argon(s, "image", "import", "setup", harness.DebianInstallerCD(t, debianMirror(t)))
-	c.Argon(s, "machine", "create", machine, "--hardware", "legacy", "--cdrom", "setup", "--disk", "4GiB", "--memory", "1GiB", "--network", "user")
-	c.Console(s, machine).Hear("Loading additional components")
-}
+	var ln net.Listener
+	must(t, c.AtClients(func() (err error) {
+		ln, err = net.Listen("tcp", net.JoinHostPort(devcluster.LANAddress, "0"))
+		return err
+	}))
+	var asked atomic.Bool
+	mirror := &httptest.Server{Listener: ln, Config: &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if release, _ := path.Match("/debian/dists/*/Release", r.URL.Path); release {
+			asked.Store(true)
+		}
+		http.NotFound(w, r)
+	})}}
+	mirror.Start()
+	t.Cleanup(mirror.Close)
 
-// debianMirror passes on what this host's own has, at an address that guests reach.
-func debianMirror(t *testing.T) string {
-	sources, err := exec.Command("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").Output()
-	must(t, err)
-	first, _, _ := strings.Cut(string(sources), "\n")
-	mirror, err := url.Parse(first)
-	must(t, err)
-	own, err := net.InterfaceAddrs()
-	must(t, err)
-	i := slices.IndexFunc(own, func(a net.Addr) bool { return a.(*net.IPNet).IP.To4().IsGlobalUnicast() })
-	if i < 0 {
-		t.Fatal("this host has no address but loopback, which is closed to guests")
+	c.Argon(s, "image", "import", "setup", harness.DebianInstallerCD(t, ln.Addr().String()))
+	c.Argon(s, "machine", "create", machine, "--hardware", "legacy", "--cdrom", "setup", "--disk", "4GiB", "--replicas", "1", "--memory", "1GiB", "--network", "user")
+	con := c.Console(s, machine)
+	con.Hear("Bad archive mirror")
+	if !asked.Load() {
+		t.Errorf("it has not reached its mirror:\n%s", con.Heard())
 	}
-	ln, err := net.Listen("tcp", own[i].(*net.IPNet).IP.String()+":0")
-	must(t, err)
-	proxy := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(mirror) }}
-	server := &httptest.Server{Listener: ln, Config: &http.Server{Handler: http.StripPrefix("/debian", proxy)}}
-	server.Start()
-	t.Cleanup(server.Close)
-	return ln.Addr().String()
 }
