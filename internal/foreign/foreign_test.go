@@ -185,7 +185,31 @@ config:
       data: {type: disk, source: data}
 `
 
-// The export is made here: Incus makes none without its daemon and KVM.
+// LXD 5.0.2 of Debian 12 has made this export, whose format Incus has kept. Its disk had "then" at the snapshot.
+//
+//	lxc profile device add default root disk path=/ pool=default size=1MiB
+//	lxc profile set default limits.memory=2GiB
+//	lxc init web --empty --vm -c limits.cpu=3 -c security.secureboot=false
+//	lxc config device add web eth0 nic nictype=p2p
+//	lxc config device add web eth1 nic nictype=p2p hwaddr=00:16:3e:00:00:02
+//	lxc config device add web vtpm tpm
+//	lxc snapshot web monday
+//	lxc export web lxd.tar.gz
+func TestExportOfLXD(t *testing.T) {
+	export, err := os.ReadFile("testdata/lxd.tar.gz")
+	must(t, err)
+	got, disks, err := open(t, export)
+	must(t, err)
+	const want = "3 2048 [uefi q35 virtio virtio utc 00:16:3e:4c:1e:02 00:16:3e:00:00:02] [it gets a new TPM"
+	if !strings.HasPrefix(got, want) {
+		t.Errorf("%s, want %s", got, want)
+	}
+	if len(disks) != 1 || len(disks[0]) != 1<<20 || strings.TrimRight(disks[0], "\x00") != "now." {
+		t.Errorf("its disks: %.8q", disks)
+	}
+}
+
+// These exports are made here: they have what LXD does not know, or does not make with a pool in a folder.
 func TestIncus(t *testing.T) {
 	export := func(index string) []byte {
 		var b bytes.Buffer
