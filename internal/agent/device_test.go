@@ -1,8 +1,10 @@
 package agent
 
 import (
+	"context"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -149,6 +151,49 @@ func TestGuestClingsToADisk(t *testing.T) {
 	w.until("x is free", func(st *catalog.State) bool {
 		return st.Volumes.Get("x").GetAttachment() == nil && !slices.Contains(st.Machines.Get("m").GetSpec().GetVolumeIds(), "x") && st.Machines.Get("m").GetAssignment().GetServerId() == ""
 	})
+}
+
+// A guest that does not give memory back keeps it, and its machine says so. It goes to another server with
+// what it has, not with what is wanted.
+func TestGuestClingsToMemory(t *testing.T) {
+	w := newWorld(t, "a", "b")
+	w.create(2, "a", "b")
+	w.runs(0)
+	w.want(wantStopped)
+	w.until("stopped", atRest(stateStopped))
+	w.set(func(m *argonv1.Machine) { m.Spec.MaxCpus, m.Spec.MaxMemoryBytes = 2, 2*gib })
+	w.want(wantRunning)
+	on := w.hosts[w.runs(0).GetAssignment().GetServerId()]
+	has := func(memory uint64, detail string) {
+		t.Helper()
+		w.until("it has its size", func(st *catalog.State) bool {
+			m := st.Machines.Get("m")
+			h := m.GetAssignment().GetInForce()
+			return h.GetCpus() == 2 && h.GetMemoryBytes() == memory && m.GetStatus().GetDevicesDetail() == detail
+		})
+	}
+	w.set(func(m *argonv1.Machine) { m.Spec.Cpus, m.Spec.MemoryBytes = 2, 2*gib })
+	has(2*gib, "")
+	on.guest().Cling(true)
+	w.set(func(m *argonv1.Machine) { m.Spec.MemoryBytes = gib })
+	has(2*gib, hypervisor.ErrRefused.Error())
+
+	other := w.hosts[map[string]string{"a": "b", "b": "a"}[on.id]]
+	var arrives atomic.Pointer[hypervisor.Spec]
+	w.setTransfer(func(_ context.Context, step string) error {
+		if step == "send" {
+			spec := other.guest().Spec()
+			arrives.Store(&spec)
+		}
+		return nil
+	})
+	if r := w.ended(w.migrate(other.id)); r.GetFailure() != "" {
+		t.Fatalf("the way: %v", r)
+	}
+	if s := arrives.Load(); s.CPUs != 2 || s.MemoryBytes != 2*gib || s.Room.BootMemoryBytes != gib {
+		t.Errorf("the guest there is made of %+v", s)
+	}
+	has(gib, "") // this one does not cling
 }
 
 // What the record says that the guest does not have is taken off it, and given to it

@@ -85,3 +85,22 @@ func (g *Guest) RemoveNetwork(_ context.Context, slot int) error {
 	g.spec.Networks = slices.DeleteFunc(g.spec.Networks, func(n hypervisor.Network) bool { return n.Slot == slot })
 	return nil
 }
+
+// Size implements hypervisor.Resizer.
+func (g *Guest) Size(context.Context) (hypervisor.Size, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return hypervisor.Size{CPUs: g.spec.CPUs, MemoryBytes: g.spec.MemoryBytes}, nil
+}
+
+// Resize implements hypervisor.Resizer: one that clings gives no memory back.
+func (g *Guest) Resize(_ context.Context, to hypervisor.Size) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.spec.CPUs = max(g.spec.CPUs, to.CPUs)
+	if g.clings && to.MemoryBytes < g.spec.MemoryBytes {
+		return hypervisor.ErrRefused
+	}
+	g.spec.MemoryBytes = to.MemoryBytes
+	return nil
+}
