@@ -60,6 +60,8 @@ func (a *Agent) listen(ctx context.Context, g *guest) {
 type stop struct {
 	machine *argonv1.Machine
 	since   time.Time
+	// forDisk: it waited for a disk, and may have to again at once.
+	forDisk bool
 }
 
 // goOn makes a guest run that stood still. Who listens to its agent sets its clock.
@@ -97,6 +99,16 @@ func (a *Agent) setClock(ctx context.Context, g *guest, talker hypervisor.Talker
 		case <-time.After(a.Tick):
 		}
 	}
+	if after.forDisk {
+		// While a disk is full its guest is tried again and again: that is one wait, told at its end.
+		if err != nil && a.waitsAgain(ctx, g) {
+			return
+		}
+		a.note(func() { g.waitedSince = time.Time{} })
+		if err == nil {
+			return
+		}
+	}
 	if after.machine == nil {
 		if err != nil {
 			a.Log.Debug("a guest's clock was not set after it stood still", "guest", g.id, "err", err)
@@ -109,4 +121,12 @@ func (a *Agent) setClock(ctx context.Context, g *guest, talker hypervisor.Talker
 		message = "its clock stood still since %s, and could not be set: " + err.Error() + ": set it from inside, or install the guest agent"
 	}
 	a.tell(ctx, record.MachineEvent(after.machine, severity, reason, fmt.Sprintf(message, after.since.UTC().Format("2006-01-02 15:04:05 MST"))))
+}
+
+// waitsAgain asks the hypervisor: what was noted of the guest may be of before it went on.
+func (a *Agent) waitsAgain(ctx context.Context, g *guest) bool {
+	ctx, cancel := a.answering(ctx)
+	defer cancel()
+	now, err := g.handle.Status(ctx)
+	return err == nil && now.Reason == hypervisor.ByDisk
 }

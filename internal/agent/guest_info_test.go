@@ -84,6 +84,19 @@ func TestClockIsSet(t *testing.T) {
 	w.tells("machine-clock-behind")
 }
 
+// A guest that has waited for its disk gets its clock set, too; where it can't be, that is told.
+func TestClockAfterADiskWaited(t *testing.T) {
+	w := newWorld(t, "a", "b")
+	w.create(2, "a", "b")
+	g := w.hosts[w.runs(0).GetAssignment().GetServerId()].guest()
+	waits := hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk}
+	g.Set(waits)
+	w.tells("machine-clock-behind")
+	g.Say(&hypervisor.Info{Hostname: "web"})
+	g.Set(waits)
+	w.untilHosts("its clock is set", func(*host) bool { return g.ClockSet() > 0 })
+}
+
 // What waits for the next start is not given to a guest that goes to another server:
 // it would not take the memory. Ports are published and taken away while it runs.
 func TestChangedWhileItRuns(t *testing.T) {

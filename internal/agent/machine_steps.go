@@ -61,6 +61,8 @@ type guest struct {
 	killed bool
 	// wentOn is when it was told to go on after a migration.
 	wentOn time.Time
+	// waitedSince is since when its clock has lost time for a disk's sake; zero if that was seen to.
+	waitedSince time.Time
 	// changing is held by who changes its devices, and by whom they must stay the
 	// same for.
 	changing chan struct{}
@@ -193,7 +195,7 @@ func (p *plan) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 		j.urgent = true
 		j.run = func(ctx context.Context) error { return a.kill(ctx, m, g, why) }
 	case resume:
-		j.run = func(ctx context.Context) error { return a.resume(ctx, g) }
+		j.run = func(ctx context.Context) error { return a.resume(ctx, m, g) }
 	case limit:
 		// A failure must not hold up what else there is to do.
 		key = "limits/" + id

@@ -55,13 +55,20 @@ func (a *Agent) kill(ctx context.Context, m *argonv1.Machine, g *guest, restarts
 	return nil
 }
 
-func (a *Agent) resume(ctx context.Context, g *guest) error {
+func (a *Agent) resume(ctx context.Context, m *argonv1.Machine, g *guest) error {
+	var after stop
 	a.mu.Lock()
 	g.resumedAt = a.Now()
+	if standsStill(g.guestSeen) {
+		if g.waitedSince.IsZero() {
+			g.waitedSince = g.resumedAt
+		}
+		after = stop{machine: m, since: g.waitedSince, forDisk: true}
+	}
 	a.mu.Unlock()
 	ctx, cancel := a.answering(ctx)
 	defer cancel()
-	if err := g.goOn(ctx, stop{}); err != nil {
+	if err := g.goOn(ctx, after); err != nil {
 		return fmt.Errorf("resume guest %s: %w", g.id, err)
 	}
 	return nil

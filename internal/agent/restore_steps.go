@@ -257,7 +257,7 @@ func (a *Agent) consume(ctx context.Context, m *argonv1.Machine, c *argonv1.Chec
 		cancel()
 		switch {
 		case err == nil:
-			if err := a.letGoOn(ctx, g, stop{m, c.GetTaken().AsTime()}); err != nil {
+			if err := a.letGoOn(ctx, g, stop{machine: m, since: c.GetTaken().AsTime()}); err != nil {
 				a.Log.Warn("a guest does not go on; it is tried again", "guest", g.id, "err", err)
 			}
 			a.tell(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-resumed",
