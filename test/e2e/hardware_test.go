@@ -6,19 +6,21 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/argon-cluster/argon/internal/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A guest is given processors, memory and a disk while it writes, has them after a drain and a failover, and
-// gives them back. Meanwhile another machine boots from it, by the network.
+// A guest is given processors, memory, a disk and a card while it writes, has them after a drain and a failover,
+// and gives them back while it uses them. Meanwhile another machine boots from it, by the network.
 func TestHardwareChanges(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
 	s := c.S(1)
 	c.Argon(s, "image", "import", "tiny", harness.TinyImage(t))
 	c.Argon(s, "network", "create", "lab", "--subnet", "10.78.0.0/24")
+	c.Argon(s, "network", "create", "shop", "--subnet", "10.77.0.0/24")
 	floppy := filepath.Join(t.TempDir(), "floppy.img")
 	must(t, os.WriteFile(floppy, make([]byte, 1440<<10), 0o600))
 	c.Argon(s, "image", "import", "blank", floppy, "--format", "raw")
@@ -43,19 +45,22 @@ func TestHardwareChanges(t *testing.T) {
 	}
 	const memory = "$(awk '/MemTotal/ {print int($2/1024)}' /proc/meminfo)"
 	const grown = "[ $(nproc) = 2 -a " + memory + " -gt 220 -a -b /dev/vdb ]"
+	const cardWorks = "ifconfig eth1 10.77.0.9 netmask 255.255.255.0 up && ping -c 1 -W 1 -I eth1 10.77.0.1"
 
 	badHardware(t, c)
 	until("echo online_movable >/sys/devices/system/memory/auto_online_blocks")
 	c.Argon(s, "machine", "set", machine, "--cpus", "2", "--memory", "384MiB")
 	c.Argon(s, "machine", "disk", "add", machine, "extra", "--size", "8MiB")
+	c.Argon(s, "machine", "network", "add", machine, "shop,ip=10.77.0.9")
 	c.Argon(s, "machine", "floppy", "eject", machine)
 	until("echo 1 >/sys/devices/system/cpu/cpu1/online; " + grown)
+	until(cardWorks)
 	settled()
 	c.Argon(s, "machine", "disk", "set", machine, "extra", "--size", "16MiB")
 	until("[ $(cat /sys/block/vdb/size) = 32768 ]")
 	boot := lastBoot(t, w)
 	c.Argon(s, "server", "drain", "s2", "--yes")
-	until(grown)
+	until(grown + " && " + cardWorks)
 	if counts(c, w, 3); lastBoot(t, w) != boot {
 		t.Fatal("the guest was restarted by the drain")
 	}
@@ -72,15 +77,23 @@ func TestHardwareChanges(t *testing.T) {
 	c.Healthy(s, "extra")
 	home := c.ByName(c.Running(s, machine))
 	s = c.Other(home.Name)
+	killed := time.Now()
 	must(t, home.Kill(t.Context()))
 	c.Eventually("it boots again", func() bool {
 		now, _ := w.Last()
 		return now.Boot != boot
 	})
-	until(grown)
+	// It has read its new server's clock, to the second. An emulated guest's may run a little fast from there.
+	if now, _ := w.Last(); now.Time.Before(killed.Add(-2*time.Second)) || time.Until(now.Time) > time.Minute {
+		t.Errorf("its server was lost at %v, and its clock says %v", killed, now.Time)
+	}
+	until(grown + " && " + cardWorks)
 	until("(while dd if=/dev/vdb of=/dev/null bs=64k 2>/dev/null; do :; done &)")
+	until("(while [ -d /sys/class/net/eth1 ]; do ping -c 1 -W 1 -s 1300 -I eth1 10.77.0.1; done >/dev/null 2>&1 &)")
+	c.Argon(s, "machine", "network", "rm", machine, "shop")
 	c.Argon(s, "machine", "disk", "rm", machine, "extra")
 	settled()
+	until("[ ! -b /dev/vdb -a ! -d /sys/class/net/eth1 ]")
 	counts(c, w, 3)
 }
 
