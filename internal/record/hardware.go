@@ -28,7 +28,7 @@ func HardwareOf(m *argonv1.Machine) *argonv1.Hardware {
 const memoryStep = 4 << 20
 
 // Resized is what a machine's guest is to have while it runs: what is wanted if it has room for that, else
-// what it has. Processors only come.
+// what it has. Processors only come (decision 64).
 func Resized(m *argonv1.Machine) (cpus uint32, memoryBytes uint64) {
 	h, cpus, memoryBytes := m.GetAssignment().GetInForce(), m.GetSpec().GetCpus(), m.GetSpec().GetMemoryBytes()
 	if h == nil {
