@@ -68,6 +68,7 @@ func TestMigrationIsRefused(t *testing.T) {
 		"none but a full one":                {server: func(s *argonv1.Server) { s.Capacity.MemoryBytes = 2 << 30 }, code: connect.CodeResourceExhausted, says: "memory free"},
 		"too few processors":                 {to: "b", change: func(m *argonv1.Machine) { m.Spec.Cpus = 17 }, code: connect.CodeFailedPrecondition, says: "16 CPUs free"},
 		"without KVM":                        {to: "b", change: func(m *argonv1.Machine) { m.Status.Acceleration = argonv1.Acceleration_ACCELERATION_KVM }, code: connect.CodeFailedPrecondition, says: "runs on KVM"},
+		"one with disks on NVMe":             {change: func(m *argonv1.Machine) { m.Spec.Model = &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME} }, code: connect.CodeFailedPrecondition, says: "on NVMe"},
 		"a stopped machine":                  {change: func(m *argonv1.Machine) { m.Run.Wanted = argonv1.Wanted_WANTED_STOPPED }, code: connect.CodeFailedPrecondition, says: "does not run"},
 		"a suspended machine":                {change: func(m *argonv1.Machine) { m.Run.Wanted = argonv1.Wanted_WANTED_SUSPENDED }, code: connect.CodeFailedPrecondition, says: "does not run"},
 		"one that is being removed":          {change: func(m *argonv1.Machine) { m.Run.Wanted = argonv1.Wanted_WANTED_REMOVED }, code: connect.CodeFailedPrecondition, says: "being removed"},
