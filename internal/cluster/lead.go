@@ -100,11 +100,11 @@ type lead struct {
 	yields      bool
 }
 
-// readLead asks one voter, which may be behind: that costs the others nothing.
+// readLead asks a majority. A serializable read would be cheaper, but an etcd that has just ended panics at it.
 func (p *parts) readLead(ctx context.Context) (lead, error) {
 	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
 	defer cancel()
-	res, err := p.client.Get(ctx, leaderKey, clientv3.WithPrefix(), clientv3.WithSerializable())
+	res, err := p.client.Get(ctx, leaderKey, clientv3.WithPrefix())
 	if err != nil {
 		return lead{}, fmt.Errorf("ask who leads: %w", err)
 	}
@@ -195,7 +195,7 @@ func (m *Member) reign(ctx context.Context, p *parts, lease clientv3.LeaseID, wo
 func (p *parts) whileLeading(ctx context.Context, won int64) {
 	for ctx.Err() == nil {
 		l, err := p.readLead(ctx)
-		if err == nil && l.asOf >= won && l.since != won {
+		if err == nil && l.since != won {
 			return
 		}
 		if err != nil || p.awaitChange(ctx, l, nil) != nil {

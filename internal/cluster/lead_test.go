@@ -69,12 +69,6 @@ func TestLeadFollowsEtcd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.until("its voter knows", func() error {
-		if l, err := p.readLead(t.Context()); err != nil || l.serverID != "lost" {
-			return errNotYet
-		}
-		return nil
-	})
 	now := make(chan struct{})
 	close(now)
 	if won, _ := p.campaign(t.Context(), hour.ID, true, now); won != 0 {
