@@ -59,8 +59,13 @@ func (m *Member) Lead(ctx context.Context, fn func(context.Context) error) error
 			return nil
 		}
 		term, elected := m.seat.term()
-		won, err := p.campaign(ctx, lease, term > claimed, elected)
+		// A request that waits for the voter that is lost must not keep its successor.
+		attempt, end := untilClosed(ctx, elected)
+		won, err := p.campaign(attempt, lease, term > claimed)
+		end()
 		switch {
+		case won == 0 && isClosed(elected):
+			continue
 		case trouble.tell(ctx, err):
 		case won > 0:
 			claimed = max(claimed, term)
@@ -121,16 +126,15 @@ func (p *parts) readLead(ctx context.Context) (lead, error) {
 }
 
 // campaign tries to become the leader, and returns the revision at which it has. It takes the lead from
-// another server only if it may claim it; else it waits until the lead changes or elected is closed, and
-// returns 0.
-func (p *parts) campaign(ctx context.Context, lease clientv3.LeaseID, claim bool, elected <-chan struct{}) (won int64, err error) {
+// another server only if it may claim it; else it waits until the lead changes, and returns 0.
+func (p *parts) campaign(ctx context.Context, lease clientv3.LeaseID, claim bool) (won int64, err error) {
 	l, err := p.readLead(ctx)
 	if err != nil {
 		return 0, err
 	}
 	// Where this server leads, it was in an earlier run or under a lease that it has lost: that has ended.
 	if free := l.serverID == "" || l.serverID == p.id.ServerID; !free && !(claim && l.yields) {
-		return 0, p.awaitChange(ctx, l, elected)
+		return 0, p.awaitChange(ctx, l)
 	}
 	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
 	defer cancel()
@@ -147,20 +151,11 @@ func (p *parts) campaign(ctx context.Context, lease clientv3.LeaseID, claim bool
 	return res.Header.Revision, nil
 }
 
-// awaitChange waits until somebody gives the leadership up or takes it, until stop is closed, or for
+// awaitChange waits until somebody gives the leadership up or takes it, or for
 // a while.
-func (p *parts) awaitChange(ctx context.Context, l lead, stop <-chan struct{}) error {
+func (p *parts) awaitChange(ctx context.Context, l lead) error {
 	ctx, cancel := context.WithTimeout(ctx, leadWatch)
-	var stopping sync.WaitGroup
-	defer stopping.Wait()
 	defer cancel()
-	stopping.Go(func() { // Watch itself waits for a voter, which may be the one that is lost
-		select {
-		case <-stop:
-			cancel()
-		case <-ctx.Done():
-		}
-	})
 	for res := range p.client.Watch(clientv3.WithRequireLeader(ctx), leaderKey, clientv3.WithRev(l.asOf+1)) {
 		if err := res.Err(); err != nil && ctx.Err() == nil {
 			return fmt.Errorf("watch the leadership: %w", err)
@@ -198,7 +193,7 @@ func (p *parts) whileLeading(ctx context.Context, won int64) {
 		if err == nil && l.since != won {
 			return
 		}
-		if err != nil || p.awaitChange(ctx, l, nil) != nil {
+		if err != nil || p.awaitChange(ctx, l) != nil {
 			_ = backoff.Sleep(ctx, leadPause)
 		}
 	}

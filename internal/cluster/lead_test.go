@@ -69,9 +69,7 @@ func TestLeadFollowsEtcd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	now := make(chan struct{})
-	close(now)
-	if won, _ := p.campaign(t.Context(), hour.ID, true, now); won != 0 {
+	if won, _ := p.campaign(t.Context(), hour.ID, true); won != 0 {
 		t.Error("the lead is taken from a server that does not give way")
 	}
 }

@@ -378,10 +378,9 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// tryOpenUntil is an attempt that ends early when stop is closed.
-func (p *parts) tryOpenUntil(ctx context.Context, stop <-chan struct{}) error {
-	ctx, cancel := context.WithTimeout(ctx, openAttempt)
-	defer cancel()
+// untilClosed is a context that ends early when stop is closed. The caller calls end.
+func untilClosed(ctx context.Context, stop <-chan struct{}) (_ context.Context, end func()) {
+	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() {
 		select {
@@ -390,10 +389,16 @@ func (p *parts) tryOpenUntil(ctx context.Context, stop <-chan struct{}) error {
 		case <-ctx.Done():
 		}
 	})
-	err := p.tryOpen(ctx)
-	cancel()
-	watching.Wait()
-	return err
+	return ctx, func() { cancel(); watching.Wait() }
+}
+
+// tryOpenUntil is an attempt that ends early when stop is closed.
+func (p *parts) tryOpenUntil(ctx context.Context, stop <-chan struct{}) error {
+	ctx, cancel := context.WithTimeout(ctx, openAttempt)
+	defer cancel()
+	ctx, end := untilClosed(ctx, stop)
+	defer end()
+	return p.tryOpen(ctx)
 }
 
 func (p *parts) tryOpen(ctx context.Context) error {
