@@ -240,7 +240,7 @@ func (w *World) KillVoter(ctx context.Context) error {
 	if len(others) == 0 {
 		return errNoMajority
 	}
-	return w.killVoter(ctx, others[len(others)-1])
+	return w.killVoter(ctx, others[0])
 }
 
 func (w *World) leader() *voter {

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -40,7 +39,12 @@ func (w *World) serve(ctx context.Context, tellerID, serverID string, requests c
 }
 
 func (w *World) viewOf(tellerID string) *catalog.View {
-	return cmp.Or(w.voter(tellerID), w.firstVoter()).view
+	if v := w.voter(tellerID); v != nil {
+		return v.view
+	}
+	w.mu.RLock()
+	defer w.mu.RUnlock()
+	return w.voters[len(w.voters)-1].view // the first one leads and is lost in runs, and no relay with it
 }
 
 // end is one of the ends of a FollowCatalog.
