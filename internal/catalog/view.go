@@ -277,6 +277,11 @@ func patience(failures int) time.Duration {
 func (v *View) follow(ctx context.Context, patience time.Duration) (followed bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	if v.vain > 0 { // a try during an election says nothing of what is known
+		if err := v.wantNewest(ctx, patience); err != nil {
+			return false, err
+		}
+	}
 	st := v.known()
 	if st == nil {
 		if st, err = v.load(ctx, patience); err != nil {
@@ -308,7 +313,9 @@ func (v *View) follow(ctx context.Context, patience time.Duration) (followed boo
 				return followed, errors.New("catalog: the watch ended")
 			}
 			if st, err = v.advance(st, res); err != nil {
-				v.vain = vainly
+				if res.Err() == nil || res.CompactRevision != 0 { // else it is the voter, not the history
+					v.vain = vainly
+				}
 				return followed, err
 			}
 			v.hear(time.Now())
