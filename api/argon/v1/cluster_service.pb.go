@@ -1171,10 +1171,14 @@ func (x *StatusResponse) GetAuthorityWaits() []string {
 // Reserve says for which losses there is room: all that runs fits on the servers that are left.
 type Reserve struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// So many of the fullest servers at once, 3 at most.
+	// So many servers at once, whichever they are; 3 at most.
 	Servers uint32 `protobuf:"varint,1,opt,name=servers,proto3" json:"servers,omitempty"`
-	// Zones that are not to be lost; only outermost ones, and none if there are many.
-	ZonesWithout  []string `protobuf:"bytes,2,rep,name=zones_without,json=zonesWithout,proto3" json:"zones_without,omitempty"`
+	// Zones that are not to be lost; only outermost ones.
+	ZonesWithout []string `protobuf:"bytes,2,rep,name=zones_without,json=zonesWithout,proto3" json:"zones_without,omitempty"`
+	// Whether there is room for the loss of one more server would take too long to find out.
+	MoreUnknown bool `protobuf:"varint,3,opt,name=more_unknown,json=moreUnknown,proto3" json:"more_unknown,omitempty"`
+	// Of how many zones that would.
+	ZonesUnknown  uint32 `protobuf:"varint,4,opt,name=zones_unknown,json=zonesUnknown,proto3" json:"zones_unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1221,6 +1225,20 @@ func (x *Reserve) GetZonesWithout() []string {
 		return x.ZonesWithout
 	}
 	return nil
+}
+
+func (x *Reserve) GetMoreUnknown() bool {
+	if x != nil {
+		return x.MoreUnknown
+	}
+	return false
+}
+
+func (x *Reserve) GetZonesUnknown() uint32 {
+	if x != nil {
+		return x.ZonesUnknown
+	}
+	return 0
 }
 
 type CreateTokenRequest struct {
@@ -1872,7 +1890,9 @@ func (x *RevokeClientResponse) GetRevoked() []*ClientCertificate {
 }
 
 type ShowBalanceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Show it as it would be right after RunBalance.
+	AsIfRun       bool `protobuf:"varint,1,opt,name=as_if_run,json=asIfRun,proto3" json:"as_if_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1907,13 +1927,20 @@ func (*ShowBalanceRequest) Descriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{30}
 }
 
+func (x *ShowBalanceRequest) GetAsIfRun() bool {
+	if x != nil {
+		return x.AsIfRun
+	}
+	return false
+}
+
 type ShowBalanceResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Balance Balance                `protobuf:"varint,1,opt,name=balance,proto3,enum=argon.v1.Balance" json:"balance,omitempty"`
 	// How far servers are from evenly full: the standard deviation of each server's share, in
 	// hundredths of a server, summed over CPUs, memory and disk. 0: all are alike.
 	Score float64 `protobuf:"fixed64,2,opt,name=score,proto3" json:"score,omitempty"`
-	// The same after the moves.
+	// The same after the moves, without those of machines that RunBalance would not move either.
 	ScoreAfter float64          `protobuf:"fixed64,3,opt,name=score_after,json=scoreAfter,proto3" json:"score_after,omitempty"`
 	Servers    []*BalanceServer `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
 	Moves      []*BalanceMove   `protobuf:"bytes,5,rep,name=moves,proto3" json:"moves,omitempty"`
@@ -2122,8 +2149,11 @@ type BalanceMove struct {
 	// Why it does not move by itself, in one line; empty: it does.
 	Stays string `protobuf:"bytes,7,opt,name=stays,proto3" json:"stays,omitempty"`
 	// It is on its way.
-	UnderWay      bool   `protobuf:"varint,8,opt,name=under_way,json=underWay,proto3" json:"under_way,omitempty"`
-	ImageName     string `protobuf:"bytes,9,opt,name=image_name,json=imageName,proto3" json:"image_name,omitempty"`
+	UnderWay  bool   `protobuf:"varint,8,opt,name=under_way,json=underWay,proto3" json:"under_way,omitempty"`
+	ImageName string `protobuf:"bytes,9,opt,name=image_name,json=imageName,proto3" json:"image_name,omitempty"`
+	// The rule for places that it moves for, whatever the gain: "zones", "apart" or "together".
+	// Empty: it moves for the gain.
+	Mends         string `protobuf:"bytes,10,opt,name=mends,proto3" json:"mends,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2221,6 +2251,13 @@ func (x *BalanceMove) GetImageName() string {
 	return ""
 }
 
+func (x *BalanceMove) GetMends() string {
+	if x != nil {
+		return x.Mends
+	}
+	return ""
+}
+
 type RunBalanceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2260,7 +2297,9 @@ func (*RunBalanceRequest) Descriptor() ([]byte, []int) {
 type RunBalanceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// What is moved first.
-	Moves         []*BalanceMove `protobuf:"bytes,1,rep,name=moves,proto3" json:"moves,omitempty"`
+	Moves []*BalanceMove `protobuf:"bytes,1,rep,name=moves,proto3" json:"moves,omitempty"`
+	// Why that does not begin now, in one line; empty: it does.
+	Waits         string `protobuf:"bytes,2,opt,name=waits,proto3" json:"waits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2300,6 +2339,13 @@ func (x *RunBalanceResponse) GetMoves() []*BalanceMove {
 		return x.Moves
 	}
 	return nil
+}
+
+func (x *RunBalanceResponse) GetWaits() string {
+	if x != nil {
+		return x.Waits
+	}
+	return ""
 }
 
 var File_argon_v1_cluster_service_proto protoreflect.FileDescriptor
@@ -2386,10 +2432,12 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\bwarnings\x18\f \x03(\tR\bwarnings\x12/\n" +
 	"\acatalog\x18\r \x01(\v2\x15.argon.v1.CatalogLoadR\acatalog\x12+\n" +
 	"\areserve\x18\x0e \x01(\v2\x11.argon.v1.ReserveR\areserve\x12'\n" +
-	"\x0fauthority_waits\x183 \x03(\tR\x0eauthorityWaits\"H\n" +
+	"\x0fauthority_waits\x183 \x03(\tR\x0eauthorityWaits\"\x90\x01\n" +
 	"\aReserve\x12\x18\n" +
 	"\aservers\x18\x01 \x01(\rR\aservers\x12#\n" +
-	"\rzones_without\x18\x02 \x03(\tR\fzonesWithout\"[\n" +
+	"\rzones_without\x18\x02 \x03(\tR\fzonesWithout\x12!\n" +
+	"\fmore_unknown\x18\x03 \x01(\bR\vmoreUnknown\x12#\n" +
+	"\rzones_unknown\x18\x04 \x01(\rR\fzonesUnknown\"[\n" +
 	"\x12CreateTokenRequest\x12+\n" +
 	"\x03ttl\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x18\n" +
 	"\aservers\x18\x02 \x01(\rR\aservers\"\x97\x01\n" +
@@ -2428,8 +2476,9 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x13RevokeClientRequest\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\"M\n" +
 	"\x14RevokeClientResponse\x125\n" +
-	"\arevoked\x18\x01 \x03(\v2\x1b.argon.v1.ClientCertificateR\arevoked\"\x14\n" +
-	"\x12ShowBalanceRequest\"\xd4\x02\n" +
+	"\arevoked\x18\x01 \x03(\v2\x1b.argon.v1.ClientCertificateR\arevoked\"0\n" +
+	"\x12ShowBalanceRequest\x12\x1a\n" +
+	"\tas_if_run\x18\x01 \x01(\bR\aasIfRun\"\xd4\x02\n" +
 	"\x13ShowBalanceResponse\x12+\n" +
 	"\abalance\x18\x01 \x01(\x0e2\x11.argon.v1.BalanceR\abalance\x12\x14\n" +
 	"\x05score\x18\x02 \x01(\x01R\x05score\x12\x1f\n" +
@@ -2449,7 +2498,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\tcpus_used\x18\x05 \x01(\x01R\bcpusUsed\x12\x1f\n" +
 	"\vmemory_used\x18\x06 \x01(\x01R\n" +
 	"memoryUsed\x12\x18\n" +
-	"\anetwork\x18\a \x01(\x01R\anetwork\"\x9d\x02\n" +
+	"\anetwork\x18\a \x01(\x01R\anetwork\"\xb3\x02\n" +
 	"\vBalanceMove\x12!\n" +
 	"\fmachine_name\x18\x01 \x01(\tR\vmachineName\x12\x1f\n" +
 	"\vvolume_name\x18\x02 \x01(\tR\n" +
@@ -2461,10 +2510,13 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x05stays\x18\a \x01(\tR\x05stays\x12\x1b\n" +
 	"\tunder_way\x18\b \x01(\bR\bunderWay\x12\x1d\n" +
 	"\n" +
-	"image_name\x18\t \x01(\tR\timageName\"\x13\n" +
-	"\x11RunBalanceRequest\"A\n" +
+	"image_name\x18\t \x01(\tR\timageName\x12\x14\n" +
+	"\x05mends\x18\n" +
+	" \x01(\tR\x05mends\"\x13\n" +
+	"\x11RunBalanceRequest\"W\n" +
 	"\x12RunBalanceResponse\x12+\n" +
-	"\x05moves\x18\x01 \x03(\v2\x15.argon.v1.BalanceMoveR\x05moves*\xa1\x01\n" +
+	"\x05moves\x18\x01 \x03(\v2\x15.argon.v1.BalanceMoveR\x05moves\x12\x14\n" +
+	"\x05waits\x18\x02 \x01(\tR\x05waits*\xa1\x01\n" +
 	"\fClusterState\x12\x1d\n" +
 	"\x19CLUSTER_STATE_UNSPECIFIED\x10\x00\x12\x1e\n" +
 	"\x1aCLUSTER_STATE_UNCONFIGURED\x10\x01\x12\x1a\n" +

@@ -2525,7 +2525,9 @@ type Assignment struct {
 	InForce *Hardware `protobuf:"bytes,7,opt,name=in_force,json=inForce,proto3" json:"in_force,omitempty"`
 	// The server that a machine which does not run ran on last; what its console
 	// printed last is kept there.
-	RanOn         string `protobuf:"bytes,8,opt,name=ran_on,json=ranOn,proto3" json:"ran_on,omitempty"`
+	RanOn string `protobuf:"bytes,8,opt,name=ran_on,json=ranOn,proto3" json:"ran_on,omitempty"`
+	// When a copy of a program was last restarted so that servers are evenly full.
+	LastBalanced  *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last_balanced,json=lastBalanced,proto3" json:"last_balanced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2614,6 +2616,13 @@ func (x *Assignment) GetRanOn() string {
 		return x.RanOn
 	}
 	return ""
+}
+
+func (x *Assignment) GetLastBalanced() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastBalanced
+	}
+	return nil
 }
 
 // Hardware is what a guest is made of now.
@@ -3596,7 +3605,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\rcheckpoint_id\x18\x01 \x01(\tR\fcheckpointId\x12\x18\n" +
 	"\achecked\x18\x02 \x01(\bR\achecked\x12\x19\n" +
 	"\bor_start\x18\x03 \x01(\bR\aorStart\x12\x1b\n" +
-	"\tserver_id\x18\x04 \x01(\tR\bserverId\"\xbd\x02\n" +
+	"\tserver_id\x18\x04 \x01(\tR\bserverId\"\xfe\x02\n" +
 	"\n" +
 	"Assignment\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x14\n" +
@@ -3607,7 +3616,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tmigration\x18\x05 \x01(\v2\x13.argon.v1.MigrationR\tmigration\x12@\n" +
 	"\x0elast_migration\x18\x06 \x01(\v2\x19.argon.v1.MigrationReportR\rlastMigration\x12-\n" +
 	"\bin_force\x18\a \x01(\v2\x12.argon.v1.HardwareR\ainForce\x12\x15\n" +
-	"\x06ran_on\x18\b \x01(\tR\x05ranOn\"\x8e\x04\n" +
+	"\x06ran_on\x18\b \x01(\tR\x05ranOn\x12?\n" +
+	"\rlast_balanced\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\flastBalanced\"\x8e\x04\n" +
 	"\bHardware\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x12\n" +
@@ -3890,32 +3900,33 @@ var file_argon_v1_machine_proto_depIdxs = []int32{
 	37, // 40: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
 	39, // 41: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
 	34, // 42: argon.v1.Assignment.in_force:type_name -> argon.v1.Hardware
-	35, // 43: argon.v1.Hardware.disks:type_name -> argon.v1.Device
-	35, // 44: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	46, // 45: argon.v1.Hardware.processor:type_name -> argon.v1.Processor
-	10, // 46: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	43, // 47: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
-	16, // 48: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	43, // 49: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	43, // 50: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
-	38, // 51: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	45, // 52: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	43, // 53: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	43, // 54: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
-	38, // 55: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	45, // 56: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	43, // 57: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	43, // 58: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	43, // 59: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
-	17, // 60: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	43, // 61: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	44, // 62: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	41, // 63: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	64, // [64:64] is the sub-list for method output_type
-	64, // [64:64] is the sub-list for method input_type
-	64, // [64:64] is the sub-list for extension type_name
-	64, // [64:64] is the sub-list for extension extendee
-	0,  // [0:64] is the sub-list for field type_name
+	43, // 43: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	35, // 44: argon.v1.Hardware.disks:type_name -> argon.v1.Device
+	35, // 45: argon.v1.Hardware.networks:type_name -> argon.v1.Device
+	46, // 46: argon.v1.Hardware.processor:type_name -> argon.v1.Processor
+	10, // 47: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
+	43, // 48: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
+	16, // 49: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
+	43, // 50: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	43, // 51: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	38, // 52: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
+	45, // 53: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	43, // 54: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	43, // 55: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	38, // 56: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
+	45, // 57: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	43, // 58: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	43, // 59: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	43, // 60: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	17, // 61: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	43, // 62: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	44, // 63: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	41, // 64: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	65, // [65:65] is the sub-list for method output_type
+	65, // [65:65] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }

@@ -390,7 +390,9 @@ type ProgramVolume struct {
 	Replicas  uint32 `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	Local     bool   `protobuf:"varint,6,opt,name=local,proto3" json:"local,omitempty"`
 	// What it gets at its first use: ext4 or xfs; empty: ext4.
-	FileSystem    string `protobuf:"bytes,7,opt,name=file_system,json=fileSystem,proto3" json:"file_system,omitempty"`
+	FileSystem string `protobuf:"bytes,7,opt,name=file_system,json=fileSystem,proto3" json:"file_system,omitempty"`
+	// Where it may lie, if it is made; absent: anywhere.
+	Storage       *Storage `protobuf:"bytes,8,opt,name=storage,proto3" json:"storage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -474,6 +476,13 @@ func (x *ProgramVolume) GetFileSystem() string {
 	return ""
 }
 
+func (x *ProgramVolume) GetStorage() *Storage {
+	if x != nil {
+		return x.Storage
+	}
+	return nil
+}
+
 // ProgramRevision is what a program was.
 type ProgramRevision struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -548,7 +557,7 @@ var File_argon_v1_program_proto protoreflect.FileDescriptor
 
 const file_argon_v1_program_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/program.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa7\x03\n" +
+	"\x16argon/v1/program.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa7\x03\n" +
 	"\aProgram\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProgramSpecR\x04spec\x12(\n" +
@@ -585,7 +594,7 @@ const file_argon_v1_program_proto_rawDesc = "" +
 	"time_limit\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\ttimeLimit\x12\x0e\n" +
 	"\x02at\x18\x05 \x01(\tR\x02at\x12\x1b\n" +
 	"\ttime_zone\x18\x06 \x01(\tR\btimeZone\x12\x18\n" +
-	"\areplace\x18\a \x01(\bR\areplace\"\xc6\x01\n" +
+	"\areplace\x18\a \x01(\bR\areplace\"\xf3\x01\n" +
 	"\rProgramVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1b\n" +
@@ -595,7 +604,8 @@ const file_argon_v1_program_proto_rawDesc = "" +
 	"\breplicas\x18\x05 \x01(\rR\breplicas\x12\x14\n" +
 	"\x05local\x18\x06 \x01(\bR\x05local\x12\x1f\n" +
 	"\vfile_system\x18\a \x01(\tR\n" +
-	"fileSystem\"\xa4\x01\n" +
+	"fileSystem\x12+\n" +
+	"\astorage\x18\b \x01(\v2\x11.argon.v1.StorageR\astorage\"\xa4\x01\n" +
 	"\x0fProgramRevision\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\rR\brevision\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProgramSpecR\x04spec\x120\n" +
@@ -627,6 +637,7 @@ var file_argon_v1_program_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
 	(*MachineSpec)(nil),           // 9: argon.v1.MachineSpec
 	(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
+	(*Storage)(nil),               // 11: argon.v1.Storage
 }
 var file_argon_v1_program_proto_depIdxs = []int32{
 	6,  // 0: argon.v1.Program.meta:type_name -> argon.v1.Meta
@@ -640,13 +651,14 @@ var file_argon_v1_program_proto_depIdxs = []int32{
 	5,  // 8: argon.v1.ProgramSpec.server_labels:type_name -> argon.v1.ProgramSpec.ServerLabelsEntry
 	2,  // 9: argon.v1.ProgramSpec.job:type_name -> argon.v1.Job
 	10, // 10: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
-	1,  // 11: argon.v1.ProgramRevision.spec:type_name -> argon.v1.ProgramSpec
-	8,  // 12: argon.v1.ProgramRevision.since:type_name -> google.protobuf.Timestamp
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	11, // 11: argon.v1.ProgramVolume.storage:type_name -> argon.v1.Storage
+	1,  // 12: argon.v1.ProgramRevision.spec:type_name -> argon.v1.ProgramSpec
+	8,  // 13: argon.v1.ProgramRevision.since:type_name -> google.protobuf.Timestamp
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_program_proto_init() }
@@ -656,6 +668,7 @@ func file_argon_v1_program_proto_init() {
 	}
 	file_argon_v1_machine_proto_init()
 	file_argon_v1_meta_proto_init()
+	file_argon_v1_volume_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
