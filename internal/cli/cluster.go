@@ -461,14 +461,22 @@ func statusReserve(s *argonv1.StatusResponse) cell {
 	switch {
 	case r == nil:
 		return plain("")
+	case r.GetServers() == 0 && r.GetMoreUnknown():
+		return cell{"not known: try a loss with `argon sim --lose`", yellow}
 	case r.GetServers() == 0:
 		return cell{"no loss of a server: the others have no room for what it runs", yellow}
 	}
-	text := "the loss of " + english.Plural(int(r.GetServers()), "server", "")
-	if len(r.GetZonesWithout()) > 0 {
-		return cell{text + ", and not of zone " + strings.Join(r.GetZonesWithout(), ", "), yellow}
+	line := plain("the loss of " + english.Plural(int(r.GetServers()), "server", "") + ", as far as room goes")
+	if r.GetMoreUnknown() {
+		line.text += "; not known of more"
 	}
-	return plain(text)
+	if len(r.GetZonesWithout()) > 0 {
+		line = cell{line.text + "; not of zone " + strings.Join(r.GetZonesWithout(), ", "), yellow}
+	}
+	if n := r.GetZonesUnknown(); n > 0 {
+		line = cell{line.text + "; not known of " + english.Plural(int(n), "zone", ""), yellow}
+	}
+	return line
 }
 
 func statusCatalog(s *argonv1.StatusResponse) cell {

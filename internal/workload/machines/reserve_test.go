@@ -1,0 +1,101 @@
+package machines
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func (f fixture) running(name, server string, memory uint64) *argonv1.Machine {
+	m := f.machine(name, server)
+	m.Spec.MemoryBytes, m.Run.Wanted = memory, argonv1.Wanted_WANTED_RUNNING
+	return m
+}
+
+// racks has so many servers, each in a zone of its own, with so many machines each.
+func racks(servers, machines int, memory uint64) fixture {
+	var names []string
+	for i := range servers {
+		names = append(names, fmt.Sprintf("s%03d", i))
+	}
+	f := newFixture(names...)
+	for _, s := range names {
+		f.Servers.Get(s).Zone = "of-" + s
+		for i := range machines {
+			f.running(fmt.Sprint(s, "-", i), s, memory)
+		}
+	}
+	return f
+}
+
+// The server that is fullest for its size is not the one whose loss is worst.
+func TestReserveTriesEveryServer(t *testing.T) {
+	f := newFixture("small", "big")
+	f.Servers.Get("big").Capacity.MemoryBytes = 512 * gib
+	f.running("m", "small", 17*gib)
+	f.running("n", "big", 400*gib)
+	if r := Reserve(f.ledger()); r.GetServers() != 0 || r.GetMoreUnknown() {
+		t.Errorf("what runs on the big one fits nowhere: %v", r)
+	}
+
+	f = newFixture("a", "b", "c")
+	f.running("m", "a", 8*gib)
+	f.Servers.Get("c").Acceleration = argonv1.Acceleration_ACCELERATION_KVM
+	f.running("n", "c", gib).Spec.Acceleration = argonv1.Acceleration_ACCELERATION_KVM
+	if r := Reserve(f.ledger()); r.GetServers() != 0 {
+		t.Errorf("only one server has KVM: %v", r)
+	}
+}
+
+func TestReserveOfMany(t *testing.T) {
+	if r := Reserve(racks(100, 4, gib).ledger()); r.GetServers() != mostLost || r.GetMoreUnknown() || r.GetZonesUnknown() > 0 || len(r.GetZonesWithout()) > 0 {
+		t.Errorf("there is plenty of room: %v", r)
+	}
+	if r := Reserve(racks(20, 1, 12*gib).ledger()); len(r.GetZonesWithout()) != 20 {
+		t.Errorf("none of 20 zones may be lost: %v", r)
+	}
+	f := racks(2, 0, 0)
+	for i := range 2001 {
+		f.running(fmt.Sprint(i), "s000", gib)
+	}
+	if r := Reserve(f.ledger()); r.GetServers() != 0 {
+		t.Errorf("2,001 machines fit nowhere: %v", r)
+	}
+	if r := reserveWithin(racks(3, 1, gib).ledger(), 100); r.GetServers() != 0 || !r.GetMoreUnknown() || r.GetZonesUnknown() != 3 {
+		t.Errorf("nothing could be tried: %v", r)
+	}
+}
+
+// Whatever is promised, by a margin or with little effort, is so when each loss is tried.
+func TestReservePromisesWhatIsSo(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		f := racks(rapid.IntRange(2, 7).Draw(t, "servers"), 0, 0)
+		var servers [][]string
+		for id, s := range f.Servers.All() {
+			servers = append(servers, []string{id})
+			s.Capacity.MemoryBytes, s.Capacity.Cpus = rapid.Uint64Range(8, 64).Draw(t, "memory")*gib, rapid.Uint32Range(1, 8).Draw(t, "cpus")
+			s.Tpm = rapid.Bool().Draw(t, "tpm")
+			for i := range rapid.IntRange(0, 3).Draw(t, "machines") {
+				m := f.running(fmt.Sprint(id, "-", i), id, rapid.Uint64Range(1, 16).Draw(t, "size")*gib)
+				m.Spec.Cpus = rapid.Uint32Range(1, 4).Draw(t, "its cpus")
+				if s.GetTpm() && rapid.IntRange(0, 3).Draw(t, "windows") == 3 {
+					m.Spec.Model = &argonv1.Model{Profile: "windows-11"}
+				}
+			}
+		}
+		r := reserveWithin(f.ledger(), rapid.SampledFrom([]int{reserveEffort, 10_000, 50_000}).Draw(t, "effort"))
+		all := &reserve{ledger: f.ledger(), left: 1 << 40}
+		if n := int(r.GetServers()); all.tryAll(nil, servers, n) != room {
+			t.Fatalf("there is no room for the loss of %d", n)
+		}
+		for _, ids := range servers {
+			if r.GetZonesUnknown() == 0 && (all.try(ids) == noRoom) != slices.Contains(r.GetZonesWithout(), "of-"+ids[0]) {
+				t.Fatalf("%v is wrong about the zone of %s", r, ids[0])
+			}
+		}
+	})
+}
