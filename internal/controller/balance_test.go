@@ -300,3 +300,23 @@ func TestBalanceKeepsReplicas(t *testing.T) {
 		}
 	})
 }
+
+// A replica that gets a clone while it is being replaced can never go. It must not count as on its way for ever.
+func TestMoveEndsForAClone(t *testing.T) {
+	f := newFixture("a", "b", "c")
+	v := f.volume("v", 2, "a:in", "b:in", "c:in")
+	v.Replicas[0].Moving = true
+	v.Snapshots = []*argonv1.Snapshot{{Id: 1, State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, ReplicaIds: []uint32{1, 2, 3}}}
+	clone := f.volume("clone", 1, "a:in")
+	clone.Base, clone.Replicas[0].Based = &argonv1.Base{VolumeId: "v", SnapshotId: 1}, true
+	for _, a := range f.plan(0) {
+		for _, r := range a.Put {
+			if next, ok := r.(*argonv1.Volume); ok && next.GetMeta().GetId() == "v" {
+				v = next
+			}
+		}
+	}
+	if v.GetReplicas()[0].GetMoving() || !slices.Equal(show(v), []string{"a:in", "b:in", "c:gone"}) {
+		t.Errorf("it has %v", v.GetReplicas())
+	}
+}

@@ -119,10 +119,14 @@ func (p *Planner) forget(v *argonv1.Volume) {
 	}
 }
 
-// callOff ends a move for balance whose new replica has to leave its own disk: the old one stays.
+// callOff ends a move for balance whose new replica has to leave its own disk, or whose old one has got a
+// clone meanwhile and could never go: the old one stays.
 func (p *Planner) callOff(v *argonv1.Volume) {
 	if slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
-		return !r.GetMoving() && record.Misplaced(p.st.Servers.Get(r.GetServerId()), v, r)
+		if r.GetMoving() {
+			return record.InSync(r) && placement.ParentNeeded(p.st, v.GetMeta().GetId(), r)
+		}
+		return record.Misplaced(p.st.Servers.Get(r.GetServerId()), v, r)
 	}) {
 		for _, r := range v.GetReplicas() {
 			r.Moving = false

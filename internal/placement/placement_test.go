@@ -454,7 +454,7 @@ func TestPlaceReplicas(t *testing.T) {
 			err:  "only 1 server of the 2 needed has a file system that can hold a volume of 60 TiB",
 		},
 		{
-			name: "what is being copied there counts",
+			name: "what is being copied there counts, with its snapshots",
 			cluster: func(f fixture) Replicas {
 				f.server("a", "")
 				f.server("b", "").Used = &argonv1.Resources{DiskBytes: 80 * gib}
@@ -462,9 +462,9 @@ func TestPlaceReplicas(t *testing.T) {
 				v.Epoch, v.Replicas[1].State = 3, argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
 				f.Usage.Put("b", &argonv1.Usage{Replicas: []*argonv1.ReplicaUsage{{VolumeId: "v", ReplicaId: 1, UsedBytes: 50 * gib, SnapshotBytes: 10 * gib}}})
 				f.Usage.Put("a", &argonv1.Usage{Replicas: []*argonv1.ReplicaUsage{{VolumeId: "v", ReplicaId: 2, UsedBytes: 10 * gib}}})
-				return Replicas{Count: 1, NeedBytes: 66 * gib}
+				return Replicas{Count: 1, NeedBytes: 56 * gib}
 			},
-			err: "no server has 66 GiB of disk free; the most is 65 GiB on server a",
+			err: "no server has 56 GiB of disk free; the most is 55 GiB on server a",
 		},
 		{
 			name: "a clone only where its parent has the snapshot",

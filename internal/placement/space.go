@@ -16,16 +16,16 @@ import (
 func Reserve(diskBytes uint64) uint64 { return min(diskBytes/20, 32<<30) }
 
 // CopyBytes is what a new replica of a volume comes to take when all is copied
-// to it: as much as the fullest replica in sync takes, and what that one reads
-// from its base.
+// to it: as much as the fullest replica in sync takes, with its snapshots
+// (docs/decisions/0013), and what that one reads from its base.
 func CopyBytes(st *catalog.State, v *argonv1.Volume) uint64 {
 	if v.GetEpoch() == 0 {
 		return 0 // it is made empty, or reads from its base
 	}
-	var most uint64
+	var most, snapshots uint64
 	for _, r := range v.GetReplicas() {
 		if u := ReplicaUsage(st, v, r); record.InSync(r) && u != nil {
-			most = max(most, u.GetUsedBytes()-u.GetSnapshotBytes())
+			most, snapshots = max(most, u.GetUsedBytes()-u.GetSnapshotBytes()), max(snapshots, u.GetSnapshotBytes())
 		}
 	}
 	if most == 0 {
@@ -36,7 +36,7 @@ func CopyBytes(st *catalog.State, v *argonv1.Volume) uint64 {
 	} else if b != nil {
 		most += st.Images.Get(b.GetImageId()).GetSizeBytes()
 	}
-	return min(most, v.GetSizeBytes())
+	return min(most, v.GetSizeBytes()) + snapshots
 }
 
 // ReplicaUsage is what a replica was measured to take; nil if it was not.

@@ -162,10 +162,38 @@ func TestImagesMove(t *testing.T) {
 	w.image("read", 300*gib, "a", "b")
 	v := w.volume("v", gib, "a", "b")
 	v.Base = &argonv1.Base{ImageId: "read"}
-	v.Snapshots = []*argonv1.Snapshot{{ReplicaIds: []uint32{1, 2}}} // it stays
+	v.Snapshots = []*argonv1.Snapshot{{}} // it stays while that is being taken
 	moves := Find(w.ledger(), all(5))
 	if len(moves) != 1 || moves[0].Image.GetMeta().GetName() != "free" || moves[0].To != "c" {
 		t.Errorf("want a copy of the one that nobody reads to go to c: %+v", moves)
+	}
+}
+
+// Snapshots go with a replica. What a clone reads from stays.
+func TestSnapshotsMove(t *testing.T) {
+	for name, tt := range map[string]struct {
+		change func(w world)
+		moves  bool
+	}{
+		"a snapshot": {func(world) {}, true},
+		"a clone of it": {func(w world) {
+			for _, id := range []string{"v", "w"} {
+				clone := w.volume("of-"+id, 1, "a")
+				clone.Base, clone.Replicas[0].Based = &argonv1.Base{VolumeId: id, SnapshotId: 1}, true
+			}
+		}, false},
+	} {
+		w := newWorld()
+		w.server("a", "")
+		w.server("b", "")
+		for _, id := range []string{"v", "w"} {
+			w.volume(id, 200*gib, "a").Snapshots = []*argonv1.Snapshot{{Id: 1, State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, ReplicaIds: []uint32{1}}}
+		}
+		tt.change(w)
+		moves := slices.DeleteFunc(Find(w.ledger(), all(5)), func(m Move) bool { return m.Volume.GetBase() != nil })
+		if len(moves) > 0 != tt.moves {
+			t.Errorf("%s: %d replicas move", name, len(moves))
+		}
 	}
 }
 

@@ -35,10 +35,10 @@ func healthy(v *argonv1.Volume) bool {
 	})
 }
 
-// tied reports whether a replica holds what another one in its place would not: snapshots, and
-// what clones on its server read.
+// tied reports whether a replica has to stay: clones on its disk read from it, or a snapshot is being
+// taken. Those that there are go with it (docs/decisions/0013).
 func (b *balance) tied(v *argonv1.Volume, r *argonv1.Replica) bool {
-	return slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return slices.Contains(s.GetReplicaIds(), r.GetId()) }) ||
+	return slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return !record.Taken(s) }) ||
 		placement.ParentNeeded(b.st, v.GetMeta().GetId(), r)
 }
 
