@@ -43,7 +43,7 @@ type balancer struct {
 // Balance says what to move now so that servers are evenly full, as far as the cluster's
 // settings let it move. Call it after a plan in which nothing was to be done.
 func (p *Planner) Balance() []Action {
-	if p.now.Before(p.balancer.looked.Add(balanceEvery)) || !balance.May(p.st) || p.anyMissing() || balance.Waits(p.st, p.now) != "" {
+	if p.now.Before(p.balancer.looked.Add(balanceEvery)) || !balance.May(p.st) || balance.Waits(p.st, p.now, p.seen.Lost) != "" {
 		return nil
 	}
 	p.balancer.looked, p.actions, p.subject = p.now, nil, catalog.Ref{Kind: catalog.KindCluster}
@@ -94,17 +94,6 @@ func (p *Planner) shift(most int) {
 			p.moveReplica(s.Volume, s.Replica, id, s.To)
 		}
 	}
-}
-
-// anyMissing reports whether a server is lost that may come back: what it has is not made anew
-// elsewhere yet.
-func (p *Planner) anyMissing() bool {
-	for _, since := range p.seen.Lost {
-		if p.now.Before(since.Add(p.grace())) {
-			return true
-		}
-	}
-	return false
 }
 
 // programStays says why a copy of a program can't cease to run for a moment.

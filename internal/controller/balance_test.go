@@ -320,3 +320,25 @@ func TestMoveEndsForAClone(t *testing.T) {
 		t.Errorf("it has %v", v.GetReplicas())
 	}
 }
+
+// Nothing moves while a server may come back, or a volume be put right. After that it does.
+func TestBalanceWaitsAWhile(t *testing.T) {
+	for name, harm := range map[string]func(b *balanced){
+		"a lost server": func(b *balanced) { b.dead("e") },
+		"a replica that stays out of sync": func(b *balanced) {
+			b.volume("bad", 2, "a:in", "b:out").Replicas[1].Since = timestamppb.New(noon.Add(-50 * time.Minute))
+		},
+	} {
+		b := newBalanced(t, argonv1.Balance_BALANCE_AUTO)
+		b.grow("d", "e")
+		harm(b)
+		b.seen = b.watched(noon)
+		if b.settle(); len(b.moved) > 0 {
+			t.Errorf("in spite of %s there moved %v", name, b.moved)
+		}
+		b.now = b.now.Add(max(10*time.Minute, record.DefaultReplicaGrace))
+		if b.settle(); len(b.moved) == 0 {
+			t.Errorf("%s holds all for ever", name)
+		}
+	}
+}

@@ -145,6 +145,13 @@ func (o *Observer) Look() {
 	o.look()
 }
 
+// Lost is that of the last Observation. It must not be changed.
+func (o *Observer) Lost() map[string]time.Time {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.seen.Lost
+}
+
 func (o *Observer) forget() {
 	o.mu.Lock()
 	defer o.mu.Unlock()

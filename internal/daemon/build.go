@@ -324,7 +324,7 @@ func allowServer(st *catalog.State, state tls.ConnectionState) (string, error) {
 // rpcParts are what the API's handlers get to see.
 func (s *server) rpcParts(m *memberParts) *rpc.Parts {
 	return &rpc.Parts{
-		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view),
+		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
 		Members: s.member, Images: m.images, Disks: m.disks, Volumes: m.volumes,
 		Consoles: consoles{m.agent, s.paths}, Guests: guests{m.agent}, Copies: copies{m.containers, m.agent, func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, m.view) }, m.view}, Peers: m.peers, Route: fabric.Route, Secrets: m.secrets,
 		Now: time.Now, Log: s.Log,

@@ -141,6 +141,7 @@ func newWorld(t *testing.T) *world {
 	w.parts = &Parts{
 		ServerID: "A", Store: w.store, View: w.view, Ledgers: placement.NewLedgers(w.view), Images: images,
 		Members: fakeMembers{}, Volumes: &fakeVolumes{}, Consoles: fakeConsoles{}, Guests: &fakeGuests{}, Now: time.Now, Log: log,
+		Lost: func() map[string]time.Time { return nil },
 	}
 	for _, name := range []string{"a", "b"} {
 		w.addServer(name)

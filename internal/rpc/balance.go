@@ -28,7 +28,7 @@ func (s clusterService) ShowBalance(ctx context.Context, _ *connect.Request[argo
 	ledger := p.Ledgers.Of(st)
 	loads := ledger.Loads()
 	res := &argonv1.ShowBalanceResponse{
-		Balance: st.Cluster.GetSettings().GetBalance(), Running: st.Cluster.GetBalancing(), Waits: balance.Waits(st, p.Now()), Score: balance.Score(loads),
+		Balance: st.Cluster.GetSettings().GetBalance(), Running: st.Cluster.GetBalancing(), Waits: balance.Waits(st, p.Now(), p.Lost()), Score: balance.Score(loads),
 	}
 	for _, l := range loads {
 		if l.Runs || l.Keeps {

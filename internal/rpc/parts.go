@@ -64,6 +64,8 @@ type Parts struct {
 	Peers    Peers
 	// Ledgers tell what servers have left.
 	Ledgers *placement.Ledgers
+	// Lost tells which servers are, and since when this one knows.
+	Lost func() map[string]time.Time
 	// Secrets has the keys that secrets are sealed with.
 	Secrets *secret.Keys
 	// Route is from which of its addresses this host sends what is for another, and by which

@@ -403,12 +403,12 @@ func TestHours(t *testing.T) {
 			t.Errorf("%q: %v", tt.hours, err)
 		}
 		for _, h := range tt.open {
-			if why := Waits(w.State, at(h)); why != "" {
+			if why := Waits(w.State, at(h), nil); why != "" {
 				t.Errorf("%s: at %d:30 %s", tt.hours, h, why)
 			}
 		}
 		for _, h := range tt.not {
-			if Waits(w.State, at(h)) == "" {
+			if Waits(w.State, at(h), nil) == "" {
 				t.Errorf("%s: at %d:30 it begins", tt.hours, h)
 			}
 		}

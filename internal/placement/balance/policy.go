@@ -1,11 +1,14 @@
 package balance
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -21,6 +24,11 @@ const (
 	// after a migration that failed.
 	settledAfter = time.Hour
 	triedAgain   = 24 * time.Hour
+	// healing is how long all waits for a replica that is not in sync, and healingSlowly how long if its
+	// copy has got further within stalled. One that can't be put right must not hold the others for ever.
+	healing       = time.Hour
+	healingSlowly = 24 * time.Hour
+	stalled       = 10 * time.Minute
 )
 
 // May reports whether anything moves by itself.
@@ -32,21 +40,42 @@ func May(st *catalog.State) bool {
 	return true
 }
 
-// Waits says in one line why nothing is to be moved now; empty: it may be.
-func Waits(st *catalog.State, now time.Time) string {
+// Waits says in one line why nothing is to be moved now; empty: it may be. lost has since when servers are.
+func Waits(st *catalog.State, now time.Time, lost map[string]time.Time) string {
 	if from, to, err := ParseHours(st.Cluster.GetSettings().GetBalanceHours()); err == nil && from != to && st.Cluster.GetBalancing() == nil {
 		if h := now.UTC().Hour(); (h-from+24)%24 >= (to-from+24)%24 {
 			return fmt.Sprintf("that begins at %d:00 UTC", from)
 		}
 	}
+	missing := ""
+	for id, since := range lost {
+		if now.Before(since.Add(record.ReplicaGrace(st.Cluster.GetSettings()))) { // then what it has is not made anew yet
+			missing = max(missing, cmp.Or(st.Servers.Get(id).GetMeta().GetName(), id))
+		}
+	}
+	if missing != "" {
+		return fmt.Sprintf("server %s is lost, and may come back", missing)
+	}
 	for v := range st.VolumesUnsettled() {
 		for _, r := range v.GetReplicas() {
-			if !record.InSync(r) && placement.Alive(st, r.GetServerId()) {
+			if !record.InSync(r) && placement.Alive(st, r.GetServerId()) && heals(st, v, r, now) {
 				return fmt.Sprintf("volume %s is being put right", v.GetMeta().GetName())
 			}
 		}
 	}
 	return ""
+}
+
+// heals reports whether a replica that is not in sync is still waited for.
+func heals(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica, now time.Time) bool {
+	status := st.VolumeStatus.Get(v.GetMeta().GetId())
+	copied := slices.ContainsFunc(status.GetResyncs(), func(c *argonv1.ResyncProgress) bool { return c.GetReplicaId() == r.GetId() })
+	return within(healing, r.GetSince(), now) || copied && within(stalled, status.GetUpdated(), now) && within(healingSlowly, r.GetSince(), now)
+}
+
+// within reports whether an instant is less than so long ago. It may be of a clock that is ahead.
+func within(d time.Duration, at *timestamppb.Timestamp, now time.Time) bool {
+	return at != nil && now.Sub(at.AsTime()).Abs() < d
 }
 
 // UnderWay is what is on its way so that servers are evenly full, and machines that migrate for
@@ -84,15 +113,14 @@ func UnderWay(st *catalog.State) (list []Move) {
 // Stays says in one line why a machine does not move by itself now; empty: it may.
 func Stays(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 	last := m.GetAssignment().GetLastMigration()
-	since := now.Sub(last.GetEnded().AsTime())
 	switch {
 	case m.GetSpec().GetMoves() == argonv1.Moves_MOVES_NEVER:
 		return "it is pinned"
 	case m.GetSpec().GetMoves() != argonv1.Moves_MOVES_ALWAYS && st.Cluster.GetSettings().GetBalance() != argonv1.Balance_BALANCE_AUTO && st.Cluster.GetBalancing() == nil:
 		return "machines that run are only proposed: see `argon cluster set --balance auto`"
-	case last != nil && last.GetFailure() == "" && since >= 0 && since < settledAfter:
+	case last.GetFailure() == "" && within(settledAfter, last.GetEnded(), now):
 		return "it has moved less than an hour ago"
-	case last.GetFailure() != "" && since >= 0 && since < triedAgain:
+	case last.GetFailure() != "" && within(triedAgain, last.GetEnded(), now):
 		return "its last migration failed: " + last.GetFailure()
 	case machines.BeingSaved(st, m) != nil:
 		return "its checkpoint is being taken"
