@@ -2,11 +2,11 @@ package controller
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/tidwall/btree"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -55,27 +55,18 @@ func (p *Planner) Balance() []Action {
 		return p.actions
 	}
 	set := p.st.Cluster.GetSettings()
-	programs := map[string]string{} // one may have thousands of copies to count
+	holds := balance.NewHolds(p.st, p.now)
 	p.ledger.Settle()
 	moves, even := p.balancer.search.Step(p.ledger.Fork(), balance.Options{
 		Most: most, Replicas: true, Limits: balance.Limits{OfServer: movesOfServer, OfLink: record.LinkMoves(set)},
 		Resting: p.balancer.pace.Resting(p.now, set.GetBalanceBytesPerSecond()),
-		Stays: func(m *argonv1.Machine) string {
-			if why := balance.Stays(p.st, m, p.now); why != "" {
-				return why
-			}
-			id := m.GetCopyOf().GetProgramId()
-			if _, known := programs[id]; !known {
-				programs[id] = p.programStays(m)
-			}
-			return programs[id]
-		},
+		Stays: holds.Stays,
 	})
 	for _, m := range moves {
 		p.balancer.pace.Add(m)
 		p.move(m)
 	}
-	if even && p.st.Cluster.GetBalancing() != nil {
+	if even && !holds.Soon && p.st.Cluster.GetBalancing() != nil {
 		p.endBalancing()
 	}
 	return p.actions
@@ -96,15 +87,6 @@ func (p *Planner) shift(most int) {
 	}
 }
 
-// programStays says why a copy of a program can't cease to run for a moment.
-func (p *Planner) programStays(m *argonv1.Machine) string {
-	g := p.st.Programs.Get(m.GetCopyOf().GetProgramId())
-	if g != nil && (g.GetSpec().GetJob() != nil || p.spare(g, slices.Collect(p.st.CopiesOf(g.GetMeta().GetId()))) < 1) {
-		return "its program can't spare it now"
-	}
-	return ""
-}
-
 // move orders a move.
 func (p *Planner) move(m balance.Move) {
 	switch {
@@ -119,7 +101,7 @@ func (p *Planner) move(m balance.Move) {
 	message := fmt.Sprintf("goes to server %s, which is emptier", p.name(m.To))
 	if m.Machine.GetCopyOf() != nil { // it can't go while it runs
 		workload.OrderRestart(next.Assignment, p.now)
-		next.Run.StartOn = m.To
+		next.Run.StartOn, next.Assignment.LastBalanced = m.To, timestamppb.New(p.now)
 	} else {
 		workload.OrderMigration(next.Assignment, catalog.NewID(), m.To, p.now, workload.MigrationTime)
 	}

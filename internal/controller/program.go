@@ -22,8 +22,6 @@ import (
 // Where each runs is planned as for a machine (machine.go).
 
 const (
-	// settled is how long a copy has to be well before the next one is replaced.
-	settled = 3 * time.Second
 	// updateTime is how long a replaced copy may take to become well. After that the program
 	// becomes what it was before.
 	updateTime = 2 * time.Minute
@@ -259,7 +257,7 @@ func (p *Planner) isSettled(m *argonv1.Machine) bool {
 	if !record.Well(m) {
 		return false
 	}
-	since := m.GetStatus().GetSince().AsTime().Add(settled)
+	since := m.GetStatus().GetSince().AsTime().Add(programs.Settled)
 	if p.now.Before(since) {
 		p.at(since)
 		return false

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/workload/machines"
+	"github.com/argon-cluster/argon/internal/workload/programs"
 )
 
 // This file says what may move by itself, and when.
@@ -118,7 +119,7 @@ func Stays(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 		return "it is pinned"
 	case m.GetSpec().GetMoves() != argonv1.Moves_MOVES_ALWAYS && st.Cluster.GetSettings().GetBalance() != argonv1.Balance_BALANCE_AUTO && st.Cluster.GetBalancing() == nil:
 		return "machines that run are only proposed: see `argon cluster set --balance auto`"
-	case last.GetFailure() == "" && within(settledAfter, last.GetEnded(), now):
+	case last.GetFailure() == "" && within(settledAfter, last.GetEnded(), now), within(settledAfter, m.GetAssignment().GetLastBalanced(), now):
 		return "it has moved less than an hour ago"
 	case last.GetFailure() != "" && within(triedAgain, last.GetEnded(), now):
 		return "its last migration failed: " + last.GetFailure()
@@ -126,6 +127,51 @@ func Stays(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 		return "its checkpoint is being taken"
 	}
 	return ""
+}
+
+// Holds is Stays, and knows of programs, too. It is for one state and one instant.
+type Holds struct {
+	st  *catalog.State
+	now time.Time
+	// programs has why their copies stay: one may have thousands to count.
+	programs map[string]string
+	// Soon: a copy stays only until another one has come up that has just moved.
+	Soon bool
+}
+
+// NewHolds has been asked nothing yet.
+func NewHolds(st *catalog.State, now time.Time) *Holds {
+	return &Holds{st: st, now: now, programs: map[string]string{}}
+}
+
+// Stays is the function of that name.
+func (h *Holds) Stays(m *argonv1.Machine) string {
+	id := m.GetCopyOf().GetProgramId()
+	if why := Stays(h.st, m, h.now); why != "" || id == "" {
+		return why
+	}
+	if _, known := h.programs[id]; !known {
+		h.programs[id] = h.ofProgram(h.st.Programs.Get(id))
+	}
+	return h.programs[id]
+}
+
+// ofProgram says why no copy of a program can cease to run for a moment.
+func (h *Holds) ofProgram(g *argonv1.Program) string {
+	if g.GetSpec().GetJob() != nil {
+		return "it is a task of a job"
+	}
+	copies, down, moved := 0, 0, false
+	for m := range h.st.CopiesOf(g.GetMeta().GetId()) {
+		if copies++; !record.Well(m) || within(programs.Settled, m.GetStatus().GetSince(), h.now) {
+			down, moved = down+1, moved || within(stalled, m.GetAssignment().GetLastBalanced(), h.now)
+		}
+	}
+	if down < programs.Spare(g, copies) {
+		return ""
+	}
+	h.Soon = h.Soon || moved
+	return "its program can't spare it now"
 }
 
 // ParseHours reads hours of the day, such as "22-6": from the first to before the last. Empty, they

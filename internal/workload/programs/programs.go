@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -194,6 +195,9 @@ func Accounts(st *catalog.State) (list []string) {
 	slices.Sort(list)
 	return slices.Compact(list)
 }
+
+// Settled is how long a copy has to be well before the next one is replaced, or moved.
+const Settled = 3 * time.Second
 
 // Spare is how many of so many copies of a program may stand still at the same time.
 func Spare(g *argonv1.Program, copies int) int {

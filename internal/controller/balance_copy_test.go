@@ -1,0 +1,85 @@
+package controller
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// crowdedCopies has all copies of a program on one server, and another that is empty.
+func crowdedCopies(t *testing.T, copies uint32) *operated {
+	g := webProgram()
+	g.Spec.Copies, g.Spec.Copy.MemoryBytes = copies, 3*gib
+	r := runs(t, g, "a", "b")
+	r.dead("b")
+	r.pass(10 * time.Second)
+	r.alive("b")
+	r.pass(time.Second)
+	return r
+}
+
+// balance carries out what is ordered now, and returns the copies that are to move.
+func (r *operated) balance() (moved []*argonv1.Machine, done bool) {
+	p := NewPlanner()
+	p.Plan(r.State, catalog.Changes{All: true}, r.now, r.seen)
+	for _, a := range p.Balance() {
+		done = done || a.Balanced
+		for _, put := range a.Put {
+			if m, ok := put.(*argonv1.Machine); ok {
+				moved = append(moved, m)
+				r.Machines.Put(m.GetMeta().GetId(), proto.CloneOf(m))
+			}
+		}
+	}
+	return moved, done
+}
+
+// Copies move by a restart, one at a time, and an order to move all outlasts that.
+func TestBalanceMovesCopies(t *testing.T) {
+	r := crowdedCopies(t, 4)
+	r.Cluster.Balancing = timestamppb.New(r.now)
+	for range 2 {
+		moved, _ := r.balance()
+		if len(moved) != 1 {
+			t.Fatalf("%d copies move at once", len(moved))
+		}
+		if more, done := r.balance(); len(more) > 0 || done {
+			t.Errorf("while one is down, %d more move; the order ends: %v", len(more), done)
+		}
+		r.pass(10 * time.Second)
+		if on := r.Machines.Get(moved[0].GetMeta().GetId()).GetAssignment().GetServerId(); on != "b" {
+			t.Errorf("it runs on %q", on)
+		}
+	}
+	if moved, done := r.balance(); len(moved) > 0 || !done {
+		t.Errorf("both have two, and %d move; the order ends: %v", len(moved), done)
+	}
+}
+
+// A copy is not restarted for it twice in an hour, whatever happens to its new server.
+func TestBalanceHoldsCopies(t *testing.T) {
+	r := crowdedCopies(t, 1)
+	r.Cluster.Settings.Balance = argonv1.Balance_BALANCE_AUTO
+	fill := func(server string) {
+		m := r.machine("big", server, wantsRun, isRunning)
+		m.Spec.MemoryBytes, m.Spec.Moves = 10*gib, argonv1.Moves_MOVES_NEVER
+	}
+	fill("a")
+	if moved, _ := r.balance(); len(moved) != 1 {
+		t.Fatalf("%d copies leave the full server", len(moved))
+	}
+	r.pass(10 * time.Second)
+	fill("b")
+	if moved, _ := r.balance(); len(moved) > 0 {
+		t.Fatal("it is restarted again at once")
+	}
+	r.now = r.now.Add(time.Hour)
+	if moved, _ := r.balance(); len(moved) != 1 {
+		t.Error("it stays for ever")
+	}
+}
