@@ -53,12 +53,12 @@ The score is 0 when all servers are alike.`,
 		Args:    noArgs,
 	}
 	f := addFormat(cmd)
-	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, _ []string) error { return a.showBalance(ctx, c, *f) })
+	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, _ []string) error { return a.showBalance(ctx, c, *f, false) })
 	return cmd
 }
 
-func (a *app) showBalance(ctx context.Context, c *client.Client, f format) error {
-	res, err := client.Call(ctx, c.Cluster.ShowBalance, &argonv1.ShowBalanceRequest{})
+func (a *app) showBalance(ctx context.Context, c *client.Client, f format, asIfRun bool) error {
+	res, err := client.Call(ctx, c.Cluster.ShowBalance, &argonv1.ShowBalanceRequest{AsIfRun: asIfRun})
 	if err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (a *app) tellBalance(res *argonv1.ShowBalanceResponse) error {
 		fmt.Fprintln(a.out, ": there is nothing to move")
 		return nil
 	}
-	fmt.Fprintf(a.out, ", %.1f after these moves:\n\n", res.GetScoreAfter())
+	fmt.Fprintf(a.out, ", %.1f after those of these that may move:\n\n", res.GetScoreAfter())
 	if err := printList(a, formatTable, res.GetMoves(), balanceMoveColumns); err != nil {
 		return err
 	}
@@ -137,7 +137,7 @@ time, until servers are evenly full. What is pinned stays.`,
 	dry := cmd.Flags().Bool("dry-run", false, "only show what would move")
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if *dry {
-			return a.showBalance(ctx, c, *f)
+			return a.showBalance(ctx, c, *f, true)
 		}
 		res, err := client.Call(ctx, c.Cluster.RunBalance, &argonv1.RunBalanceRequest{})
 		if err != nil {
@@ -151,6 +151,9 @@ time, until servers are evenly full. What is pinned stays.`,
 			return nil
 		}
 		fmt.Fprintf(a.out, "%s to move: `argon balance show` says how far it is\n", english.Plural(len(res.GetMoves()), "thing", ""))
+		if res.GetWaits() != "" {
+			fmt.Fprintf(a.out, "nothing moves now: %s\n", res.GetWaits())
+		}
 		return nil
 	})
 	return cmd

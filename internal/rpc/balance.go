@@ -1,9 +1,12 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
+	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -16,7 +19,7 @@ import (
 const mostMoves = 200
 
 // ShowBalance shows how evenly full servers are, and what would be moved for that.
-func (s clusterService) ShowBalance(ctx context.Context, _ *connect.Request[argonv1.ShowBalanceRequest]) (*connect.Response[argonv1.ShowBalanceResponse], error) {
+func (s clusterService) ShowBalance(ctx context.Context, req *connect.Request[argonv1.ShowBalanceRequest]) (*connect.Response[argonv1.ShowBalanceResponse], error) {
 	p, err := s.parts()
 	if err != nil {
 		return nil, err
@@ -25,10 +28,14 @@ func (s clusterService) ShowBalance(ctx context.Context, _ *connect.Request[argo
 	if err != nil {
 		return nil, err
 	}
+	running, now := st.Cluster.GetBalancing(), p.Now()
+	if req.Msg.GetAsIfRun() {
+		st = asIfRun(st, now)
+	}
 	ledger := p.Ledgers.Of(st)
 	loads := ledger.Loads()
 	res := &argonv1.ShowBalanceResponse{
-		Balance: st.Cluster.GetSettings().GetBalance(), Running: st.Cluster.GetBalancing(), Waits: balance.Waits(st, p.Now(), p.Lost()), Score: balance.Score(loads),
+		Balance: st.Cluster.GetSettings().GetBalance(), Running: running, Waits: balance.Waits(st, now, p.Lost()), Score: balance.Score(loads),
 	}
 	for _, l := range loads {
 		if l.Runs || l.Keeps {
@@ -43,25 +50,41 @@ func (s clusterService) ShowBalance(ctx context.Context, _ *connect.Request[argo
 		move.UnderWay = true
 		res.Moves = append(res.Moves, move)
 	}
-	moves, after := balance.Preview(ledger, balance.Options{Most: mostMoves, Replicas: true})
-	var coming []balance.Move
-	for _, m := range moves {
-		move := moveView(st, m)
-		if !balance.May(st) {
-			move.Stays = "nothing moves by itself: see `argon cluster set --balance`"
-		} else if m.Machine != nil {
-			move.Stays = balance.Stays(st, m.Machine, p.Now())
-		}
-		if move.GetStays() == "" {
-			coming = append(coming, m)
-		}
-		res.Moves = append(res.Moves, move)
+	// What moves by itself, what would if it were asked to, and what would if nothing held it.
+	itself, asked := balance.NewHolds(st, now), balance.NewHolds(asIfRun(st, now), now)
+	first := balance.Options{Replicas: true, Stays: itself.Stays}
+	if !balance.May(st) {
+		first = balance.Options{Stays: func(*argonv1.Machine) string { return "nothing moves by itself: see `argon cluster set --balance`" }}
 	}
-	res.ScoreAfter = after
-	if left := balance.Left(st, coming, p.Now()); left > 0 {
+	moves, scores := balance.Forecast(ledger, mostMoves, first, balance.Options{Replicas: true, Stays: asked.Stays}, balance.Options{})
+	proposed := !balance.May(st) // or it follows a machine that is; else an earlier round has just not got to it
+	for round, list := range moves {
+		for _, m := range list {
+			move := moveView(st, m)
+			if round > 0 && m.Machine != nil {
+				move.Stays = cmp.Or(asked.Stays(m.Machine), first.Stays(m.Machine))
+			}
+			if move.GetStays() != "" {
+				proposed = true
+			} else if proposed {
+				move.Stays = "it is only proposed: see `argon balance run`"
+			}
+			res.Moves = append(res.Moves, move)
+		}
+	}
+	res.ScoreAfter = scores[1]
+	if left := balance.Left(st, moves[0], now); left > 0 {
 		res.Left = durationpb.New(left)
 	}
 	return answer(res, nil)
+}
+
+// asIfRun is a state with the order to move all once.
+func asIfRun(st *catalog.State, now time.Time) *catalog.State {
+	next := st.Clone()
+	next.Cluster = proto.CloneOf(st.Cluster)
+	next.Cluster.Balancing = timestamppb.New(now)
+	return next
 }
 
 func moveView(st *catalog.State, m balance.Move) *argonv1.BalanceMove {
@@ -81,8 +104,10 @@ func (s clusterService) RunBalance(ctx context.Context, _ *connect.Request[argon
 	if err != nil {
 		return nil, err
 	}
-	res := &argonv1.RunBalanceResponse{}
-	for _, m := range balance.Find(p.Ledgers.Of(st), balance.Options{Most: mostMoves, Replicas: true}) {
+	now := p.Now()
+	st = asIfRun(st, now)
+	res := &argonv1.RunBalanceResponse{Waits: balance.Waits(st, now, p.Lost())}
+	for _, m := range balance.Find(p.Ledgers.Of(st), balance.Options{Most: mostMoves, Replicas: true, Stays: balance.NewHolds(st, now).Stays}) {
 		res.Moves = append(res.Moves, moveView(st, m))
 	}
 	if len(res.GetMoves()) == 0 {
@@ -90,7 +115,7 @@ func (s clusterService) RunBalance(ctx context.Context, _ *connect.Request[argon
 	}
 	bounded, cancel := context.WithTimeout(ctx, catalogTimeout)
 	defer cancel()
-	if _, err := p.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) { c.Balancing = timestamppb.New(p.Now()) }); err != nil {
+	if _, err := p.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) { c.Balancing = timestamppb.New(now) }); err != nil {
 		return nil, noMajority(ctx, err)
 	}
 	return answer(res, nil)

@@ -60,6 +60,19 @@ func Preview(l *placement.Ledger, o Options) (found []Move, score float64) {
 	return found, Score(b.loads)
 }
 
+// Forecast is Preview in rounds, each with less that stays: what a round finds is meant to be made after
+// those before it. So a move that won't be made takes no other one's place. scores are those after each.
+func Forecast(l *placement.Ledger, most int, rounds ...Options) (found [][]Move, scores []float64) {
+	b := newBalance(l, Options{})
+	for _, o := range rounds {
+		b.Options, b.spent = o, 0
+		b.Most = most
+		moves, _ := b.search(&Search{}, previewEffort/len(rounds))
+		found, scores, most = append(found, moves), append(scores, Score(b.loads)), most-len(moves)
+	}
+	return found, scores
+}
+
 // balance is what is known while moves are looked for.
 type balance struct {
 	Options

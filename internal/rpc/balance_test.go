@@ -1,0 +1,54 @@
+package rpc
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func sized(mebibytes uint64, moves argonv1.Moves) func(*argonv1.Machine) {
+	return func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Spec.Moves = mebibytes*mib, moves }
+}
+
+func (w *world) showBalance(asIfRun bool) *argonv1.ShowBalanceResponse {
+	w.t.Helper()
+	res, err := call(w.t, w.cluster.ShowBalance, &argonv1.ShowBalanceRequest{AsIfRun: asIfRun})
+	w.must(err)
+	return res
+}
+
+// What is pinned is shown as that, and neither counts as moved nor takes the place of what does move.
+func TestBalanceIsOfWhatWillMove(t *testing.T) {
+	w := newWorld(t)
+	w.runs("pinned-1", sized(1024, argonv1.Moves_MOVES_NEVER))
+	w.runs("pinned-2", sized(1024, argonv1.Moves_MOVES_NEVER))
+	shown := w.showBalance(false)
+	if moves := shown.GetMoves(); len(moves) != 1 || moves[0].GetStays() != "it is pinned" || shown.GetScoreAfter() != shown.GetScore() {
+		t.Errorf("all is pinned: %v", shown)
+	}
+	ran, err := call(t, w.cluster.RunBalance, &argonv1.RunBalanceRequest{})
+	if err != nil || len(ran.GetMoves()) > 0 || w.showBalance(false).GetRunning() != nil {
+		t.Errorf("all is pinned, and there is to move %v, %v", ran, err)
+	}
+
+	w.runs("free", sized(2048, argonv1.Moves_MOVES_UNSPECIFIED))
+	for asIfRun, stays := range map[bool]bool{false: true, true: false} {
+		shown = w.showBalance(asIfRun)
+		if moves := shown.GetMoves(); len(moves) != 1 || moves[0].GetMachineName() != "free" || moves[0].GetStays() != "" != stays ||
+			shown.GetScoreAfter() >= shown.GetScore() || shown.GetRunning() != nil {
+			t.Errorf("as if run: %v: %v", asIfRun, shown)
+		}
+	}
+
+	since := time.Now()
+	w.parts.Lost = func() map[string]time.Time { return map[string]time.Time{"B": since} }
+	ran, err = call(t, w.cluster.RunBalance, &argonv1.RunBalanceRequest{})
+	if err != nil || len(ran.GetMoves()) != 1 || ran.GetMoves()[0].GetMachineName() != "free" || !strings.Contains(ran.GetWaits(), "server b is lost") {
+		t.Errorf("there is to move %v, %v", ran, err)
+	}
+	if shown = w.showBalance(false); shown.GetRunning() == nil || shown.GetWaits() != ran.GetWaits() || shown.GetMoves()[0].GetStays() != "" {
+		t.Errorf("after the order: %v", shown)
+	}
+}
