@@ -28,7 +28,8 @@ can be migrated, and has snapshots.
 
 A volume is given as NAME:PATH, and is made if it is not there. Behind a comma
 may follow size=SIZE (10GiB), replicas=N (2), local for one that stays on its
-server, xfs instead of ext4, and ro for one that is only read.
+server, class=CLASS and only-on=KEY=VALUE for the disks and servers that may
+keep it, xfs instead of ext4, and ro for one that is only read.
 
 What the program prints is on the machine's console. A stop asks it to end. When
 it ends by itself, the machine is switched off. What it writes stays: its disk

@@ -135,13 +135,17 @@ func (s *specFlags) fields() []specField {
 		{"pin", "moves", put(func(m *argonv1.MachineSpec) { m.Moves = movesIf(s.pin, argonv1.Moves_MOVES_NEVER) })},
 		{"may-move", "moves", put(func(m *argonv1.MachineSpec) { m.Moves = movesIf(s.mayMove, argonv1.Moves_MOVES_ALWAYS) })},
 		{"priority", "priority", func(m *argonv1.MachineSpec) (err error) {
-			m.Priority, err = fromWord[argonv1.Priority](strings.TrimSuffix(s.priority, ordinary), "low, ordinary, high or highest")
+			m.Priority, err = parsePriority(s.priority)
 			return err
 		}},
 		{"apart", "apart", put(func(m *argonv1.MachineSpec) { m.Apart = s.apart })},
 		{"together", "together", put(func(m *argonv1.MachineSpec) { m.Together = s.together })},
 		{"keep", "checkpoints_kept", put(func(m *argonv1.MachineSpec) { m.CheckpointsKept = s.kept })},
 	}...)
+}
+
+func parsePriority(word string) (argonv1.Priority, error) {
+	return fromWord[argonv1.Priority](strings.TrimSuffix(word, ordinary), "low, ordinary, high or highest")
 }
 
 func movesIf(said bool, m argonv1.Moves) argonv1.Moves {

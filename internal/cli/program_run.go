@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -41,7 +42,8 @@ leads to all of them there, NAME-1 to the first.
 
 A volume is given as NAME:PATH, and is made if it is not there. Behind a comma
 may follow size=SIZE (10GiB), replicas=N (2), local for one that stays on its
-server, xfs instead of ext4, and ro for one that is only read. With {copy} in
+server, class=CLASS and only-on=KEY=VALUE for the disks and servers that may
+keep it, xfs instead of ext4, and ro for one that is only read. With {copy} in
 its name, such as data-{copy}:/data, each copy has one: it stands for the copy's
 number, also in arguments and in the values of --env.`,
 		Example: `  argon program run web --image nginx:1.27 --copies 3 --publish 80:80
@@ -162,7 +164,8 @@ type programFlags struct {
 	secrets, envSecrets     []string
 	reloadSignal, share     string
 	health                  string
-	job                     bool
+	job, pin, mayMove       bool
+	priority                string
 	tasks                   argonv1.Job // what needs no reading
 	taskTime                time.Duration
 	healthEvery, stopWithin time.Duration
@@ -193,6 +196,9 @@ func (p *programFlags) add(a *app, cmd *cobra.Command) {
 	f.StringVar(&p.share, "share", "", "hear the messages of this program, or of all that say the same `NAME`, and see their streams")
 	f.StringVar(&p.zone, "zone", "", "only on servers of this `ZONE`")
 	f.StringToStringVar(&p.serverLabels, "on-label", nil, "only on servers with this label, `KEY=VALUE`; repeated")
+	f.BoolVar(&p.pin, "pin", false, "never move a copy so that servers are evenly full")
+	f.BoolVar(&p.mayMove, "may-move", false, "restart copies elsewhere for that, whatever the cluster's settings say")
+	f.StringVar(&p.priority, "priority", ordinary, "what runs when there is not room for all: low, ordinary, high or highest")
 	f.StringVar(&p.health, "health", "", "ask each copy how it is: http:PORT/PATH, tcp:PORT or run:COMMAND; `QUESTION`")
 	f.DurationVar(&p.healthEvery, "health-every", 0, "ask this often (default 5s)")
 	f.DurationVar(&p.stopWithin, "stop-timeout", 0, "how long a copy may take to end before it is ended (default 10s)")
@@ -208,6 +214,8 @@ func (p *programFlags) add(a *app, cmd *cobra.Command) {
 	a.completeFlag(cmd, "network", networkNames)
 	a.completeFlag(cmd, "share", programNames)
 	cmd.MarkFlagsMutuallyExclusive("one", "copies")
+	cmd.MarkFlagsMutuallyExclusive("pin", "may-move")
+	completeWords(cmd, "priority", "low", ordinary, "high", "highest")
 }
 
 // source is what the program's image is made of; empty: nothing was said.
@@ -252,6 +260,13 @@ func (p *programFlags) read(cmd *cobra.Command, args []string, s *argonv1.Progra
 	set("on-label", func() { s.ServerLabels = p.serverLabels })
 	set("stop-timeout", func() { of.StopTimeout = durationpb.New(p.stopWithin) })
 	set("min-available", func() { s.MinAvailable = p.least })
+	set("pin", func() { of.Moves = movesIf(p.pin, argonv1.Moves_MOVES_NEVER) })
+	set("may-move", func() { of.Moves = movesIf(p.mayMove, argonv1.Moves_MOVES_ALWAYS) })
+	if given("priority") {
+		if of.Priority, err = parsePriority(p.priority); err != nil {
+			return usage(cmd, "--priority %s: %v", p.priority, err)
+		}
+	}
 	limits := proto.CloneOf(of.GetLimits())
 	if limits == nil {
 		limits = &argonv1.Limits{}
@@ -364,6 +379,15 @@ func parseProgramVolumes(specs []string) (list []*argonv1.ProgramVolume, err err
 				v.Local = true
 			case "ext4", "xfs":
 				v.FileSystem = key
+			case "class":
+				v.Storage = &argonv1.Storage{Class: value, ServerLabels: v.GetStorage().GetServerLabels()}
+			case "only-on":
+				label, is, _ := strings.Cut(value, "=")
+				if label == "" || is == "" {
+					return nil, fmt.Errorf("--volume %q: write it only-on=KEY=VALUE", spec)
+				}
+				v.Storage = cmp.Or(v.GetStorage(), &argonv1.Storage{})
+				proto.Merge(v.Storage, &argonv1.Storage{ServerLabels: map[string]string{label: is}})
 			case "size":
 				size := diskSize()
 				if err := size.Set(value); err != nil {
@@ -377,7 +401,7 @@ func parseProgramVolumes(specs []string) (list []*argonv1.ProgramVolume, err err
 				}
 				v.Replicas = uint32(n)
 			default:
-				return nil, fmt.Errorf("--volume %q: %q is none of size=, replicas=, local, xfs and ro", spec, part)
+				return nil, fmt.Errorf("--volume %q: %q is none of size=, replicas=, class=, only-on=, local, xfs and ro", spec, part)
 			}
 		}
 		list = append(list, v)

@@ -83,3 +83,39 @@ func TestBalanceHoldsCopies(t *testing.T) {
 		t.Error("it stays for ever")
 	}
 }
+
+// Copies run on when they are pinned, or given another priority.
+func TestCopiesArePinnedWhileTheyRun(t *testing.T) {
+	r := runs(t, webProgram(), "a", "b")
+	r.pass(10 * time.Second)
+	g := updated(r.Programs.Get("g"), "")
+	g.Spec.Copy.Container.Command = nil
+	g.Spec.Copy.Moves, g.Spec.Copy.Priority = argonv1.Moves_MOVES_NEVER, argonv1.Priority_PRIORITY_HIGH
+	r.Programs.Put("g", g)
+	r.pass(20 * time.Second)
+	for m := range r.CopiesOf("g") {
+		if m.GetAssignment().GetEpoch() != 1 || m.GetSpec().GetMoves() != argonv1.Moves_MOVES_NEVER || m.GetSpec().GetPriority() != argonv1.Priority_PRIORITY_HIGH {
+			t.Errorf("it is %v", m)
+		}
+	}
+}
+
+func TestVolumesOfCopiesLieWhereTheyMay(t *testing.T) {
+	g, want := webProgram(), &argonv1.Storage{ServerLabels: map[string]string{"room": "1"}}
+	g.Spec.Volumes = []*argonv1.ProgramVolume{{Name: "data-{copy}", Path: "/data", Replicas: 1, Storage: want}}
+	r := runs(t, g, "a", "b", "c")
+	r.Servers.Get("c").Meta.Labels = want.GetServerLabels()
+	made := 0
+	for _, a := range r.plan(0) {
+		for _, created := range a.Create {
+			if v, ok := created.(*argonv1.Volume); ok {
+				if made++; !proto.Equal(v.GetStorage(), want) || v.GetReplicas()[0].GetServerId() != "c" {
+					t.Errorf("it is %v", v)
+				}
+			}
+		}
+	}
+	if made != 3 {
+		t.Errorf("%d volumes are made", made)
+	}
+}

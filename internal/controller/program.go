@@ -25,8 +25,6 @@ const (
 	// updateTime is how long a replaced copy may take to become well. After that the program
 	// becomes what it was before.
 	updateTime = 2 * time.Minute
-	// newVolumeBytes is how large a volume is made that nobody gave a size.
-	newVolumeBytes = 10 << 30
 )
 
 // program does what is next about a program's copies.
@@ -112,14 +110,10 @@ func (p *Planner) makeCopy(g *argonv1.Program, place programs.Place) (problem st
 // volumeFor makes the record of a volume of a copy. What is local to its server is spread, as the
 // copies will have to run there.
 func (p *Planner) volumeFor(g *argonv1.Program, want *argonv1.ProgramVolume, place programs.Place) (*argonv1.Volume, error) {
-	size := cmp.Or(want.GetSizeBytes(), newVolumeBytes)
-	v := &argonv1.Volume{
-		Meta:      &argonv1.Meta{Id: catalog.NewID(), Name: programs.VolumeName(want, place.Number), Created: timestamppb.New(p.now)},
-		SizeBytes: size, ReplicasWanted: cmp.Or(want.GetReplicas(), 2), NextReplicaId: 1,
-	}
-	replicas := placement.Replicas{Count: int(v.GetReplicasWanted()), SizeBytes: size}
+	v := programs.NewVolume(want, place.Number)
+	v.Meta.Id, v.Meta.Created = catalog.NewID(), timestamppb.New(p.now)
+	replicas := placement.Replicas{Count: int(v.GetReplicasWanted()), SizeBytes: v.GetSizeBytes(), Storage: v.GetStorage()}
 	if want.GetLocal() {
-		v.Store, v.ReplicasWanted, replicas.Count = argonv1.VolumeStore_VOLUME_STORE_LOCAL, 1, 1
 		replicas.Never = p.notFor(g, place)
 	}
 	servers, err := p.ledger.PlaceReplicas(replicas)
@@ -228,7 +222,7 @@ func (p *Planner) replaceCopy(g *argonv1.Program, m *argonv1.Machine) (problem s
 		p.wait()
 		return fmt.Sprintf("copy %d can't be replaced: %v", m.GetCopyOf().GetNumber(), err)
 	}
-	if m.GetCopyOf().GetRevision() >= g.GetRestart() && proto.Equal(m.GetSpec(), next.GetSpec()) { // such as when an update is given up
+	if m.GetCopyOf().GetRevision() >= g.GetRestart() && programs.Same(m.GetSpec(), next.GetSpec()) { // such as when an update is given up
 		p.putMachine(m, next, fmt.Sprintf("is what it was, as revision %d", g.GetRevision()))
 		return ""
 	}

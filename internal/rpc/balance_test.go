@@ -5,7 +5,10 @@ import (
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 func sized(mebibytes uint64, moves argonv1.Moves) func(*argonv1.Machine) {
@@ -51,4 +54,10 @@ func TestBalanceIsOfWhatWillMove(t *testing.T) {
 	if shown = w.showBalance(false); shown.GetRunning() == nil || shown.GetWaits() != ran.GetWaits() || shown.GetMoves()[0].GetStays() != "" {
 		t.Errorf("after the order: %v", shown)
 	}
+}
+
+// A program whose volumes could lie nowhere is refused, and does not wait for ever.
+func TestProgramVolumesMustHaveAPlace(t *testing.T) {
+	g := &argonv1.Program{Spec: &argonv1.ProgramSpec{Volumes: []*argonv1.ProgramVolume{{Name: "d", Path: "/d", Storage: &argonv1.Storage{Class: "tape"}}}}}
+	wantError(t, programVolumes(catalog.NewState(), g), connect.CodeInvalidArgument, "no disk is of class")
 }

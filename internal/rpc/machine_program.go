@@ -57,7 +57,7 @@ func (p *Parts) volumeAt(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine
 	if err := checkName("volume", v.GetName()); err != nil {
 		return "", err
 	}
-	want := newVolume{name: v.GetName(), size: cmp.Or(v.GetSizeBytes(), newVolumeBytes), replicas: v.GetReplicas(), storage: storage}
+	want := newVolume{name: v.GetName(), size: cmp.Or(v.GetSizeBytes(), newVolumeBytes), replicas: v.GetReplicas(), storage: cmp.Or(v.GetStorage(), storage)}
 	if v.GetLocal() {
 		want.store = argonv1.VolumeStore_VOLUME_STORE_LOCAL
 	}

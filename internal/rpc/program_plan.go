@@ -104,6 +104,10 @@ func programCopies(_ *catalog.State, g *argonv1.Program) error {
 		return invalid("program %s: %s of memory for a copy: give %s to %s, in whole MiB", name, humanize.IBytes(c.GetMemoryBytes()), humanize.IBytes(leastCopyMemory), humanize.IBytes(maxMemory))
 	case c.GetCpus() > maxCPUs:
 		return invalid("program %s: %d CPUs for a copy: at most %d", name, c.GetCpus(), maxCPUs)
+	case c.GetMoves() != argonv1.Moves_MOVES_UNSPECIFIED && !known(c.GetMoves()):
+		return invalid("program %s: %d is no way to move", name, c.GetMoves())
+	case c.GetPriority() != argonv1.Priority_PRIORITY_UNSPECIFIED && !known(c.GetPriority()):
+		return invalid("program %s: %d is no priority", name, c.GetPriority())
 	case stop < minStopTimeout || stop > maxStopTimeout:
 		return invalid("program %s: a stop timeout of %v: give %v to %v", name, stop, minStopTimeout, maxStopTimeout)
 	}
@@ -183,6 +187,8 @@ func programVolumes(st *catalog.State, g *argonv1.Program) error {
 			if user != nil && user.GetCopyOf().GetProgramId() != g.GetMeta().GetId() {
 				return failure(reasonInUse, "%s: volume %s belongs to %s: choose another", is, old.GetMeta().GetName(), owner(user))
 			}
+		} else if err := setStorage(st, programs.NewVolume(v, 1), v.GetStorage()); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -104,6 +104,22 @@ func VolumeName(v *argonv1.ProgramVolume, number uint32) string {
 	return own(v.GetName(), number)
 }
 
+// newVolumeBytes is how large a volume is made that nobody gave a size.
+const newVolumeBytes = 10 << 30
+
+// NewVolume is the volume that is made for a copy, without an id and replicas.
+func NewVolume(want *argonv1.ProgramVolume, number uint32) *argonv1.Volume {
+	v := &argonv1.Volume{
+		Meta:      &argonv1.Meta{Name: VolumeName(want, number)},
+		SizeBytes: cmp.Or(want.GetSizeBytes(), newVolumeBytes), ReplicasWanted: cmp.Or(want.GetReplicas(), 2), NextReplicaId: 1,
+		Storage: proto.CloneOf(want.GetStorage()),
+	}
+	if want.GetLocal() {
+		v.Store, v.ReplicasWanted = argonv1.VolumeStore_VOLUME_STORE_LOCAL, 1
+	}
+	return v
+}
+
 // own is a text of a program's, as one copy has it.
 func own(text string, number uint32) string {
 	return strings.ReplaceAll(text, "{copy}", strconv.FormatUint(uint64(number), 10))
@@ -221,6 +237,13 @@ func Hears(is, next *argonv1.MachineSpec) bool {
 			}
 		}
 	}
+	return Same(is, next)
+}
+
+// Same reports whether a copy can become another without noticing: all that differs is for the leader.
+func Same(is, next *argonv1.MachineSpec) bool {
+	is = proto.CloneOf(is)
+	is.Moves, is.Priority = next.GetMoves(), next.GetPriority()
 	return proto.Equal(is, next)
 }
 

@@ -1,0 +1,28 @@
+package cli
+
+import (
+	"testing"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func TestProgramFlagsForPlaces(t *testing.T) {
+	var flags programFlags
+	cmd, spec := &cobra.Command{}, &argonv1.ProgramSpec{}
+	flags.add(&app{}, cmd)
+	if err := cmd.ParseFlags([]string{"--pin", "--priority", "high", "--volume", "d:/d,only-on=a=1,class=ssd,only-on=b=2"}); err != nil {
+		t.Fatal(err)
+	}
+	err := flags.read(cmd, nil, spec)
+	storage := &argonv1.Storage{Class: "ssd", ServerLabels: map[string]string{"a": "1", "b": "2"}}
+	if err != nil || spec.GetCopy().GetMoves() != argonv1.Moves_MOVES_NEVER || spec.GetCopy().GetPriority() != argonv1.Priority_PRIORITY_HIGH ||
+		!proto.Equal(spec.GetVolumes()[0].GetStorage(), storage) {
+		t.Errorf("%v, %v", spec, err)
+	}
+	if _, err := parseProgramVolumes([]string{"d:/d,only-on=a"}); err == nil {
+		t.Error("a label without a value is taken")
+	}
+}
