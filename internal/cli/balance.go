@@ -114,7 +114,9 @@ var balanceMoveColumns = []column[*argonv1.BalanceMove]{
 	}},
 	{"from", func(m *argonv1.BalanceMove) cell { return plain(m.GetFromServerName()) }},
 	{"to", func(m *argonv1.BalanceMove) cell { return plain(m.GetToServerName()) }},
-	{"gain", func(m *argonv1.BalanceMove) cell { return plain(fmt.Sprintf("%.0f %%", m.GetGain())) }},
+	{"gain", func(m *argonv1.BalanceMove) cell {
+		return plain(cmp.Or(m.GetMends(), fmt.Sprintf("%.0f %%", m.GetGain())))
+	}},
 	{"copies", func(m *argonv1.BalanceMove) cell { return plain(humanize.IBytes(m.GetBytes())) }},
 	{"moves", func(m *argonv1.BalanceMove) cell {
 		if m.GetUnderWay() {

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -60,7 +61,7 @@ func (p *Planner) Balance() []Action {
 	moves, even := p.balancer.search.Step(p.ledger.Fork(), balance.Options{
 		Most: most, Replicas: true, Limits: balance.Limits{OfServer: movesOfServer, OfLink: record.LinkMoves(set)},
 		Resting: p.balancer.pace.Resting(p.now, set.GetBalanceBytesPerSecond()),
-		Stays: holds.Stays,
+		Stays:   holds.Stays,
 	})
 	for _, m := range moves {
 		p.balancer.pace.Add(m)
@@ -82,23 +83,26 @@ func (p *Planner) shift(most int) {
 		case !placement.Keeps(p.st, id) || known && s.Volume == nil:
 			p.balancer.measured.Delete(id)
 		case known && len(s.Volume.GetReplicas()) == int(s.Volume.GetReplicasWanted()):
-			p.moveReplica(s.Volume, s.Replica, id, s.To)
+			p.moveReplica(s.Volume, s.Replica, id, s.To, "is fuller")
 		}
 	}
 }
 
 // move orders a move.
 func (p *Planner) move(m balance.Move) {
+	why := map[string]string{
+		"zones": "is nearer to the others", "apart": "is further from those that it is to be apart from", "together": "runs those that it is to be with",
+	}[m.Mends]
 	switch {
 	case m.Volume != nil:
-		p.moveReplica(m.Volume, m.Replica, m.To, "")
+		p.moveReplica(m.Volume, m.Replica, m.To, "", cmp.Or(why, "is fuller"))
 		return
 	case m.Image != nil:
 		p.moveImage(m)
 		return
 	}
 	next := proto.CloneOf(m.Machine)
-	message := fmt.Sprintf("goes to server %s, which is emptier", p.name(m.To))
+	message := fmt.Sprintf("goes to server %s, which %s", p.name(m.To), cmp.Or(why, "is emptier"))
 	if m.Machine.GetCopyOf() != nil { // it can't go while it runs
 		workload.OrderRestart(next.Assignment, p.now)
 		next.Run.StartOn, next.Assignment.LastBalanced = m.To, timestamppb.New(p.now)
@@ -109,8 +113,8 @@ func (p *Planner) move(m balance.Move) {
 }
 
 // moveReplica asks for a new replica. Once it is in sync, the old one is spare (dropSurplus).
-// disk is empty if the server is to choose.
-func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID, disk string) {
+// disk is empty if the server is to choose; why is said of the old one's place.
+func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID, disk, why string) {
 	next := proto.CloneOf(v)
 	for _, r := range next.GetReplicas() {
 		r.Moving = r.GetId() == old.GetId()
@@ -119,7 +123,7 @@ func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID,
 	if disk != "" {
 		next.Replicas[len(next.Replicas)-1].Disk, from = disk, "its disk "+record.DiskOf(old)
 	}
-	message := fmt.Sprintf("replica %d is made on server %s, and takes the place of the one on %s, which is fuller", id, p.name(serverID), from)
+	message := fmt.Sprintf("replica %d is made on server %s, and takes the place of the one on %s, which %s", id, p.name(serverID), from, why)
 	p.ledger.PutVolume(next)
 	p.act(Action{
 		Why: fmt.Sprintf("volume %s: %s", next.GetMeta().GetName(), message), Put: []proto.Message{next},

@@ -90,7 +90,7 @@ func asIfRun(st *catalog.State, now time.Time) *catalog.State {
 func moveView(st *catalog.State, m balance.Move) *argonv1.BalanceMove {
 	return &argonv1.BalanceMove{
 		MachineName: m.Machine.GetMeta().GetName(), VolumeName: m.Volume.GetMeta().GetName(), ImageName: m.Image.GetMeta().GetName(),
-		FromServerName: serverName(st, m.From), ToServerName: serverName(st, m.To), Gain: 100 * m.Worth, Bytes: m.Bytes,
+		FromServerName: serverName(st, m.From), ToServerName: serverName(st, m.To), Gain: 100 * m.Worth, Bytes: m.Bytes, Mends: m.Mends,
 	}
 }
 

@@ -28,6 +28,16 @@ type Move struct {
 	// Worth is as the package's comment says, Bytes what is to be copied.
 	Worth float64
 	Bytes uint64
+	// Mends is the rule for places that it is made for, whatever it gains: "zones", "apart" or "together".
+	Mends string
+}
+
+// better reports whether a move is to be made rather than another.
+func (m Move) better(than Move) bool {
+	if mends := m.Mends != ""; mends != (than.Mends != "") {
+		return mends
+	}
+	return m.Worth > than.Worth
 }
 
 // Options say what may be moved.
@@ -91,7 +101,10 @@ type balance struct {
 	// barred has, by the zone that something comes from, the places of servers that it can't go to now.
 	barred map[string][]int
 	// begun are the things that a move was found for, and the programs of those that are copies.
+	// So are the rules of machines that migrate: where those will be is not in the ledger yet.
 	begun map[string]bool
+	// zones are those of openZones.
+	zones []string
 	// spent is the effort so far.
 	spent int
 	// lowest is the least share of each kind that a server has.
@@ -144,6 +157,9 @@ func (b *balance) arrive() {
 			comes := b.ofMachine(m.Machine, m.To)
 			comes[cpus], comes[memory] = 0, 0 // set aside already; what it uses can't be measured there yet
 			b.add(m.To, comes, 1)
+			for _, key := range rulesOf(m.Machine) {
+				b.begun[key] = true
+			}
 		case m.Volume != nil:
 			b.add(m.From, b.ofReplica(m.Volume, m.Replica, m.From), -1)
 		case m.Image != nil:

@@ -228,7 +228,7 @@ func TestDataGoesToItsMachine(t *testing.T) {
 	}
 }
 
-// In whatever cluster: each move makes servers more even or brings a machine nearer to its
+// In whatever cluster: each move mends a rule, makes servers more even or brings a machine nearer to its
 // data, all rules for places are kept, no volume has fewer replicas for it, and it comes to an end.
 func TestBalanceEnds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -293,12 +293,15 @@ func TestBalanceEnds(t *testing.T) {
 			}
 			for _, m := range moves {
 				w.check(t, m)
-				was := w.potential()
+				was, broken := w.potential(), w.broken()
 				w.apply(m)
 				if v := w.Volumes.Get(m.Volume.GetMeta().GetId()); len(record.InSyncSet(v)) < int(v.GetReplicasWanted()) {
 					t.Fatalf("%+v leaves too few replicas", m)
 				}
-				if is := w.potential(); is >= was {
+				if order := slices.Compare(w.broken(), broken); order > 0 || order == 0 && m.Mends != "" {
+					t.Fatalf("%+v keeps the rules no better: %v, then %v", m, broken, w.broken())
+				}
+				if is := w.potential(); is >= was && m.Mends == "" {
 					t.Fatalf("%+v makes it worse: %v, then %v", m, was, is)
 				}
 			}
@@ -374,7 +377,37 @@ func (w world) zones(homes []string, from, to string, depth int) int {
 	return len(in)
 }
 
-// potential is what each move has to make smaller: see the package's comment.
+// broken counts the pairs that lie against a rule: what comes first counts first.
+func (w world) broken() []uint64 {
+	var zones, beside, parted uint64
+	crowding := func(a, b string) uint64 {
+		return record.Crowding(w.Servers.Get(a).GetZone(), []string{w.Servers.Get(b).GetZone()})
+	}
+	for v := range w.Volumes.Values() {
+		for i, r := range v.GetReplicas() {
+			for _, o := range v.GetReplicas()[:i] {
+				zones += crowding(r.GetServerId(), o.GetServerId())
+			}
+		}
+	}
+	list := slices.Collect(w.Machines.Values())
+	for i, m := range list {
+		for _, o := range list[:i] {
+			here, there := m.GetAssignment().GetServerId(), o.GetAssignment().GetServerId()
+			if m.GetSpec().GetApart() != "" && o.GetSpec().GetApart() != "" {
+				if zones += crowding(here, there); here == there {
+					beside++
+				}
+			}
+			if m.GetSpec().GetTogether() != "" && o.GetSpec().GetTogether() != "" && here != there {
+				parted++
+			}
+		}
+	}
+	return []uint64{zones, beside, parted}
+}
+
+// potential is what each other move has to make smaller: see the package's comment.
 func (w world) potential() (sum float64) {
 	l := w.ledger()
 	b := newBalance(l, Options{})

@@ -14,6 +14,10 @@
 // has to gain twice as much, and more if it writes much meanwhile.
 // One that is worth less than [Least] is not made.
 //
+// Rules for places come before that sum. A move that takes a replica further from the others, or
+// a machine from those that it is to be apart from or to those that it is to be with, is made
+// whatever it gains. None is made that does the opposite.
+//
 // So nothing thrashes: to go back would be worth as much less than nothing, and as each move
-// makes the same sum smaller, they come to an end.
+// keeps the rules better or makes the same sum smaller, they come to an end.
 package balance

@@ -2,6 +2,7 @@ package balance
 
 import (
 	"cmp"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -18,11 +19,15 @@ func (b *balance) machines(from string) (found []chance) {
 		b.spent += thingEffort
 		a := m.GetAssignment()
 		if a.GetServerId() != from || a.GetMigration() != nil || a.GetMove() != nil || !record.Running(m) || !record.ToRun(m) ||
-			m.GetCopyOf().GetServerId() != "" || b.begun[unitOf(m)] {
+			m.GetCopyOf().GetServerId() != "" || b.begun[unitOf(m)] || slices.ContainsFunc(rulesOf(m), func(key string) bool { return b.begun[key] }) {
 			continue
 		}
 		hope := b.hope(here, b.ofMachine(m, from)) + b.away(m, from)*distance
-		found = append(found, chance{hope, func() (Move, bool) { return b.elsewhere(m, from) }})
+		rule := b.astray(m)
+		if rule != "" {
+			hope += mendHope
+		}
+		found = append(found, chance{hope, func() (Move, bool) { return b.elsewhere(m, from, rule) }})
 	}
 	return found
 }
@@ -33,8 +38,8 @@ func unitOf(m *argonv1.Machine) string {
 }
 
 // elsewhere is the best move of one machine. It looks at the server that the machine would be
-// placed on, which is near its volumes, at the emptiest one, and at the idlest.
-func (b *balance) elsewhere(m *argonv1.Machine, from string) (best Move, ok bool) {
+// placed on, which is near its volumes, at the emptiest one, and at the idlest. rule is as astray says.
+func (b *balance) elsewhere(m *argonv1.Machine, from, rule string) (best Move, ok bool) {
 	if b.Stays != nil && b.Stays(m) != "" {
 		return best, false
 	}
@@ -54,11 +59,15 @@ func (b *balance) elsewhere(m *argonv1.Machine, from string) (best Move, ok bool
 		if err != nil {
 			return best, ok // then the others fail, too
 		}
-		if to == best.To || b.ledger.Closer(d, to, from) {
+		if to == best.To || b.ledger.Closer(d, to, cmp.Or(best.To, from)) {
 			continue
 		}
-		if worth := b.worthOfMachine(m, from, to); worth >= Least && worth > best.Worth {
-			best, ok = Move{Machine: m, From: from, To: to, Worth: worth, Bytes: m.GetSpec().GetMemoryBytes()}, true
+		move := Move{Machine: m, From: from, To: to, Worth: b.worthOfMachine(m, from, to), Bytes: m.GetSpec().GetMemoryBytes()}
+		if rule != "" && b.ledger.Closer(d, from, to) && b.headway(m, from, to) > 0 {
+			move.Mends = rule
+		}
+		if (move.Mends != "" || move.Worth >= Least) && (!ok || move.better(best)) {
+			best, ok = move, true
 		}
 	}
 	return best, ok

@@ -1,6 +1,7 @@
 package balance
 
 import (
+	"cmp"
 	"math"
 	"slices"
 
@@ -23,6 +24,9 @@ func (b *balance) replicas(from string) (found []chance) {
 		}
 		r := v.GetReplicas()[i]
 		hope := b.hope(here, b.ofReplica(v, r, from)) + b.missed(v)
+		if b.huddled(v, from) {
+			hope += mendHope
+		}
 		found = append(found, chance{hope, func() (Move, bool) { return b.another(v, r) }})
 	}
 	return found
@@ -61,11 +65,15 @@ func (b *balance) another(v *argonv1.Volume, r *argonv1.Replica) (best Move, ok 
 	for _, want := range wishes {
 		b.spent += 2 * len(b.loads)
 		to, _ := b.ledger.PlaceReplicas(want)
-		if len(to) == 0 || b.crowded(to[0], from, want.Stay) {
+		if len(to) == 0 || b.crowded(to[0], cmp.Or(best.To, from), want.Stay) {
 			continue
 		}
-		if worth := b.worthOfReplica(v, r, to[0]); worth >= Least && worth > best.Worth {
-			best.To, best.Worth, ok = to[0], worth, true
+		move := Move{Volume: v, Replica: r, From: from, To: to[0], Worth: b.worthOfReplica(v, r, to[0]), Bytes: best.Bytes}
+		if b.crowded(from, to[0], want.Stay) && b.bears(v, r, to[0]) {
+			move.Mends = "zones"
+		}
+		if (move.Mends != "" || move.Worth >= Least) && (!ok || move.better(best)) {
+			best, ok = move, true
 		}
 	}
 	return best, ok

@@ -105,7 +105,7 @@ func (b *balance) best(s *Search, from string, effort int) (best Move, found boo
 	}
 	s.at = ""
 	for s.tried < len(chances) {
-		if m, ok := chances[s.tried].try(); ok && m.Worth > best.Worth {
+		if m, ok := chances[s.tried].try(); ok && (!found || m.better(best)) {
 			best, found, effort = m, true, min(effort, b.spent+betterEffort)
 		}
 		if s.tried++; b.spent >= effort {
