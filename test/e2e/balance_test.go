@@ -2,7 +2,9 @@ package e2e_test
 
 import (
 	"fmt"
+	"maps"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -10,6 +12,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -38,6 +41,7 @@ func TestBalance(t *testing.T) {
 	w := c.Watch(port, c.Servers()...)
 	counts(c, w, 5)
 	boot, h := lastBoot(t, w), c.Hash(s, machine, port)
+	started := starts(c)
 
 	for _, n := range []int{4, 5} {
 		c.Argon(s, "server", "activate", c.S(n).Name)
@@ -47,13 +51,16 @@ func TestBalance(t *testing.T) {
 	var now *argonv1.ShowBalanceResponse
 	c.Eventually("servers are more even, and nothing is left to move", func() bool {
 		now = balanceOf(c)
-		return now != nil && len(now.GetMoves()) == 0 && now.GetScore() < before.GetScore()*3/4 && c.Argon(s, "volume", "ls", "--on", "s4") != ""
+		return now != nil && len(now.GetMoves()) == 0 && now.GetScore() < before.GetScore()*3/4 && strings.Contains(c.Argon(s, "volume", "ls", "--on", "s4"), "data")
 	})
 	t.Logf("the score was %.1f, and is %.1f", before.GetScore(), now.GetScore())
 	hashed := h.Now().Blocks
 	c.Eventually("the guest hashes on", func() bool { return h.Now().Blocks > hashed+16 })
 	if got := h.Now(); got.Wrong > 0 || lastBoot(t, w) != boot {
 		t.Errorf("the guest was restarted, or read what it had not written: %+v", got)
+	}
+	if got := starts(c); !maps.Equal(got, started) {
+		t.Errorf("machines were started so often: %v, and now: %v", started, got)
 	}
 	movedOnce(t, c)
 	measured(t, c)
@@ -62,14 +69,30 @@ func TestBalance(t *testing.T) {
 		c.Argon(s, "server", "drain", c.S(n).Name, "--evacuate", "--yes", "--timeout", "2m")
 	}
 	counts(c, w, 5)
-	if lastBoot(t, w) != boot {
-		t.Error("the guest was restarted when the servers left")
+	if got := starts(c); lastBoot(t, w) != boot || !maps.Equal(got, started) {
+		t.Errorf("a guest was restarted when the servers left: %v, and now: %v", started, got)
 	}
 	var ending sync.WaitGroup
 	for _, end := range ends {
 		ending.Go(end)
 	}
 	ending.Wait()
+}
+
+// starts is how often each machine was started, once all five run.
+func starts(c *harness.Cluster) map[string]uint32 {
+	c.T.Helper()
+	times := map[string]uint32{}
+	c.Eventually("all machines run", func() bool {
+		clear(times)
+		for m, err := range client.All(c.T.Context(), c.API(c.S(1)).Machines.ListMachines, &argonv1.ListMachinesRequest{}, (*argonv1.ListMachinesResponse).GetMachines) {
+			if err == nil && record.Running(m.GetMachine()) {
+				times[m.GetMachine().GetMeta().GetName()] = m.GetMachine().GetStatus().GetStarts()
+			}
+		}
+		return len(times) == 5
+	})
+	return times
 }
 
 // verified has fio write one MiB of a volume after the other, slowly, and verify each. end has it
@@ -141,7 +164,11 @@ func balanceOf(c *harness.Cluster) *argonv1.ShowBalanceResponse {
 func movedOnce(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	times, went := map[string]int{}, map[string]string{}
-	var onwards []*argonv1.Event
+	type hop struct {
+		volume, from, to string
+		replica          int
+	}
+	var hops []hop
 	for e, err := range client.All(t.Context(), c.API(c.S(1)).Events.ListEvents, &argonv1.ListEventsRequest{Limit: 500}, (*argonv1.ListEventsResponse).GetEvents) {
 		must(t, err)
 		switch e.GetReason() {
@@ -149,16 +176,19 @@ func movedOnce(t *testing.T, c *harness.Cluster) {
 			times[e.GetSubjectName()]++
 			went[e.GetSubjectName()] = e.GetMessage()
 		case "replica-moves":
-			times[e.GetSubjectName()+": "+e.GetMessage()]++
-			if strings.Contains(e.GetMessage(), "the one on s4") || strings.Contains(e.GetMessage(), "the one on s5") {
-				onwards = append(onwards, e)
-			}
+			var id int
+			var to, from string
+			_, err := fmt.Sscanf(strings.ReplaceAll(e.GetMessage(), ",", ""), "replica %d is made on server %s and takes the place of the one on %s", &id, &to, &from)
+			must(t, err)
+			times[e.GetSubjectName()+" to "+to]++
+			times[e.GetSubjectName()+" from "+from]++
+			hops = append(hops, hop{e.GetSubjectName(), from, to, id})
 		}
 	}
-	for _, e := range onwards {
-		_, to, _ := strings.Cut(e.GetMessage(), "is made on ")
-		if to, _, _ = strings.Cut(to, ","); !strings.Contains(went[e.GetSubjectName()], to) {
-			t.Errorf("volume %s: what had moved moved on: %s", e.GetSubjectName(), e.GetMessage())
+	for _, h := range hops {
+		again := slices.ContainsFunc(hops, func(o hop) bool { return o.volume == h.volume && o.to == h.from && o.replica < h.replica })
+		if again && !strings.Contains(went[h.volume], "server "+h.to) {
+			t.Errorf("volume %s: what had moved to %s moved on to %s", h.volume, h.from, h.to)
 		}
 	}
 	for what, n := range times {
