@@ -37,7 +37,8 @@ func newVisitor(w *world, o *operator) *visitor {
 // run moves the machine until ctx ends. It may fail while servers do.
 func (v *visitor) run(ctx context.Context) {
 	for sleep(ctx, 8*time.Second) {
-		if _, err := v.o.argon(ctx, "machine", "migrate", "web"); err != nil {
+		// One that is begun is waited for: else the machine moves on while stays looks where it is.
+		if _, err := v.o.argon(context.WithoutCancel(ctx), "machine", "migrate", "web"); err != nil {
 			v.w.say("web stays where it is: %v", firstLines(err.Error(), 1))
 			continue
 		}
