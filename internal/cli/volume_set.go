@@ -40,7 +40,8 @@ func (a *app) volumeSetCommand() *cobra.Command {
 		Short: "Say where a volume may lie, also while it is used",
 		Long: `Says on which class of disks, and on which servers, a volume may lie. Replicas
 that lie elsewhere move: the new one is made before the old one goes. An empty
-value allows all again.`,
+value allows all again. Its clones and checkpoints get the labels, too, and keep
+them when it loses them.`,
 		Example:           "  argon volume set db --class nvme\n  argon volume set db --only-on country=ch",
 		Args:              takes("NAME"),
 		ValidArgsFunction: a.complete(volumeNames),

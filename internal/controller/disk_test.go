@@ -103,3 +103,37 @@ func TestNewDiskIsFilled(t *testing.T) {
 		t.Errorf("after %d moves: %v", moves, disks)
 	}
 }
+
+// A clone keeps its parent's replica where it reads from it, and only that: when both have to leave, both do.
+func TestParentLeavesWithItsClone(t *testing.T) {
+	f := newFixture("a", "b", "c")
+	room := &argonv1.Storage{ServerLabels: map[string]string{"room": "1"}}
+	f.Servers.Get("a").Meta.Labels, f.Servers.Get("c").Meta.Labels = room.GetServerLabels(), room.GetServerLabels()
+	parent, clone := f.volume("parent", 2, "a:in", "b:in"), f.volume("clone", 2, "a:in", "b:in")
+	parent.Storage = room
+	parent.Snapshots = []*argonv1.Snapshot{{Id: 1, State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, ReplicaIds: []uint32{1, 2}}}
+	clone.Base, clone.Replicas[0].Based, clone.Replicas[1].Based = &argonv1.Base{VolumeId: "parent", SnapshotId: 1}, true, true
+	settle := func(held int, want ...string) {
+		t.Helper()
+		for range 6 {
+			for _, a := range f.plan(0) {
+				v := a.Put[0].(*argonv1.Volume)
+				for _, r := range v.GetReplicas() {
+					r.Disk = record.MainDisk
+					for _, s := range v.GetSnapshots() {
+						s.ReplicaIds = append(s.ReplicaIds, r.GetId())
+					}
+				}
+				f.playAgents(v, func() bool { return true })
+				f.Volumes.Put(v.GetMeta().GetId(), v)
+			}
+		}
+		v := f.Volumes.Get("parent")
+		if by := placement.HeldBy(f.Relink(), v, v.GetReplicas()[1]); !slices.Equal(show(v), want) || len(by) != held {
+			t.Errorf("it has %v, and is held by %d; want %v and %d", show(v), len(by), want, held)
+		}
+	}
+	settle(1, "a:in", "b:in", "c:in")
+	f.Volumes.Get("clone").Storage = room
+	settle(0, "a:in", "c:in")
+}

@@ -48,8 +48,24 @@ func ImageRead(st *catalog.State, imageID, serverID string) bool {
 // made from it: it must stay.
 func ParentNeeded(st *catalog.State, volumeID string, parent *argonv1.Replica) bool {
 	return slices.ContainsFunc(Clones(st, volumeID, 0), func(v *argonv1.Volume) bool {
-		return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
-			return record.NeedsBase(v, r) && (record.SameDisk(r, parent) || record.AwaitsDisk(r) && r.GetServerId() == parent.GetServerId())
+		return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return reads(v, r, parent) })
+	})
+}
+
+func reads(clone *argonv1.Volume, r, parent *argonv1.Replica) bool {
+	return record.NeedsBase(clone, r) && (record.SameDisk(r, parent) || record.AwaitsDisk(r) && r.GetServerId() == parent.GetServerId())
+}
+
+// HeldBy lists the clones that keep a replica on a disk that it has to leave: they read from it, and neither leave
+// as well nor are flattened.
+func HeldBy(st *catalog.State, v *argonv1.Volume, parent *argonv1.Replica) []*argonv1.Volume {
+	s := st.Servers.Get(parent.GetServerId())
+	if len(v.GetSnapshots()) == 0 || record.BeingRemoved(parent) || !record.Misplaced(s, v, parent) {
+		return nil
+	}
+	return slices.DeleteFunc(Clones(st, v.GetMeta().GetId(), 0), func(clone *argonv1.Volume) bool {
+		return clone.GetBase().GetFlattening() || !slices.ContainsFunc(clone.GetReplicas(), func(r *argonv1.Replica) bool {
+			return reads(clone, r, parent) && record.MayStay(s, clone, r)
 		})
 	})
 }

@@ -110,7 +110,12 @@ func Misplaced(s *argonv1.Server, v *argonv1.Volume, r *argonv1.Replica) bool {
 	if OnlyInParent(v) {
 		return OnBadDisk(s, r)
 	}
-	return !MayHold(s, v.GetStorage()) || !lies(s, r, func(d *argonv1.Disk) bool { return Takes(d, v.GetStorage()) })
+	return !MayStay(s, v, r)
+}
+
+// MayStay reports whether a replica lies where its volume is to lie in the end.
+func MayStay(s *argonv1.Server, v *argonv1.Volume, r *argonv1.Replica) bool {
+	return MayHold(s, v.GetStorage()) && lies(s, r, func(d *argonv1.Disk) bool { return Takes(d, v.GetStorage()) })
 }
 
 // OnlyInParent reports whether a volume is a clone that has no replica yet. The first ones can only be made on the

@@ -8,9 +8,6 @@ import (
 	"slices"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
-
-	"github.com/dustin/go-humanize/english"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -18,7 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/record"
 )
 
-// This file: the disks of servers, and where volumes may lie on them.
+// This file: the disks of servers.
 
 // AddDisk is carried out by the server that has the disk. It answers when that has told of it.
 func (s serverService) AddDisk(ctx context.Context, req *connect.Request[argonv1.AddDiskRequest]) (*connect.Response[argonv1.AddDiskResponse], error) {
@@ -112,48 +109,6 @@ func stranded(st *catalog.State, next *argonv1.Server, d *argonv1.Disk) (names [
 	return names
 }
 
-// SetVolume implements the service.
-func (s volumeService) SetVolume(ctx context.Context, req *connect.Request[argonv1.SetVolumeRequest]) (*connect.Response[argonv1.SetVolumeResponse], error) {
-	p, err := s.parts()
-	if err != nil {
-		return nil, err
-	}
-	id, err := p.changeVolume(ctx, req.Msg, func(st *catalog.State, v *argonv1.Volume) error { return setStorage(st, v, req.Msg.GetStorage()) })
-	if err != nil {
-		return nil, err
-	}
-	st, err := p.fresh(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return answer(&argonv1.SetVolumeResponse{Volume: volumeView(st, st.Volumes.Get(id))}, nil)
-}
-
-// setStorage says where a volume may lie, unless too few servers could have it then.
-func setStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) error {
-	if v.Storage = nil; proto.Size(want) == 0 {
-		return nil
-	}
-	is, suit, classes := resource{"volume", v.GetMeta().GetName()}, 0, map[string]bool{"": true}
-	for s := range st.Servers.Values() {
-		for _, d := range s.GetDisks() {
-			classes[d.GetClass()] = true
-		}
-		if !s.GetWitness() && !s.GetKeepsNothing() && record.MayHold(s, want) && record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.Takes(d, want) }) {
-			suit++
-		}
-	}
-	switch {
-	case !classes[want.GetClass()]:
-		return invalid("%s: no disk is of class %.60q: see `argon disk ls`", is, want.GetClass())
-	case suit < int(v.GetReplicasWanted()):
-		return failure(reasonNoRoom, "%s needs %s with those labels and a disk of that class, and has %d: see `argon disk ls`",
-			is, english.Plural(int(v.GetReplicasWanted()), "server", ""), suit)
-	}
-	v.Storage = want
-	return mirrored(v, "it can't be told where to lie")
-}
-
 // diskViews are a server's disks, with what their failure would leave.
 func diskViews(st *catalog.State, s *argonv1.Server) (views []*argonv1.DiskView) {
 	id, byName := s.GetMeta().GetId(), map[string]*argonv1.DiskView{}
@@ -196,16 +151,6 @@ func diskWarnings(st *catalog.State, s *argonv1.Server) (w []string) {
 		}
 	}
 	return w
-}
-
-// placeAdvice tells of a replica that is still where it may not stay; empty: none is.
-func placeAdvice(st *catalog.State, v *argonv1.Volume) string {
-	for _, r := range record.InSyncSet(v) {
-		if record.Misplaced(st.Servers.Get(r.GetServerId()), v, r) {
-			return fmt.Sprintf("replica %d leaves disk %s of server %s as soon as another is made where it may lie", r.GetId(), record.DiskOf(r), serverName(st, r.GetServerId()))
-		}
-	}
-	return ""
 }
 
 // promise ranks a server's replicas of one volume, where it has two: the higher, the more it can give.

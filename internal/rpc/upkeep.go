@@ -134,6 +134,11 @@ func (s volumeService) wish(ctx context.Context, req ofRecord, change func(*cata
 
 // changeVolume changes the record of a volume that is not being removed.
 func (p *Parts) changeVolume(ctx context.Context, req ofRecord, change func(*catalog.State, *argonv1.Volume) error) (id string, err error) {
+	return p.changeVolumes(ctx, req, func(st *catalog.State, v *argonv1.Volume, _ drafts) error { return change(st, v) })
+}
+
+// changeVolumes is changeVolume for a change that others go with.
+func (p *Parts) changeVolumes(ctx context.Context, req ofRecord, change func(st *catalog.State, v *argonv1.Volume, others drafts) error) (id string, err error) {
 	name := req.GetName()
 	err = p.change(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		old, ok := byName(&st.Volumes, name)
@@ -147,13 +152,15 @@ func (p *Parts) changeVolume(ctx context.Context, req ofRecord, change func(*cat
 			return err
 		}
 		id = old.GetMeta().GetId()
-		v := proto.CloneOf(old)
-		if err := change(st, v); err != nil {
+		all := drafts{}
+		if err := change(st, all.of(old), all); err != nil {
 			return err
 		}
-		if !proto.Equal(old, v) {
-			p.sign(ctx, st, v.GetMeta())
-			txn.Put(v)
+		for id, v := range all {
+			if !proto.Equal(st.Volumes.Get(id), v) {
+				p.sign(ctx, st, v.GetMeta())
+				txn.Put(v)
+			}
 		}
 		return nil
 	})

@@ -320,6 +320,7 @@ func warnings(st *catalog.State) []string {
 		} else if v.GetReplicasWanted() == 1 && !v.GetRemoving() && !record.Local(v) {
 			w = append(w, fmt.Sprintf("volume %s has one replica: it is lost with server %s", name, serverName(st, onlyServer(v))))
 		}
+		w = append(w, placeWarnings(st, v)...)
 	}
 	for _, m := range sorted(&st.Machines) {
 		for _, c := range closedPorts(st, m) {

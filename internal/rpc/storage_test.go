@@ -1,0 +1,94 @@
+package rpc
+
+import (
+	"maps"
+	"strings"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func onlyOn(key, value string) *argonv1.Storage {
+	return &argonv1.Storage{ServerLabels: map[string]string{key: value}}
+}
+
+// What was made of a volume has its data: it must stay where that must, and must not keep it where it may not.
+func TestStorageOfAParent(t *testing.T) {
+	w := withVolume(t, "db")
+	for _, id := range []string{"A", "B"} {
+		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {
+			s.Meta.Labels, s.Disks = map[string]string{"room": "1", "country": "ch"}, []*argonv1.Disk{{}, {Name: "d1", Class: "nvme"}}
+			return nil
+		})
+		w.must(err)
+	}
+	for _, c := range [][2]string{{"db", "copy"}, {"copy", "second"}} {
+		w.must(w.snapshot(c[0], "monday"))
+		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: c[1], SnapshotVolume: c[0], Snapshot: "monday"})
+		w.must(err)
+	}
+	get := func(name string) *argonv1.Volume {
+		v, err := w.store.Volumes.ByName(t.Context(), name)
+		w.must(err)
+		return v
+	}
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "memory", SizeBytes: mib})
+	w.must(err)
+	w.must(w.store.Checkpoints.Create(t.Context(), &argonv1.Checkpoint{
+		Meta: &argonv1.Meta{Id: "K", Name: "then"}, MemoryVolumeId: get("memory").GetMeta().GetId(), Snapshots: map[string]uint32{get("db").GetMeta().GetId(): 1},
+	}))
+	set := func(name string, want *argonv1.Storage) error {
+		_, err := call(t, w.volumes.SetVolume, &argonv1.SetVolumeRequest{Name: name, Storage: want})
+		return err
+	}
+	bound := func(want *argonv1.Storage, names ...string) {
+		t.Helper()
+		for _, name := range names {
+			if got := get(name).GetStorage(); !maps.Equal(got.GetServerLabels(), want.GetServerLabels()) {
+				t.Errorf("%s may lie on %v, want %v", name, got, want)
+			}
+		}
+	}
+
+	w.record("second", func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
+	wantError(t, set("db", onlyOn("room", "1")), connect.CodeFailedPrecondition, "volume second has its data, and is to stay on room=2")
+	w.record("second", func(v *argonv1.Volume) { v.Storage, v.ReplicasWanted = nil, 3 })
+	wantCode(t, set("db", onlyOn("room", "1")), codeOf(reasonNoRoom), "volume second needs 3 servers")
+	bound(nil, "db", "copy")
+	w.record("second", func(v *argonv1.Volume) { v.ReplicasWanted = 2 })
+	for _, name := range []string{"db", "copy"} { // what they had of their parent changes with it
+		w.record(name, func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
+	}
+	w.must(set("db", onlyOn("room", "1")))
+	bound(onlyOn("room", "1"), "db", "copy", "second", "memory")
+	w.must(set("db", nil))
+	bound(onlyOn("room", "1"), "copy")
+
+	nvme := &argonv1.Storage{Class: "nvme"}
+	wantError(t, set("db", nvme), connect.CodeFailedPrecondition, "volume copy is based on it there")
+	w.record("copy", func(v *argonv1.Volume) { v.Base.Flattening = true })
+	w.must(set("db", nvme))
+	wantError(t, set("copy", nvme), connect.CodeFailedPrecondition, "volume second is based on it there")
+	w.must(set("second", nvme))
+	w.must(set("copy", nvme))
+}
+
+// A server may lose a label at any time. That data lies where it may not is then a warning, which says what keeps it.
+func TestDataOutsideItsRoom(t *testing.T) {
+	st := servers("a", "b", "c")
+	st.Servers.Get("a").Meta.Labels = map[string]string{"room": "1"}
+	db, clone := lying(st, "db", "a/main", "b/main"), lying(st, "copy", "a/main", "b/main")
+	db.Storage, db.Snapshots = onlyOn("room", "1"), []*argonv1.Snapshot{{Id: 1}}
+	says := func(want string) {
+		t.Helper()
+		_, advice := volumeHealth(st.Relink(), db)
+		if w := warnings(st.Relink()); len(w) != 1 || w[0] != "volume db lies where it may not: "+advice || !strings.Contains(advice, want) {
+			t.Errorf("the advice is %q, the warnings are %q; want %q", advice, w, want)
+		}
+	}
+	says("leaves disk main of server b as soon as another is made")
+	clone.Base, clone.Replicas[1].Based = &argonv1.Base{VolumeId: "db"}, true
+	says("can't leave disk main of server b, as volume copy is based on it there")
+}
