@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"connectrpc.com/connect"
+	"github.com/dustin/go-humanize/english"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -84,7 +85,7 @@ func (s serverService) SetDisk(ctx context.Context, req *connect.Request[argonv1
 			d.Leaving = m.GetLeaving()
 		}
 		if stuck := stranded(st, server, d); len(stuck) > 0 {
-			return failure(reasonWouldLoseData, "%s: disk %s holds %s, for which there is no other: add a disk first", resource{"server", m.GetName()}, m.GetDisk(), some("volume", stuck))
+			return failure(reasonWouldLoseData, "%s: disk %s holds %s, for which no other has room: add a disk first", resource{"server", m.GetName()}, m.GetDisk(), some("volume", stuck))
 		}
 		return checkClass(m.GetClass())
 	})
@@ -93,20 +94,10 @@ func (s serverService) SetDisk(ctx context.Context, req *connect.Request[argonv1
 
 // stranded are the volumes whose replicas would have to leave a disk, and have nowhere to go. next is its server as
 // it would be.
-func stranded(st *catalog.State, next *argonv1.Server, d *argonv1.Disk) (names []string) {
+func stranded(st *catalog.State, next *argonv1.Server, d *argonv1.Disk) []string {
 	id, after := next.GetMeta().GetId(), st.Clone()
 	after.Servers.Put(id, next)
-	ledger := placement.NewLedger(after)
-	for v, r := range placement.ReplicasOn(st, id) {
-		if record.DiskOf(r) != record.DiskName(d) || record.BeingRemoved(r) || !record.Misplaced(next, v, r) {
-			continue
-		}
-		want := placement.More(after, v, 1)
-		if found, _ := ledger.PlaceReplicas(want); record.Local(v) || len(found) == 0 && len(want.Never) < int(v.GetReplicasWanted()) {
-			names = append(names, v.GetMeta().GetName())
-		}
-	}
-	return names
+	return namesOf(placement.Stranded(after, id, record.DiskName(d)))
 }
 
 // diskViews are a server's disks, with what their failure would leave.
@@ -147,7 +138,7 @@ func diskWarnings(st *catalog.State, s *argonv1.Server) (w []string) {
 		case !record.Works(d):
 			w = append(w, which+" is not used: "+d.GetProblem())
 		case grows && days < fullSoon:
-			w = append(w, fmt.Sprintf("%s is full within %d days if it goes on so: see `argon disk ls`", which, days+1))
+			w = append(w, fmt.Sprintf("%s is full within %s if it goes on so: see `argon disk ls`", which, english.Plural(int(days)+1, "day", "")))
 		}
 	}
 	return w
