@@ -48,6 +48,7 @@ func (a *Agent) measure(ctx context.Context, known *argonv1.Usage, server *argon
 	}
 	now := a.Now()
 	u.ServerId, u.Measured = a.ServerID, timestamppb.New(now)
+	u.FreeBytes, u.TotalBytes = record.Space(server, u.GetDisks())
 	for _, e := range a.judge(server, u) {
 		a.tell(ctx, e)
 	}
@@ -96,6 +97,11 @@ func worthTelling(known, now *argonv1.Usage) bool {
 		if k.GetVolumeId() != r.GetVolumeId() || k.GetReplicaId() != r.GetReplicaId() ||
 			far(k.GetUsedBytes(), r.GetUsedBytes()) || far(k.GetSnapshotBytes(), r.GetSnapshotBytes()) ||
 			far(k.GetFlattenedBytes(), r.GetFlattenedBytes()) {
+			return true
+		}
+	}
+	for _, d := range now.GetDisks() { // one that is given up is not in the sum
+		if far(record.DiskUsage(known, d.GetName()).GetFreeBytes(), d.GetFreeBytes()) {
 			return true
 		}
 	}

@@ -2,6 +2,9 @@ package agent
 
 import (
 	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
@@ -16,3 +19,32 @@ func TestBusier(t *testing.T) {
 		t.Error("a workload that has come is none")
 	}
 }
+
+// A disk that is given up is measured, and is none of its server's space.
+func TestSpaceWithoutADiskThatIsGivenUp(t *testing.T) {
+	w := newRecords(t)
+	if err := w.view.Sync(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	server := &argonv1.Server{Disks: []*argonv1.Disk{{Leaving: true}, {Name: "d1"}}}
+	disks := []*argonv1.DiskUsage{{Name: "main", FreeBytes: 90 * gib, TotalBytes: 100 * gib}, {Name: "d1", FreeBytes: 9 * gib, TotalBytes: 10 * gib}}
+	a := New(Options{ServerID: "a", Store: w.store, View: w.view, Space: measured{disks: disks}, Now: time.Now, Log: quiet()})
+	if err := a.measure(t.Context(), nil, server); err != nil {
+		t.Fatal(err)
+	}
+	known := a.disk.usage
+	if known.GetFreeBytes() != 9*gib || known.GetTotalBytes() != 10*gib {
+		t.Errorf("it has measured %v", known)
+	}
+	now := proto.CloneOf(known)
+	if now.Disks[0].FreeBytes /= 2; !worthTelling(known, now) || worthTelling(known, known) {
+		t.Error("that images fill the main disk is no reason to tell, or anything is")
+	}
+}
+
+type measured struct {
+	Space
+	disks []*argonv1.DiskUsage
+}
+
+func (m measured) Measure() (*argonv1.Usage, error) { return &argonv1.Usage{Disks: m.disks}, nil }

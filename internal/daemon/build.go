@@ -36,6 +36,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/fabric"
 	"github.com/argon-cluster/argon/internal/network/publish"
 	"github.com/argon-cluster/argon/internal/placement"
+	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/rpc"
 	"github.com/argon-cluster/argon/internal/secret"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -212,7 +213,7 @@ func (s *server) newReport(m *memberParts) *agent.ServerReport {
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Events: m.events,
 		Observe: func() (*argonv1.Server, error) {
 			capacity, used, err := s.resources.Measure()
-			if _, free, total := s.disks.Measure(); err == nil {
+			if free, total := record.Space(m.view.State().Servers.Get(s.member.ID()), s.disks.Measure()); err == nil {
 				capacity.DiskBytes, used.DiskBytes = total, total-free
 			}
 			busy, busyErr := s.busy.Percent(time.Now())

@@ -61,7 +61,7 @@ func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
 		t.Fatal(err)
 	}
 	u, err := space{&disks{host: d}, &mirror.Store{Replicas: store}, p.dir, nil}.Measure()
-	if err != nil || u.GetTotalBytes() != 64<<20 || d.All()[0].State().GetProblem() != "" {
+	if err != nil || u.GetDisks()[0].GetTotalBytes() != 64<<20 || d.All()[0].State().GetProblem() != "" {
 		t.Errorf("%v is measured of %v, %v", u, d.All()[0].State(), err)
 	}
 }

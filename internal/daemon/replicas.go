@@ -125,8 +125,7 @@ type space struct {
 
 // Measure implements agent.Space.
 func (s space) Measure() (*argonv1.Usage, error) {
-	u := &argonv1.Usage{ReserveBytes: host.KeepFree}
-	u.Disks, u.FreeBytes, u.TotalBytes = s.host.Measure()
+	u := &argonv1.Usage{ReserveBytes: host.KeepFree, Disks: s.host.Measure()}
 	list := s.store.List()
 	for _, volumeID := range slices.Sorted(maps.Keys(list)) {
 		for _, id := range slices.Sorted(slices.Values(list[volumeID])) {

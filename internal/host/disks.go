@@ -182,7 +182,7 @@ func (d *Disks) Run(ctx context.Context) error {
 }
 
 // Measure looks at those that work, and at the main one.
-func (d *Disks) Measure() (list []*argonv1.DiskUsage, free, total uint64) {
+func (d *Disks) Measure() (list []*argonv1.DiskUsage) {
 	for i, disk := range d.All() {
 		var st unix.Statfs_t
 		if i > 0 && !record.Works(disk.State()) || unix.Statfs(disk.path, &st) != nil {
@@ -193,7 +193,7 @@ func (d *Disks) Measure() (list []*argonv1.DiskUsage, free, total uint64) {
 		u.BusyPercent = uint32(disk.pace.busy*10) * 10 // in steps, so that a quiet server has nothing to tell
 		u.DailyBytes = disk.growth.daily(reading{time.Now(), u.GetTotalBytes() - u.GetFreeBytes()})
 		disk.mu.Unlock()
-		list, free, total = append(list, u), free+u.GetFreeBytes(), total+u.GetTotalBytes()
+		list = append(list, u)
 	}
-	return list, free, total
+	return list
 }

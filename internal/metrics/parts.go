@@ -32,8 +32,8 @@ var (
 	machines      = desc("argon_machines", "Machines that this server is to run, by their state.", "state")
 	machineState  = desc("argon_machine_state", "1 for the state that a machine of this server is in.", "machine", "state")
 	diskProblem   = desc("argon_disk_unusable", "1 while the server can't use the disk that its replicas are on.")
-	diskFree      = desc("argon_disk_free_bytes", "Free on the file system that the server's replicas are on.")
-	diskSize      = desc("argon_disk_size_bytes", "The size of that file system.")
+	diskFree      = desc("argon_disk_free_bytes", "Free on the server's disks that work and are not given up.")
+	diskSize      = desc("argon_disk_size_bytes", "The size of those disks.")
 )
 
 // Describe implements prometheus.Collector. It describes nothing: which series there

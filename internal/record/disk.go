@@ -51,6 +51,21 @@ func DiskUsage(u *argonv1.Usage, name string) *argonv1.DiskUsage {
 	return nil
 }
 
+// Space is what a server has for replicas, of its disks as they were measured: those that work and are not given up.
+// If there is none it is the main one's, beside which its images lie.
+func Space(s *argonv1.Server, measured []*argonv1.DiskUsage) (free, total uint64) {
+	for _, u := range measured {
+		if Takes(Disk(s, u.GetName()), nil) {
+			free, total = free+u.GetFreeBytes(), total+u.GetTotalBytes()
+		}
+	}
+	if total == 0 {
+		main := DiskUsage(&argonv1.Usage{Disks: measured}, MainDisk)
+		return main.GetFreeBytes(), main.GetTotalBytes()
+	}
+	return free, total
+}
+
 // DaysLeft is in how many a disk is full if it goes on as it did; ok: it becomes fuller.
 func DaysLeft(u *argonv1.DiskUsage) (days uint64, ok bool) {
 	return u.GetFreeBytes() / max(1, u.GetDailyBytes()), u.GetDailyBytes() > 0
