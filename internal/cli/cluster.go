@@ -451,6 +451,7 @@ var statusFields = []column[*argonv1.StatusResponse]{
 		return number(s.GetVolumesTotal())
 	}},
 	{"survives", statusReserve},
+	{"disks", statusDisks},
 	{"catalog", statusCatalog},
 	{"version", func(s *argonv1.StatusResponse) cell { return plain(s.GetVersion()) }},
 }

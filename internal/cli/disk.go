@@ -5,8 +5,10 @@ import (
 	"context"
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -215,4 +217,28 @@ var diskDetails = []column[*argonv1.DiskView]{
 	{"busy", func(v *argonv1.DiskView) cell { return plain(fmt.Sprintf("%d%%", v.GetUsage().GetBusyPercent())) }},
 	{"lost with it", func(v *argonv1.DiskView) cell { return cell{strings.Join(v.GetLostWithIt(), ", "), red} }},
 	{"left with one replica", func(v *argonv1.DiskView) cell { return plain(strings.Join(v.GetLeftWithOne(), ", ")) }},
+}
+
+// statusDisks says what the failure of one disk would leave, at the worst.
+func statusDisks(s *argonv1.StatusResponse) cell {
+	var disks []*argonv1.DiskView
+	for _, server := range s.GetServers() {
+		if !server.GetServer().GetWitness() && !server.GetServer().GetKeepsNothing() {
+			disks = append(disks, server.GetDisks()...)
+		}
+	}
+	if len(disks) == 0 {
+		return plain("")
+	}
+	worst := slices.MaxFunc(disks, func(a, b *argonv1.DiskView) int {
+		return cmp.Or(cmp.Compare(len(a.GetLostWithIt()), len(b.GetLostWithIt())), cmp.Compare(len(a.GetLeftWithOne()), len(b.GetLeftWithOne())))
+	})
+	lost, one := len(worst.GetLostWithIt()), len(worst.GetLeftWithOne())
+	switch {
+	case lost > 0:
+		return cell{fmt.Sprintf("%d; the failure of %s on %s would lose %s", len(disks), record.DiskName(worst.GetDisk()), worst.GetServer(), english.Plural(lost, "volume", "")), yellow}
+	case one > 0:
+		return plain(fmt.Sprintf("%d; a failure loses nothing, and may leave %s one replica", len(disks), english.Plural(one, "volume", "")))
+	}
+	return plain(fmt.Sprintf("%d; a failure loses nothing", len(disks)))
 }
