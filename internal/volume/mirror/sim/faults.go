@@ -17,6 +17,7 @@ func (w *world) fault() {
 	w.stats.Faults++
 	s := w.servers[w.rng.IntN(len(w.servers))]
 	switch p := w.rng.Float64(); {
+	case p < 0.4 && s.killDisk():
 	case p < 0.15:
 		s.crash(false)
 	case p < 0.27:
@@ -69,9 +70,9 @@ func (w *world) cutLink(a *server) {
 	b := w.servers[w.rng.IntN(len(w.servers))]
 	both := w.chance(0.6)
 	w.trace("cut %s to %s, both ways: %v", a.name, b.name, both)
-	links := [][2]int{{a.number, b.number}}
+	links := [][2]int{w.link(a.number, b.number)}
 	if both {
-		links = append(links, [2]int{b.number, a.number})
+		links = append(links, w.link(b.number, a.number))
 	}
 	for _, l := range links {
 		w.cut[l] = true

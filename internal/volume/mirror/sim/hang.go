@@ -68,7 +68,7 @@ func (c *conn) wait(e mirror.Effect) {
 }
 
 // near reports whether holder and replica are one process.
-func (c *conn) near() bool { return c.h.server == c.server }
+func (c *conn) near() bool { return c.h.server.name == c.server.name }
 
 // reuse is what a client does with the memory of a request that was answered: it puts
 // something else there, which must stay.

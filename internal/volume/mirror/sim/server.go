@@ -10,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/replica"
@@ -22,7 +23,7 @@ const (
 )
 
 // server is one server: its disk, its replica store, its process. Two that have one name are
-// two disks of one server: they fail, hang and fill each by itself, and crash and start together.
+// two disks of one server: they fail, die, hang and fill each by itself, and share its process and its links.
 type server struct {
 	w      *world
 	number int // from 1; also its replica's id
@@ -40,6 +41,8 @@ type server struct {
 	lostPower bool
 	// diskBroken: a fault was made that the replica must notice (I8).
 	diskBroken bool
+	// dead: its disk answers with errors; refused: it has done so.
+	dead, refused bool
 	// hangs: its disk answers nothing; waiting is what it was asked since.
 	hangs   bool
 	waiting []func()
@@ -53,8 +56,12 @@ func newServer(w *world, number int) *server {
 }
 
 func (s *server) open() error {
+	var fs layer.FS = s.fs
+	if s.w.twins {
+		fs = disk{fs, s}
+	}
 	store, err := replica.Open(replica.Options{
-		FS: s.fs, Dir: "/volumes", ClusterID: clusterID, BootID: fmt.Sprintf("%s-boot-%d", s.name, s.boot),
+		FS: fs, Dir: "/volumes", ClusterID: clusterID, BootID: fmt.Sprintf("%s-boot-%d", s.name, s.boot),
 		RegionSize: grain, Images: func(string) string { return imageFile }, Log: slog.New(slog.DiscardHandler), Hooks: s.w.opts.Hooks,
 	})
 	s.store = store
@@ -111,6 +118,7 @@ func (s *server) crashDisk(power bool) {
 
 // repairDisk takes back a fault that has not shown yet.
 func (s *server) repairDisk() {
+	s.reviveDisk()
 	if s.fs.FailWrite || s.fs.FailSync {
 		s.diskBroken = false
 	}

@@ -27,7 +27,7 @@ var (
 //
 //	go test ./internal/volume/mirror/sim -run TestSeeds -first SEED -seeds 1 -v
 func TestSeeds(t *testing.T) {
-	var operations, attachments, faults, whole, partial, snapshots, rollbacks, grown, scrubs, retired, flattened, late, shed atomic.Int64
+	var operations, attachments, faults, whole, partial, snapshots, rollbacks, grown, scrubs, retired, flattened, late, shed, alone atomic.Int64
 	forSeeds(*first, *seeds, func(seed uint64) bool {
 		r := Run(Options{Seed: seed})
 		operations.Add(int64(r.Operations))
@@ -42,6 +42,7 @@ func TestSeeds(t *testing.T) {
 		retired.Add(int64(r.Retired))
 		flattened.Add(int64(r.Flattened))
 		shed.Add(int64(r.Shed))
+		alone.Add(int64(r.DiedAlone))
 		late.Add(int64(r.Late))
 		if r.Violation != nil {
 			t.Error(r.Violation)
@@ -51,8 +52,11 @@ func TestSeeds(t *testing.T) {
 		}
 		return !t.Failed()
 	})
-	t.Logf("%d seeds: %d operations, %d attachments, %d faults, %d copies of a whole volume, %d of what had changed, %d snapshots, %d rollbacks, %d times grown, %d scrubs, %d replicas left as they were asked to, %d were flattened from their base, %d were made late, %d left for being slow",
-		*seeds, operations.Load(), attachments.Load(), faults.Load(), whole.Load(), partial.Load(), snapshots.Load(), rollbacks.Load(), grown.Load(), scrubs.Load(), retired.Load(), flattened.Load(), late.Load(), shed.Load())
+	t.Logf("%d seeds: %d operations, %d attachments, %d faults, %d copies of a whole volume, %d of what had changed, %d snapshots, %d rollbacks, %d times grown, %d scrubs, %d replicas left as they were asked to, %d were flattened from their base, %d were made late, %d left for being slow, %d with one of their server's two disks",
+		*seeds, operations.Load(), attachments.Load(), faults.Load(), whole.Load(), partial.Load(), snapshots.Load(), rollbacks.Load(), grown.Load(), scrubs.Load(), retired.Load(), flattened.Load(), late.Load(), shed.Load(), alone.Load())
+	if *seeds >= 200 && alone.Load() == 0 {
+		t.Error("no disk has died apart from its server")
+	}
 	if operations.Load() < int64(*seeds)*50 {
 		t.Errorf("the worlds stood still: %d operations in %d", operations.Load(), *seeds)
 	}

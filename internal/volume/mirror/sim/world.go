@@ -40,6 +40,8 @@ type Result struct {
 	Snapshots, Rollbacks, Grown, Scrubs, Retired, Flattened, Late int
 	// Shed are the replicas that left because they were slow.
 	Shed int
+	// DiedAlone are those that left because their disk died, while their server and its other disk went on.
+	DiedAlone int
 }
 
 // world is everything there is. One goroutine, one clock, one source of
@@ -154,7 +156,21 @@ func (w *world) delay() time.Duration {
 }
 
 // reachable reports whether messages get from one server to another.
-func (w *world) reachable(from, to int) bool { return from == to || !w.cut[[2]int{from, to}] }
+func (w *world) reachable(from, to int) bool {
+	l := w.link(from, to)
+	return l[0] == l[1] || !w.cut[l]
+}
+
+// link is the way from one disk's server to another's.
+func (w *world) link(from, to int) [2]int {
+	l := [2]int{from, to}
+	for i := range l {
+		if w.twins && l[i] == 2 {
+			l[i] = 1
+		}
+	}
+	return l
+}
 
 // catalog is the cluster's record of the volume: linearizable, slow at times,
 // away at times.
@@ -219,6 +235,7 @@ func (c *catalog) commit(v *argonv1.Volume) {
 	v.Meta.Revision = c.revision
 	before := c.volume
 	c.w.settled(before, v)
+	c.w.countAlone(before, v)
 	c.volume = v
 	c.w.follow(before, v)
 	for _, s := range c.w.servers {
