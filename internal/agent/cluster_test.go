@@ -828,7 +828,8 @@ func TestBadDisk(t *testing.T) {
 	w.untilHosts("deleted on another disk", func(h *host) bool { return h != b || len(h.leftovers) == 1 && h.leftovers[0].VolumeID == "v" })
 	problem("")
 	w.untilHosts("deleted there", func(h *host) bool { return h != b || len(h.replicas) == 0 && len(h.leftovers) == 0 })
-	for _, reason := range []string{"disk-failed", "disk-repaired"} {
-		w.tellsOf("server", "b", reason)
+	if said := w.tellsOf("server", "b", "disk-failed"); !strings.Contains(said, "serial ZA1234, slot 07) is not used any more: it burns") {
+		t.Errorf("the event says %q", said)
 	}
+	w.tellsOf("server", "b", "disk-repaired")
 }

@@ -232,13 +232,15 @@ func (w *world) tells(reason string) {
 	w.tellsOf("machine", "m", reason)
 }
 
-func (w *world) tellsOf(kind, name, reason string) {
+// tellsOf waits for an event, and returns its message.
+func (w *world) tellsOf(kind, name, reason string) (message string) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.t.Context(), 30*time.Second)
 	defer cancel()
 	found := errors.New("found")
 	err := w.store.Events.Watch(ctx, 1000, catalog.EventFilter{Kind: kind, Name: name}, nil, func(e *argonv1.Event) error {
 		if e.GetReason() == reason {
+			message = e.GetMessage()
 			return found
 		}
 		return nil
@@ -246,6 +248,7 @@ func (w *world) tellsOf(kind, name, reason string) {
 	if !errors.Is(err, found) {
 		w.t.Errorf("no event %s: %v", reason, err)
 	}
+	return message
 }
 
 // host is a server: what outlives its daemon, and the daemon while it runs.
@@ -543,7 +546,7 @@ func (s *fakeSpace) GiveUp(string) error { return nil }
 func (s *fakeSpace) Disks() []*argonv1.Disk {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return []*argonv1.Disk{{Path: "/volumes", Problem: s.badDisk}}
+	return []*argonv1.Disk{{Path: "/volumes", Problem: s.badDisk, Hardware: "/dev/sdc, serial ZA1234, slot 07"}}
 }
 
 // fakeImages are the images on a host's disk.

@@ -3,7 +3,9 @@ package daemon
 import (
 	"log/slog"
 	"os"
+	"path/filepath"
 	"testing"
+	"testing/fstest"
 
 	"golang.org/x/sys/unix"
 
@@ -63,5 +65,56 @@ func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
 	u, err := space{&disks{host: d}, &mirror.Store{Replicas: store}, p.dir, nil}.Measure()
 	if err != nil || u.GetDisks()[0].GetTotalBytes() != 64<<20 || d.All()[0].State().GetProblem() != "" {
 		t.Errorf("%v is measured of %v, %v", u, d.All()[0].State(), err)
+	}
+}
+
+// failingFS answers syncs with an I/O error while that is set.
+type failingFS struct {
+	layer.OS
+	fails *bool
+}
+
+type failingFile struct {
+	layer.File
+	fails *bool
+}
+
+func (f failingFS) Open(name string, create bool) (layer.File, error) {
+	file, err := f.OS.Open(name, create)
+	return failingFile{file, f.fails}, err
+}
+
+func (f failingFile) Sync() error {
+	if *f.fails {
+		return unix.EIO
+	}
+	return nil
+}
+
+// One replica's I/O error takes its disk out of use, unless that is the only one.
+func TestReplicaBlamesItsDisk(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for list, only := range map[string]bool{`{}`: true, `{"disks": [{"name": "d1", "root": "/nowhere"}]}`: false} {
+		dir, log, fails := t.TempDir(), slog.New(slog.DiscardHandler), false
+		must(os.CopyFS(dir, fstest.MapFS{"volumes": {Mode: os.ModeDir}, "disks/list.json": {Data: []byte(list)}}))
+		all, err := host.OpenDisks(t.Context(), filepath.Join(dir, "volumes"), log)
+		must(err)
+		d := &disks{host: all, options: replica.Options{FS: failingFS{fails: &fails}, ClusterID: "c", BootID: "b", Log: log}}
+		must(d.open(all.All()[0]))
+		store := d.replicas.Drop("main")
+		_, err = store.Create(replica.CreateSpec{VolumeID: "v", ReplicaID: 1, Size: 1 << 20})
+		must(err)
+		r, err := store.Get("v", 1)
+		must(err)
+		fails = true
+		if _, _, err := r.Seal(1); err == nil || (d.Disks()[0].GetProblem() == "") != only {
+			t.Errorf("with %s, after %v: %v", list, err, d.Disks()[0])
+		}
+		_ = store.Close() // it has failed
 	}
 }

@@ -1,0 +1,117 @@
+package host
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/record"
+)
+
+// What is found here ends in a disk's state. The agent's TestBadDisk goes on from there.
+
+// madeUp is a disk whose device is not there.
+func madeUp(t *testing.T, name string) *Disk {
+	t.Helper()
+	d := newDisk(t.TempDir(), slog.New(slog.DiscardHandler))
+	d.added.Name, d.stat = name, filepath.Join(d.path, "stat")
+	d.hardware = hardware{device: "/dev/" + name, model: "ST8000", serial: "ZA1234", slot: "07"}
+	return d
+}
+
+// watch runs disks until the test ends.
+func watch(t *testing.T, all ...*Disk) {
+	disks := &Disks{changed: make(chan struct{}, 1)}
+	for _, d := range all {
+		disks.take(d)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var done sync.WaitGroup
+	done.Go(func() { _ = disks.Run(ctx) })
+	t.Cleanup(func() {
+		cancel()
+		done.Wait()
+		synctest.Wait() // Run does not wait for a try, which makes files
+	})
+}
+
+func wantProblem(t *testing.T, d *Disk, want string) {
+	t.Helper()
+	if s := d.State(); !strings.Contains(s.GetProblem(), want) || record.Works(s) != (want == "") {
+		t.Errorf("disk %s has the problem %q, want %q", d.Name(), s.GetProblem(), want)
+	}
+}
+
+func TestSlowDiskIsNotUsed(t *testing.T) {
+	t.Setenv("PATH", "") // no smartctl
+	synctest.Test(t, func(t *testing.T) {
+		all := []*Disk{madeUp(t, "d1"), madeUp(t, "d2")}
+		watch(t, all...)
+		var done [2]time.Duration
+		var busy time.Duration
+		works := func(each ...time.Duration) {
+			for range slowFor/paceEvery + 3 {
+				synctest.Wait()
+				busy += paceEvery
+				for i, d := range all {
+					done[i] += paceEvery / each[i]
+					if err := os.WriteFile(d.stat, fmt.Appendf(nil, "%d 0 0 0 0 0 0 0 0 %d 0", done[i], busy.Milliseconds()), 0o600); err != nil {
+						t.Fatal(err)
+					}
+				}
+				time.Sleep(paceEvery)
+			}
+		}
+		works(time.Second, time.Second/2)
+		wantProblem(t, all[0], "") // its fellow is no better
+		works(time.Second, time.Millisecond)
+		wantProblem(t, all[0], "slowly")
+		wantProblem(t, all[1], "")
+	})
+}
+
+func TestDiskThatSMARTWarnsOf(t *testing.T) {
+	bin := t.TempDir()
+	// As the real one, it fails when the disk does.
+	script := `#!/bin/sh
+case "$*" in
+*/dev/d1) echo '{"smart_status":{"passed":false}}'; exit 8;;
+*) echo '{"smart_status":{"passed":true}}';;
+esac
+`
+	if err := os.WriteFile(filepath.Join(bin, "smartctl"), []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", bin)
+	synctest.Test(t, func(t *testing.T) {
+		bad, good := madeUp(t, "d1"), madeUp(t, "d2")
+		watch(t, bad, good)
+		time.Sleep(2 * tryDiskEvery) // tries that pass change nothing
+		wantProblem(t, bad, "SMART")
+		wantProblem(t, good, "")
+		if got := record.DescribeDisk(bad.State()); got != "disk d1 (/dev/d1, ST8000, serial ZA1234, slot 07)" {
+			t.Errorf("it is called %q", got)
+		}
+	})
+}
+
+func TestDayOfDistrust(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := madeUp(t, "d1")
+		for range 2 { // each error begins the day anew
+			d.Failed()
+			time.Sleep(23 * time.Hour)
+			d.found(d.try())
+			wantProblem(t, d, "I/O error")
+		}
+		time.Sleep(time.Hour)
+		wantProblem(t, d, "")
+	})
+}
