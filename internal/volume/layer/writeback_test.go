@@ -1,0 +1,34 @@
+package layer
+
+import (
+	"path/filepath"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// A large write is on its way to the disk when it returns: it is not left for the next flush to wait for.
+func TestLargeWritesStartForTheDisk(t *testing.T) {
+	dir := t.TempDir()
+	var fs unix.Statfs_t
+	if err := unix.Statfs(dir, &fs); err != nil || fs.Type != unix.EXT4_SUPER_MAGIC && fs.Type != unix.XFS_SUPER_MAGIC {
+		t.Skip("it needs ext4 or XFS")
+	}
+	f, err := OS{}.Open(filepath.Join(dir, "data"), true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	const off, n = 8 << 20, 1 << 20
+	if _, err := f.WriteAt(make([]byte, n), off); err != nil {
+		t.Fatal(err)
+	}
+	var pages unix.Cachestat_t
+	if err := unix.Cachestat(uint(f.(osFile).Fd()), &unix.CachestatRange{Off: off, Len: n}, &pages, 0); err != nil {
+		t.Skipf("the kernel does not say which pages are dirty: %v", err)
+	}
+	// The kernel passes over what somebody else has locked just then, so not all need have started.
+	if pages.Dirty*uint64(unix.Getpagesize()) == n {
+		t.Errorf("all pages still wait: %+v", pages)
+	}
+}
