@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/test/harness"
@@ -128,10 +129,11 @@ func TestSeveralDisks(t *testing.T) {
 // fillUp leaves a file system 8 MiB, and returns the file that has the rest.
 func fillUp(t *testing.T, dir string) string {
 	t.Helper()
-	var fs unix.Statfs_t
 	f, err := os.Create(filepath.Join(dir, "filler"))
-	must(t, errors.Join(err, unix.Statfs(dir, &fs)))
-	must(t, errors.Join(unix.Fallocate(int(f.Fd()), 0, 0, int64(fs.Bavail)*fs.Bsize-8<<20), f.Close()))
+	must(t, err)
+	free, _, err := host.RoomIn(dir)
+	must(t, err)
+	must(t, errors.Join(unix.Fallocate(int(f.Fd()), 0, 0, int64(free)-8<<20), f.Close()))
 	return f.Name()
 }
 
