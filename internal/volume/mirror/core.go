@@ -42,6 +42,9 @@ type Config struct {
 	// RollEvery is how long writes are stamped with one generation. What was
 	// written since the last roll but one is copied after a failure.
 	RollEvery time.Duration
+	// FlushHabit is after how many flushes in a row that each followed one write the next is expected (flush.go);
+	// 0: never.
+	FlushHabit int
 	// Grain is the unit in which replicas say what changed and copies move, in
 	// bytes; Chunks how many are under way at once, for each replica copied to,
 	// while nobody uses the volume.
@@ -74,6 +77,8 @@ const (
 	BreakSnapshotUnflushed                      // call a snapshot ready before it is flushed
 	BreakCopyUnverified                         // copy what differs from its recorded checksum
 	BreakSumUnflushed                           // let checksums be recorded of what is not flushed
+	BreakFlushSkipped                           // I1: answer a flush without asking, whatever was written
+	BreakFlushCoversAll                         // I1: count on a flush for writes that were under way
 )
 
 // DefaultConfig has the times of a production attachment.
@@ -87,6 +92,7 @@ func DefaultConfig() Config {
 		SlowRest:   30 * time.Second,
 		RetryAfter: time.Second,
 		RollEvery:  30 * time.Second,
+		FlushHabit: 4,
 		Grain:      wire.Grain,
 		Chunks:     4,
 		ScrubPace:  32 << 20,
@@ -134,6 +140,7 @@ type Core struct {
 	blocked  []*op // in the order of their arrival, wait for a range
 
 	clock    clock
+	flushing flushing
 	take     taking
 	rollback rollback
 	grow     growing
@@ -168,6 +175,7 @@ func (c *Core) Counters() Counters { return c.counters }
 // it was after Take.
 func NewCore(cfg Config, v *argonv1.Volume) *Core {
 	c := &Core{cfg: cfg, ops: map[uint64]*op{}, set: inSyncMembers(v), volume: v, noted: map[string]bool{}}
+	c.flushing.plain = 1
 	c.clock = clock{generation: cfg.Generation, recorded: cfg.EqualBefore, equalBefore: cfg.EqualBefore}
 	for _, r := range v.GetReplicas() {
 		c.addPeer(r)

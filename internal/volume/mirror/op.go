@@ -58,6 +58,7 @@ type op struct {
 	snapshot uint32 // whose content is read, taken or reverted to; 0: the volume's
 	req      *volume.Request
 	answered bool
+	fua      bool              // the change is durable when it is answered
 	data     []byte            // read or written, if it is not the request's
 	each     map[uint32][]byte // where each peer's answer goes, if all are read from
 	// generation is what a change is stamped with: 0 until it starts, then the
@@ -119,7 +120,14 @@ func (c *Core) Submit(now time.Duration, r *volume.Request) []Effect {
 			return
 		}
 		c.lastRequest = c.now
-		c.submit(requestOp(r))
+		foreseen := c.foresee(r)
+		if r.Op == volume.OpFlush && c.allFlushed() {
+			c.emit(Effect{Complete: r})
+			return
+		}
+		o := requestOp(r)
+		o.fua = r.FUA || foreseen
+		c.submit(o)
 	})
 }
 
@@ -203,6 +211,9 @@ func (c *Core) start(o *op) {
 	if o.changes() {
 		c.clock.used = true
 	}
+	if o.req != nil && o.verb == wire.Flush {
+		c.cover(o)
+	}
 	if o.begun != nil {
 		o.begun(o)
 		return
@@ -248,11 +259,9 @@ func (c *Core) send(o *op, p *peer) {
 		return
 	}
 	e := Effect{Send: true, Peer: p.id, Session: p.session, ID: o.id, Message: wire.Message{
-		Verb: o.verb, Snapshot: o.snapshot, Off: o.off, Len: o.len, Data: o.data, Generation: o.generation,
+		Verb: o.verb, Snapshot: o.snapshot, Off: o.off, Len: o.len, Data: o.data, Generation: o.generation, FUA: o.fua,
 	}}
 	switch {
-	case o.req != nil:
-		e.FUA = o.req.FUA
 	case o.verb == wire.BeginSync:
 		e.Base = o.target.copy.startBase()
 	case o.verb == wire.ReadVerified && o.target != nil && c.breaks(BreakCopyUnverified):
@@ -260,6 +269,9 @@ func (c *Core) send(o *op, p *peer) {
 	}
 	if o.each != nil {
 		e.Data = o.each[p.id]
+	}
+	if o.plain() {
+		c.flushing.plain++
 	}
 	o.held |= p.bit
 	if p.owes == 0 {

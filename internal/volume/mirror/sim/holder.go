@@ -77,7 +77,7 @@ func (h *holder) begin(v *argonv1.Volume, clean bool) {
 	cfg.Epoch, cfg.Size, cfg.Clean, cfg.Break = v.GetEpoch(), h.size, clean, h.w.opts.Break
 	cfg.Generation, cfg.EqualBefore = v.GetGeneration(), v.GetEqualBefore()
 	cfg.Chunks, cfg.Grain, cfg.RollEvery, cfg.ScrubPace = 2, grain, rollEvery, 8*volumeSize
-	cfg.StallAfter = 3 * time.Second
+	cfg.StallAfter, cfg.FlushHabit = 3*time.Second, 1
 	if h.w.touchy {
 		cfg.Late, cfg.SlowAfter, cfg.SlowRest = 2*time.Millisecond, 20*time.Millisecond, 20*time.Millisecond
 	}

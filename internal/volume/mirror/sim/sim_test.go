@@ -100,6 +100,8 @@ func TestBrokenRules(t *testing.T) {
 	}{
 		{rule: "I1: acknowledged when one replica has it", brk: mirror.BreakAckBeforeAll},
 		{rule: "I1: flush answered when one replica has flushed", brk: mirror.BreakFlushBeforeAll},
+		{rule: "I1: flush answered without asking", brk: mirror.BreakFlushSkipped},
+		{rule: "I1: a flush counts for writes that were under way", brk: mirror.BreakFlushCoversAll},
 		{rule: "I1: flush answered without fdatasync", hooks: replica.Hooks{FlushWithoutSync: true}},
 		{rule: "I1: write answered and not carried out", hooks: replica.Hooks{AckBeforeWrite: true}},
 		{rule: "I2: a replica outside the set becomes the source", brk: mirror.BreakStaleSource},

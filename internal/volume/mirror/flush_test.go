@@ -1,0 +1,40 @@
+package mirror
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/wire"
+)
+
+func TestFlushIsForeseen(t *testing.T) {
+	// The user writes (w), flushes (f) and reads (r). A replica is asked the same, for a write with FUA (W), or
+	// for nothing (-).
+	for name, tt := range map[string]struct{ user, asked string }{
+		"the first flush is always made": {"ff", "f-"},
+		"a log":                          {"wfwfwfwfwfwrf", "wfwfwfwfW-Wr-"},
+		"a wrong guess is made once":     {"wfwfwfwfwwfwf", "wfwfwfwfWwfwf"},
+		"writes in pairs":                {"wwfwwfwwfwwfwwf", "wwfwwfwwfwwfwwf"},
+	} {
+		c, asked := aCore(t, aVolume(inSyncState)), ""
+		for _, letter := range tt.user {
+			r := &volume.Request{Op: volume.OpFlush}
+			if op, ok := map[rune]volume.Op{'w': volume.OpWrite, 'r': volume.OpRead}[letter]; ok {
+				r = &volume.Request{Op: op, Len: 512, Data: make([]byte, 512)}
+			}
+			effects := c.Submit(0, r)
+			if e := effects[0]; !e.Send {
+				letter = '-'
+			} else if effects = c.Reply(0, 1, 1, e.ID, wire.Info{}, nil); e.FUA {
+				letter = 'W'
+			}
+			if asked += string(letter); !slices.ContainsFunc(effects, func(e Effect) bool { return e.Complete == r }) {
+				t.Errorf("%s: no answer after %s", name, asked)
+			}
+		}
+		if asked != tt.asked {
+			t.Errorf("%s: the replica is asked %s, want %s", name, asked, tt.asked)
+		}
+	}
+}
