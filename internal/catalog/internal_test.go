@@ -365,3 +365,20 @@ func TestWatchEndsWithTell(t *testing.T) {
 		t.Errorf("Watch = %v, want what tell returned for a new event", err)
 	}
 }
+
+// To read everything after an election would keep the voters busy when leases need them most.
+func TestWhenEverythingIsReadAnew(t *testing.T) {
+	for name, tt := range map[string]struct {
+		last clientv3.WatchResponse
+		anew bool
+	}{
+		"the voter ends the watch":  {clientv3.WatchResponse{Canceled: true}, false},
+		"the history was compacted": {clientv3.WatchResponse{Canceled: true, CompactRevision: 7}, true},
+		"a record can't be read":    {clientv3.WatchResponse{}, true},
+	} {
+		v := &View{state: NewState(), vain: vainAfter(tt.last)}
+		if anew := v.known() == nil; anew != tt.anew {
+			t.Errorf("%s: everything is read anew: %v", name, anew)
+		}
+	}
+}

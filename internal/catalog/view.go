@@ -277,11 +277,6 @@ func patience(failures int) time.Duration {
 func (v *View) follow(ctx context.Context, patience time.Duration) (followed bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if v.vain > 0 { // a try during an election says nothing of what is known
-		if err := v.wantNewest(ctx, patience); err != nil {
-			return false, err
-		}
-	}
 	st := v.known()
 	if st == nil {
 		if st, err = v.load(ctx, patience); err != nil {
@@ -313,9 +308,7 @@ func (v *View) follow(ctx context.Context, patience time.Duration) (followed boo
 				return followed, errors.New("catalog: the watch ended")
 			}
 			if st, err = v.advance(st, res); err != nil {
-				if res.Err() == nil || res.CompactRevision != 0 { // else it is the voter, not the history
-					v.vain = vainly
-				}
+				v.vain = vainAfter(res)
 				return followed, err
 			}
 			v.hear(time.Now())
@@ -358,6 +351,15 @@ func (v *View) well() {
 
 // vainly is how often in a row it is tried to go on from what is known.
 const vainly = 2
+
+// vainAfter is how many tries count as made in vain when the watch can't go on after an answer. A voter that
+// stops, or has no leader, says nothing of the history: the next one goes on from what is known.
+func vainAfter(res clientv3.WatchResponse) int {
+	if res.Err() != nil && res.CompactRevision == 0 {
+		return 0
+	}
+	return vainly
+}
 
 // known is the state that the watch can go on from: in a large catalog, to read everything anew
 // takes seconds, and then all that work from it begin anew. nil if there is none, or if the watch

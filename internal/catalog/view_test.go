@@ -277,32 +277,6 @@ func TestViewLeavesASilentEtcd(t *testing.T) {
 	}
 }
 
-// An election takes several tries. To read everything after it would keep the voters busy when leases need them most.
-func TestViewGoesOnAfterAPause(t *testing.T) {
-	t.Parallel()
-	etcd, cli := catalogtest.StartEtcd(t)
-	s := create(t, cli)
-	watching, err := catalog.Open(t.Context(), etcd.Client("one"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	v := runView(t, watching)
-	synced(t, v)
-	feed := v.Feed()
-	defer feed.Close()
-	feed.Take()
-	etcd.Freeze("one")
-	m := made(t, s, "meanwhile")
-	for v.Behind() < 5500*time.Millisecond {
-		time.Sleep(50 * time.Millisecond)
-	}
-	etcd.Thaw("one")
-	await(v, func(st *catalog.State) bool { return st.Machines.Has(m.GetMeta().GetId()) })
-	if _, changes := feed.Take(); changes.All {
-		t.Error("everything was read anew")
-	}
-}
-
 // TestChangedMissesNothing: a loop that takes Changed before State always gets
 // to the last change.
 func TestChangedMissesNothing(t *testing.T) {
