@@ -40,14 +40,14 @@ func (l *lag) begin(now time.Duration) {
 }
 
 // clockAnswer notes when a member has done a user's change. A write that comes in time says little, as the page
-// cache has taken it; a flush that does ends the run.
+// cache has taken it; a flush that does ends the run, or a write with FUA.
 func (c *Core) clockAnswer(o *op, p *peer) {
 	if o.req == nil || p.role != member {
 		return
 	}
 	o.first = cmp.Or(o.first, c.now)
 	l, late := &p.lag, c.now-o.first > c.cfg.Late && c.now-o.started > lateBy*(o.first-o.started)
-	if !late && o.verb == wire.Flush || late && 2*l.waited < o.first-l.from {
+	if !late && (o.verb == wire.Flush || o.fua) || late && 2*l.waited < o.first-l.from {
 		l.begin(o.first)
 	}
 	if o.verb == wire.Write {

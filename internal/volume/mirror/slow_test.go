@@ -24,6 +24,7 @@ func TestSlowReplica(t *testing.T) {
 	} {
 		c, now := aCore(t, aVolume(inSyncState, inSyncState)), time.Second
 		for i := 0; now < 25*time.Second && !c.anyLeaving(); i++ {
+			c.flushing.plain++ // there is something to flush
 			e, _ := sent(c.Submit(now, &volume.Request{Op: volume.OpFlush}), wire.Flush)
 			c.Reply(now+tt.quick, 1, 1, e.ID, wire.Info{}, nil)
 			now += tt.slow[i%len(tt.slow)]
