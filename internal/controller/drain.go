@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/hardware"
 	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/workload"
@@ -90,6 +91,8 @@ func (p *Planner) whileItRuns(m *argonv1.Machine) (serverID string, err error) {
 		return "", errors.New("it is a copy of a program")
 	case !record.Running(m):
 		return "", errors.New("it does not run")
+	case !hardware.Moves(m.GetSpec().GetModel()):
+		return "", errors.New("its disks are on NVMe")
 	case failed != nil && placement.Alive(p.st, failed.GetToServerId()):
 		return "", fmt.Errorf("its migration failed: %s", failed.GetFailure())
 	}

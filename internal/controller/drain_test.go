@@ -98,6 +98,12 @@ func TestDrainMovesMachines(t *testing.T) {
 			func(f fixture) { f.machine("m", "a", wantsRun, isPending) },
 			[]string{"m on a, placement 3, leaves 3", "machine-moves"},
 		},
+		"one on NVMe is stopped": {
+			func(f fixture) {
+				f.machine("m", "a", wantsRun, isRunning).Spec.Model = &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME}
+			},
+			[]string{"m on a, placement 3, leaves 3", "machine-moves"},
+		},
 		"one whose migration failed is stopped": {
 			func(f fixture) { failed(f.machine("m", "a", wantsRun, isRunning)) },
 			[]string{"m on a, placement 3, leaves 3", "machine-moves"},

@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/hardware"
 	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/workload/machines"
@@ -117,6 +118,8 @@ func Stays(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 	switch {
 	case m.GetSpec().GetMoves() == argonv1.Moves_MOVES_NEVER:
 		return "it is pinned"
+	case !hardware.Moves(m.GetSpec().GetModel()):
+		return "it can't move while it runs, as its disks are on NVMe"
 	case m.GetSpec().GetMoves() != argonv1.Moves_MOVES_ALWAYS && st.Cluster.GetSettings().GetBalance() != argonv1.Balance_BALANCE_AUTO && st.Cluster.GetBalancing() == nil:
 		return "machines that run are only proposed: see `argon cluster set --balance auto`"
 	case last.GetFailure() == "" && within(settledAfter, last.GetEnded(), now), within(settledAfter, m.GetAssignment().GetLastBalanced(), now):

@@ -78,3 +78,12 @@ func TestHoldTimes(t *testing.T) {
 		}
 	}
 }
+
+func TestNVMeStays(t *testing.T) {
+	w := newWorld()
+	m := w.machine("m", "a", gib)
+	m.Spec.Moves, m.Spec.Model = argonv1.Moves_MOVES_ALWAYS, &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME}
+	if Stays(w.State, m, noon) == "" {
+		t.Error("a migration is planned that must fail")
+	}
+}
