@@ -41,8 +41,8 @@ type confinement struct {
 }
 
 // options are the guards of the catalog's etcd.
-func (c *confinement) options() []grpc.ServerOption {
-	return append(c.membersOnly(), grpc.ChainUnaryInterceptor(c.unary, queueWrites()), grpc.ChainStreamInterceptor(c.stream))
+func (c *confinement) options(self string) []grpc.ServerOption {
+	return append(c.membersOnly(self), grpc.ChainUnaryInterceptor(c.unary, queueWrites()), grpc.ChainStreamInterceptor(c.stream))
 }
 
 func (c *confinement) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {

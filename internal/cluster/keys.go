@@ -174,7 +174,7 @@ func (m *Member) keysConfig(st *catalog.State) etcdConfig {
 	id, keys := m.about(), st.Cluster.GetKeys().GetId()
 	c := m.etcdConfig(&id)
 	c.clusterID, c.data, c.quota = keys, m.dir.keys(keys), keysQuota
-	c.guards, c.started = m.confinement.membersOnly(), nil
+	c.guards, c.started = m.confinement.membersOnly(id.ServerID), nil
 	c.ports.Peer, c.ports.Etcd = KeysPeerPort, KeysPort
 	c.peers = id.ServerID + "=" + urlString(id.Address, KeysPeerPort)
 	return c

@@ -71,7 +71,8 @@ func (m *Member) Lead(ctx context.Context, fn func(context.Context) error) error
 			claimed = max(claimed, term)
 			if err := m.reign(ctx, p, lease, won, fn); err != nil && ctx.Err() == nil {
 				m.opts.Log.Warn("the leader's work ended; another server may take over", "err", err)
-				pause = stepDown
+				term, _ = m.seat.term() // at its election etcd still told the one before
+				claimed, pause = max(claimed, term), stepDown
 			}
 			p.resign(ctx, lease)
 		default:

@@ -556,7 +556,7 @@ func (m *Member) etcdConfig(id *identity) etcdConfig {
 		address: id.Address, ports: id.Ports,
 		peers:     id.ServerID + "=" + urlString(id.Address, id.Ports.Peer),
 		heartbeat: m.opts.Heartbeat, election: m.opts.Election, quota: m.opts.CatalogQuota,
-		guards: m.confinement.options(), started: &m.confinement.etcd,
+		guards: m.confinement.options(id.ServerID), started: &m.confinement.etcd,
 	}
 }
 

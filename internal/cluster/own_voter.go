@@ -39,15 +39,18 @@ func (m *Member) RunVoters(ctx context.Context, view *catalog.View) error {
 	feed, elsewhere := view.Feed(), false // some server may be where it was not
 	defer feed.Close()
 	for ctx.Err() == nil {
-		if isClosed(p.creds.removed.told) {
-			return p.belongs(nil)
-		}
 		changed := view.Changed()
 		wait := time.Duration(-1)
-		if st, changes := feed.Take(); st != nil {
+		if st, changes := feed.Take(); st == nil && isClosed(p.creds.removed.told) {
+			return p.belongs(nil)
+		} else if st != nil {
 			m.servers.Store(int64(st.Servers.Len()))
 			elsewhere = elsewhere || changes.Any(catalog.KindServer)
-			removed := p.belongs(st.Servers.Get(p.id.ServerID))
+			own := st.Servers.Get(p.id.ServerID)
+			if isClosed(p.creds.removed.told) { // its view is told nothing any more
+				own = nil
+			}
+			removed := p.belongs(own)
 			if removed != nil && !m.stillMember(ctx, p) {
 				return removed
 			}

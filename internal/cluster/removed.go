@@ -22,17 +22,22 @@ import (
 // errDismissed is that refusal.
 var errDismissed = status.Error(codes.PermissionDenied, ErrRemoved.Error())
 
-// membersOnly are the guards that keep removed servers out.
-func (c *confinement) membersOnly() []grpc.ServerOption {
+// membersOnly are the guards that keep removed servers out of an etcd of self. That one is let in: it has the
+// files anyway, and to look for newer records it would ask itself again and again.
+func (c *confinement) membersOnly(self string) []grpc.ServerOption {
 	unary := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-		who, _ := caller(ctx)
-		if err := c.belongs(ctx, who); err != nil {
-			return nil, err
+		if who, _ := caller(ctx); who != self {
+			if err := c.belongs(ctx, who); err != nil {
+				return nil, err
+			}
 		}
 		return handler(ctx, req)
 	}
 	stream := func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 		who, _ := caller(ss.Context())
+		if who == self {
+			return handler(srv, ss)
+		}
 		ctx, end := context.WithCancel(ss.Context())
 		defer end()
 		return handler(srv, memberStream{endingStream{ss, ctx}, end, c, who, info.FullMethod == etcdserverpb.Lease_LeaseKeepAlive_FullMethodName})
@@ -111,4 +116,13 @@ func (c *credentials) noteRemoval(ctx context.Context, method string, req, reply
 		c.removed.tell()
 	}
 	return err
+}
+
+// Removed is closed when a voter has refused this server as one that was removed; nil unless the member runs.
+// RunVoters sees to that, but needs a view, which such a server may never get.
+func (m *Member) Removed() <-chan struct{} {
+	if p, err := m.running(); err == nil {
+		return p.creds.removed.told
+	}
+	return nil
 }

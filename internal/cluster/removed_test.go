@@ -49,6 +49,9 @@ func TestRemovedServer(t *testing.T) {
 	if err := b.member.RunVoters(ctx, b.view); !errors.Is(err, ErrRemoved) {
 		t.Errorf("while it runs: %v", err)
 	}
+	if !isClosed(b.member.Removed()) {
+		t.Error("a daemon that still waits for its view would not find out")
+	}
 
 	// Nor does a voter let it in that has just started, and has no view yet.
 	a.down()

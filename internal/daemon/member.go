@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/controller"
 )
 
@@ -87,7 +88,7 @@ func (s *server) limitLease(ctx context.Context, m *memberParts) func(time.Durat
 // runAbove runs what stops first.
 func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 	if err := s.waitForCatalog(ctx, m.view); err != nil {
-		return nil
+		return ignoreCancel(err)
 	}
 	s.mu.Lock()
 	s.parts = s.rpcParts(m)
@@ -157,6 +158,8 @@ func (s *server) waitForCatalog(ctx context.Context, view *catalog.View) error {
 		}
 		select {
 		case <-changed:
+		case <-s.member.Removed():
+			return cluster.ErrRemoved
 		case <-ctx.Done():
 			return ctx.Err()
 		}
