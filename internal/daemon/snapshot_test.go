@@ -62,7 +62,7 @@ func TestSnapshotsAreStreamed(t *testing.T) {
 	must(t, err)
 	u, err := space{&disks{host: disk}, volumes.mirror, dir, nil}.Measure()
 	must(t, err)
-	if len(u.GetReplicas()) != 1 || u.GetReplicas()[0].GetUsedBytes() == 0 || u.GetFreeBytes() == 0 {
+	if len(u.GetReplicas()) != 1 || u.GetReplicas()[0].GetUsedBytes() == 0 || len(u.GetDisks()) != 1 || u.GetDisks()[0].GetFreeBytes() == 0 {
 		t.Errorf("measured %v", u)
 	}
 	if _, err := volumes.OpenSnapshot("V", 1, 9); err == nil {
