@@ -31,8 +31,7 @@ func TestLocalVolume(t *testing.T) {
 	if out := c.ArgonFails(home, "machine", "migrate", machine); !strings.Contains(out, "scratch is local to server "+home.Name) {
 		t.Errorf("it may leave: %s", out)
 	}
-	must(t, home.Reload())
-	c.Eventually("the daemon serves", func() bool { _, err := c.Status(home); return err == nil })
+	replaceDaemon(c, home, (*devcluster.Server).Reload) // the old one answers for a moment
 	con = c.Console(home, machine)
 	con.Say("echo 3 > /proc/sys/vm/drop_caches; head -n 1 /dev/vdb\n")
 	con.Hear("stays here\r\n")
