@@ -265,13 +265,11 @@ func newEtcdClient(creds *credentials, endpoints []string, servers *atomic.Int64
 				MinConnectTimeout: pingTimeout,
 			}),
 			grpc.WithChainUnaryInterceptor(creds.noteRemoval, withLeader), grpc.WithContextDialer(silence.dial),
-			grpc.WithStaticStreamWindowSize(etcdWindow), grpc.WithStaticConnWindowSize(etcdWindow), grpc.WithIdleTimeout(0),
+			grpc.WithStaticStreamWindowSize(etcdWindow), grpc.WithStaticConnWindowSize(etcdWindow),
 		},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("make a client of etcd: %w", err)
 	}
-	// An idle client builds its resolver with the next request, and SetEndpoints races with that. So it never is idle.
-	cli.ActiveConnection().Connect()
 	return cli, nil
 }
