@@ -3,8 +3,10 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -229,11 +231,11 @@ func (m *Member) followKeys(ctx context.Context, p *parts, st *catalog.State) er
 	endpoints := keysEndpoints(st)
 	p.keys.follow(endpoints)
 	config, own := m.keysConfig(st), keysMember(st.Cluster, p.id.ServerID)
-	if err := m.startKnownKeys(ctx, st, config); err != nil {
-		return err
-	}
 	if own != nil && own.GetMemberId() == 0 {
 		return m.beginKeys(ctx, p, config)
+	}
+	if err := m.startKnownKeys(ctx, st, config); err != nil {
+		return err
 	}
 	if running, _ := m.keys.member(); running == 0 && own == nil || len(endpoints) == 0 {
 		return nil
@@ -271,13 +273,26 @@ func (m *Member) startKnownKeys(ctx context.Context, st *catalog.State, config e
 }
 
 // beginKeys starts the programs' etcd alone, and says so. Until then nobody has used it.
+//
+// An etcd that is stopped before it has written down its first member never elects a leader. So it
+// is recorded only once it is ready, and what an earlier try has left is not used.
 func (m *Member) beginKeys(ctx context.Context, p *parts, config etcdConfig) error {
 	running, _ := m.keys.member()
 	if running == 0 {
+		if err := os.RemoveAll(config.data); err != nil {
+			return fmt.Errorf("remove what was left of an etcd for the programs' keys: %w", err)
+		}
 		if err := m.keys.start(context.WithoutCancel(ctx), config); err != nil {
 			return err
 		}
 		running, _ = m.keys.member()
+	}
+	select {
+	case <-m.keys.ready():
+	case <-time.After(memberTimeout):
+		return errors.New("the etcd for the programs' keys is not ready yet")
+	case <-ctx.Done():
+		return ctx.Err()
 	}
 	mine := false
 	_, err := p.store.ChangeCluster(ctx, func(c *argonv1.Cluster) {

@@ -50,7 +50,12 @@ func TestKeysFollowVoters(t *testing.T) {
 	if a.member.keys.runs() {
 		t.Error("it runs before anybody wants it")
 	}
-	if _, err := a.keys().Put(t.Context(), "a", "1"); err != nil {
+	if a.keys(); !isClosed(a.member.keys.ready()) {
+		t.Error("it is recorded before it is ready: if it were stopped now, it might never be")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	if _, err := a.keys().Put(ctx, "a", "1"); err != nil {
 		t.Fatal(err)
 	}
 	b, c, d := w.join(), w.join(), w.join()

@@ -112,6 +112,16 @@ func (s *seat) runs() bool {
 	return s.etcd != nil
 }
 
+// ready is closed when etcd serves clients; nil while there is none.
+func (s *seat) ready() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.etcd == nil {
+		return nil
+	}
+	return s.etcd.etcd.Server.ReadyNotify()
+}
+
 // failed is closed when etcd has ended by itself; nil, which blocks for ever, while there
 // is none.
 func (s *seat) failed() <-chan struct{} {
