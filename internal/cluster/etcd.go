@@ -80,7 +80,12 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 	}
 	streams, stopping := context.WithCancel(context.WithoutCancel(ctx))
 	var started atomic.Pointer[etcdServer]
-	steering := newSteering(func() bool { s := started.Load(); return s != nil && s.leads() })
+	steering := newSteering(func() bool { s := started.Load(); return s != nil && s.leads() }, func(ctx context.Context) error {
+		if s := started.Load(); s != nil {
+			return s.etcd.Server.LinearizableReadNotify(ctx) // all who wait share one question
+		}
+		return errJustStarted
+	})
 	cfg.GRPCAdditionalServerOptions = []grpc.ServerOption{
 		grpc.ChainStreamInterceptor(endStreams(streams), steering.stream),
 		grpc.StaticStreamWindowSize(etcdWindow), grpc.StaticConnWindowSize(etcdWindow),
@@ -266,10 +271,14 @@ func newEtcdClient(creds *credentials, endpoints []string, servers *atomic.Int64
 			}),
 			grpc.WithChainUnaryInterceptor(creds.noteRemoval, withLeader), grpc.WithContextDialer(silence.dial),
 			grpc.WithStaticStreamWindowSize(etcdWindow), grpc.WithStaticConnWindowSize(etcdWindow),
+			grpc.WithIdleTimeout(0),
 		},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("make a client of etcd: %w", err)
 	}
+	// The request that ends a client's idleness reads its endpoints without a lock, and may undo a
+	// SetEndpoints (etcd 3.7). So it is never idle.
+	cli.ActiveConnection().Connect()
 	return cli, nil
 }

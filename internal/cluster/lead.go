@@ -237,9 +237,6 @@ func (m *Member) LeaderID(ctx context.Context) string {
 	if err != nil {
 		return ""
 	}
-	res, err := p.client.Get(ctx, leaderKey)
-	if err != nil || len(res.Kvs) == 0 {
-		return ""
-	}
-	return string(res.Kvs[0].Value)
+	l, _ := p.readLead(ctx) // then it is not known
+	return l.serverID
 }

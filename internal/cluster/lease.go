@@ -103,6 +103,12 @@ func (t leaseTimes) retry(servers int) time.Duration {
 	return max(leaseRetry, t.interval/10) + rand.N(1+min(t.interval, time.Duration(servers)*retrySpread))
 }
 
+// spread is what a server of so many adds to a pause after so many tries in vain. A new try costs the voters ten
+// times what a renewal does: thousands that ask again and again would keep each other from getting an answer.
+func spread(servers, tries int) time.Duration {
+	return rand.N(1 + time.Duration(servers)*retrySpread*(1<<min(tries, 5)-1))
+}
+
 // KeepLease holds this server's lease until ctx ends. After each renewal it
 // calls onRenewed with the instant, on CLOCK_BOOTTIME, until which this server
 // may run workloads: when the renewal was sent, plus the lease's time, less a
@@ -197,6 +203,7 @@ type leaseKeeper struct {
 	onRenewed func(until time.Duration)
 	renewals  *renewals     // nil: there are none now
 	sent      time.Duration // the last renewal that succeeded
+	granted   bool          // that was the grant
 	trouble   logLimiter
 }
 
@@ -220,8 +227,7 @@ func (k *leaseKeeper) keep(ctx context.Context) {
 		if failures++; k.sent != before {
 			failures = 1
 		}
-		// A new lease is two writes. Thousands that ask again and again would keep each other from getting one.
-		_ = backoff.Sleep(ctx, leaseRetry+rand.N(1+time.Duration(k.servers())*retrySpread<<min(failures, 5)))
+		_ = backoff.Sleep(ctx, leaseRetry+spread(k.servers(), failures+1))
 	}
 }
 
@@ -267,7 +273,7 @@ func (k *leaseKeeper) grant(ctx context.Context) (clientv3.LeaseID, error) {
 		return clientv3.NoLease, err
 	}
 	k.held(res.ID, sent)
-	k.trouble.last = ""
+	k.trouble.last, k.granted = "", true
 	return res.ID, nil
 }
 

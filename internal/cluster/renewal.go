@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"io"
 	"sync"
 	"time"
 
@@ -46,8 +47,9 @@ func (k *leaseKeeper) renew(ctx context.Context, id clientv3.LeaseID) error {
 			r.close()
 		}
 	}()
+	sentAway := 0
 	try := func() {
-		r, sent := k.takeRenewals(ctx), k.boottime()
+		r, sent := k.takeRenewals(ctx, sentAway), k.boottime()
 		open[r] = true
 		r.tries <- func() {
 			select {
@@ -59,36 +61,53 @@ func (k *leaseKeeper) renew(ctx context.Context, id clientv3.LeaseID) error {
 	try()
 	next := time.NewTimer(k.times.attempt)
 	defer next.Stop()
-	for {
+	for failures := 0; ; {
 		select {
 		case <-next.C:
 			try()
-			next.Reset(k.times.attempt)
+			next.Reset(k.times.attempt + spread(k.servers(), len(open)-1))
 		case a := <-answers:
 			if delete(open, a.on); a.err == nil {
-				k.renewals = a.on
+				k.renewals, k.granted = a.on, false
 				k.held(id, a.sent)
 				return nil
 			}
 			if a.on.close(); errors.Is(a.err, errLeaseLost) {
 				return a.err
 			}
+			if errors.Is(a.err, io.EOF) && sentAway < looksAround {
+				sentAway++
+				next.Reset(0) // a leader is there
+				continue
+			}
 			k.log.Debug("the server's lease was not renewed", "err", a.err)
-			next.Reset(k.times.retry(k.servers()))
+			pause := k.times.retry(k.servers())
+			if k.boottime() > k.until(k.sent) { // no guest is left to be saved
+				failures++
+				pause += spread(k.servers(), failures)
+			}
+			next.Reset(pause)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
+// A server lets voters send it away (steer.go) looksAround times for one renewal, and looksAroundLate times once
+// half its lease is over. Then its link to the leader is most likely cut.
+const looksAround, looksAroundLate = 8, 3
+
 // takeRenewals is the stream that went well last, once; else a new one, which goes to the next voter.
-func (k *leaseKeeper) takeRenewals(ctx context.Context) *renewals {
+func (k *leaseKeeper) takeRenewals(ctx context.Context, sentAway int) *renewals {
 	if r := k.renewals; r != nil {
 		k.renewals = nil
 		return r
 	}
 	mark := unhurried
-	if k.boottime()-k.sent > k.times.ttl/2 {
+	if k.granted {
+		mark = granted
+	}
+	if late := k.boottime()-k.sent >= k.times.ttl/2; sentAway >= looksAround || late && sentAway >= looksAroundLate {
 		mark = inAHurry
 	}
 	ctx, end := context.WithCancel(metadata.AppendToOutgoingContext(clientv3.WithRequireLeader(ctx), renewalKey, mark))
@@ -114,7 +133,7 @@ func (k *leaseKeeper) endRenewals() {
 	}
 }
 
-// renew is one try. After an error the stream is of no use.
+// renew is one try. After an error the stream is of no use. io.EOF: the voter has sent the server away.
 func (r *renewals) renew(leases etcdserverpb.LeaseClient, id clientv3.LeaseID, timeout time.Duration) (err error) {
 	defer time.AfterFunc(timeout, r.end).Stop()
 	if r.stream == nil {
@@ -122,8 +141,8 @@ func (r *renewals) renew(leases etcdserverpb.LeaseClient, id clientv3.LeaseID, t
 			return err
 		}
 	}
-	if err := r.stream.Send(&etcdserverpb.LeaseKeepAliveRequest{ID: int64(id)}); err != nil {
-		return err
+	if err := r.stream.Send(&etcdserverpb.LeaseKeepAliveRequest{ID: int64(id)}); err != nil && !errors.Is(err, io.EOF) {
+		return err // after io.EOF, Recv says why
 	}
 	res, err := r.stream.Recv()
 	if errors.Is(rpctypes.Error(err), rpctypes.ErrLeaseNotFound) || err == nil && res.GetTTL() <= 0 {

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"io"
 	"log/slog"
 	"sync/atomic"
 	"testing"
@@ -10,9 +11,13 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/argon-cluster/argon/internal/backoff"
 )
+
+// sendsAway stands for a voter that answers at once, and only a server in a hurry.
+const sendsAway = -1
 
 // slowVoters answer a renewal after so long, each in its turn.
 type slowVoters struct {
@@ -34,6 +39,9 @@ type slowVoter struct {
 func (slowVoter) Send(*etcdserverpb.LeaseKeepAliveRequest) error { return nil }
 
 func (v slowVoter) Recv() (*etcdserverpb.LeaseKeepAliveResponse, error) {
+	if sent, _ := metadata.FromOutgoingContext(v.ctx); v.after == sendsAway && sent.Get(renewalKey)[0] != inAHurry {
+		return nil, io.EOF
+	}
 	return &etcdserverpb.LeaseKeepAliveResponse{TTL: 3}, backoff.Sleep(v.ctx, v.after)
 }
 
@@ -47,12 +55,15 @@ func TestLateRenewal(t *testing.T) {
 		"all is well":     {[]time.Duration{ms}, ms, 0},
 		"a voter is lost": {[]time.Duration{time.Hour, ms}, 751 * ms, 750 * ms},
 		"all are slow":    {[]time.Duration{1000 * ms}, 1000 * ms, 0},
+		"the third leads": {[]time.Duration{sendsAway, sendsAway, ms}, ms, 0},
+		"the leader refuses it": {[]time.Duration{sendsAway}, 0, 0},
+		"the leader is silent":  {[]time.Duration{time.Hour, sendsAway, sendsAway}, 1500 * ms, 1500 * ms},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began, until := time.Now(), time.Duration(0)
 			k := &leaseKeeper{
 				leases: &slowVoters{after: c.after}, lease: &leaseState{}, times: timesOf(nil), log: slog.New(slog.DiscardHandler),
-				boottime: func() time.Duration { return time.Since(began) }, servers: func() int { return 3 },
+				boottime: func() time.Duration { return time.Since(began) }, servers: func() int { return 0 },
 				onRenewed: func(u time.Duration) { until = u },
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

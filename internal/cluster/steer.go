@@ -2,11 +2,15 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"io"
 	"sync/atomic"
 
+	etcderrors "go.etcd.io/etcd/server/v3/etcdserver/errors"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 )
 
 // This file steers the renewals of a large cluster to the voter whose etcd leads. Any other one hands
@@ -14,10 +18,10 @@ import (
 // at the same time: after an election, thousands.
 
 const (
-	// renewalKey marks the stream on which a server renews its lease, with whether it has time to look
-	// for the leader.
-	renewalKey          = "argon-renewal"
-	unhurried, inAHurry = "unhurried", "in-a-hurry"
+	// renewalKey marks the stream on which a server renews its lease. It looks for the leader unless it is in a
+	// hurry; one that was just granted its lease knows that there is one.
+	renewalKey                   = "argon-renewal"
+	unhurried, granted, inAHurry = "unhurried", "granted", "in-a-hurry"
 	// handedOn is for how many servers a voter hands renewals on without sending any away, and how many
 	// renewals it has under way at once.
 	handedOn = 32
@@ -27,13 +31,15 @@ const (
 
 // steering is one voter's. Safe for concurrent use.
 type steering struct {
-	leads   func() bool
+	leads func() bool
+	// led returns when a leader has answered, or with why none did.
+	led     func(context.Context) error
 	streams atomic.Int64
 	turns   chan struct{}
 }
 
-func newSteering(leads func() bool) *steering {
-	return &steering{leads: leads, turns: make(chan struct{}, handedOn)}
+func newSteering(leads func() bool, led func(context.Context) error) *steering {
+	return &steering{leads: leads, led: led, turns: make(chan struct{}, handedOn)}
 }
 
 // stream is a grpc.StreamServerInterceptor.
@@ -42,7 +48,7 @@ func (s *steering) stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInf
 	if len(mark) == 0 {
 		return handler(srv, ss)
 	}
-	r := &steered{ServerStream: ss, steering: s}
+	r := &steered{ServerStream: ss, steering: s, granted: mark[0] == granted}
 	if mark[0] == inAHurry {
 		r.owed = hurriedRenewals
 	}
@@ -55,6 +61,7 @@ func (s *steering) stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInf
 type steered struct {
 	grpc.ServerStream
 	*steering
+	granted bool
 	// owed is how many more are handed on in any case.
 	owed int
 	// keepsTurn undoes that the turn ends with the stream; nil: it has none.
@@ -67,11 +74,12 @@ func (r *steered) RecvMsg(m any) error {
 		<-r.turns
 	}
 	r.keepsTurn = nil
+	defer func() { r.granted = false }()
 	if err := r.ServerStream.RecvMsg(m); err != nil || r.leads() {
 		return err
 	}
 	if r.owed--; r.owed < 0 && r.streams.Load() > handedOn {
-		return io.EOF
+		return r.sendAway()
 	}
 	select {
 	case r.turns <- struct{}{}:
@@ -79,5 +87,23 @@ func (r *steered) RecvMsg(m any) error {
 		return nil
 	case <-r.Context().Done():
 		return io.EOF
+	}
+}
+
+// sendAway ends the stream once there is a leader to be found, unless that has come to be this voter. During
+// an election servers wait here, which costs nothing. To ask around would take the processors from it.
+func (r *steered) sendAway() error {
+	if r.granted { // and much of its lease may have gone into that
+		return io.EOF
+	}
+	for {
+		switch err := r.led(r.Context()); {
+		case r.leads():
+			return nil
+		case err == nil:
+			return io.EOF
+		case !errors.Is(err, etcderrors.ErrLeaderChanged):
+			return status.Error(codes.Unavailable, "this voter hears of no leader")
+		}
 	}
 }

@@ -2,10 +2,15 @@ package cluster
 
 import (
 	"context"
+	"errors"
+	"io"
 	"testing"
 
+	etcderrors "go.etcd.io/etcd/server/v3/etcdserver/errors"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 )
 
 // endlessRenewals is a server that always has another renewal.
@@ -28,10 +33,11 @@ func TestSteering(t *testing.T) {
 		"the leader":            {true, 5000, []string{renewalKey, unhurried}, all},
 		"a small cluster":       {false, 5, []string{renewalKey, unhurried}, all},
 		"a large one":           {false, 5000, []string{renewalKey, unhurried}, 0},
+		"a new lease": {false, 5000, []string{renewalKey, granted}, 0},
 		"a lease about to end":  {false, 5000, []string{renewalKey, inAHurry}, hurriedRenewals},
 		"an older argon's call": {false, 5000, nil, all},
 	} {
-		s, got := newSteering(func() bool { return c.leads }), 0
+		s, got := newSteering(func() bool { return c.leads }, func(context.Context) error { return nil }), 0
 		s.streams.Store(c.others)
 		ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs(c.mark...))
 		_ = s.stream(nil, endlessRenewals{ctx: ctx}, nil, func(_ any, ss grpc.ServerStream) error {
@@ -42,6 +48,29 @@ func TestSteering(t *testing.T) {
 		})
 		if got != c.want {
 			t.Errorf("%s: %d renewals are taken, want %d", name, got, c.want)
+		}
+	}
+}
+
+// During an election nobody is sent away, and whom a voter has kept waiting it serves if it has won.
+func TestSteeringInAnElection(t *testing.T) {
+	for name, c := range map[string]struct {
+		answers []error
+		wins    bool
+		want    codes.Code
+		away    bool
+	}{
+		"it wins":      {answers: []error{etcderrors.ErrLeaderChanged}, wins: true},
+		"another wins": {answers: []error{etcderrors.ErrLeaderChanged, nil}, want: codes.Unknown, away: true},
+		"nobody wins":  {answers: []error{etcderrors.ErrTimeout}, want: codes.Unavailable},
+	} {
+		asked := 0
+		s := newSteering(func() bool { return c.wins && asked > 0 }, func(context.Context) error { asked++; return c.answers[asked-1] })
+		s.streams.Store(5000)
+		ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs(renewalKey, unhurried))
+		err := s.stream(nil, endlessRenewals{ctx: ctx}, nil, func(_ any, ss grpc.ServerStream) error { return ss.RecvMsg(nil) })
+		if status.Code(err) != c.want || errors.Is(err, io.EOF) != c.away || asked != len(c.answers) {
+			t.Errorf("%s: %v after %d questions", name, err, asked)
 		}
 	}
 }
