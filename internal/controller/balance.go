@@ -48,7 +48,7 @@ func (p *Planner) Balance() []Action {
 		return nil
 	}
 	p.balancer.looked, p.actions, p.subject = p.now, nil, catalog.Ref{Kind: catalog.KindCluster}
-	most := max(2, p.st.Leases.Len()/movesOfCluster) - len(balance.UnderWay(p.st))
+	most := max(2, p.st.Leases.Len()/movesOfCluster) - balance.Advancing(p.st, p.now)
 	if asked := p.st.Cluster.GetBalancing().AsTime(); !asked.Equal(p.balancer.asked) {
 		p.balancer.asked, p.balancer.search = asked, balance.Search{} // what it passed over may move now
 	}

@@ -328,6 +328,12 @@ func TestBalanceWaitsAWhile(t *testing.T) {
 		"a replica that stays out of sync": func(b *balanced) {
 			b.volume("bad", 2, "a:in", "b:out").Replicas[1].Since = timestamppb.New(noon.Add(-50 * time.Minute))
 		},
+		"moves that get no further": func(b *balanced) {
+			for _, name := range []string{"stuck", "stuck too"} {
+				v := b.volume(name, 2, "a:in", "b:in", "e:out")
+				v.Replicas[0].Moving, v.Replicas[2].Since = true, timestamppb.New(noon.Add(-50*time.Minute))
+			}
+		},
 	} {
 		b := newBalanced(t, argonv1.Balance_BALANCE_AUTO)
 		b.grow("d", "e")

@@ -70,6 +70,7 @@ func (p *Play) Outcome() Outcome {
 	}
 	o.Memory, o.Disk = memory/math.Max(1, ofMemory), disk/math.Max(1, ofDisk)
 	o.Score = balance.Score(l.Loads())
-	o.Moves, o.Even = balance.Preview(l, balance.Options{Most: mostMoves, Replicas: true})
+	moves, scores := balance.Forecast(l, mostMoves, balance.Options{Replicas: true})
+	o.Moves, o.Even = moves[0], scores[0]
 	return o
 }

@@ -59,18 +59,11 @@ type Options struct {
 // those before it. The ledger is as if they had been, then. None is found if there is
 // nothing to be gained.
 func Find(l *placement.Ledger, o Options) []Move {
-	moves, _ := Preview(l, o)
-	return moves
+	moves, _ := Forecast(l, o.Most, o)
+	return moves[0]
 }
 
-// Preview is Find, and says what the Score is after the moves.
-func Preview(l *placement.Ledger, o Options) (found []Move, score float64) {
-	b := newBalance(l, o)
-	found, _ = b.search(&Search{}, previewEffort)
-	return found, Score(b.loads)
-}
-
-// Forecast is Preview in rounds, each with less that stays: what a round finds is meant to be made after
+// Forecast is Find in rounds, each with less that stays: what a round finds is meant to be made after
 // those before it. So a move that won't be made takes no other one's place. scores are those after each.
 func Forecast(l *placement.Ledger, most int, rounds ...Options) (found [][]Move, scores []float64) {
 	b := newBalance(l, Options{})

@@ -112,6 +112,16 @@ func UnderWay(st *catalog.State) (list []Move) {
 	return list
 }
 
+// Advancing counts those of UnderWay that are still waited for. A replica that never gets in sync keeps a place
+// at its two servers, and none of the cluster's.
+func Advancing(st *catalog.State, now time.Time) int {
+	return len(slices.DeleteFunc(UnderWay(st), func(m Move) bool {
+		return slices.ContainsFunc(m.Volume.GetReplicas(), func(r *argonv1.Replica) bool {
+			return !record.InSync(r) && !heals(st, m.Volume, r, now)
+		})
+	}))
+}
+
 // Stays says in one line why a machine does not move by itself now; empty: it may.
 func Stays(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 	last := m.GetAssignment().GetLastMigration()
