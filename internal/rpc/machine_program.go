@@ -15,9 +15,6 @@ import (
 // This file: machines that run the program of an image. What is told to it is as for a copy of a
 // program (program_plan.go).
 
-// newVolumeBytes is how large a volume is made that nobody gave a size.
-const newVolumeBytes = 10 << 30
-
 // planOwnProgram completes what a new machine's program is told, and gives it its volumes.
 func (p *Parts) planOwnProgram(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.CreateMachineRequest) error {
 	c, is := m.GetSpec().GetContainer(), resource{"machine", m.GetMeta().GetName()}
@@ -57,7 +54,7 @@ func (p *Parts) volumeAt(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine
 	if err := checkName("volume", v.GetName()); err != nil {
 		return "", err
 	}
-	want := newVolume{name: v.GetName(), size: cmp.Or(v.GetSizeBytes(), newVolumeBytes), replicas: v.GetReplicas(), storage: cmp.Or(v.GetStorage(), storage)}
+	want := newVolume{name: v.GetName(), size: cmp.Or(v.GetSizeBytes(), programs.NewVolumeBytes), replicas: v.GetReplicas(), storage: cmp.Or(v.GetStorage(), storage)}
 	if v.GetLocal() {
 		want.store = argonv1.VolumeStore_VOLUME_STORE_LOCAL
 	}

@@ -104,14 +104,14 @@ func VolumeName(v *argonv1.ProgramVolume, number uint32) string {
 	return own(v.GetName(), number)
 }
 
-// newVolumeBytes is how large a volume is made that nobody gave a size.
-const newVolumeBytes = 10 << 30
+// NewVolumeBytes is how large a volume is made that nobody gave a size.
+const NewVolumeBytes = 10 << 30
 
 // NewVolume is the volume that is made for a copy, without an id and replicas.
 func NewVolume(want *argonv1.ProgramVolume, number uint32) *argonv1.Volume {
 	v := &argonv1.Volume{
 		Meta:      &argonv1.Meta{Name: VolumeName(want, number)},
-		SizeBytes: cmp.Or(want.GetSizeBytes(), newVolumeBytes), ReplicasWanted: cmp.Or(want.GetReplicas(), 2), NextReplicaId: 1,
+		SizeBytes: cmp.Or(want.GetSizeBytes(), NewVolumeBytes), ReplicasWanted: cmp.Or(want.GetReplicas(), 2), NextReplicaId: 1,
 		Storage: proto.CloneOf(want.GetStorage()),
 	}
 	if want.GetLocal() {
