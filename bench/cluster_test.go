@@ -8,13 +8,16 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"runtime/debug"
 	"runtime/pprof"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -55,6 +58,7 @@ func runCluster(b *testing.B, n int) {
 	if n > 1000 { // as docs/operations.md advises
 		settings.Lease = durationpb.New(*lease)
 	}
+	collectSeldom(b)
 	harness.Binary(b) // not while leases need the processors
 	began := time.Now()
 	w, err := sim.Start(ctx, sim.Options{
@@ -64,7 +68,7 @@ func runCluster(b *testing.B, n int) {
 	must(b, err)
 	defer w.Close()
 	r := scaleRun{w, b, ctx, n}
-	r.row("made up", "%.0f s", time.Since(began).Seconds())
+	r.row("made up; leases lost by that", "%.0f s; %d", time.Since(began).Seconds(), w.Lapses())
 	if wanted("rest") {
 		r.atRest()
 	}
@@ -77,9 +81,21 @@ func runCluster(b *testing.B, n int) {
 		r.step("restart", r.restart)
 		r.step("join", r.join)
 		r.step("real", r.realServer)
+		r.step("stall", r.stall)
 	}
 	must(b, w.Check())
-	r.row("memory that a voter has in use", "%d MiB", w.VoterHeap()>>20)
+	heap, collection := w.VoterHeap()
+	r.row("memory that a voter has in use; a collection of it", "%d MiB; %.1f s", heap>>20, collection.Seconds())
+}
+
+// collectSeldom has Go's collector wait until two thirds of the host's memory are used. Here it goes through what
+// would be the memory of thousands of hosts, and all of them stand still for it at once: on a busy host for longer
+// than a lease allows.
+func collectSeldom(b *testing.B) {
+	var host unix.Sysinfo_t
+	must(b, unix.Sysinfo(&host))
+	percent, limit := debug.SetGCPercent(-1), debug.SetMemoryLimit(int64(host.Totalram)*int64(host.Unit)*2/3)
+	b.Cleanup(func() { debug.SetGCPercent(percent); debug.SetMemoryLimit(limit) })
 }
 
 // row prints at once: the largest cluster takes minutes.
@@ -98,8 +114,9 @@ func (r scaleRun) step(name string, do func()) {
 		must(r.b, pprof.StartCPUProfile(&profile))
 		defer func() { pprof.StopCPUProfile(); r.keep(name, profile.Bytes()) }()
 	}
+	before, _ := r.Lapses(), r.Margin()
 	do()
-	r.row("… leases that servers have lost by now, though they lived", "%d", r.Lapses())
+	r.row("… leases that living servers lost by that; the least that was left of one", "%d; %.1f s", r.Lapses()-before, r.Margin().Seconds())
 }
 
 func (r scaleRun) keep(name string, profile []byte) {
@@ -135,7 +152,9 @@ func (r scaleRun) since(began time.Time, what string, good func(sim.Tally) bool)
 	ctx, cancel := context.WithTimeout(r.ctx, 2*time.Minute)
 	defer cancel()
 	at, err := r.Until(ctx, what, good)
-	must(r.b, err)
+	if err != nil {
+		r.b.Fatalf("%v; living servers have lost %d leases", err, r.Lapses())
+	}
 	r.row(what, "%.1f s, at most %d writes/s", at.Sub(began).Seconds(), r.Peak())
 }
 
@@ -189,6 +208,19 @@ func (r scaleRun) faults() {
 	r.Restore(lost...)
 	must(r.b, r.AtRest(r.ctx))
 	r.row("a tenth has flapped, half were cut off: all is at rest", "%.1f s", time.Since(began).Seconds())
+}
+
+// stall has everything stand still for longer than a lease, so that all servers begin anew at the same moment.
+func (r scaleRun) stall() {
+	must(r.b, exec.Command("sh", "-c", fmt.Sprintf("kill -STOP $PPID; sleep %.0f; kill -CONT $PPID", r.Lease().Seconds()+1)).Run())
+	began, before := time.Now(), r.Begun()
+	for started := 0; started < r.servers*sim.MachinesEach && r.ctx.Err() == nil; {
+		time.Sleep(20 * time.Second)
+		started = r.Begun() - before
+		r.row("… after a stall: machines started; leases lost", "%.0f s: %d; %d", time.Since(began).Seconds(), started, r.Lapses())
+	}
+	must(r.b, r.AtRest(r.ctx))
+	r.row("all have lost their leases at once: all is at rest", "%.0f s", time.Since(began).Seconds())
 }
 
 func (r scaleRun) restart() {

@@ -169,13 +169,16 @@ func cpuTime() time.Duration {
 }
 
 // VoterHeap ends all that is made up, and says how much memory is still in use for each voter, in
-// bytes. Only Close may follow.
-func (w *World) VoterHeap() int64 {
+// bytes, and how long Go's collector takes to go through that. Only Close may follow.
+func (w *World) VoterHeap() (heap int64, collection time.Duration) {
 	w.endServers()
 	runtime.GC()
+	began := time.Now()
+	runtime.GC()
+	took := time.Since(began)
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	return int64(m.HeapAlloc+m.StackInuse) / int64(len(w.voters))
+	return int64(m.HeapAlloc+m.StackInuse) / int64(len(w.voters)), took / time.Duration(len(w.voters))
 }
 
 // The fields that matter of a profile (profile.proto of github.com/google/pprof).

@@ -64,10 +64,10 @@ func (s *server) start() {
 		cluster.KeepLeaseOf(ctx, cluster.Tenant{
 			ServerID: s.id, Client: s.cli, Store: s.store, Settings: s.w.opts.Settings, Servers: s.w.opts.Servers, Log: s.w.opts.Log,
 		}, func(until time.Duration) {
+			if was := time.Duration(s.until.Load()); was != 0 {
+				s.w.renewals.note(was - boottime.Now())
+			}
 			if !s.mayRun() { // the guard has ended them
-				if s.until.Load() != 0 {
-					s.w.lapses.Add(1)
-				}
 				s.actor.endGuests()
 				defer s.wake()
 			}

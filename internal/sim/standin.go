@@ -2,9 +2,9 @@ package sim
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -20,6 +20,7 @@ import (
 // agents that each know all servers. It writes about its workloads what an agent writes.
 type standIn struct {
 	*server
+	unanswered atomic.Int32 // jobs in a row
 
 	mu       sync.Mutex
 	machines map[string]*argonv1.Machine
@@ -90,21 +91,32 @@ func (s *standIn) work(ctx context.Context) {
 			jobs.Go(func() {
 				turns <- struct{}{}
 				err := j.run(ctx)
+				s.pause(ctx, j, err)
 				<-turns
 				s.mu.Lock()
 				missed := s.busy[j.id]
 				delete(s.busy, j.id)
 				s.mu.Unlock()
-				if err != nil && ctx.Err() == nil {
-					s.w.opts.Log.Debug("a server's job is tried again", "server", s.id, "job", j.id, "err", err)
-					_ = backoff.Sleep(ctx, retryAfter)
-				}
 				if err != nil || missed {
 					s.wake()
 				}
 			})
 		}
 	}
+}
+
+// pause waits after a job that has failed, as the agent does: longer each time that the catalog did not answer.
+func (s *standIn) pause(ctx context.Context, j job, err error) {
+	if err == nil || ctx.Err() != nil {
+		s.unanswered.Store(0)
+		return
+	}
+	s.w.opts.Log.Debug("a server's job is tried again", "server", s.id, "job", j.id, "err", err)
+	pause := retryAfter
+	if catalog.Unavailable(err) {
+		pause = backoff.Pauses{First: time.Second, Longest: time.Minute}.After(int(s.unanswered.Add(1)))
+	}
+	_ = backoff.Sleep(ctx, pause)
 }
 
 // jobsAtOnce is how many machines are started, or volumes healed, at once: a real server starts few
@@ -156,11 +168,11 @@ func (s *standIn) due() (jobs []job) {
 }
 
 // run starts a machine's guest: its volumes are attached first.
-func (s *standIn) run(ctx context.Context, m *argonv1.Machine) error {
+func (s *standIn) run(ctx context.Context, m *argonv1.Machine) (err error) {
 	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
 	if _, adopted := s.epochOf(id); !adopted || m.GetStatus().GetEpoch() != epoch {
-		if m = s.report(ctx, m, argonv1.MachineState_MACHINE_STATE_STARTING); m == nil {
-			return errOvertaken
+		if m, err = s.report(ctx, m, argonv1.MachineState_MACHINE_STATE_STARTING); err != nil {
+			return err
 		}
 		for _, v := range m.GetSpec().GetVolumeIds() {
 			if err := s.attach(ctx, v, id); err != nil {
@@ -174,13 +186,9 @@ func (s *standIn) run(ctx context.Context, m *argonv1.Machine) error {
 	s.mu.Lock()
 	s.guests[id] = epoch
 	s.mu.Unlock()
-	if m = s.report(ctx, m, argonv1.MachineState_MACHINE_STATE_RUNNING); m == nil {
-		return errOvertaken
-	}
-	return nil
+	_, err = s.report(ctx, m, argonv1.MachineState_MACHINE_STATE_RUNNING)
+	return err
 }
-
-var errOvertaken = errors.New("the record has changed since")
 
 func (s *standIn) epochOf(machineID string) (epoch uint64, here bool) {
 	s.mu.Lock()
@@ -189,8 +197,8 @@ func (s *standIn) epochOf(machineID string) (epoch uint64, here bool) {
 	return epoch, here
 }
 
-// report writes how a machine does, and returns the record as it is then; nil if it was refused.
-func (s *standIn) report(ctx context.Context, m *argonv1.Machine, state argonv1.MachineState) *argonv1.Machine {
+// report writes how a machine does, and returns the record as it is then.
+func (s *standIn) report(ctx context.Context, m *argonv1.Machine, state argonv1.MachineState) (*argonv1.Machine, error) {
 	next := proto.CloneOf(m)
 	next.Status = &argonv1.MachineStatus{
 		State: state, ServerId: s.id, Epoch: m.GetAssignment().GetEpoch(), Starts: m.GetStatus().GetStarts(), Since: timestamppb.New(s.w.Now()),
@@ -198,8 +206,5 @@ func (s *standIn) report(ctx context.Context, m *argonv1.Machine, state argonv1.
 	if state == argonv1.MachineState_MACHINE_STATE_RUNNING {
 		next.Status.Starts++
 	}
-	if s.store.Machines.Put(ctx, next) != nil {
-		return nil
-	}
-	return next
+	return next, s.store.Machines.Put(ctx, next)
 }

@@ -66,7 +66,7 @@ type World struct {
 	clients []*clientv3.Client
 	// quiet: servers write nothing by themselves.
 	quiet  atomic.Bool
-	lapses atomic.Int64
+	renewals renewals
 	guests guests
 	watch  *watch
 	reign  reign
@@ -340,17 +340,6 @@ func (w *World) Begun() int {
 	w.guests.mu.Lock()
 	defer w.guests.mu.Unlock()
 	return w.guests.begun
-}
-
-// Lapses counts how often a server that was not killed has lost its right to run guests.
-func (w *World) Lapses() int {
-	n := int(w.lapses.Load())
-	for _, s := range w.servers {
-		if s.until.Load() != 0 && !s.mayRun() {
-			n++
-		}
-	}
-	return n
 }
 
 // Check is what must hold all the while: no machine ran on two servers at once.
