@@ -57,3 +57,38 @@ func TestStampsAhead(t *testing.T) {
 		t.Errorf("it has waited %d times, or the wrong regions have stamps", waits)
 	}
 }
+
+// Who writes to the same regions in each generation waits for few syncs. What is no longer written is stamped in
+// one more generation, and a stray write takes nothing along.
+func TestStampsOfRecentWrites(t *testing.T) {
+	const region = 64 << 10
+	dir := filepath.Join(t.TempDir(), "replica")
+	if err := Create(OS{}, dir, Superblock{RegionSize: region, Size: 512 * region, Generation: 1, Health: wire.Good}); err != nil {
+		t.Fatal(err)
+	}
+	f, err := Open(OS{}, dir, "", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	for i, c := range []struct{ written, waits, stamped int }{{40, 40, 40}, {40, writtenAgain, 40}, {10, writtenAgain, 40}, {10, writtenAgain, 10}, {1, 1, 1}} {
+		generation, waits, stamped := uint64(i+2), 0, 0
+		for n := range int64(c.written) {
+			off := n * 37 % rowsPerPage * region
+			if !f.Ready(off, 4096, generation) {
+				waits++
+			}
+			if err := f.Write(make([]byte, 4096), off, generation); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for n := range int64(512) {
+			if f.Ready(n*region, region, generation) {
+				stamped++
+			}
+		}
+		if waits != c.waits || stamped != c.stamped {
+			t.Errorf("generation %d: %d waits, %d stamps; want %+v", generation, waits, stamped, c)
+		}
+	}
+}

@@ -42,6 +42,7 @@ type Files struct {
 	lost    bool
 
 	commit committer
+	recent atomic.Pointer[recent]
 	// compacting and flattening are how far MoveDown and CopyDown have come.
 	compacting, flattening cursor
 

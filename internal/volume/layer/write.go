@@ -31,6 +31,7 @@ func (f *Files) WriteThin(p []byte, off int64, generation uint64) error {
 }
 
 func (f *Files) carryOut(r *request) error {
+	r.recent = f.wrote(r)
 	if r.n > 0 && f.noted(r.off, r.n, r.stamp) {
 		return f.inPlace(r.span(), r.p, r.thin)
 	}
@@ -230,6 +231,8 @@ type request struct {
 	thin   bool   // pages of zeros become holes
 	keep   bool   // nothing will: the blocks are only brought up
 
+	recent *recent // in its generation; nil: not known
+
 	below []fetched // what it has to bring up
 	rest  []span    // what of the range is still to be written, when it is done
 	done  bool
@@ -362,10 +365,15 @@ func sorted(marks map[int]mark) []mark {
 func (b *batch) stamp(r *request) {
 	end := b.stampEnd(r)
 	for region := int(r.off / b.g.region); int64(region)*b.g.region < end; region++ {
-		if m := b.marks[region]; b.c.stamps[region].Load() < r.stamp && m.stamp < r.stamp {
-			m.region, m.stamp = region, r.stamp
-			b.marks[region] = m
-		}
+		b.stampRegion(region, r.stamp)
+	}
+	b.stampRecent(r)
+}
+
+func (b *batch) stampRegion(region int, stamp uint64) {
+	if m := b.marks[region]; b.c.stamps[region].Load() < stamp && m.stamp < stamp {
+		m.region, m.stamp = region, stamp
+		b.marks[region] = m
 	}
 }
 
