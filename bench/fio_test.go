@@ -41,10 +41,11 @@ type target struct {
 	in *guest
 }
 
-// result is what one run of fio found; latencies in microseconds. cpu is the
+// result is what one run of fio found; latencies in microseconds. They count from when a request was
+// submitted, and whole from before: a virtual disk does much of its work meanwhile. cpu is the
 // processor time that those who serve the target, and fio, used for 10,000
 // operations, in seconds.
-type result struct{ iops, p50, p99, longest, cpu float64 }
+type result struct{ iops, p50, whole, p99, longest, cpu float64 }
 
 func slower(a, b result) int { return cmp.Compare(a.iops, b.iops) }
 
@@ -72,6 +73,7 @@ func (l load) job(t target, long time.Duration) []string {
 	args := slices.Concat([]string{
 		"--name=" + l.rw, "--new_group", "--rw=" + l.rw, "--bs=" + l.block, fmt.Sprintf("--iodepth=%d", l.depth),
 		fmt.Sprintf("--size=%dm", *volumeMiB), "--time_based", fmt.Sprintf("--runtime=%dms", long.Milliseconds()), "--randrepeat=0",
+		"--lat_percentiles=1",
 	}, l.more, t.args)
 	if l.beside != nil {
 		return append(args, l.beside.job(t, long)...)
@@ -117,6 +119,7 @@ func fio(b *testing.B, l load, t target, long time.Duration) result {
 		IOPS float64 `json:"iops"`
 		Ops  float64 `json:"total_ios"`
 		Lat  latency `json:"clat_ns"`
+		Whole latency `json:"lat_ns"`
 	}
 	var report struct {
 		Jobs []struct {
@@ -137,7 +140,7 @@ func fio(b *testing.B, l load, t target, long time.Duration) result {
 	}
 	return result{
 		iops: s.IOPS, p50: s.Lat.Percentile["50.000000"] / 1000, p99: s.Lat.Percentile["99.000000"] / 1000,
-		longest: s.Lat.Max / 1000, cpu: used.Seconds() * 10000 / s.Ops,
+		whole: s.Whole.Percentile["50.000000"] / 1000, longest: s.Lat.Max / 1000, cpu: used.Seconds() * 10000 / s.Ops,
 	}
 }
 

@@ -108,7 +108,7 @@ func compare(b *testing.B, loads []load, targets []target) {
 	for _, t := range targets {
 		t.fill(b)
 	}
-	b.Log("| load | | IOPS | least–most | p50 | p99 | p99 : p50 | CPU | the first : this |")
+	b.Log("| load | | IOPS | least–most | p50 | with submitting | p99 | p99 : p50 | CPU | the first : this |")
 	for _, l := range loads {
 		if !regexp.MustCompile(*only).MatchString(l.name) {
 			continue
@@ -122,8 +122,8 @@ func compare(b *testing.B, loads []load, targets []target) {
 		ours := median(results[0])
 		for i, t := range targets {
 			r := median(results[i])
-			b.Logf("| %s | %s | %.0f | %.0f–%.0f | %.0f µs | %.0f µs | %.1f | %.2f s | %.2f |",
-				l.name, t.name, r.iops, slices.MinFunc(results[i], slower).iops, slices.MaxFunc(results[i], slower).iops, r.p50, r.p99, r.p99/r.p50, r.cpu, ours.iops/r.iops)
+			b.Logf("| %s | %s | %.0f | %.0f–%.0f | %.0f µs | %.0f µs | %.0f µs | %.1f | %.2f s | %.2f |",
+				l.name, t.name, r.iops, slices.MinFunc(results[i], slower).iops, slices.MaxFunc(results[i], slower).iops, r.p50, r.whole, r.p99, r.p99/r.p50, r.cpu, ours.iops/r.iops)
 		}
 	}
 	b.ReportMetric(0, "ns/op")

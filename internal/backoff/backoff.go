@@ -1,8 +1,8 @@
 // Package backoff says how long to wait before something that failed is tried again.
 //
 // What lives here: pauses that grow, and differ by chance, so that many who failed at
-// once do not all come back at once. What must not: the trying; each loop that tries
-// again has its own reasons to stop.
+// once do not all come back at once; and those of loops that look at something all the time.
+// What must not: the trying; each loop that tries again has its own reasons to stop.
 package backoff
 
 import (
@@ -43,4 +43,11 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+}
+
+// OnBeat is the pause, of interval at most, until the clock shows a multiple of that. Loops that pause
+// so wake the process together: to wake it costs an idle server more than all that they do.
+func OnBeat(interval time.Duration) time.Duration {
+	now := time.Now()
+	return now.Truncate(interval).Add(interval).Sub(now)
 }

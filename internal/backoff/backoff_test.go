@@ -59,3 +59,17 @@ func TestWait(t *testing.T) {
 		}
 	})
 }
+
+func TestOnBeat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const interval = 250 * time.Millisecond
+		began := time.Now()
+		for _, work := range []time.Duration{0, 30 * time.Millisecond, 3 * interval / 2} {
+			time.Sleep(work)
+			pause := OnBeat(interval)
+			if time.Sleep(pause); pause <= 0 || pause > interval || time.Since(began)%interval != 0 {
+				t.Errorf("after %v of work it pauses for %v, until %v", work, pause, time.Since(began))
+			}
+		}
+	})
+}

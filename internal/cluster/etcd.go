@@ -17,8 +17,9 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
+	grpcbackoff "google.golang.org/grpc/backoff"
 
+	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
@@ -115,12 +116,10 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 // watch notices when etcd ends by itself, and when it is not spoken to.
 func (s *etcdServer) watch(log *slog.Logger) {
 	defer close(s.done)
-	look := time.NewTicker(streamLook)
-	defer look.Stop()
 	trouble := logLimiter{log: log, about: "silent streams between voters are not ended"}
 	for {
 		select {
-		case <-look.C:
+		case <-time.After(backoff.OnBeat(streamLook)):
 			trouble.tell(context.Background(), endSilentStreams(s.etcd.Server.Cluster().Members()))
 		case <-s.etcd.Server.StopNotify():
 			close(s.failed)
@@ -266,7 +265,7 @@ func newEtcdClient(creds *credentials, endpoints []string, servers *atomic.Int64
 		DialOptions: []grpc.DialOption{
 			grpc.WithConnectParams(grpc.ConnectParams{
 				// A server that returns is used again soon.
-				Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
+				Backoff:           grpcbackoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
 				MinConnectTimeout: pingTimeout,
 			}),
 			grpc.WithChainUnaryInterceptor(creds.noteRemoval, withLeader), grpc.WithContextDialer(silence.dial),

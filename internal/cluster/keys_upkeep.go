@@ -60,7 +60,7 @@ func (m *Member) accountKeys(ctx context.Context) {
 		if e := m.keys.leading(); e != nil {
 			trouble.tell(ctx, m.accountWhile(ctx, e))
 		}
-		_ = backoff.Sleep(ctx, upkeepTick)
+		_ = backoff.Sleep(ctx, backoff.OnBeat(upkeepTick))
 	}
 }
 
@@ -73,7 +73,7 @@ func (m *Member) accountWhile(ctx context.Context, e *etcdServer) error {
 	defer cancel()
 	looking.Go(func() {
 		defer cancel()
-		for m.keys.leading() == e && backoff.Sleep(leads, upkeepTick) == nil {
+		for m.keys.leading() == e && backoff.Sleep(leads, backoff.OnBeat(upkeepTick)) == nil {
 		}
 	})
 	client := v3client.New(e.etcd.Server)

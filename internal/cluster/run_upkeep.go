@@ -83,7 +83,7 @@ func (m *Member) keepSmall(ctx context.Context, s *seat, of upkept) {
 				continue
 			}
 		}
-		_ = backoff.Sleep(ctx, upkeepTick)
+		_ = backoff.Sleep(ctx, backoff.OnBeat(upkeepTick))
 	}
 }
 

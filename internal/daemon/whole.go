@@ -52,7 +52,7 @@ func (s *server) mayLead(st *catalog.State) bool { return s.atTheCentre(st) || s
 func (s *server) leadWhole(ctx context.Context, view *catalog.View, fn func(context.Context) error) error {
 	for ctx.Err() == nil {
 		if !s.mayLead(view.State()) {
-			_ = backoff.Sleep(ctx, lookEvery)
+			_ = backoff.Sleep(ctx, backoff.OnBeat(lookEvery))
 			continue
 		}
 		if err := s.leadUntil(ctx, view, fn); err != nil {
@@ -75,7 +75,7 @@ func (s *server) leadUntil(ctx context.Context, view *catalog.View, fn func(cont
 	defer looking.Wait()
 	looking.Go(func() {
 		defer cancel()
-		for s.mayLead(view.State()) && backoff.Sleep(ctx, lookEvery) == nil {
+		for s.mayLead(view.State()) && backoff.Sleep(ctx, backoff.OnBeat(lookEvery)) == nil {
 		}
 	})
 	return s.member.Lead(ctx, fn)

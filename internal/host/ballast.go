@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/backoff"
 )
 
 // KeepFree is how much of a file system stays free for the catalog and the logs, in
@@ -100,8 +102,6 @@ func (b *Ballast) Problem() string {
 
 // Run looks until ctx ends.
 func (b *Ballast) Run(ctx context.Context) error {
-	tick := time.NewTicker(ballastTick)
-	defer tick.Stop()
 	failed := ""
 	for {
 		if err := b.Look(); err == nil {
@@ -111,7 +111,7 @@ func (b *Ballast) Run(ctx context.Context) error {
 			b.log.Error("room for the catalog is not kept", "err", err)
 		}
 		select {
-		case <-tick.C:
+		case <-time.After(backoff.OnBeat(ballastTick)):
 		case <-ctx.Done():
 			return nil
 		}

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/record"
 )
 
@@ -185,8 +186,6 @@ func (d *Disk) Missing() bool {
 // Run watches the disk until ctx ends. A try that hangs then is not waited for: it
 // may never end, and touches nothing but its own file.
 func (d *Disk) Run(ctx context.Context) error {
-	tick := time.NewTicker(diskTick)
-	defer tick.Stop()
 	var (
 		w     diskWatch
 		tried chan error // of the try under way; nil: none is
@@ -211,7 +210,7 @@ func (d *Disk) Run(ctx context.Context) error {
 			tried = nil
 			w.end()
 			d.found(err)
-		case <-tick.C:
+		case <-time.After(backoff.OnBeat(diskTick)):
 		case <-ctx.Done():
 			return nil
 		}
