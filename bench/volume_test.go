@@ -69,8 +69,8 @@ func BenchmarkVolume(b *testing.B) {
 	} else {
 		b.Logf("Ceph is left out: there is no %s here; make needs-ceph installs it", strings.Join(missing, ", "))
 	}
-	if len(lacking("nbdkit")) == 0 {
-		targets = append(targets, nbdkit(b, "file", emptyFile(b), "fadvise=random"), nbdkit(b, "null", fmt.Sprintf("%dM", *volumeMiB), "--threads=1"))
+	if len(lacking("nbdkit", "qemu-nbd")) == 0 {
+		targets = append(targets, nbdkit(b, "file", emptyFile(b), "fadvise=random"), nbdkit(b, "null", fmt.Sprintf("%dM", *volumeMiB), "--threads=1"), quorum(b))
 	}
 	standStill(b, targets)
 	compare(b, loads, targets)
@@ -168,11 +168,37 @@ func emptyFile(b *testing.B) string {
 // a network, and null does nothing at all.
 func nbdkit(b *testing.B, plugin string, args ...string) target {
 	socket := filepath.Join(b.TempDir(), "socket")
-	cmd := exec.CommandContext(b.Context(), "nbdkit", append([]string{"--foreground", "--unix", socket, plugin}, args...)...)
-	must(b, cmd.Start()) // it listens long before the targets before it are filled
+	return served(b, "nbdkit "+plugin, socket, append([]string{"nbdkit", "--foreground", "--unix", socket, plugin}, args...)...)
+}
+
+// quorum shows what is left for two copies: QEMU's quorum driver writes to a file, and to another process's. That is
+// a volume's way, without TCP, encryption, stamps and failover.
+func quorum(b *testing.B) target {
+	far, socket := filepath.Join(b.TempDir(), "far"), filepath.Join(b.TempDir(), "socket")
+	second := served(b, "", far, "qemu-nbd", "--persistent", "--format=raw", "--socket", far, emptyFile(b))
+	t := served(b, "QEMU's quorum", socket, "qemu-nbd", "--persistent", "--shared=2", "--socket", socket, "--image-opts",
+		"driver=quorum,vote-threshold=1,read-pattern=fifo,children.0.driver=file,children.0.filename="+emptyFile(b)+
+			",children.1.driver=nbd,children.1.server.type=unix,children.1.server.path="+far)
+	first := t.pids
+	t.pids = func() []int { return append(first(), second.pids()...) }
+	return t
+}
+
+// served starts a program that serves NBD at a socket.
+func served(b *testing.B, name, socket string, command ...string) target {
+	cmd := exec.CommandContext(b.Context(), command[0], command[1:]...)
+	cmd.Stderr = os.Stderr
+	must(b, cmd.Start())
 	b.Cleanup(func() { _ = cmd.Wait() })
+	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
+		if _, err := os.Stat(socket); err == nil {
+			break
+		} else if time.Since(began) > time.Minute {
+			b.Fatalf("%s does not listen: %v", command[0], err)
+		}
+	}
 	return target{
-		name: "nbdkit " + plugin, args: []string{"--ioengine=nbd", "--uri=nbd+unix:///?socket=" + socket},
+		name: name, args: []string{"--ioengine=nbd", "--uri=nbd+unix:///?socket=" + socket},
 		pids: func() []int { return []int{cmd.Process.Pid} },
 	}
 }
