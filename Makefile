@@ -119,8 +119,9 @@ SERVERS ?= 5000
 .PHONY: bench-scale
 bench-scale: ## clusters of 50, 500 and 5,000 made-up servers, up to SERVERS: what they cost, and how they stand losses
 	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest $(SERVERS) -v -timeout 60m ./bench
-	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest 500 -voters 3 -steps leader -v ./bench
+	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest $(SERVERS) -voters 3 -steps leader -v -timeout 60m ./bench
 	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest 500 -voters 5 -steps faults -v ./bench
+	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest 500 -steps stall -v ./bench
 
 .PHONY: lint
 lint: ## formatting, vet, staticcheck

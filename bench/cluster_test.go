@@ -57,8 +57,8 @@ func runCluster(b *testing.B, n int) {
 	settings := &argonv1.Settings{}
 	if n > 1000 { // as docs/operations.md advises
 		settings.Lease = durationpb.New(*lease)
+		spareCollections(b)
 	}
-	collectSeldom(b)
 	harness.Binary(b) // not while leases need the processors
 	began := time.Now()
 	w, err := sim.Start(ctx, sim.Options{
@@ -88,13 +88,16 @@ func runCluster(b *testing.B, n int) {
 	r.row("memory that a voter has in use; a collection of it", "%d MiB; %.1f s", heap>>20, collection.Seconds())
 }
 
-// collectSeldom has Go's collector wait until two thirds of the host's memory are used. Here it goes through what
-// would be the memory of thousands of hosts, and all of them stand still for it at once: on a busy host for longer
-// than a lease allows.
-func collectSeldom(b *testing.B) {
+// spareCollections makes Go's collections rare and short. Here one goes through what would be the memory of
+// thousands of hosts, and all of them stand still for it at once: on a busy host for longer than a lease allows.
+// So it waits until two thirds of the host's memory are used, and those are in huge pages.
+func spareCollections(b *testing.B) {
 	var host unix.Sysinfo_t
 	must(b, unix.Sysinfo(&host))
-	percent, limit := debug.SetGCPercent(-1), debug.SetMemoryLimit(int64(host.Totalram)*int64(host.Unit)*2/3)
+	room := int64(host.Totalram) * int64(host.Unit) * 2 / 3
+	_ = unix.Madvise(make([]byte, room), unix.MADV_HUGEPAGE) // a hint, which stays when the heap uses that again
+	debug.FreeOSMemory()
+	percent, limit := debug.SetGCPercent(-1), debug.SetMemoryLimit(room)
 	b.Cleanup(func() { debug.SetGCPercent(percent); debug.SetMemoryLimit(limit) })
 }
 

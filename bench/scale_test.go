@@ -24,7 +24,7 @@ var (
 	largest  = flag.Int("largest", 5000, "servers of the largest cluster that BenchmarkScale and BenchmarkCluster make up")
 	level    = flag.Int("level", int(slog.LevelError), "what BenchmarkCluster logs; 0: all but details")
 	steps    = flag.String("steps", "rest,leader,loss,rack,restart,join,real", "what BenchmarkCluster does; or stall; or faults, with several voters")
-	lease    = flag.Duration("lease", 10*time.Second, "the lease of BenchmarkCluster's largest cluster")
+	lease    = flag.Duration("lease", 6*time.Second, "the lease of BenchmarkCluster's largest cluster")
 	voters   = flag.Int("voters", 1, "voters of BenchmarkCluster")
 	profiles = flag.String("profiles", "", "a directory for CPU profiles of BenchmarkCluster's steps")
 )
