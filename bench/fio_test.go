@@ -116,9 +116,9 @@ func fio(b *testing.B, l load, t target, long time.Duration) result {
 		Percentile map[string]float64 `json:"percentile"`
 	}
 	type side struct {
-		IOPS float64 `json:"iops"`
-		Ops  float64 `json:"total_ios"`
-		Lat  latency `json:"clat_ns"`
+		IOPS  float64 `json:"iops"`
+		Ops   float64 `json:"total_ios"`
+		Lat   latency `json:"clat_ns"`
 		Whole latency `json:"lat_ns"`
 	}
 	var report struct {

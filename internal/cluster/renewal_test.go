@@ -52,10 +52,10 @@ func TestLateRenewal(t *testing.T) {
 		after    []time.Duration
 		at, sent time.Duration
 	}{
-		"all is well":     {[]time.Duration{ms}, ms, 0},
-		"a voter is lost": {[]time.Duration{time.Hour, ms}, 751 * ms, 750 * ms},
-		"all are slow":    {[]time.Duration{1000 * ms}, 1000 * ms, 0},
-		"the third leads": {[]time.Duration{sendsAway, sendsAway, ms}, ms, 0},
+		"all is well":           {[]time.Duration{ms}, ms, 0},
+		"a voter is lost":       {[]time.Duration{time.Hour, ms}, 751 * ms, 750 * ms},
+		"all are slow":          {[]time.Duration{1000 * ms}, 1000 * ms, 0},
+		"the third leads":       {[]time.Duration{sendsAway, sendsAway, ms}, ms, 0},
 		"the leader refuses it": {[]time.Duration{sendsAway}, 0, 0},
 		"the leader is silent":  {[]time.Duration{time.Hour, sendsAway, sendsAway}, 1500 * ms, 1500 * ms},
 	} {

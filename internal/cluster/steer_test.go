@@ -33,7 +33,7 @@ func TestSteering(t *testing.T) {
 		"the leader":            {true, 5000, []string{renewalKey, unhurried}, all},
 		"a small cluster":       {false, 5, []string{renewalKey, unhurried}, all},
 		"a large one":           {false, 5000, []string{renewalKey, unhurried}, 0},
-		"a new lease": {false, 5000, []string{renewalKey, granted}, 0},
+		"a new lease":           {false, 5000, []string{renewalKey, granted}, 0},
 		"a lease about to end":  {false, 5000, []string{renewalKey, inAHurry}, hurriedRenewals},
 		"an older argon's call": {false, 5000, nil, all},
 	} {

@@ -65,12 +65,12 @@ type World struct {
 
 	clients []*clientv3.Client
 	// quiet: servers write nothing by themselves.
-	quiet  atomic.Bool
+	quiet    atomic.Bool
 	renewals renewals
-	guests guests
-	watch  *watch
-	reign  reign
-	clock  clock
+	guests   guests
+	watch    *watch
+	reign    reign
+	clock    clock
 
 	mu      sync.RWMutex
 	voters  []*voter
