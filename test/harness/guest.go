@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"sync"
@@ -17,21 +16,10 @@ import (
 	"github.com/argon-cluster/argon/internal/devcluster/counter"
 )
 
-var (
-	tinyOnce sync.Once
-	errTiny  error
-)
-
 // TinyImage builds the guest that counts, once, and returns its path.
 func TinyImage(t testing.TB) string {
 	t.Helper()
-	root := Root(t)
-	image := filepath.Join(root, "build", "tiny.img")
-	tinyOnce.Do(func() { errTiny = buildGuest(t, root, "tiny.sh", image) })
-	if errTiny != nil {
-		t.Fatal(errTiny)
-	}
-	return image
+	return build(t, "tiny.sh", "tiny.img")
 }
 
 // UEFIImage builds the guest that counts as UEFI boots it, and returns its path.
@@ -89,26 +77,20 @@ func InstallerCD(t testing.TB) string {
 
 func build(t testing.TB, script, name string, args ...string) string {
 	t.Helper()
-	root := Root(t)
-	image := filepath.Join(root, "build", name)
-	if err := buildGuest(t, root, script, image, args...); err != nil {
-		t.Fatal(err)
-	}
+	image := filepath.Join(Root(t), "build", name)
+	buildGuest(t, script, image, args...)
 	return image
 }
 
-func buildGuest(t testing.TB, root, script, image string, args ...string) error {
-	if err := os.MkdirAll(filepath.Dir(image), 0o755); err != nil {
-		return err
-	}
+// buildGuest runs a script of test/guest. Each of them leaves what it has made before as it is.
+func buildGuest(t testing.TB, script, image string, args ...string) {
+	t.Helper()
+	root := Root(t)
 	cmd := exec.Command(filepath.Join(root, "test", "guest", script), append([]string{image}, args...)...)
 	cmd.Dir = root
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("%s: %w\n%s", script, err, out)
+	if err := Make(image, cmd); err != nil {
+		t.Fatal(err)
 	}
-	t.Logf("%s is ready", image)
-	return nil
 }
 
 // Watcher asks a counting guest for its count all the time, through the

@@ -56,17 +56,12 @@ func Binary(t testing.TB) string {
 		if catalog.Lags {
 			tags += ",lag"
 		}
-		for _, cmd := range []*exec.Cmd{exec.Command("make", "within"), Build(binary, "-tags", tags)} {
-			cmd.Dir = root
-			var out []byte
-			if out, errBuild = cmd.CombinedOutput(); errBuild != nil {
-				t.Logf("%s", out)
-				return
-			}
-		}
+		within, argon := exec.Command("make", "within"), Build(binary, "-tags", tags)
+		within.Dir, argon.Dir = root, root
+		errBuild = Make(binary, within, argon)
 	})
 	if errBuild != nil {
-		t.Fatalf("building argon: %v", errBuild)
+		t.Fatal(errBuild)
 	}
 	return binary
 }

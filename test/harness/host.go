@@ -25,9 +25,7 @@ func OnDebian(t testing.TB, script string, programs ...string) string {
 		t.Fatal(err)
 	}
 	kernel := Kernel(t)
-	if err := buildGuest(t, Root(t), "host.sh", initial, append([]string{kernel, file}, programs...)...); err != nil {
-		t.Fatal(err)
-	}
+	buildGuest(t, "host.sh", initial, append([]string{kernel, file}, programs...)...)
 	images, err := filepath.Glob(filepath.Join(kernel, "boot", "vmlinuz-*"))
 	if err != nil || len(images) != 1 {
 		t.Fatalf("%s has the kernels %v, %v", kernel, images, err)

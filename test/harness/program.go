@@ -49,8 +49,8 @@ func static(t testing.TB, name, pkg string, how ...string) string {
 	}
 	cmd := exec.Command("go", append(how, "-trimpath", "-o", path, pkg)...) // as in Build
 	cmd.Dir, cmd.Env = Root(t), append(cmd.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("building %s: %v\n%s", pkg, err, out)
+	if err := Make(path, cmd); err != nil {
+		t.Fatal(err)
 	}
 	built.paths[path] = true
 	return path

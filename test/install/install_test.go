@@ -78,8 +78,8 @@ func TestGuide(t *testing.T) {
 		t.Fatalf("the guide has %d commands, want 1 to %d: %q", len(steps), mostCommands, steps)
 	}
 	base := filepath.Join(harness.Root(t), "build", "root")
-	if out, err := exec.CommandContext(t.Context(), "./root.sh", base).CombinedOutput(); err != nil {
-		t.Fatalf("making a plain Debian: %v\n%s", err, out)
+	if err := harness.Make(base, exec.CommandContext(t.Context(), "./root.sh", base)); err != nil {
+		t.Fatal(err)
 	}
 
 	// Commands that need the world outside run while the host is off.

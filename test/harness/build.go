@@ -1,0 +1,33 @@
+package harness
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+)
+
+// Make runs commands that make a file or folder, one after the other, while nobody else makes the same.
+// Tests run side by side, in one process and in several, and share what is below build/. On a new
+// machine several find the same thing missing.
+func Make(output string, commands ...*exec.Cmd) error {
+	if err := os.MkdirAll(filepath.Dir(output), 0o755); err != nil {
+		return err
+	}
+	lock, err := os.Create(output + ".lock")
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
+		return fmt.Errorf("lock %s: %w", lock.Name(), err)
+	}
+	for _, cmd := range commands {
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("make %s: %s: %w\n%s", output, cmd, err, out)
+		}
+	}
+	return nil
+}
