@@ -30,6 +30,9 @@ func Depth() int { return min(max(32, 16*runtime.GOMAXPROCS(0)), MaxInFlight) }
 // MaxInFlight is how many requests of its users a volume carries at once.
 const MaxInFlight = 256
 
+// SmallRead is what is copied in less time than it takes to hand it to another goroutine, in bytes.
+const SmallRead = 16 << 10
+
 // Op says what a request asks for.
 type Op uint8
 

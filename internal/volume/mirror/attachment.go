@@ -254,9 +254,9 @@ func (a *Attachment) run(step func(time.Duration) []Effect) { a.do(nil, step) }
 
 // do is run for a step that submits a request, whose messages may be sent and even answered by this goroutine.
 func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
-	quiet := r != nil && len(a.slots) <= few
+	quiet := r != nil && r.Lends && len(a.slots) <= few
 	// Among many, a write or a large read is better done by another core.
-	lent := r != nil && r.Lends && (quiet || r.Op == volume.OpRead && r.Len <= smallRead)
+	lent := quiet || r != nil && r.Lends && r.Op == volume.OpRead && r.Len <= volume.SmallRead
 	a.mu.Lock()
 	wasEnded := a.core.Ended()
 	var usual struct { // so much needs no memory from the heap
@@ -291,9 +291,6 @@ func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
 		a.carryOut(e)
 	}
 }
-
-// smallRead is what is copied in less time than it takes to hand it over, in bytes.
-const smallRead = 16 << 10
 
 // sendAll sends to other servers first: that is on its way while this disk is busy. Only the very last message
 // gets a goroutine that was lent, as nothing may be left to do when a disk keeps it.

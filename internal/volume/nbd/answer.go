@@ -30,11 +30,7 @@ func (r *request) complete(err error) {
 	}
 }
 
-// gatherMost is for how many reads in a row the reader holds answers back: most are in memory, and so are answered
-// with one system call and without the writer.
-const gatherMost = 8
-
-// gather holds answers back until deliver.
+// gather holds answers back until deliver: most reads are in memory, and so need no writer.
 func (c *conn) gather() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -159,7 +155,7 @@ func (c *conn) answerNow() bool {
 		return false
 	}
 	defer c.writing.Unlock()
-	ready, ok := c.takeSmall(make([]*request, 0, 2*gatherMost))
+	ready, ok := c.takeSmall(make([]*request, 0, 2*batchMost))
 	if len(ready) == 0 {
 		return ok
 	}

@@ -26,7 +26,7 @@ const (
 )
 
 // conn is one client. It has a writer, and one reader at a time: that lends itself to the device, and another one
-// takes its place when a disk holds it up.
+// takes its place when a disk holds it up. When it falls behind, helpers take reads from it.
 type conn struct {
 	server  *Server
 	id      uint64
@@ -35,9 +35,12 @@ type conn struct {
 	device  volume.Device
 	log     *slog.Logger
 	session session
-	turn    *turn.Turn     // to read
+	reader  worker
 	done    chan struct{}  // closed when nothing is left of it
 	tasks   sync.WaitGroup // of requests that are more than one to the device
+
+	batches chan []*request // from the reader to helpers
+	helpers int             // how many the readers have started
 
 	writing sync.Mutex // guards out and what is written
 	out     net.Buffers
@@ -52,7 +55,7 @@ type conn struct {
 	flying  int        // requests between take and release
 	bytes   int64      // of their buffers
 	nothing bool       // the reader takes no more requests
-	gathers bool       // the reader will see to what is ready
+	gathers bool       // a worker will see to what is ready
 }
 
 // request is a client's request from the moment it was read until its answer
@@ -84,7 +87,7 @@ func newConn(s *Server, id uint64, nc net.Conn) *conn {
 		server: s, id: id, nc: nc, device: s.opts.Device,
 		r:    bufio.NewReaderSize(nc, readAhead),
 		log:  s.log.With("client", id),
-		done: make(chan struct{}),
+		done: make(chan struct{}), batches: make(chan []*request),
 	}
 	c.room.L, c.work.L = &c.mu, &c.mu
 	c.now, _ = nc.(*nonblock.Conn)
@@ -115,16 +118,17 @@ func (c *conn) transmit() error {
 	var wg sync.WaitGroup
 	wg.Go(c.write)
 	ended := make(chan error, 1)
-	// Nobody waits for a reader that was relieved: its disk may hang for ever, and it touches nothing more here.
+	// Nobody waits for a worker: its disk may hang for ever. The writer waits for all their requests.
 	read := func() {
 		if err := c.read(); !errors.Is(err, errRelieved) {
 			ended <- err
 		}
 	}
-	c.turn = turn.New(func() { go read() })
-	defer c.turn.Stop()
+	c.reader = worker{conn: c, turn: turn.New(func() { go read() })}
+	defer c.reader.turn.Stop()
 	go read()
 	err := <-ended
+	close(c.batches)
 	c.finish()
 	wg.Wait()
 	c.tasks.Wait()
@@ -166,12 +170,7 @@ var (
 
 // read takes requests until the client or the server ends that.
 func (c *conn) read() error {
-	c.deliver() // what the reader before has gathered
-	for gathered := 0; ; {
-		if gathered > 0 && (gathered == gatherMost || !c.readFollows()) {
-			gathered = 0
-			c.deliver()
-		}
+	for kept := c.reader.finish(); kept; { // what the reader before has left
 		b, err := c.r.Peek(proto.RequestSize)
 		if err != nil {
 			return fmt.Errorf("read request: %w", err)
@@ -187,30 +186,23 @@ func (c *conn) read() error {
 			return errStopping
 		}
 		_, _ = c.r.Discard(proto.RequestSize)
-		if gathered > 0 {
-			gathered++
-		} else if h.Command == proto.CmdRead && c.readFollows() {
-			gathered = 1
-			c.gather()
+		if _, follows := c.nextBatched(); follows && batched(h) {
+			kept = c.serveBatch(h)
+			continue
 		}
-		if err := c.handle(h); err != nil {
+		r, err := c.accept(h)
+		if err != nil {
 			return err
 		}
+		// A reader that carries out writes one by one keeps few in flight, however many wait.
+		kept = r == nil || c.reader.submit(r, batched(h) || c.r.Buffered() == 0)
 	}
+	return errRelieved
 }
 
-// readFollows reports whether the next request has arrived, and is a read.
-func (c *conn) readFollows() bool {
-	if c.r.Buffered() < proto.RequestSize {
-		return false
-	}
-	b, _ := c.r.Peek(proto.RequestSize)
-	h, ok := proto.ParseRequest(b)
-	return ok && h.Command == proto.CmdRead
-}
-
-// handle starts a request. After an error this reader reads no more.
-func (c *conn) handle(h proto.Request) error {
+// accept reads the rest of a request, and returns it if it is to be submitted. Any other is seen to. After an error
+// no more can be read.
+func (c *conn) accept(h proto.Request) (*request, error) {
 	errno := c.session.check(h, c.device.Size())
 	size := 0
 	if errno == 0 {
@@ -221,7 +213,7 @@ func (c *conn) handle(h proto.Request) error {
 	if h.Command == proto.CmdWrite {
 		if err := c.payload(r, h); err != nil {
 			c.release(r)
-			return err
+			return nil, err
 		}
 	}
 	r.dev.Op, r.dev.Off, r.dev.Len = deviceOp(h.Command), int64(h.Off), int64(h.Len)
@@ -245,13 +237,9 @@ func (c *conn) handle(h proto.Request) error {
 		if c.server.opts.Took != nil {
 			r.submitted = time.Now()
 		}
-		r.dev.Lends = !c.turn.Stuck()
-		mark := c.turn.Begin()
-		if c.device.Submit(&r.dev); !c.turn.End(mark) {
-			return errRelieved
-		}
+		return r, nil
 	}
-	return nil
+	return nil, nil
 }
 
 // bufferNeeded is the memory for a request's payload or its answer's.

@@ -1,12 +1,15 @@
 package nbd_test
 
 import (
+	"io"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
+	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
 // keeping is a device whose disk keeps the goroutine of each request at 0, which another replica answers.
@@ -40,10 +43,59 @@ func TestDiskKeepsTheReader(t *testing.T) {
 		})
 	}
 	reads.Wait()
-	if kept.Load() > 1 {
-		t.Errorf("the disk was lent %d readers, though it kept the first", kept.Load())
+	if int(kept.Load()) > runtime.GOMAXPROCS(0) {
+		t.Errorf("the disk was lent %d goroutines, more than the reader and its helpers", kept.Load())
 	}
 	if err := server.Close(); err != nil {
 		t.Error(err)
+	}
+}
+
+// burst sends requests with one system call, and waits for all answers.
+func burst(t *testing.T, path string, cmd proto.Command, requests int) {
+	t.Helper()
+	const size, simpleReply = 512, 16
+	conn, _, _, err := nbdclient.Hand(t.Context(), path, nbdclient.Options{Simple: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	var out []byte
+	answers := make([]byte, requests*simpleReply)
+	for i := range requests {
+		out = proto.Request{Command: cmd, Cookie: uint64(i), Len: size}.Append(out)
+		if cmd == proto.CmdWrite {
+			out = append(out, make([]byte, size)...)
+		} else {
+			answers = append(answers, make([]byte, size)...)
+		}
+	}
+	if _, err := conn.Write(out); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := io.ReadFull(conn, answers); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Many reads go to several cores. A disk that keeps each of those holds up no read of their batches.
+func TestDiskKeepsTheHelpers(t *testing.T) {
+	const cores = 3
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(cores))
+	var kept atomic.Int32
+	path, _ := serve(t, keeping{memDevice(t), t.Context().Done(), &kept})
+	if burst(t, path, proto.CmdRead, 200); kept.Load() != cores {
+		t.Errorf("%d goroutines were lent, want %d", kept.Load(), cores)
+	}
+}
+
+// The reader does not lend itself to a write while it has more to read.
+func TestWritesThatWait(t *testing.T) {
+	var lent atomic.Int32
+	over := make(chan struct{})
+	close(over) // this disk keeps nobody
+	path, _ := serve(t, keeping{memDevice(t), over, &lent})
+	if burst(t, path, proto.CmdWrite, 16); lent.Load() != 1 {
+		t.Errorf("the reader was lent to %d writes, want the last one", lent.Load())
 	}
 }
