@@ -55,6 +55,18 @@ func median(all []result) result {
 	return sorted[len(sorted)/2]
 }
 
+// quartiles are those of the ratios of a figure, round by round. A shared host changes its speed within seconds, so
+// many short rounds tell more than a few long ones, and a round's ratio more than that of two medians.
+func quartiles(ours, theirs []result, figure func(result) float64) [3]float64 {
+	var ratios []float64
+	for i := range ours {
+		ratios = append(ratios, figure(ours[i])/figure(theirs[i]))
+	}
+	slices.Sort(ratios)
+	n := len(ratios)
+	return [3]float64{ratios[n/4], ratios[n/2], ratios[3*n/4]}
+}
+
 func needFio(b *testing.B) {
 	b.Helper()
 	if missing := lacking("fio"); len(missing) > 0 {

@@ -21,6 +21,7 @@ func BenchmarkInGuest(b *testing.B) {
 	targets := []target{aVolume(b, c, "bench"), aFile(b), aVolume(b, c, "plain")}
 	const plain = 2
 	targets[plain].name = "no iothread"
+	targets = append(targets, earlierVolume(b, 2)...)
 	args := []string{
 		"-nodefaults", "-display", "none", "-serial", "stdio", "-m", "1G", "-accel", "tcg", "-cpu", "max,la57=off",
 		"-drive", "if=none,id=root,format=raw,snapshot=on,file=" + harness.FioImage(b), "-device", "virtio-blk-pci,drive=root",
@@ -28,7 +29,7 @@ func BenchmarkInGuest(b *testing.B) {
 	g := &guest{}
 	for i := range targets {
 		t, device := &targets[i], fmt.Sprintf("virtio-blk-pci,drive=d%d", i)
-		if i != plain {
+		if i < plain {
 			args, device = append(args, "-object", fmt.Sprintf("iothread,id=t%d", i)), fmt.Sprintf("%s,iothread=t%d", device, i)
 		}
 		args = append(args, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=none,aio=native,file=%s", i, t.drive), "-device", device)

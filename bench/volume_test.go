@@ -22,10 +22,10 @@ import (
 
 var (
 	volumeMiB = flag.Int("volume-mib", 2048, "size of the volume that is measured")
-	fioTime   = flag.Duration("fio-time", 5*time.Second, "how long each measurement takes")
+	fioTime   = flag.Duration("fio-time", time.Second, "how long each measurement takes")
 	earlier   = flag.String("before", "", "another build of argon, which is measured by turns with this one")
 	only      = flag.String("loads", "", "only the loads whose names match this")
-	fioRounds = flag.Int("fio-rounds", 5, "how often each is repeated; the median counts")
+	fioRounds = flag.Int("fio-rounds", 15, "how often each is repeated; the median counts")
 )
 
 // once goes through the whole target one time.
@@ -59,11 +59,7 @@ func BenchmarkVolume(b *testing.B) {
 	needFio(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3})
 	targets := []target{aVolume(b, c, "bench"), aFile(b)}
-	if *earlier != "" {
-		t := aVolume(b, harness.Up(b, devcluster.Options{Servers: 3, Binary: *earlier}), "bench")
-		t.name = "before"
-		targets = append(targets, t)
-	}
+	targets = append(targets, earlierVolume(b, 3)...)
 	if missing := lacking("ceph-mon", "ceph-mgr", "ceph-osd", "ceph", "rbd"); len(missing) == 0 {
 		targets = append(targets, cephImage(b))
 	} else {
@@ -108,22 +104,25 @@ func compare(b *testing.B, loads []load, targets []target) {
 	for _, t := range targets {
 		t.fill(b)
 	}
-	b.Log("| load | | IOPS | least–most | p50 | with submitting | p99 | p99 : p50 | CPU | the first : this |")
+	b.Log("| load | | IOPS | least–most | p50 | with submitting | p99 | p99 : p50 | CPU | the first : this | quartiles | the same of the p50 |")
 	for _, l := range loads {
 		if !regexp.MustCompile(*only).MatchString(l.name) {
 			continue
 		}
 		results := make([][]result, len(targets))
-		for range *fioRounds {
-			for i, t := range targets {
-				results[i] = append(results[i], fio(b, l, t, *fioTime))
+		for round := range *fioRounds {
+			for n := range targets {
+				i := (round + n) % len(targets) // none is always the first
+				results[i] = append(results[i], fio(b, l, targets[i], *fioTime))
 			}
 		}
-		ours := median(results[0])
 		for i, t := range targets {
 			r := median(results[i])
-			b.Logf("| %s | %s | %.0f | %.0f–%.0f | %.0f µs | %.0f µs | %.0f µs | %.1f | %.2f s | %.2f |",
-				l.name, t.name, r.iops, slices.MinFunc(results[i], slower).iops, slices.MaxFunc(results[i], slower).iops, r.p50, r.whole, r.p99, r.p99/r.p50, r.cpu, ours.iops/r.iops)
+			iops := quartiles(results[0], results[i], func(r result) float64 { return r.iops })
+			p50 := quartiles(results[0], results[i], func(r result) float64 { return r.whole })
+			b.Logf("| %s | %s | %.0f | %.0f–%.0f | %.0f µs | %.0f µs | %.0f µs | %.1f | %.2f s | %.2f | %.2f–%.2f | %.2f |",
+				l.name, t.name, r.iops, slices.MinFunc(results[i], slower).iops, slices.MaxFunc(results[i], slower).iops,
+				r.p50, r.whole, r.p99, r.p99/r.p50, r.cpu, iops[1], iops[0], iops[2], p50[1])
 		}
 	}
 	b.ReportMetric(0, "ns/op")
@@ -156,6 +155,16 @@ func aVolume(b *testing.B, c *harness.Cluster, name string) target {
 		}
 		return all
 	}}
+}
+
+// earlierVolume is one of a cluster of the build that -before names; none without that.
+func earlierVolume(b *testing.B, servers int) []target {
+	if *earlier == "" {
+		return nil
+	}
+	t := aVolume(b, harness.Up(b, devcluster.Options{Servers: servers, Binary: *earlier}), "bench")
+	t.name = "before"
+	return []target{t}
 }
 
 func emptyFile(b *testing.B) string {
