@@ -100,7 +100,7 @@ func (a *Agent) finish(key, step string, err error, cancelled bool) {
 		a.jobs.failed[key] = retry{step: step, at: a.Now().Add(overtakenPause)}
 	case !cancelled:
 		r := retry{step: step, failures: a.jobs.failed[key].failures + 1, err: err}
-		r.at = a.Now().Add(pauses.After(r.failures))
+		r.at = a.Now().Add(Pause(r.failures))
 		a.jobs.failed[key] = r
 		a.Log.Warn("a step failed; it is tried again", "object", key, "step", step, "failures", r.failures, "err", err)
 	}

@@ -122,7 +122,7 @@ func (a *Agent) reap(ctx context.Context, m *argonv1.Machine, g *guest, allowed 
 	}
 	if crash != "" {
 		local.crashes++
-		local.restartAt, local.crash = a.Now().Add(pauses.After(local.crashes)), crash
+		local.restartAt, local.crash = a.Now().Add(Pause(local.crashes)), crash
 	}
 	return nil
 }

@@ -217,5 +217,7 @@ const (
 	askAgain = 15
 )
 
-// pauses are those between attempts.
-var pauses = backoff.Pauses{First: firstPause, Longest: longestPause}
+// Pause is the time until the next attempt, after so many have failed.
+func Pause(failures int) time.Duration {
+	return backoff.Pauses{First: firstPause, Longest: longestPause}.After(failures)
+}

@@ -206,5 +206,8 @@ func removeEtcd(data string) error {
 	if err := os.RemoveAll(old); err != nil {
 		return fmt.Errorf("remove old etcd data: %w", err)
 	}
-	return directory(filepath.Dir(data)).sync()
+	if err := directory(filepath.Dir(data)).sync(); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil // there never was any
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -279,8 +278,8 @@ func (m *Member) startKnownKeys(ctx context.Context, st *catalog.State, config e
 func (m *Member) beginKeys(ctx context.Context, p *parts, config etcdConfig) error {
 	running, _ := m.keys.member()
 	if running == 0 {
-		if err := os.RemoveAll(config.data); err != nil {
-			return fmt.Errorf("remove what was left of an etcd for the programs' keys: %w", err)
+		if err := removeEtcd(config.data); err != nil {
+			return err
 		}
 		if err := m.keys.start(context.WithoutCancel(ctx), config); err != nil {
 			return err

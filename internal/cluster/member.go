@@ -345,7 +345,6 @@ func (m *Member) open(ctx context.Context, p *parts, news <-chan struct{}) error
 		}
 		if isClosed(news) {
 			news = m.whenLearned()
-			// Not sooner: an attempt has made the client ready for it.
 			m.mu.Lock()
 			p.client.SetEndpoints(m.endpointsLocked()...)
 			m.mu.Unlock()

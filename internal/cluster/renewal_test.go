@@ -75,3 +75,19 @@ func TestLateRenewal(t *testing.T) {
 		})
 	}
 }
+
+// Tries in vain are spread more and more, up to a bound, and hardly at all in a small cluster.
+func TestSpread(t *testing.T) {
+	for _, c := range []struct {
+		servers, tries int
+		most           time.Duration
+	}{{5000, 0, 0}, {5000, 1, time.Second}, {5000, 3, 7 * time.Second}, {5000, 100, 31 * time.Second}, {5, 100, 31 * time.Millisecond}} {
+		var longest time.Duration
+		for range 1000 {
+			longest = max(longest, spread(c.servers, c.tries))
+		}
+		if longest > c.most || longest < c.most*9/10 {
+			t.Errorf("%+v: the longest is %v", c, longest)
+		}
+	}
+}

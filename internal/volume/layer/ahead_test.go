@@ -32,18 +32,25 @@ func TestReadAhead(t *testing.T) {
 	}
 }
 
-// A long stream seldom waits for a stamp, and no more than a little beyond it counts as changed.
-func TestStampsAhead(t *testing.T) {
-	const region, written = 64 << 10, 256
+// withRegions is a new replica of so many regions of a size, in generation 1.
+func withRegions(t *testing.T, size uint32, regions uint64) *Files {
+	t.Helper()
 	dir := filepath.Join(t.TempDir(), "replica")
-	if err := Create(OS{}, dir, Superblock{RegionSize: region, Size: 512 * region, Generation: 1, Health: wire.Good}); err != nil {
+	if err := Create(OS{}, dir, Superblock{RegionSize: size, Size: regions * uint64(size), Generation: 1, Health: wire.Good}); err != nil {
 		t.Fatal(err)
 	}
 	f, err := Open(OS{}, dir, "", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer f.Close()
+	t.Cleanup(func() { _ = f.Close() })
+	return f
+}
+
+// A long stream seldom waits for a stamp, and no more than a little beyond it counts as changed.
+func TestStampsAhead(t *testing.T) {
+	const region, written = 64 << 10, 256
+	f := withRegions(t, region, 512)
 	waits := 0
 	for off := int64(0); off < written*region; off += region {
 		if !f.Ready(off, region, 2) {
@@ -62,15 +69,7 @@ func TestStampsAhead(t *testing.T) {
 // one more generation, and a stray write takes nothing along.
 func TestStampsOfRecentWrites(t *testing.T) {
 	const region = 64 << 10
-	dir := filepath.Join(t.TempDir(), "replica")
-	if err := Create(OS{}, dir, Superblock{RegionSize: region, Size: 512 * region, Generation: 1, Health: wire.Good}); err != nil {
-		t.Fatal(err)
-	}
-	f, err := Open(OS{}, dir, "", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
+	f := withRegions(t, region, 512)
 	for i, c := range []struct{ written, waits, stamped int }{{40, 40, 40}, {40, writtenAgain, 40}, {10, writtenAgain, 40}, {10, writtenAgain, 10}, {1, 1, 1}} {
 		generation, waits, stamped := uint64(i+2), 0, 0
 		for n := range int64(c.written) {
