@@ -137,7 +137,7 @@ func (p *Planner) moveImage(m balance.Move) {
 	for _, c := range next.GetCopies() {
 		c.Moving = c.GetServerId() == m.From
 	}
-	next.Copies = append(next.Copies, &argonv1.ImageCopy{ServerId: m.To})
+	next.Copies = append(next.Copies, &argonv1.ImageCopy{ServerId: m.To, Since: timestamppb.New(p.now)})
 	p.ledger.PutImage(next)
 	message := fmt.Sprintf("its copy on server %s, which is fuller, goes to server %s", p.name(m.From), p.name(m.To))
 	p.act(Action{

@@ -328,6 +328,15 @@ func TestBalanceWaitsAWhile(t *testing.T) {
 		"a replica that stays out of sync": func(b *balanced) {
 			b.volume("bad", 2, "a:in", "b:out").Replicas[1].Since = timestamppb.New(noon.Add(-50 * time.Minute))
 		},
+		"images that never arrive": func(b *balanced) {
+			for _, name := range []string{"stuck", "stuck too"} {
+				b.Images.Put(name, &argonv1.Image{Meta: meta(name), Copies: []*argonv1.ImageCopy{
+					{ServerId: "a", Ready: true, Moving: true},
+					{ServerId: "b", Ready: true},
+					{ServerId: "e", Since: timestamppb.New(noon.Add(-50 * time.Minute))},
+				}})
+			}
+		},
 		"moves that get no further": func(b *balanced) {
 			for _, name := range []string{"stuck", "stuck too"} {
 				v := b.volume(name, 2, "a:in", "b:in", "e:out")

@@ -11,6 +11,7 @@ package argonv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -210,7 +211,9 @@ type ImageCopy struct {
 	CopiedBytes  uint64 `protobuf:"varint,3,opt,name=copied_bytes,json=copiedBytes,proto3" json:"copied_bytes,omitempty"`
 	CheckedBytes uint64 `protobuf:"varint,4,opt,name=checked_bytes,json=checkedBytes,proto3" json:"checked_bytes,omitempty"`
 	// Its server is fuller than others: it goes once there are enough without it.
-	Moving        bool `protobuf:"varint,5,opt,name=moving,proto3" json:"moving,omitempty"`
+	Moving bool `protobuf:"varint,5,opt,name=moving,proto3" json:"moving,omitempty"`
+	// When it was asked for to take the place of one that moves.
+	Since         *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -280,11 +283,18 @@ func (x *ImageCopy) GetMoving() bool {
 	return false
 }
 
+func (x *ImageCopy) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
 var File_argon_v1_image_proto protoreflect.FileDescriptor
 
 const file_argon_v1_image_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/image.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\"\x9b\x02\n" +
+	"\x14argon/v1/image.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9b\x02\n" +
 	"\x05Image\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -299,13 +309,14 @@ const file_argon_v1_image_proto_rawDesc = "" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12.\n" +
 	"\bfirmware\x18\x03 \x01(\x0e2\x12.argon.v1.FirmwareR\bfirmware\x12\x1a\n" +
-	"\bnetworks\x18\x04 \x01(\rR\bnetworks\"\x9e\x01\n" +
+	"\bnetworks\x18\x04 \x01(\rR\bnetworks\"\xd0\x01\n" +
 	"\tImageCopy\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\bR\x05ready\x12!\n" +
 	"\fcopied_bytes\x18\x03 \x01(\x04R\vcopiedBytes\x12#\n" +
 	"\rchecked_bytes\x18\x04 \x01(\x04R\fcheckedBytes\x12\x16\n" +
-	"\x06moving\x18\x05 \x01(\bR\x06movingB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x06moving\x18\x05 \x01(\bR\x06moving\x120\n" +
+	"\x05since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05sinceB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_image_proto_rawDescOnce sync.Once
@@ -321,22 +332,24 @@ func file_argon_v1_image_proto_rawDescGZIP() []byte {
 
 var file_argon_v1_image_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_argon_v1_image_proto_goTypes = []any{
-	(*Image)(nil),        // 0: argon.v1.Image
-	(*MachineHints)(nil), // 1: argon.v1.MachineHints
-	(*ImageCopy)(nil),    // 2: argon.v1.ImageCopy
-	(*Meta)(nil),         // 3: argon.v1.Meta
-	(Firmware)(0),        // 4: argon.v1.Firmware
+	(*Image)(nil),                 // 0: argon.v1.Image
+	(*MachineHints)(nil),          // 1: argon.v1.MachineHints
+	(*ImageCopy)(nil),             // 2: argon.v1.ImageCopy
+	(*Meta)(nil),                  // 3: argon.v1.Meta
+	(Firmware)(0),                 // 4: argon.v1.Firmware
+	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
 }
 var file_argon_v1_image_proto_depIdxs = []int32{
 	3, // 0: argon.v1.Image.meta:type_name -> argon.v1.Meta
 	2, // 1: argon.v1.Image.copies:type_name -> argon.v1.ImageCopy
 	1, // 2: argon.v1.Image.hints:type_name -> argon.v1.MachineHints
 	4, // 3: argon.v1.MachineHints.firmware:type_name -> argon.v1.Firmware
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	5, // 4: argon.v1.ImageCopy.since:type_name -> google.protobuf.Timestamp
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_image_proto_init() }

@@ -112,12 +112,14 @@ func UnderWay(st *catalog.State) (list []Move) {
 	return list
 }
 
-// Advancing counts those of UnderWay that are still waited for. A replica that never gets in sync keeps a place
-// at its two servers, and none of the cluster's.
+// Advancing counts those of UnderWay that are still waited for. A replica that never gets in sync, or a copy of an
+// image that never arrives, keeps a place at its two servers, and none of the cluster's.
 func Advancing(st *catalog.State, now time.Time) int {
 	return len(slices.DeleteFunc(UnderWay(st), func(m Move) bool {
 		return slices.ContainsFunc(m.Volume.GetReplicas(), func(r *argonv1.Replica) bool {
 			return !record.InSync(r) && !heals(st, m.Volume, r, now)
+		}) || slices.ContainsFunc(m.Image.GetCopies(), func(c *argonv1.ImageCopy) bool {
+			return !c.GetReady() && !within(healing, c.GetSince(), now)
 		})
 	}))
 }
