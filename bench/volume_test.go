@@ -25,7 +25,7 @@ var (
 	fioTime   = flag.Duration("fio-time", time.Second, "how long each measurement takes")
 	earlier   = flag.String("before", "", "another build of argon, which is measured by turns with this one")
 	only      = flag.String("loads", "", "only the loads whose names match this")
-	fioRounds = flag.Int("fio-rounds", 15, "how often each is repeated; the median counts")
+	fioRounds = flag.Int("fio-rounds", 9, "how often each is repeated; the median counts")
 )
 
 // once goes through the whole target one time.
