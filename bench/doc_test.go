@@ -7,6 +7,7 @@
 package bench_test
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"testing"
@@ -14,7 +15,7 @@ import (
 )
 
 // quantile is the nearest-rank quantile of what was measured.
-func quantile(all []time.Duration, q float64) time.Duration {
+func quantile[T cmp.Ordered](all []T, q float64) T {
 	sorted := slices.Sorted(slices.Values(all))
 	return sorted[int(math.Ceil(q*float64(len(sorted))))-1]
 }

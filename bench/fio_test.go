@@ -62,9 +62,7 @@ func quartiles(ours, theirs []result, figure func(result) float64) [3]float64 {
 	for i := range ours {
 		ratios = append(ratios, figure(ours[i])/figure(theirs[i]))
 	}
-	slices.Sort(ratios)
-	n := len(ratios)
-	return [3]float64{ratios[n/4], ratios[n/2], ratios[3*n/4]}
+	return [3]float64{quantile(ratios, 0.25), quantile(ratios, 0.5), quantile(ratios, 0.75)}
 }
 
 func needFio(b *testing.B) {
