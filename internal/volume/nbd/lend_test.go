@@ -31,6 +31,7 @@ func (d keeping) Submit(r *volume.Request) {
 
 // A disk that keeps the reader holds up neither the next requests, nor gathered answers, nor the server's end.
 func TestDiskKeepsTheReader(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so it has no helpers
 	var kept atomic.Int32
 	path, server := serve(t, keeping{memDevice(t), t.Context().Done(), &kept})
 	c := dial(t, path, nbdclient.Options{})
@@ -43,8 +44,8 @@ func TestDiskKeepsTheReader(t *testing.T) {
 		})
 	}
 	reads.Wait()
-	if int(kept.Load()) > runtime.GOMAXPROCS(0) {
-		t.Errorf("the disk was lent %d goroutines, more than the reader and its helpers", kept.Load())
+	if kept.Load() > 1 {
+		t.Errorf("the disk was lent %d readers, though it kept the first", kept.Load())
 	}
 	if err := server.Close(); err != nil {
 		t.Error(err)
