@@ -186,9 +186,11 @@ func (c *conn) read() error {
 			return errStopping
 		}
 		_, _ = c.r.Discard(proto.RequestSize)
-		if _, follows := c.nextBatched(); follows && batched(h) {
-			kept = c.serveBatch(h)
-			continue
+		if batched(h) {
+			if _, follows := c.nextBatched(); follows {
+				kept = c.serveBatch(h)
+				continue
+			}
 		}
 		r, err := c.accept(h)
 		if err != nil {
