@@ -1016,7 +1016,10 @@ type StatusResponse struct {
 	Servers         []*ServerView `protobuf:"bytes,5,rep,name=servers,proto3" json:"servers,omitempty"`
 	MachinesRunning uint32        `protobuf:"varint,6,opt,name=machines_running,json=machinesRunning,proto3" json:"machines_running,omitempty"`
 	MachinesTotal   uint32        `protobuf:"varint,7,opt,name=machines_total,json=machinesTotal,proto3" json:"machines_total,omitempty"`
-	VolumesTotal    uint32        `protobuf:"varint,8,opt,name=volumes_total,json=volumesTotal,proto3" json:"volumes_total,omitempty"`
+	// Copies of programs, which are not counted as machines.
+	CopiesRunning uint32 `protobuf:"varint,20,opt,name=copies_running,json=copiesRunning,proto3" json:"copies_running,omitempty"`
+	CopiesTotal   uint32 `protobuf:"varint,21,opt,name=copies_total,json=copiesTotal,proto3" json:"copies_total,omitempty"`
+	VolumesTotal  uint32 `protobuf:"varint,8,opt,name=volumes_total,json=volumesTotal,proto3" json:"volumes_total,omitempty"`
 	// Volumes with fewer in-sync replicas than wanted.
 	VolumesDegraded uint32 `protobuf:"varint,9,opt,name=volumes_degraded,json=volumesDegraded,proto3" json:"volumes_degraded,omitempty"`
 	Version         string `protobuf:"bytes,10,opt,name=version,proto3" json:"version,omitempty"`
@@ -1108,6 +1111,20 @@ func (x *StatusResponse) GetMachinesRunning() uint32 {
 func (x *StatusResponse) GetMachinesTotal() uint32 {
 	if x != nil {
 		return x.MachinesTotal
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetCopiesRunning() uint32 {
+	if x != nil {
+		return x.CopiesRunning
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetCopiesTotal() uint32 {
+	if x != nil {
+		return x.CopiesTotal
 	}
 	return 0
 }
@@ -2415,7 +2432,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x14BackupClusterRequest\"+\n" +
 	"\x15BackupClusterResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"\x0f\n" +
-	"\rStatusRequest\"\xd9\x04\n" +
+	"\rStatusRequest\"\xa3\x05\n" +
 	"\x0eStatusResponse\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.ClusterStateR\x05state\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12+\n" +
@@ -2423,7 +2440,9 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x06server\x18\x04 \x01(\v2\x10.argon.v1.ServerR\x06server\x12.\n" +
 	"\aservers\x18\x05 \x03(\v2\x14.argon.v1.ServerViewR\aservers\x12)\n" +
 	"\x10machines_running\x18\x06 \x01(\rR\x0fmachinesRunning\x12%\n" +
-	"\x0emachines_total\x18\a \x01(\rR\rmachinesTotal\x12#\n" +
+	"\x0emachines_total\x18\a \x01(\rR\rmachinesTotal\x12%\n" +
+	"\x0ecopies_running\x18\x14 \x01(\rR\rcopiesRunning\x12!\n" +
+	"\fcopies_total\x18\x15 \x01(\rR\vcopiesTotal\x12#\n" +
 	"\rvolumes_total\x18\b \x01(\rR\fvolumesTotal\x12)\n" +
 	"\x10volumes_degraded\x18\t \x01(\rR\x0fvolumesDegraded\x12\x18\n" +
 	"\aversion\x18\n" +

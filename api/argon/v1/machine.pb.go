@@ -3282,7 +3282,9 @@ type MachineStatus struct {
 	// Why its disks and network cards are not as wanted yet; one line.
 	DevicesDetail string `protobuf:"bytes,11,opt,name=devices_detail,json=devicesDetail,proto3" json:"devices_detail,omitempty"`
 	// Of a copy of a program that is asked for its health: the last answer was not good.
-	Unwell        bool `protobuf:"varint,12,opt,name=unwell,proto3" json:"unwell,omitempty"`
+	Unwell bool `protobuf:"varint,12,opt,name=unwell,proto3" json:"unwell,omitempty"`
+	// The size of each disk as it was last announced to the running guest.
+	DiskSizes     []*DiskSize `protobuf:"bytes,20,rep,name=disk_sizes,json=diskSizes,proto3" json:"disk_sizes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3401,6 +3403,75 @@ func (x *MachineStatus) GetUnwell() bool {
 	return false
 }
 
+func (x *MachineStatus) GetDiskSizes() []*DiskSize {
+	if x != nil {
+		return x.DiskSizes
+	}
+	return nil
+}
+
+// DiskSize is the result of announcing a volume's size to the guest that uses the volume.
+type DiskSize struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId  string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	SizeBytes uint64                 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// Why the guest cannot use that size yet; empty on success.
+	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskSize) Reset() {
+	*x = DiskSize{}
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskSize) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskSize) ProtoMessage() {}
+
+func (x *DiskSize) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskSize.ProtoReflect.Descriptor instead.
+func (*DiskSize) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *DiskSize) GetVolumeId() string {
+	if x != nil {
+		return x.VolumeId
+	}
+	return ""
+}
+
+func (x *DiskSize) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *DiskSize) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // GuestInfo is what a guest says of itself. It may lie.
 type GuestInfo struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3413,7 +3484,7 @@ type GuestInfo struct {
 
 func (x *GuestInfo) Reset() {
 	*x = GuestInfo{}
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3425,7 +3496,7 @@ func (x *GuestInfo) String() string {
 func (*GuestInfo) ProtoMessage() {}
 
 func (x *GuestInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3438,7 +3509,7 @@ func (x *GuestInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestInfo.ProtoReflect.Descriptor instead.
 func (*GuestInfo) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GuestInfo) GetHostname() string {
@@ -3676,7 +3747,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\aresumed\x12\x1c\n" +
 	"\tcancelled\x18\v \x01(\bR\tcancelled\x12;\n" +
 	"\vdrain_since\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"drainSince\"\xc0\x03\n" +
+	"drainSince\"\xf3\x03\n" +
 	"\rMachineStatus\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12\x14\n" +
@@ -3690,7 +3761,14 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\fmachine_type\x18\n" +
 	" \x01(\tR\vmachineType\x12%\n" +
 	"\x0edevices_detail\x18\v \x01(\tR\rdevicesDetail\x12\x16\n" +
-	"\x06unwell\x18\f \x01(\bR\x06unwell\"U\n" +
+	"\x06unwell\x18\f \x01(\bR\x06unwell\x121\n" +
+	"\n" +
+	"disk_sizes\x18\x14 \x03(\v2\x12.argon.v1.DiskSizeR\tdiskSizes\"\\\n" +
+	"\bDiskSize\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"U\n" +
 	"\tGuestInfo\x12\x1a\n" +
 	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x0e\n" +
 	"\x02os\x18\x02 \x01(\tR\x02os\x12\x1c\n" +
@@ -3806,7 +3884,7 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
-var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_argon_v1_machine_proto_goTypes = []any{
 	(Screen)(0),                   // 0: argon.v1.Screen
 	(Keyboard)(0),                 // 1: argon.v1.Keyboard
@@ -3849,31 +3927,32 @@ var file_argon_v1_machine_proto_goTypes = []any{
 	(*MigrationProgress)(nil),     // 38: argon.v1.MigrationProgress
 	(*MigrationReport)(nil),       // 39: argon.v1.MigrationReport
 	(*MachineStatus)(nil),         // 40: argon.v1.MachineStatus
-	(*GuestInfo)(nil),             // 41: argon.v1.GuestInfo
-	(*Meta)(nil),                  // 42: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 43: google.protobuf.Timestamp
-	(Acceleration)(0),             // 44: argon.v1.Acceleration
-	(*durationpb.Duration)(nil),   // 45: google.protobuf.Duration
-	(Processor)(0),                // 46: argon.v1.Processor
+	(*DiskSize)(nil),              // 41: argon.v1.DiskSize
+	(*GuestInfo)(nil),             // 42: argon.v1.GuestInfo
+	(*Meta)(nil),                  // 43: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 44: google.protobuf.Timestamp
+	(Acceleration)(0),             // 45: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 46: google.protobuf.Duration
+	(Processor)(0),                // 47: argon.v1.Processor
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
-	42, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
+	43, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
 	21, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
 	31, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
 	33, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
 	40, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
 	19, // 5: argon.v1.Machine.copy_of:type_name -> argon.v1.CopyOf
 	20, // 6: argon.v1.CopyOf.end:type_name -> argon.v1.TaskEnd
-	43, // 7: argon.v1.TaskEnd.time:type_name -> google.protobuf.Timestamp
+	44, // 7: argon.v1.TaskEnd.time:type_name -> google.protobuf.Timestamp
 	29, // 8: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
 	28, // 9: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	44, // 10: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	45, // 10: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
 	13, // 11: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
 	27, // 12: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
 	30, // 13: argon.v1.MachineSpec.first_boot:type_name -> argon.v1.FirstBoot
 	14, // 14: argon.v1.MachineSpec.on_loss:type_name -> argon.v1.OnLoss
-	45, // 15: argon.v1.MachineSpec.checkpoint_every:type_name -> google.protobuf.Duration
-	45, // 16: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	46, // 15: argon.v1.MachineSpec.checkpoint_every:type_name -> google.protobuf.Duration
+	46, // 16: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
 	23, // 17: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
 	12, // 18: argon.v1.MachineSpec.moves:type_name -> argon.v1.Moves
 	11, // 19: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
@@ -3892,7 +3971,7 @@ var file_argon_v1_machine_proto_depIdxs = []int32{
 	25, // 32: argon.v1.Container.mounts:type_name -> argon.v1.Mount
 	26, // 33: argon.v1.Container.health:type_name -> argon.v1.Health
 	24, // 34: argon.v1.Container.secrets:type_name -> argon.v1.SecretUse
-	45, // 35: argon.v1.Health.every:type_name -> google.protobuf.Duration
+	46, // 35: argon.v1.Health.every:type_name -> google.protobuf.Duration
 	15, // 36: argon.v1.MachineRun.wanted:type_name -> argon.v1.Wanted
 	32, // 37: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
 	10, // 38: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
@@ -3900,33 +3979,34 @@ var file_argon_v1_machine_proto_depIdxs = []int32{
 	37, // 40: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
 	39, // 41: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
 	34, // 42: argon.v1.Assignment.in_force:type_name -> argon.v1.Hardware
-	43, // 43: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	44, // 43: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
 	35, // 44: argon.v1.Hardware.disks:type_name -> argon.v1.Device
 	35, // 45: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	46, // 46: argon.v1.Hardware.processor:type_name -> argon.v1.Processor
+	47, // 46: argon.v1.Hardware.processor:type_name -> argon.v1.Processor
 	10, // 47: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	43, // 48: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
+	44, // 48: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
 	16, // 49: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	43, // 50: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	43, // 51: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	44, // 50: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	44, // 51: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
 	38, // 52: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	45, // 53: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	43, // 54: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	43, // 55: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	46, // 53: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	44, // 54: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	44, // 55: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
 	38, // 56: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	45, // 57: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	43, // 58: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	43, // 59: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	43, // 60: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	46, // 57: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	44, // 58: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	44, // 59: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	44, // 60: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
 	17, // 61: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	43, // 62: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	44, // 63: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	41, // 64: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	65, // [65:65] is the sub-list for method output_type
-	65, // [65:65] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	44, // 62: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	45, // 63: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	42, // 64: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	41, // 65: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	66, // [66:66] is the sub-list for method output_type
+	66, // [66:66] is the sub-list for method input_type
+	66, // [66:66] is the sub-list for extension type_name
+	66, // [66:66] is the sub-list for extension extendee
+	0,  // [0:66] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }
@@ -3942,7 +4022,7 @@ func file_argon_v1_machine_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_proto_rawDesc), len(file_argon_v1_machine_proto_rawDesc)),
 			NumEnums:      18,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

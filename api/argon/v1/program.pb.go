@@ -25,6 +25,59 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// OnUpdateFailure is the action taken when an update of a program fails.
+type OnUpdateFailure int32
+
+const (
+	// Pause if the new or the previous revision has volumes; otherwise roll back.
+	OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED OnUpdateFailure = 0
+	// Return to the previous revision. The contents of volumes are not rolled back.
+	OnUpdateFailure_ON_UPDATE_FAILURE_ROLLBACK OnUpdateFailure = 1
+	// Leave the new copy running, and replace no other copy until it is healthy.
+	OnUpdateFailure_ON_UPDATE_FAILURE_PAUSE OnUpdateFailure = 2
+)
+
+// Enum value maps for OnUpdateFailure.
+var (
+	OnUpdateFailure_name = map[int32]string{
+		0: "ON_UPDATE_FAILURE_UNSPECIFIED",
+		1: "ON_UPDATE_FAILURE_ROLLBACK",
+		2: "ON_UPDATE_FAILURE_PAUSE",
+	}
+	OnUpdateFailure_value = map[string]int32{
+		"ON_UPDATE_FAILURE_UNSPECIFIED": 0,
+		"ON_UPDATE_FAILURE_ROLLBACK":    1,
+		"ON_UPDATE_FAILURE_PAUSE":       2,
+	}
+)
+
+func (x OnUpdateFailure) Enum() *OnUpdateFailure {
+	p := new(OnUpdateFailure)
+	*p = x
+	return p
+}
+
+func (x OnUpdateFailure) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (OnUpdateFailure) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_program_proto_enumTypes[0].Descriptor()
+}
+
+func (OnUpdateFailure) Type() protoreflect.EnumType {
+	return &file_argon_v1_program_proto_enumTypes[0]
+}
+
+func (x OnUpdateFailure) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use OnUpdateFailure.Descriptor instead.
+func (OnUpdateFailure) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_program_proto_rawDescGZIP(), []int{0}
+}
+
 // Program is software of which the cluster keeps copies running. Each copy has a record
 // of its own, as machines have: see Machine.copy_of.
 type Program struct {
@@ -39,15 +92,17 @@ type Program struct {
 	History []*ProgramRevision `protobuf:"bytes,5,rep,name=history,proto3" json:"history,omitempty"`
 	// Why it is not as wanted; one line.
 	Problem string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
-	// Its copies are becoming what it is now. If they don't become well it goes back to what
-	// it was before.
+	// A rolling update is in progress. ProgramSpec.on_update_failure decides what happens if it fails.
 	Updating bool `protobuf:"varint,7,opt,name=updating,proto3" json:"updating,omitempty"`
 	// Of a job: how often it was begun, when that was last, and when all tasks had ended.
 	Run      uint32                 `protobuf:"varint,8,opt,name=run,proto3" json:"run,omitempty"`
 	RunBegan *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=run_began,json=runBegan,proto3" json:"run_began,omitempty"`
 	RunEnded *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=run_ended,json=runEnded,proto3" json:"run_ended,omitempty"`
 	// Copies of lower revisions are started again, also where nothing about them changes.
-	Restart       uint32 `protobuf:"varint,11,opt,name=restart,proto3" json:"restart,omitempty"`
+	Restart uint32 `protobuf:"varint,11,opt,name=restart,proto3" json:"restart,omitempty"`
+	// The update is paused because a new copy is not healthy; problem has the reason. The update
+	// resumes when that copy becomes healthy.
+	UpdatePaused  bool `protobuf:"varint,12,opt,name=update_paused,json=updatePaused,proto3" json:"update_paused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -159,6 +214,13 @@ func (x *Program) GetRestart() uint32 {
 	return 0
 }
 
+func (x *Program) GetUpdatePaused() bool {
+	if x != nil {
+		return x.UpdatePaused
+	}
+	return false
+}
+
 // ProgramSpec is what a program is, as whoever runs it wants it.
 type ProgramSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -179,9 +241,13 @@ type ProgramSpec struct {
 	Job *Job `protobuf:"bytes,8,opt,name=job,proto3" json:"job,omitempty"`
 	// How many copies run at least while others are replaced, or leave servers that are
 	// drained. 0: all but a tenth, and all but one of fewer than twenty.
-	MinAvailable  uint32 `protobuf:"varint,9,opt,name=min_available,json=minAvailable,proto3" json:"min_available,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	MinAvailable uint32 `protobuf:"varint,9,opt,name=min_available,json=minAvailable,proto3" json:"min_available,omitempty"`
+	// How long each new copy may take to become healthy during an update. 0: two minutes.
+	UpdateDeadline *durationpb.Duration `protobuf:"bytes,20,opt,name=update_deadline,json=updateDeadline,proto3" json:"update_deadline,omitempty"`
+	// What happens when a new copy exits or misses update_deadline.
+	OnUpdateFailure OnUpdateFailure `protobuf:"varint,21,opt,name=on_update_failure,json=onUpdateFailure,proto3,enum=argon.v1.OnUpdateFailure" json:"on_update_failure,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ProgramSpec) Reset() {
@@ -275,6 +341,20 @@ func (x *ProgramSpec) GetMinAvailable() uint32 {
 		return x.MinAvailable
 	}
 	return 0
+}
+
+func (x *ProgramSpec) GetUpdateDeadline() *durationpb.Duration {
+	if x != nil {
+		return x.UpdateDeadline
+	}
+	return nil
+}
+
+func (x *ProgramSpec) GetOnUpdateFailure() OnUpdateFailure {
+	if x != nil {
+		return x.OnUpdateFailure
+	}
+	return OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED
 }
 
 // Job is work that ends. Each task is a copy, and knows its number and how many there are.
@@ -385,7 +465,7 @@ type ProgramVolume struct {
 	Path     string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	ReadOnly bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// If it is not there it is made: of this size (0: 10 GiB), with so many replicas (0:
-	// 2), or local to the copy's server.
+	// 2), or local to the copy's server. A program's volume that is smaller than size_bytes is grown.
 	SizeBytes uint64 `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	Replicas  uint32 `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	Local     bool   `protobuf:"varint,6,opt,name=local,proto3" json:"local,omitempty"`
@@ -557,7 +637,7 @@ var File_argon_v1_program_proto protoreflect.FileDescriptor
 
 const file_argon_v1_program_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/program.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa7\x03\n" +
+	"\x16argon/v1/program.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcc\x03\n" +
 	"\aProgram\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProgramSpecR\x04spec\x12(\n" +
@@ -570,7 +650,8 @@ const file_argon_v1_program_proto_rawDesc = "" +
 	"\trun_began\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\brunBegan\x127\n" +
 	"\trun_ended\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\brunEnded\x12\x18\n" +
-	"\arestart\x18\v \x01(\rR\arestart\"\x9e\x03\n" +
+	"\arestart\x18\v \x01(\rR\arestart\x12#\n" +
+	"\rupdate_paused\x18\f \x01(\bR\fupdatePaused\"\xa9\x04\n" +
 	"\vProgramSpec\x12\x16\n" +
 	"\x06copies\x18\x01 \x01(\rR\x06copies\x12\x1e\n" +
 	"\n" +
@@ -582,7 +663,9 @@ const file_argon_v1_program_proto_rawDesc = "" +
 	"\x04zone\x18\x06 \x01(\tR\x04zone\x12L\n" +
 	"\rserver_labels\x18\a \x03(\v2'.argon.v1.ProgramSpec.ServerLabelsEntryR\fserverLabels\x12\x1f\n" +
 	"\x03job\x18\b \x01(\v2\r.argon.v1.JobR\x03job\x12#\n" +
-	"\rmin_available\x18\t \x01(\rR\fminAvailable\x1a?\n" +
+	"\rmin_available\x18\t \x01(\rR\fminAvailable\x12B\n" +
+	"\x0fupdate_deadline\x18\x14 \x01(\v2\x19.google.protobuf.DurationR\x0eupdateDeadline\x12E\n" +
+	"\x11on_update_failure\x18\x15 \x01(\x0e2\x19.argon.v1.OnUpdateFailureR\x0fonUpdateFailure\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd2\x01\n" +
@@ -610,7 +693,11 @@ const file_argon_v1_program_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\rR\brevision\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProgramSpecR\x04spec\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x18\n" +
-	"\afailure\x18\x04 \x01(\tR\afailureB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\afailure\x18\x04 \x01(\tR\afailure*q\n" +
+	"\x0fOnUpdateFailure\x12!\n" +
+	"\x1dON_UPDATE_FAILURE_UNSPECIFIED\x10\x00\x12\x1e\n" +
+	"\x1aON_UPDATE_FAILURE_ROLLBACK\x10\x01\x12\x1b\n" +
+	"\x17ON_UPDATE_FAILURE_PAUSE\x10\x02B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_program_proto_rawDescOnce sync.Once
@@ -624,41 +711,45 @@ func file_argon_v1_program_proto_rawDescGZIP() []byte {
 	return file_argon_v1_program_proto_rawDescData
 }
 
+var file_argon_v1_program_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_argon_v1_program_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_argon_v1_program_proto_goTypes = []any{
-	(*Program)(nil),               // 0: argon.v1.Program
-	(*ProgramSpec)(nil),           // 1: argon.v1.ProgramSpec
-	(*Job)(nil),                   // 2: argon.v1.Job
-	(*ProgramVolume)(nil),         // 3: argon.v1.ProgramVolume
-	(*ProgramRevision)(nil),       // 4: argon.v1.ProgramRevision
-	nil,                           // 5: argon.v1.ProgramSpec.ServerLabelsEntry
-	(*Meta)(nil),                  // 6: argon.v1.Meta
-	(Wanted)(0),                   // 7: argon.v1.Wanted
-	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
-	(*MachineSpec)(nil),           // 9: argon.v1.MachineSpec
-	(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
-	(*Storage)(nil),               // 11: argon.v1.Storage
+	(OnUpdateFailure)(0),          // 0: argon.v1.OnUpdateFailure
+	(*Program)(nil),               // 1: argon.v1.Program
+	(*ProgramSpec)(nil),           // 2: argon.v1.ProgramSpec
+	(*Job)(nil),                   // 3: argon.v1.Job
+	(*ProgramVolume)(nil),         // 4: argon.v1.ProgramVolume
+	(*ProgramRevision)(nil),       // 5: argon.v1.ProgramRevision
+	nil,                           // 6: argon.v1.ProgramSpec.ServerLabelsEntry
+	(*Meta)(nil),                  // 7: argon.v1.Meta
+	(Wanted)(0),                   // 8: argon.v1.Wanted
+	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
+	(*MachineSpec)(nil),           // 10: argon.v1.MachineSpec
+	(*durationpb.Duration)(nil),   // 11: google.protobuf.Duration
+	(*Storage)(nil),               // 12: argon.v1.Storage
 }
 var file_argon_v1_program_proto_depIdxs = []int32{
-	6,  // 0: argon.v1.Program.meta:type_name -> argon.v1.Meta
-	1,  // 1: argon.v1.Program.spec:type_name -> argon.v1.ProgramSpec
-	7,  // 2: argon.v1.Program.wanted:type_name -> argon.v1.Wanted
-	4,  // 3: argon.v1.Program.history:type_name -> argon.v1.ProgramRevision
-	8,  // 4: argon.v1.Program.run_began:type_name -> google.protobuf.Timestamp
-	8,  // 5: argon.v1.Program.run_ended:type_name -> google.protobuf.Timestamp
-	9,  // 6: argon.v1.ProgramSpec.copy:type_name -> argon.v1.MachineSpec
-	3,  // 7: argon.v1.ProgramSpec.volumes:type_name -> argon.v1.ProgramVolume
-	5,  // 8: argon.v1.ProgramSpec.server_labels:type_name -> argon.v1.ProgramSpec.ServerLabelsEntry
-	2,  // 9: argon.v1.ProgramSpec.job:type_name -> argon.v1.Job
-	10, // 10: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
-	11, // 11: argon.v1.ProgramVolume.storage:type_name -> argon.v1.Storage
-	1,  // 12: argon.v1.ProgramRevision.spec:type_name -> argon.v1.ProgramSpec
-	8,  // 13: argon.v1.ProgramRevision.since:type_name -> google.protobuf.Timestamp
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	7,  // 0: argon.v1.Program.meta:type_name -> argon.v1.Meta
+	2,  // 1: argon.v1.Program.spec:type_name -> argon.v1.ProgramSpec
+	8,  // 2: argon.v1.Program.wanted:type_name -> argon.v1.Wanted
+	5,  // 3: argon.v1.Program.history:type_name -> argon.v1.ProgramRevision
+	9,  // 4: argon.v1.Program.run_began:type_name -> google.protobuf.Timestamp
+	9,  // 5: argon.v1.Program.run_ended:type_name -> google.protobuf.Timestamp
+	10, // 6: argon.v1.ProgramSpec.copy:type_name -> argon.v1.MachineSpec
+	4,  // 7: argon.v1.ProgramSpec.volumes:type_name -> argon.v1.ProgramVolume
+	6,  // 8: argon.v1.ProgramSpec.server_labels:type_name -> argon.v1.ProgramSpec.ServerLabelsEntry
+	3,  // 9: argon.v1.ProgramSpec.job:type_name -> argon.v1.Job
+	11, // 10: argon.v1.ProgramSpec.update_deadline:type_name -> google.protobuf.Duration
+	0,  // 11: argon.v1.ProgramSpec.on_update_failure:type_name -> argon.v1.OnUpdateFailure
+	11, // 12: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
+	12, // 13: argon.v1.ProgramVolume.storage:type_name -> argon.v1.Storage
+	2,  // 14: argon.v1.ProgramRevision.spec:type_name -> argon.v1.ProgramSpec
+	9,  // 15: argon.v1.ProgramRevision.since:type_name -> google.protobuf.Timestamp
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_program_proto_init() }
@@ -674,13 +765,14 @@ func file_argon_v1_program_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_program_proto_rawDesc), len(file_argon_v1_program_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_argon_v1_program_proto_goTypes,
 		DependencyIndexes: file_argon_v1_program_proto_depIdxs,
+		EnumInfos:         file_argon_v1_program_proto_enumTypes,
 		MessageInfos:      file_argon_v1_program_proto_msgTypes,
 	}.Build()
 	File_argon_v1_program_proto = out.File

@@ -653,7 +653,9 @@ type ServerView struct {
 	Server   *Server                `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
 	Alive    bool                   `protobuf:"varint,2,opt,name=alive,proto3" json:"alive,omitempty"`
 	Machines uint32                 `protobuf:"varint,3,opt,name=machines,proto3" json:"machines,omitempty"`
-	Replicas uint32                 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// Copies of programs, which are not counted as machines.
+	Copies   uint32 `protobuf:"varint,20,opt,name=copies,proto3" json:"copies,omitempty"`
+	Replicas uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// CPUs, memory and disk that records give away here.
 	Allocated *Resources `protobuf:"bytes,5,opt,name=allocated,proto3" json:"allocated,omitempty"`
 	// While it is drained: what is still to leave, and what keeps it; one line
@@ -717,6 +719,13 @@ func (x *ServerView) GetAlive() bool {
 func (x *ServerView) GetMachines() uint32 {
 	if x != nil {
 		return x.Machines
+	}
+	return 0
+}
+
+func (x *ServerView) GetCopies() uint32 {
+	if x != nil {
+		return x.Copies
 	}
 	return 0
 }
@@ -1973,12 +1982,13 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x10DiagnoseResponse\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xdf\x02\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xf7\x02\n" +
 	"\n" +
 	"ServerView\x12(\n" +
 	"\x06server\x18\x01 \x01(\v2\x10.argon.v1.ServerR\x06server\x12\x14\n" +
 	"\x05alive\x18\x02 \x01(\bR\x05alive\x12\x1a\n" +
-	"\bmachines\x18\x03 \x01(\rR\bmachines\x12\x1a\n" +
+	"\bmachines\x18\x03 \x01(\rR\bmachines\x12\x16\n" +
+	"\x06copies\x18\x14 \x01(\rR\x06copies\x12\x1a\n" +
 	"\breplicas\x18\x04 \x01(\rR\breplicas\x121\n" +
 	"\tallocated\x18\x05 \x01(\v2\x13.argon.v1.ResourcesR\tallocated\x12\x1a\n" +
 	"\bdraining\x18\x06 \x03(\tR\bdraining\x12#\n" +

@@ -1047,9 +1047,12 @@ func (x *ResizeVolumeRequest) GetRevision() int64 {
 }
 
 type SetVolumeRequest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Storage *Storage               `protobuf:"bytes,2,opt,name=storage,proto3" json:"storage,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Labels to set, and keys of labels to remove.
+	Labels       map[string]string `protobuf:"bytes,20,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	RemoveLabels []string          `protobuf:"bytes,21,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
+	Storage      *Storage          `protobuf:"bytes,2,opt,name=storage,proto3" json:"storage,omitempty"`
 	// As in meta.revision when it was read; 0: whatever it is now.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1091,6 +1094,20 @@ func (x *SetVolumeRequest) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *SetVolumeRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *SetVolumeRequest) GetRemoveLabels() []string {
+	if x != nil {
+		return x.RemoveLabels
+	}
+	return nil
 }
 
 func (x *SetVolumeRequest) GetStorage() *Storage {
@@ -1743,7 +1760,7 @@ type ExportVolumeResponse_Header struct {
 
 func (x *ExportVolumeResponse_Header) Reset() {
 	*x = ExportVolumeResponse_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[28]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +1772,7 @@ func (x *ExportVolumeResponse_Header) String() string {
 func (*ExportVolumeResponse_Header) ProtoMessage() {}
 
 func (x *ExportVolumeResponse_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[28]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1814,7 +1831,7 @@ type ImportVolumeRequest_Header struct {
 
 func (x *ImportVolumeRequest_Header) Reset() {
 	*x = ImportVolumeRequest_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[29]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1826,7 +1843,7 @@ func (x *ImportVolumeRequest_Header) String() string {
 func (*ImportVolumeRequest_Header) ProtoMessage() {}
 
 func (x *ImportVolumeRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[29]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1945,11 +1962,16 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"o\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"\x8f\x02\n" +
 	"\x10SetVolumeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
+	"\x06labels\x18\x14 \x03(\v2&.argon.v1.SetVolumeRequest.LabelsEntryR\x06labels\x12#\n" +
+	"\rremove_labels\x18\x15 \x03(\tR\fremoveLabels\x12+\n" +
 	"\astorage\x18\x02 \x01(\v2\x11.argon.v1.StorageR\astorage\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"A\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"A\n" +
 	"\x11SetVolumeResponse\x12,\n" +
 	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"D\n" +
 	"\x14ResizeVolumeResponse\x12,\n" +
@@ -2032,7 +2054,7 @@ func file_argon_v1_volume_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_volume_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_argon_v1_volume_service_proto_goTypes = []any{
 	(VolumeHealth)(0),                   // 0: argon.v1.VolumeHealth
 	(*VolumeView)(nil),                  // 1: argon.v1.VolumeView
@@ -2063,70 +2085,72 @@ var file_argon_v1_volume_service_proto_goTypes = []any{
 	(*FlattenVolumeRequest)(nil),        // 26: argon.v1.FlattenVolumeRequest
 	(*FlattenVolumeResponse)(nil),       // 27: argon.v1.FlattenVolumeResponse
 	nil,                                 // 28: argon.v1.CreateVolumeRequest.LabelsEntry
-	(*ExportVolumeResponse_Header)(nil), // 29: argon.v1.ExportVolumeResponse.Header
-	(*ImportVolumeRequest_Header)(nil),  // 30: argon.v1.ImportVolumeRequest.Header
-	(*Volume)(nil),                      // 31: argon.v1.Volume
-	(*VolumeStatus)(nil),                // 32: argon.v1.VolumeStatus
-	(*ReplicaUsage)(nil),                // 33: argon.v1.ReplicaUsage
-	(VolumeStore)(0),                    // 34: argon.v1.VolumeStore
-	(*Storage)(nil),                     // 35: argon.v1.Storage
-	(*Progress)(nil),                    // 36: argon.v1.Progress
+	nil,                                 // 29: argon.v1.SetVolumeRequest.LabelsEntry
+	(*ExportVolumeResponse_Header)(nil), // 30: argon.v1.ExportVolumeResponse.Header
+	(*ImportVolumeRequest_Header)(nil),  // 31: argon.v1.ImportVolumeRequest.Header
+	(*Volume)(nil),                      // 32: argon.v1.Volume
+	(*VolumeStatus)(nil),                // 33: argon.v1.VolumeStatus
+	(*ReplicaUsage)(nil),                // 34: argon.v1.ReplicaUsage
+	(VolumeStore)(0),                    // 35: argon.v1.VolumeStore
+	(*Storage)(nil),                     // 36: argon.v1.Storage
+	(*Progress)(nil),                    // 37: argon.v1.Progress
 }
 var file_argon_v1_volume_service_proto_depIdxs = []int32{
-	31, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
-	32, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus
+	32, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
+	33, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus
 	0,  // 2: argon.v1.VolumeView.health:type_name -> argon.v1.VolumeHealth
-	33, // 3: argon.v1.VolumeView.usage:type_name -> argon.v1.ReplicaUsage
-	34, // 4: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
+	34, // 3: argon.v1.VolumeView.usage:type_name -> argon.v1.ReplicaUsage
+	35, // 4: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
 	28, // 5: argon.v1.CreateVolumeRequest.labels:type_name -> argon.v1.CreateVolumeRequest.LabelsEntry
-	35, // 6: argon.v1.CreateVolumeRequest.storage:type_name -> argon.v1.Storage
+	36, // 6: argon.v1.CreateVolumeRequest.storage:type_name -> argon.v1.Storage
 	1,  // 7: argon.v1.CreateVolumeResponse.volume:type_name -> argon.v1.VolumeView
 	0,  // 8: argon.v1.ListVolumesRequest.healths:type_name -> argon.v1.VolumeHealth
 	1,  // 9: argon.v1.ListVolumesResponse.volumes:type_name -> argon.v1.VolumeView
 	1,  // 10: argon.v1.GetVolumeResponse.volume:type_name -> argon.v1.VolumeView
 	1,  // 11: argon.v1.WatchVolumeResponse.volume:type_name -> argon.v1.VolumeView
 	1,  // 12: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.VolumeView
-	35, // 13: argon.v1.SetVolumeRequest.storage:type_name -> argon.v1.Storage
-	1,  // 14: argon.v1.SetVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 15: argon.v1.ResizeVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 16: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	29, // 17: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
-	36, // 18: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
-	30, // 19: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
-	36, // 20: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
-	1,  // 21: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 22: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	2,  // 23: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
-	4,  // 24: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
-	6,  // 25: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
-	8,  // 26: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
-	10, // 27: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
-	12, // 28: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
-	14, // 29: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
-	16, // 30: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
-	17, // 31: argon.v1.VolumeService.SetVolume:input_type -> argon.v1.SetVolumeRequest
-	26, // 32: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
-	20, // 33: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
-	22, // 34: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
-	24, // 35: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
-	3,  // 36: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
-	5,  // 37: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
-	7,  // 38: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
-	9,  // 39: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
-	11, // 40: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
-	13, // 41: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
-	15, // 42: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
-	19, // 43: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
-	18, // 44: argon.v1.VolumeService.SetVolume:output_type -> argon.v1.SetVolumeResponse
-	27, // 45: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
-	21, // 46: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
-	23, // 47: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
-	25, // 48: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
-	36, // [36:49] is the sub-list for method output_type
-	23, // [23:36] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	29, // 13: argon.v1.SetVolumeRequest.labels:type_name -> argon.v1.SetVolumeRequest.LabelsEntry
+	36, // 14: argon.v1.SetVolumeRequest.storage:type_name -> argon.v1.Storage
+	1,  // 15: argon.v1.SetVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 16: argon.v1.ResizeVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 17: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	30, // 18: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
+	37, // 19: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
+	31, // 20: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
+	37, // 21: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
+	1,  // 22: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 23: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	2,  // 24: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
+	4,  // 25: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
+	6,  // 26: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
+	8,  // 27: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
+	10, // 28: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
+	12, // 29: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
+	14, // 30: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
+	16, // 31: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
+	17, // 32: argon.v1.VolumeService.SetVolume:input_type -> argon.v1.SetVolumeRequest
+	26, // 33: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
+	20, // 34: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
+	22, // 35: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
+	24, // 36: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
+	3,  // 37: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
+	5,  // 38: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
+	7,  // 39: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
+	9,  // 40: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
+	11, // 41: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
+	13, // 42: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
+	15, // 43: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
+	19, // 44: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
+	18, // 45: argon.v1.VolumeService.SetVolume:output_type -> argon.v1.SetVolumeResponse
+	27, // 46: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
+	21, // 47: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
+	23, // 48: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
+	25, // 49: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
+	37, // [37:50] is the sub-list for method output_type
+	24, // [24:37] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_service_proto_init() }
@@ -2152,7 +2176,7 @@ func file_argon_v1_volume_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_service_proto_rawDesc), len(file_argon_v1_volume_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   30,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -88,7 +88,8 @@ type VolumeServiceClient interface {
 	ConnectVolume(context.Context, *connect.Request[v1.ConnectVolumeRequest]) (*connect.ServerStreamForClient[v1.ConnectVolumeResponse], error)
 	// Makes a replica that is not in sync the only in-sync one. Loses writes.
 	PromoteReplica(context.Context, *connect.Request[v1.PromoteReplicaRequest]) (*connect.Response[v1.PromoteReplicaResponse], error)
-	// Answers once the volume has the size.
+	// Grows a volume, and returns once the workload that uses it has the new size. It fails if the
+	// volume has grown but a container's file system or a machine's disk has not.
 	ResizeVolume(context.Context, *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error)
 	// Says where its replicas may lie. Those that lie elsewhere then move, also while it is used.
 	SetVolume(context.Context, *connect.Request[v1.SetVolumeRequest]) (*connect.Response[v1.SetVolumeResponse], error)
@@ -292,7 +293,8 @@ type VolumeServiceHandler interface {
 	ConnectVolume(context.Context, *connect.Request[v1.ConnectVolumeRequest], *connect.ServerStream[v1.ConnectVolumeResponse]) error
 	// Makes a replica that is not in sync the only in-sync one. Loses writes.
 	PromoteReplica(context.Context, *connect.Request[v1.PromoteReplicaRequest]) (*connect.Response[v1.PromoteReplicaResponse], error)
-	// Answers once the volume has the size.
+	// Grows a volume, and returns once the workload that uses it has the new size. It fails if the
+	// volume has grown but a container's file system or a machine's disk has not.
 	ResizeVolume(context.Context, *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error)
 	// Says where its replicas may lie. Those that lie elsewhere then move, also while it is used.
 	SetVolume(context.Context, *connect.Request[v1.SetVolumeRequest]) (*connect.Response[v1.SetVolumeResponse], error)
