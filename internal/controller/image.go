@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -11,8 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/record"
 )
 
-// ImageCopies is how many servers keep an image: enough that the loss of one
-// does not lose it.
+// ImageCopies is the default number of servers that keep an image: enough to survive the loss of one.
 const ImageCopies = 2
 
 // image keeps an image on enough servers, or finishes its removal. A copy that
@@ -22,7 +22,7 @@ func (p *Planner) image(i *argonv1.Image) {
 		p.removeImage(i)
 		return
 	}
-	next := proto.CloneOf(i)
+	next, wanted := proto.CloneOf(i), cmp.Or(int(i.GetReplicasWanted()), ImageCopies)
 	next.Copies = slices.DeleteFunc(next.Copies, func(c *argonv1.ImageCopy) bool {
 		gone := p.st.Servers.Get(c.GetServerId()) == nil
 		leaves := p.evacuated(c.GetServerId()) || p.writtenOff(c.GetServerId())
@@ -35,7 +35,7 @@ func (p *Planner) image(i *argonv1.Image) {
 			}
 			return false
 		}
-		return leaves && p.readyElsewhere(i, c) || p.readyCopies(i) >= ImageCopies
+		return leaves && p.readyElsewhere(i, c) || p.readyCopies(i) >= wanted
 	})
 	var stay, never []string
 	for _, c := range next.GetCopies() {
@@ -43,7 +43,7 @@ func (p *Planner) image(i *argonv1.Image) {
 			stay = append(stay, c.GetServerId())
 		}
 	}
-	if missing := ImageCopies - len(stay); missing > 0 && p.readyElsewhere(next, nil) {
+	if missing := wanted - len(stay); missing > 0 && p.readyElsewhere(next, nil) {
 		// With fewer servers than copies wanted, those there are have to do until
 		// others come.
 		found, _ := p.ledger.PlaceReplicas(placement.Replicas{

@@ -85,6 +85,62 @@ func (ClusterState) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{0}
 }
 
+type SurvivabilityLimit int32
+
+const (
+	SurvivabilityLimit_SURVIVABILITY_LIMIT_UNSPECIFIED SurvivabilityLimit = 0
+	SurvivabilityLimit_SURVIVABILITY_LIMIT_QUORUM      SurvivabilityLimit = 1
+	SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS    SurvivabilityLimit = 2
+	SurvivabilityLimit_SURVIVABILITY_LIMIT_CAPACITY    SurvivabilityLimit = 3
+	// The capacity check for one more failure was too expensive; servers is a lower bound.
+	SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN SurvivabilityLimit = 4
+)
+
+// Enum value maps for SurvivabilityLimit.
+var (
+	SurvivabilityLimit_name = map[int32]string{
+		0: "SURVIVABILITY_LIMIT_UNSPECIFIED",
+		1: "SURVIVABILITY_LIMIT_QUORUM",
+		2: "SURVIVABILITY_LIMIT_REPLICAS",
+		3: "SURVIVABILITY_LIMIT_CAPACITY",
+		4: "SURVIVABILITY_LIMIT_UNKNOWN",
+	}
+	SurvivabilityLimit_value = map[string]int32{
+		"SURVIVABILITY_LIMIT_UNSPECIFIED": 0,
+		"SURVIVABILITY_LIMIT_QUORUM":      1,
+		"SURVIVABILITY_LIMIT_REPLICAS":    2,
+		"SURVIVABILITY_LIMIT_CAPACITY":    3,
+		"SURVIVABILITY_LIMIT_UNKNOWN":     4,
+	}
+)
+
+func (x SurvivabilityLimit) Enum() *SurvivabilityLimit {
+	p := new(SurvivabilityLimit)
+	*p = x
+	return p
+}
+
+func (x SurvivabilityLimit) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SurvivabilityLimit) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_cluster_service_proto_enumTypes[1].Descriptor()
+}
+
+func (SurvivabilityLimit) Type() protoreflect.EnumType {
+	return &file_argon_v1_cluster_service_proto_enumTypes[1]
+}
+
+func (x SurvivabilityLimit) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SurvivabilityLimit.Descriptor instead.
+func (SurvivabilityLimit) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{1}
+}
+
 // CatalogLoad says how much room the catalog has.
 type CatalogLoad struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1029,7 +1085,10 @@ type StatusResponse struct {
 	Warnings []string `protobuf:"bytes,12,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// Unset while no voter answers.
 	Catalog *CatalogLoad `protobuf:"bytes,13,opt,name=catalog,proto3" json:"catalog,omitempty"`
-	Reserve *Reserve     `protobuf:"bytes,14,opt,name=reserve,proto3" json:"reserve,omitempty"`
+	// Spare CPU and memory only; survivability is the overall figure.
+	Reserve *Reserve `protobuf:"bytes,14,opt,name=reserve,proto3" json:"reserve,omitempty"`
+	// Unset while no voter answers.
+	Survivability *Survivability `protobuf:"bytes,30,opt,name=survivability,proto3" json:"survivability,omitempty"`
 	// What a change of the authority waits for, a line for each server or client.
 	AuthorityWaits []string `protobuf:"bytes,51,rep,name=authority_waits,json=authorityWaits,proto3" json:"authority_waits,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -1178,11 +1237,100 @@ func (x *StatusResponse) GetReserve() *Reserve {
 	return nil
 }
 
+func (x *StatusResponse) GetSurvivability() *Survivability {
+	if x != nil {
+		return x.Survivability
+	}
+	return nil
+}
+
 func (x *StatusResponse) GetAuthorityWaits() []string {
 	if x != nil {
 		return x.AuthorityWaits
 	}
 	return nil
+}
+
+// Survivability says how many servers may fail at once, whichever they are, while the cluster
+// keeps its quorum, every replicated volume and image stays available, and all workloads fit.
+type Survivability struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Servers uint32                 `protobuf:"varint,1,opt,name=servers,proto3" json:"servers,omitempty"`
+	// What rules out one more failure.
+	Limit SurvivabilityLimit `protobuf:"varint,2,opt,name=limit,proto3,enum=argon.v1.SurvivabilityLimit" json:"limit,omitempty"`
+	// The cause in one line, such as "3 of 3 voters are up".
+	Detail string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
+	// The outermost zones whose failure the cluster would not survive.
+	CriticalZones []string `protobuf:"bytes,4,rep,name=critical_zones,json=criticalZones,proto3" json:"critical_zones,omitempty"`
+	// The number of zones for which the capacity check was too expensive.
+	UnknownZones  uint32 `protobuf:"varint,5,opt,name=unknown_zones,json=unknownZones,proto3" json:"unknown_zones,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Survivability) Reset() {
+	*x = Survivability{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Survivability) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Survivability) ProtoMessage() {}
+
+func (x *Survivability) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Survivability.ProtoReflect.Descriptor instead.
+func (*Survivability) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *Survivability) GetServers() uint32 {
+	if x != nil {
+		return x.Servers
+	}
+	return 0
+}
+
+func (x *Survivability) GetLimit() SurvivabilityLimit {
+	if x != nil {
+		return x.Limit
+	}
+	return SurvivabilityLimit_SURVIVABILITY_LIMIT_UNSPECIFIED
+}
+
+func (x *Survivability) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *Survivability) GetCriticalZones() []string {
+	if x != nil {
+		return x.CriticalZones
+	}
+	return nil
+}
+
+func (x *Survivability) GetUnknownZones() uint32 {
+	if x != nil {
+		return x.UnknownZones
+	}
+	return 0
 }
 
 // Reserve says for which losses there is room: all that runs fits on the servers that are left.
@@ -1202,7 +1350,7 @@ type Reserve struct {
 
 func (x *Reserve) Reset() {
 	*x = Reserve{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[17]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1362,7 @@ func (x *Reserve) String() string {
 func (*Reserve) ProtoMessage() {}
 
 func (x *Reserve) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[17]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1375,7 @@ func (x *Reserve) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reserve.ProtoReflect.Descriptor instead.
 func (*Reserve) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Reserve) GetServers() uint32 {
@@ -1270,7 +1418,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[18]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1282,7 +1430,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[18]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1295,7 +1443,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CreateTokenRequest) GetTtl() *durationpb.Duration {
@@ -1327,7 +1475,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[19]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1339,7 +1487,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[19]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1352,7 +1500,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -1395,7 +1543,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[20]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1555,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[20]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1568,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListTokensRequest) GetPageSize() uint32 {
@@ -1448,7 +1596,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[21]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1608,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[21]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1621,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListTokensResponse) GetTokens() []*Token {
@@ -1499,7 +1647,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[22]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1659,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[22]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1672,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DeleteTokenRequest) GetId() string {
@@ -1542,7 +1690,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[23]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1554,7 +1702,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[23]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1567,7 +1715,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{24}
 }
 
 type IssueClientCertificateRequest struct {
@@ -1583,7 +1731,7 @@ type IssueClientCertificateRequest struct {
 
 func (x *IssueClientCertificateRequest) Reset() {
 	*x = IssueClientCertificateRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[24]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1595,7 +1743,7 @@ func (x *IssueClientCertificateRequest) String() string {
 func (*IssueClientCertificateRequest) ProtoMessage() {}
 
 func (x *IssueClientCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[24]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1608,7 +1756,7 @@ func (x *IssueClientCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueClientCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueClientCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *IssueClientCertificateRequest) GetName() string {
@@ -1652,7 +1800,7 @@ type IssueClientCertificateResponse struct {
 
 func (x *IssueClientCertificateResponse) Reset() {
 	*x = IssueClientCertificateResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[25]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1664,7 +1812,7 @@ func (x *IssueClientCertificateResponse) String() string {
 func (*IssueClientCertificateResponse) ProtoMessage() {}
 
 func (x *IssueClientCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[25]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1677,7 +1825,7 @@ func (x *IssueClientCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueClientCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueClientCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *IssueClientCertificateResponse) GetCertificatePem() string {
@@ -1715,7 +1863,7 @@ type ListClientsRequest struct {
 
 func (x *ListClientsRequest) Reset() {
 	*x = ListClientsRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[26]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1727,7 +1875,7 @@ func (x *ListClientsRequest) String() string {
 func (*ListClientsRequest) ProtoMessage() {}
 
 func (x *ListClientsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[26]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1740,7 +1888,7 @@ func (x *ListClientsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClientsRequest.ProtoReflect.Descriptor instead.
 func (*ListClientsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListClientsRequest) GetPageSize() uint32 {
@@ -1775,7 +1923,7 @@ type ListClientsResponse struct {
 
 func (x *ListClientsResponse) Reset() {
 	*x = ListClientsResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[27]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1787,7 +1935,7 @@ func (x *ListClientsResponse) String() string {
 func (*ListClientsResponse) ProtoMessage() {}
 
 func (x *ListClientsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[27]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1800,7 +1948,7 @@ func (x *ListClientsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClientsResponse.ProtoReflect.Descriptor instead.
 func (*ListClientsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListClientsResponse) GetClients() []*ClientCertificate {
@@ -1827,7 +1975,7 @@ type RevokeClientRequest struct {
 
 func (x *RevokeClientRequest) Reset() {
 	*x = RevokeClientRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[28]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1839,7 +1987,7 @@ func (x *RevokeClientRequest) String() string {
 func (*RevokeClientRequest) ProtoMessage() {}
 
 func (x *RevokeClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[28]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1852,7 +2000,7 @@ func (x *RevokeClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeClientRequest.ProtoReflect.Descriptor instead.
 func (*RevokeClientRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RevokeClientRequest) GetClient() string {
@@ -1871,7 +2019,7 @@ type RevokeClientResponse struct {
 
 func (x *RevokeClientResponse) Reset() {
 	*x = RevokeClientResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[29]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1883,7 +2031,7 @@ func (x *RevokeClientResponse) String() string {
 func (*RevokeClientResponse) ProtoMessage() {}
 
 func (x *RevokeClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[29]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1896,7 +2044,7 @@ func (x *RevokeClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeClientResponse.ProtoReflect.Descriptor instead.
 func (*RevokeClientResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RevokeClientResponse) GetRevoked() []*ClientCertificate {
@@ -1916,7 +2064,7 @@ type ShowBalanceRequest struct {
 
 func (x *ShowBalanceRequest) Reset() {
 	*x = ShowBalanceRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[30]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1928,7 +2076,7 @@ func (x *ShowBalanceRequest) String() string {
 func (*ShowBalanceRequest) ProtoMessage() {}
 
 func (x *ShowBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[30]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1941,7 +2089,7 @@ func (x *ShowBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowBalanceRequest.ProtoReflect.Descriptor instead.
 func (*ShowBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ShowBalanceRequest) GetAsIfRun() bool {
@@ -1973,7 +2121,7 @@ type ShowBalanceResponse struct {
 
 func (x *ShowBalanceResponse) Reset() {
 	*x = ShowBalanceResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[31]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1985,7 +2133,7 @@ func (x *ShowBalanceResponse) String() string {
 func (*ShowBalanceResponse) ProtoMessage() {}
 
 func (x *ShowBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[31]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1998,7 +2146,7 @@ func (x *ShowBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowBalanceResponse.ProtoReflect.Descriptor instead.
 func (*ShowBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{31}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ShowBalanceResponse) GetBalance() Balance {
@@ -2075,7 +2223,7 @@ type BalanceServer struct {
 
 func (x *BalanceServer) Reset() {
 	*x = BalanceServer{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[32]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2087,7 +2235,7 @@ func (x *BalanceServer) String() string {
 func (*BalanceServer) ProtoMessage() {}
 
 func (x *BalanceServer) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[32]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2100,7 +2248,7 @@ func (x *BalanceServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BalanceServer.ProtoReflect.Descriptor instead.
 func (*BalanceServer) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{32}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *BalanceServer) GetServerName() string {
@@ -2177,7 +2325,7 @@ type BalanceMove struct {
 
 func (x *BalanceMove) Reset() {
 	*x = BalanceMove{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[33]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2189,7 +2337,7 @@ func (x *BalanceMove) String() string {
 func (*BalanceMove) ProtoMessage() {}
 
 func (x *BalanceMove) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[33]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2202,7 +2350,7 @@ func (x *BalanceMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BalanceMove.ProtoReflect.Descriptor instead.
 func (*BalanceMove) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{33}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *BalanceMove) GetMachineName() string {
@@ -2283,7 +2431,7 @@ type RunBalanceRequest struct {
 
 func (x *RunBalanceRequest) Reset() {
 	*x = RunBalanceRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[34]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2295,7 +2443,7 @@ func (x *RunBalanceRequest) String() string {
 func (*RunBalanceRequest) ProtoMessage() {}
 
 func (x *RunBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[34]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2308,7 +2456,7 @@ func (x *RunBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunBalanceRequest.ProtoReflect.Descriptor instead.
 func (*RunBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{34}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{35}
 }
 
 type RunBalanceResponse struct {
@@ -2323,7 +2471,7 @@ type RunBalanceResponse struct {
 
 func (x *RunBalanceResponse) Reset() {
 	*x = RunBalanceResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[35]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2335,7 +2483,7 @@ func (x *RunBalanceResponse) String() string {
 func (*RunBalanceResponse) ProtoMessage() {}
 
 func (x *RunBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[35]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2348,7 +2496,7 @@ func (x *RunBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunBalanceResponse.ProtoReflect.Descriptor instead.
 func (*RunBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{35}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RunBalanceResponse) GetMoves() []*BalanceMove {
@@ -2432,7 +2580,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x14BackupClusterRequest\"+\n" +
 	"\x15BackupClusterResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"\x0f\n" +
-	"\rStatusRequest\"\xa3\x05\n" +
+	"\rStatusRequest\"\xe2\x05\n" +
 	"\x0eStatusResponse\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.ClusterStateR\x05state\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12+\n" +
@@ -2450,8 +2598,15 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\tleader_id\x18\v \x01(\tR\bleaderId\x12\x1a\n" +
 	"\bwarnings\x18\f \x03(\tR\bwarnings\x12/\n" +
 	"\acatalog\x18\r \x01(\v2\x15.argon.v1.CatalogLoadR\acatalog\x12+\n" +
-	"\areserve\x18\x0e \x01(\v2\x11.argon.v1.ReserveR\areserve\x12'\n" +
-	"\x0fauthority_waits\x183 \x03(\tR\x0eauthorityWaits\"\x90\x01\n" +
+	"\areserve\x18\x0e \x01(\v2\x11.argon.v1.ReserveR\areserve\x12=\n" +
+	"\rsurvivability\x18\x1e \x01(\v2\x17.argon.v1.SurvivabilityR\rsurvivability\x12'\n" +
+	"\x0fauthority_waits\x183 \x03(\tR\x0eauthorityWaits\"\xc1\x01\n" +
+	"\rSurvivability\x12\x18\n" +
+	"\aservers\x18\x01 \x01(\rR\aservers\x122\n" +
+	"\x05limit\x18\x02 \x01(\x0e2\x1c.argon.v1.SurvivabilityLimitR\x05limit\x12\x16\n" +
+	"\x06detail\x18\x03 \x01(\tR\x06detail\x12%\n" +
+	"\x0ecritical_zones\x18\x04 \x03(\tR\rcriticalZones\x12#\n" +
+	"\runknown_zones\x18\x05 \x01(\rR\funknownZones\"\x90\x01\n" +
 	"\aReserve\x12\x18\n" +
 	"\aservers\x18\x01 \x01(\rR\aservers\x12#\n" +
 	"\rzones_without\x18\x02 \x03(\tR\fzonesWithout\x12!\n" +
@@ -2541,7 +2696,13 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x1aCLUSTER_STATE_UNCONFIGURED\x10\x01\x12\x1a\n" +
 	"\x16CLUSTER_STATE_STARTING\x10\x02\x12\x17\n" +
 	"\x13CLUSTER_STATE_READY\x10\x03\x12\x1d\n" +
-	"\x19CLUSTER_STATE_NO_MAJORITY\x10\x042\xc3\t\n" +
+	"\x19CLUSTER_STATE_NO_MAJORITY\x10\x04*\xbe\x01\n" +
+	"\x12SurvivabilityLimit\x12#\n" +
+	"\x1fSURVIVABILITY_LIMIT_UNSPECIFIED\x10\x00\x12\x1e\n" +
+	"\x1aSURVIVABILITY_LIMIT_QUORUM\x10\x01\x12 \n" +
+	"\x1cSURVIVABILITY_LIMIT_REPLICAS\x10\x02\x12 \n" +
+	"\x1cSURVIVABILITY_LIMIT_CAPACITY\x10\x03\x12\x1f\n" +
+	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xc3\t\n" +
 	"\x0eClusterService\x125\n" +
 	"\x04Init\x12\x15.argon.v1.InitRequest\x1a\x16.argon.v1.InitResponse\x125\n" +
 	"\x04Join\x12\x15.argon.v1.JoinRequest\x1a\x16.argon.v1.JoinResponse\x128\n" +
@@ -2575,127 +2736,131 @@ func file_argon_v1_cluster_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_cluster_service_proto_rawDescData
 }
 
-var file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(ClusterState)(0),                      // 0: argon.v1.ClusterState
-	(*CatalogLoad)(nil),                    // 1: argon.v1.CatalogLoad
-	(*SetClusterRequest)(nil),              // 2: argon.v1.SetClusterRequest
-	(*SetClusterResponse)(nil),             // 3: argon.v1.SetClusterResponse
-	(*InitRequest)(nil),                    // 4: argon.v1.InitRequest
-	(*InitResponse)(nil),                   // 5: argon.v1.InitResponse
-	(*JoinRequest)(nil),                    // 6: argon.v1.JoinRequest
-	(*JoinResponse)(nil),                   // 7: argon.v1.JoinResponse
-	(*AdmitRequest)(nil),                   // 8: argon.v1.AdmitRequest
-	(*AdmitResponse)(nil),                  // 9: argon.v1.AdmitResponse
-	(*RenewCertificateRequest)(nil),        // 10: argon.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil),       // 11: argon.v1.RenewCertificateResponse
-	(*RotateAuthorityRequest)(nil),         // 12: argon.v1.RotateAuthorityRequest
-	(*RotateAuthorityResponse)(nil),        // 13: argon.v1.RotateAuthorityResponse
-	(*BackupClusterRequest)(nil),           // 14: argon.v1.BackupClusterRequest
-	(*BackupClusterResponse)(nil),          // 15: argon.v1.BackupClusterResponse
-	(*StatusRequest)(nil),                  // 16: argon.v1.StatusRequest
-	(*StatusResponse)(nil),                 // 17: argon.v1.StatusResponse
-	(*Reserve)(nil),                        // 18: argon.v1.Reserve
-	(*CreateTokenRequest)(nil),             // 19: argon.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),            // 20: argon.v1.CreateTokenResponse
-	(*ListTokensRequest)(nil),              // 21: argon.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),             // 22: argon.v1.ListTokensResponse
-	(*DeleteTokenRequest)(nil),             // 23: argon.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),            // 24: argon.v1.DeleteTokenResponse
-	(*IssueClientCertificateRequest)(nil),  // 25: argon.v1.IssueClientCertificateRequest
-	(*IssueClientCertificateResponse)(nil), // 26: argon.v1.IssueClientCertificateResponse
-	(*ListClientsRequest)(nil),             // 27: argon.v1.ListClientsRequest
-	(*ListClientsResponse)(nil),            // 28: argon.v1.ListClientsResponse
-	(*RevokeClientRequest)(nil),            // 29: argon.v1.RevokeClientRequest
-	(*RevokeClientResponse)(nil),           // 30: argon.v1.RevokeClientResponse
-	(*ShowBalanceRequest)(nil),             // 31: argon.v1.ShowBalanceRequest
-	(*ShowBalanceResponse)(nil),            // 32: argon.v1.ShowBalanceResponse
-	(*BalanceServer)(nil),                  // 33: argon.v1.BalanceServer
-	(*BalanceMove)(nil),                    // 34: argon.v1.BalanceMove
-	(*RunBalanceRequest)(nil),              // 35: argon.v1.RunBalanceRequest
-	(*RunBalanceResponse)(nil),             // 36: argon.v1.RunBalanceResponse
-	(*Settings)(nil),                       // 37: argon.v1.Settings
-	(*fieldmaskpb.FieldMask)(nil),          // 38: google.protobuf.FieldMask
-	(*Cluster)(nil),                        // 39: argon.v1.Cluster
-	(*Server)(nil),                         // 40: argon.v1.Server
-	(Role)(0),                              // 41: argon.v1.Role
-	(*ServerView)(nil),                     // 42: argon.v1.ServerView
-	(*durationpb.Duration)(nil),            // 43: google.protobuf.Duration
-	(*Token)(nil),                          // 44: argon.v1.Token
-	(*ClientCertificate)(nil),              // 45: argon.v1.ClientCertificate
-	(Balance)(0),                           // 46: argon.v1.Balance
-	(*timestamppb.Timestamp)(nil),          // 47: google.protobuf.Timestamp
+	(SurvivabilityLimit)(0),                // 1: argon.v1.SurvivabilityLimit
+	(*CatalogLoad)(nil),                    // 2: argon.v1.CatalogLoad
+	(*SetClusterRequest)(nil),              // 3: argon.v1.SetClusterRequest
+	(*SetClusterResponse)(nil),             // 4: argon.v1.SetClusterResponse
+	(*InitRequest)(nil),                    // 5: argon.v1.InitRequest
+	(*InitResponse)(nil),                   // 6: argon.v1.InitResponse
+	(*JoinRequest)(nil),                    // 7: argon.v1.JoinRequest
+	(*JoinResponse)(nil),                   // 8: argon.v1.JoinResponse
+	(*AdmitRequest)(nil),                   // 9: argon.v1.AdmitRequest
+	(*AdmitResponse)(nil),                  // 10: argon.v1.AdmitResponse
+	(*RenewCertificateRequest)(nil),        // 11: argon.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil),       // 12: argon.v1.RenewCertificateResponse
+	(*RotateAuthorityRequest)(nil),         // 13: argon.v1.RotateAuthorityRequest
+	(*RotateAuthorityResponse)(nil),        // 14: argon.v1.RotateAuthorityResponse
+	(*BackupClusterRequest)(nil),           // 15: argon.v1.BackupClusterRequest
+	(*BackupClusterResponse)(nil),          // 16: argon.v1.BackupClusterResponse
+	(*StatusRequest)(nil),                  // 17: argon.v1.StatusRequest
+	(*StatusResponse)(nil),                 // 18: argon.v1.StatusResponse
+	(*Survivability)(nil),                  // 19: argon.v1.Survivability
+	(*Reserve)(nil),                        // 20: argon.v1.Reserve
+	(*CreateTokenRequest)(nil),             // 21: argon.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),            // 22: argon.v1.CreateTokenResponse
+	(*ListTokensRequest)(nil),              // 23: argon.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),             // 24: argon.v1.ListTokensResponse
+	(*DeleteTokenRequest)(nil),             // 25: argon.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),            // 26: argon.v1.DeleteTokenResponse
+	(*IssueClientCertificateRequest)(nil),  // 27: argon.v1.IssueClientCertificateRequest
+	(*IssueClientCertificateResponse)(nil), // 28: argon.v1.IssueClientCertificateResponse
+	(*ListClientsRequest)(nil),             // 29: argon.v1.ListClientsRequest
+	(*ListClientsResponse)(nil),            // 30: argon.v1.ListClientsResponse
+	(*RevokeClientRequest)(nil),            // 31: argon.v1.RevokeClientRequest
+	(*RevokeClientResponse)(nil),           // 32: argon.v1.RevokeClientResponse
+	(*ShowBalanceRequest)(nil),             // 33: argon.v1.ShowBalanceRequest
+	(*ShowBalanceResponse)(nil),            // 34: argon.v1.ShowBalanceResponse
+	(*BalanceServer)(nil),                  // 35: argon.v1.BalanceServer
+	(*BalanceMove)(nil),                    // 36: argon.v1.BalanceMove
+	(*RunBalanceRequest)(nil),              // 37: argon.v1.RunBalanceRequest
+	(*RunBalanceResponse)(nil),             // 38: argon.v1.RunBalanceResponse
+	(*Settings)(nil),                       // 39: argon.v1.Settings
+	(*fieldmaskpb.FieldMask)(nil),          // 40: google.protobuf.FieldMask
+	(*Cluster)(nil),                        // 41: argon.v1.Cluster
+	(*Server)(nil),                         // 42: argon.v1.Server
+	(Role)(0),                              // 43: argon.v1.Role
+	(*ServerView)(nil),                     // 44: argon.v1.ServerView
+	(*durationpb.Duration)(nil),            // 45: google.protobuf.Duration
+	(*Token)(nil),                          // 46: argon.v1.Token
+	(*ClientCertificate)(nil),              // 47: argon.v1.ClientCertificate
+	(Balance)(0),                           // 48: argon.v1.Balance
+	(*timestamppb.Timestamp)(nil),          // 49: google.protobuf.Timestamp
 }
 var file_argon_v1_cluster_service_proto_depIdxs = []int32{
-	37, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
-	38, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
-	39, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
-	37, // 3: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
-	39, // 4: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
-	40, // 5: argon.v1.InitResponse.server:type_name -> argon.v1.Server
-	41, // 6: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
-	39, // 7: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
-	40, // 8: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
-	40, // 9: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
-	39, // 10: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
-	40, // 11: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
-	39, // 12: argon.v1.RotateAuthorityResponse.cluster:type_name -> argon.v1.Cluster
+	39, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
+	40, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
+	41, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
+	39, // 3: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
+	41, // 4: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
+	42, // 5: argon.v1.InitResponse.server:type_name -> argon.v1.Server
+	43, // 6: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
+	41, // 7: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
+	42, // 8: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
+	42, // 9: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
+	41, // 10: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
+	42, // 11: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
+	41, // 12: argon.v1.RotateAuthorityResponse.cluster:type_name -> argon.v1.Cluster
 	0,  // 13: argon.v1.StatusResponse.state:type_name -> argon.v1.ClusterState
-	39, // 14: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
-	40, // 15: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
-	42, // 16: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
-	1,  // 17: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogLoad
-	18, // 18: argon.v1.StatusResponse.reserve:type_name -> argon.v1.Reserve
-	43, // 19: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	44, // 20: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
-	44, // 21: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
-	43, // 22: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
-	45, // 23: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
-	45, // 24: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
-	46, // 25: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
-	33, // 26: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
-	34, // 27: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	47, // 28: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
-	43, // 29: argon.v1.ShowBalanceResponse.left:type_name -> google.protobuf.Duration
-	34, // 30: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	4,  // 31: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
-	6,  // 32: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
-	8,  // 33: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
-	10, // 34: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
-	12, // 35: argon.v1.ClusterService.RotateAuthority:input_type -> argon.v1.RotateAuthorityRequest
-	16, // 36: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
-	19, // 37: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
-	21, // 38: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
-	23, // 39: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
-	25, // 40: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
-	27, // 41: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
-	29, // 42: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
-	2,  // 43: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
-	31, // 44: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
-	35, // 45: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
-	14, // 46: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
-	5,  // 47: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
-	7,  // 48: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
-	9,  // 49: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
-	11, // 50: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
-	13, // 51: argon.v1.ClusterService.RotateAuthority:output_type -> argon.v1.RotateAuthorityResponse
-	17, // 52: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
-	20, // 53: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
-	22, // 54: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
-	24, // 55: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
-	26, // 56: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
-	28, // 57: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
-	30, // 58: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
-	3,  // 59: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
-	32, // 60: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
-	36, // 61: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
-	15, // 62: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
-	47, // [47:63] is the sub-list for method output_type
-	31, // [31:47] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	41, // 14: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
+	42, // 15: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
+	44, // 16: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
+	2,  // 17: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogLoad
+	20, // 18: argon.v1.StatusResponse.reserve:type_name -> argon.v1.Reserve
+	19, // 19: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
+	1,  // 20: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
+	45, // 21: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	46, // 22: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
+	46, // 23: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
+	45, // 24: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
+	47, // 25: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
+	47, // 26: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
+	48, // 27: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
+	35, // 28: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
+	36, // 29: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	49, // 30: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
+	45, // 31: argon.v1.ShowBalanceResponse.left:type_name -> google.protobuf.Duration
+	36, // 32: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	5,  // 33: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
+	7,  // 34: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
+	9,  // 35: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
+	11, // 36: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
+	13, // 37: argon.v1.ClusterService.RotateAuthority:input_type -> argon.v1.RotateAuthorityRequest
+	17, // 38: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
+	21, // 39: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
+	23, // 40: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
+	25, // 41: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
+	27, // 42: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
+	29, // 43: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
+	31, // 44: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
+	3,  // 45: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
+	33, // 46: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
+	37, // 47: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
+	15, // 48: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
+	6,  // 49: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
+	8,  // 50: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
+	10, // 51: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
+	12, // 52: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
+	14, // 53: argon.v1.ClusterService.RotateAuthority:output_type -> argon.v1.RotateAuthorityResponse
+	18, // 54: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
+	22, // 55: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
+	24, // 56: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
+	26, // 57: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
+	28, // 58: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
+	30, // 59: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
+	32, // 60: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
+	4,  // 61: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
+	34, // 62: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
+	38, // 63: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
+	16, // 64: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
+	49, // [49:65] is the sub-list for method output_type
+	33, // [33:49] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_service_proto_init() }
@@ -2711,8 +2876,8 @@ func file_argon_v1_cluster_service_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_cluster_service_proto_rawDesc), len(file_argon_v1_cluster_service_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   36,
+			NumEnums:      2,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -388,6 +388,112 @@ func (x *GetImageResponse) GetImage() *Image {
 	return nil
 }
 
+type SetImageRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The new replica count, 1 to 3.
+	Replicas uint32 `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// If not 0, the request is refused unless meta.revision still has this value.
+	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetImageRequest) Reset() {
+	*x = SetImageRequest{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetImageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetImageRequest) ProtoMessage() {}
+
+func (x *SetImageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetImageRequest.ProtoReflect.Descriptor instead.
+func (*SetImageRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *SetImageRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetImageRequest) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *SetImageRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type SetImageResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Image         *Image                 `protobuf:"bytes,1,opt,name=image,proto3" json:"image,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetImageResponse) Reset() {
+	*x = SetImageResponse{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetImageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetImageResponse) ProtoMessage() {}
+
+func (x *SetImageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetImageResponse.ProtoReflect.Descriptor instead.
+func (*SetImageResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *SetImageResponse) GetImage() *Image {
+	if x != nil {
+		return x.Image
+	}
+	return nil
+}
+
 type RemoveImageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -403,7 +509,7 @@ type RemoveImageRequest struct {
 
 func (x *RemoveImageRequest) Reset() {
 	*x = RemoveImageRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[6]
+	mi := &file_argon_v1_image_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -415,7 +521,7 @@ func (x *RemoveImageRequest) String() string {
 func (*RemoveImageRequest) ProtoMessage() {}
 
 func (x *RemoveImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[6]
+	mi := &file_argon_v1_image_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -428,7 +534,7 @@ func (x *RemoveImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveImageRequest.ProtoReflect.Descriptor instead.
 func (*RemoveImageRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RemoveImageRequest) GetName() string {
@@ -462,7 +568,7 @@ type RemoveImageResponse struct {
 
 func (x *RemoveImageResponse) Reset() {
 	*x = RemoveImageResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[7]
+	mi := &file_argon_v1_image_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -474,7 +580,7 @@ func (x *RemoveImageResponse) String() string {
 func (*RemoveImageResponse) ProtoMessage() {}
 
 func (x *RemoveImageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[7]
+	mi := &file_argon_v1_image_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -487,7 +593,7 @@ func (x *RemoveImageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveImageResponse.ProtoReflect.Descriptor instead.
 func (*RemoveImageResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RemoveImageResponse) GetWaitsFor() []string {
@@ -506,7 +612,7 @@ type FetchImageRequest struct {
 
 func (x *FetchImageRequest) Reset() {
 	*x = FetchImageRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[8]
+	mi := &file_argon_v1_image_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -518,7 +624,7 @@ func (x *FetchImageRequest) String() string {
 func (*FetchImageRequest) ProtoMessage() {}
 
 func (x *FetchImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[8]
+	mi := &file_argon_v1_image_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -531,7 +637,7 @@ func (x *FetchImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchImageRequest.ProtoReflect.Descriptor instead.
 func (*FetchImageRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FetchImageRequest) GetId() string {
@@ -552,7 +658,7 @@ type FetchImageResponse struct {
 
 func (x *FetchImageResponse) Reset() {
 	*x = FetchImageResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[9]
+	mi := &file_argon_v1_image_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -564,7 +670,7 @@ func (x *FetchImageResponse) String() string {
 func (*FetchImageResponse) ProtoMessage() {}
 
 func (x *FetchImageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[9]
+	mi := &file_argon_v1_image_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -577,7 +683,7 @@ func (x *FetchImageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchImageResponse.ProtoReflect.Descriptor instead.
 func (*FetchImageResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FetchImageResponse) GetOffset() uint64 {
@@ -615,7 +721,7 @@ type ImportImageRequest_Header struct {
 
 func (x *ImportImageRequest_Header) Reset() {
 	*x = ImportImageRequest_Header{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[10]
+	mi := &file_argon_v1_image_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -627,7 +733,7 @@ func (x *ImportImageRequest_Header) String() string {
 func (*ImportImageRequest_Header) ProtoMessage() {}
 
 func (x *ImportImageRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[10]
+	mi := &file_argon_v1_image_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -722,6 +828,12 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\x0fGetImageRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"9\n" +
 	"\x10GetImageResponse\x12%\n" +
+	"\x05image\x18\x01 \x01(\v2\x0f.argon.v1.ImageR\x05image\"]\n" +
+	"\x0fSetImageRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\breplicas\x18\x02 \x01(\rR\breplicas\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"9\n" +
+	"\x10SetImageResponse\x12%\n" +
 	"\x05image\x18\x01 \x01(\v2\x0f.argon.v1.ImageR\x05image\"^\n" +
 	"\x12RemoveImageRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -733,12 +845,13 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"@\n" +
 	"\x12FetchImageResponse\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data2\x81\x03\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data2\xc4\x03\n" +
 	"\fImageService\x12N\n" +
 	"\vImportImage\x12\x1c.argon.v1.ImportImageRequest\x1a\x1d.argon.v1.ImportImageResponse(\x010\x01\x12G\n" +
 	"\n" +
 	"ListImages\x12\x1b.argon.v1.ListImagesRequest\x1a\x1c.argon.v1.ListImagesResponse\x12A\n" +
-	"\bGetImage\x12\x19.argon.v1.GetImageRequest\x1a\x1a.argon.v1.GetImageResponse\x12J\n" +
+	"\bGetImage\x12\x19.argon.v1.GetImageRequest\x1a\x1a.argon.v1.GetImageResponse\x12A\n" +
+	"\bSetImage\x12\x19.argon.v1.SetImageRequest\x1a\x1a.argon.v1.SetImageResponse\x12J\n" +
 	"\vRemoveImage\x12\x1c.argon.v1.RemoveImageRequest\x1a\x1d.argon.v1.RemoveImageResponse\x12I\n" +
 	"\n" +
 	"FetchImage\x12\x1b.argon.v1.FetchImageRequest\x1a\x1c.argon.v1.FetchImageResponse0\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
@@ -755,7 +868,7 @@ func file_argon_v1_image_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_image_service_proto_rawDescData
 }
 
-var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_argon_v1_image_service_proto_goTypes = []any{
 	(*ImportImageRequest)(nil),        // 0: argon.v1.ImportImageRequest
 	(*ImportImageResponse)(nil),       // 1: argon.v1.ImportImageResponse
@@ -763,33 +876,38 @@ var file_argon_v1_image_service_proto_goTypes = []any{
 	(*ListImagesResponse)(nil),        // 3: argon.v1.ListImagesResponse
 	(*GetImageRequest)(nil),           // 4: argon.v1.GetImageRequest
 	(*GetImageResponse)(nil),          // 5: argon.v1.GetImageResponse
-	(*RemoveImageRequest)(nil),        // 6: argon.v1.RemoveImageRequest
-	(*RemoveImageResponse)(nil),       // 7: argon.v1.RemoveImageResponse
-	(*FetchImageRequest)(nil),         // 8: argon.v1.FetchImageRequest
-	(*FetchImageResponse)(nil),        // 9: argon.v1.FetchImageResponse
-	(*ImportImageRequest_Header)(nil), // 10: argon.v1.ImportImageRequest.Header
-	(*Image)(nil),                     // 11: argon.v1.Image
+	(*SetImageRequest)(nil),           // 6: argon.v1.SetImageRequest
+	(*SetImageResponse)(nil),          // 7: argon.v1.SetImageResponse
+	(*RemoveImageRequest)(nil),        // 8: argon.v1.RemoveImageRequest
+	(*RemoveImageResponse)(nil),       // 9: argon.v1.RemoveImageResponse
+	(*FetchImageRequest)(nil),         // 10: argon.v1.FetchImageRequest
+	(*FetchImageResponse)(nil),        // 11: argon.v1.FetchImageResponse
+	(*ImportImageRequest_Header)(nil), // 12: argon.v1.ImportImageRequest.Header
+	(*Image)(nil),                     // 13: argon.v1.Image
 }
 var file_argon_v1_image_service_proto_depIdxs = []int32{
-	10, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
-	11, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image
-	11, // 2: argon.v1.ListImagesResponse.images:type_name -> argon.v1.Image
-	11, // 3: argon.v1.GetImageResponse.image:type_name -> argon.v1.Image
-	0,  // 4: argon.v1.ImageService.ImportImage:input_type -> argon.v1.ImportImageRequest
-	2,  // 5: argon.v1.ImageService.ListImages:input_type -> argon.v1.ListImagesRequest
-	4,  // 6: argon.v1.ImageService.GetImage:input_type -> argon.v1.GetImageRequest
-	6,  // 7: argon.v1.ImageService.RemoveImage:input_type -> argon.v1.RemoveImageRequest
-	8,  // 8: argon.v1.ImageService.FetchImage:input_type -> argon.v1.FetchImageRequest
-	1,  // 9: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
-	3,  // 10: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
-	5,  // 11: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
-	7,  // 12: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
-	9,  // 13: argon.v1.ImageService.FetchImage:output_type -> argon.v1.FetchImageResponse
-	9,  // [9:14] is the sub-list for method output_type
-	4,  // [4:9] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	12, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
+	13, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image
+	13, // 2: argon.v1.ListImagesResponse.images:type_name -> argon.v1.Image
+	13, // 3: argon.v1.GetImageResponse.image:type_name -> argon.v1.Image
+	13, // 4: argon.v1.SetImageResponse.image:type_name -> argon.v1.Image
+	0,  // 5: argon.v1.ImageService.ImportImage:input_type -> argon.v1.ImportImageRequest
+	2,  // 6: argon.v1.ImageService.ListImages:input_type -> argon.v1.ListImagesRequest
+	4,  // 7: argon.v1.ImageService.GetImage:input_type -> argon.v1.GetImageRequest
+	6,  // 8: argon.v1.ImageService.SetImage:input_type -> argon.v1.SetImageRequest
+	8,  // 9: argon.v1.ImageService.RemoveImage:input_type -> argon.v1.RemoveImageRequest
+	10, // 10: argon.v1.ImageService.FetchImage:input_type -> argon.v1.FetchImageRequest
+	1,  // 11: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
+	3,  // 12: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
+	5,  // 13: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
+	7,  // 14: argon.v1.ImageService.SetImage:output_type -> argon.v1.SetImageResponse
+	9,  // 15: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
+	11, // 16: argon.v1.ImageService.FetchImage:output_type -> argon.v1.FetchImageResponse
+	11, // [11:17] is the sub-list for method output_type
+	5,  // [5:11] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_image_service_proto_init() }
@@ -808,7 +926,7 @@ func file_argon_v1_image_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_image_service_proto_rawDesc), len(file_argon_v1_image_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

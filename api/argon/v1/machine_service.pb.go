@@ -1340,8 +1340,11 @@ type SetMachineRequest struct {
 	// Take the CD out of its drive.
 	EjectCd bool `protobuf:"varint,17,opt,name=eject_cd,json=ejectCd,proto3" json:"eject_cd,omitempty"`
 	// The same for floppies.
-	InsertFloppy  string `protobuf:"bytes,18,opt,name=insert_floppy,json=insertFloppy,proto3" json:"insert_floppy,omitempty"`
-	EjectFloppy   bool   `protobuf:"varint,19,opt,name=eject_floppy,json=ejectFloppy,proto3" json:"eject_floppy,omitempty"`
+	InsertFloppy string `protobuf:"bytes,18,opt,name=insert_floppy,json=insertFloppy,proto3" json:"insert_floppy,omitempty"`
+	EjectFloppy  bool   `protobuf:"varint,19,opt,name=eject_floppy,json=ejectFloppy,proto3" json:"eject_floppy,omitempty"`
+	// The new replica count, 1 to 3, of the volumes that were created with the machine and of its
+	// checkpoints; 0 leaves it unchanged. Volumes that were created separately keep theirs.
+	Replicas      uint32 `protobuf:"varint,30,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1507,6 +1510,13 @@ func (x *SetMachineRequest) GetEjectFloppy() bool {
 		return x.EjectFloppy
 	}
 	return false
+}
+
+func (x *SetMachineRequest) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
 }
 
 type SetMachineResponse struct {
@@ -3244,7 +3254,7 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\astopped\x18\x04 \x01(\bR\astopped\"\\\n" +
 	"\x13CopyMachineResponse\x12/\n" +
 	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x14\n" +
-	"\x05notes\x18\x02 \x03(\tR\x05notes\"\x89\x06\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xa5\x06\n" +
 	"\x11SetMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12;\n" +
@@ -3266,7 +3276,8 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\tinsert_cd\x18\x10 \x01(\tR\binsertCd\x12\x19\n" +
 	"\beject_cd\x18\x11 \x01(\bR\aejectCd\x12#\n" +
 	"\rinsert_floppy\x18\x12 \x01(\tR\finsertFloppy\x12!\n" +
-	"\feject_floppy\x18\x13 \x01(\bR\vejectFloppy\x1a9\n" +
+	"\feject_floppy\x18\x13 \x01(\bR\vejectFloppy\x12\x1a\n" +
+	"\breplicas\x18\x1e \x01(\rR\breplicas\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"d\n" +

@@ -778,7 +778,10 @@ type Disk struct {
 	// It is to be emptied. One that was added is then given up.
 	Leaving bool `protobuf:"varint,6,opt,name=leaving,proto3" json:"leaving,omitempty"`
 	// By what a person finds it, as far as the kernel has said: device, model, serial number and slot.
-	Hardware      string `protobuf:"bytes,7,opt,name=hardware,proto3" json:"hardware,omitempty"`
+	Hardware string `protobuf:"bytes,7,opt,name=hardware,proto3" json:"hardware,omitempty"`
+	// The UUID in the disk's on-disk label; for a device, also the UUID of its file system.
+	// Empty for the main disk.
+	Id            string `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -858,6 +861,13 @@ func (x *Disk) GetLeaving() bool {
 func (x *Disk) GetHardware() string {
 	if x != nil {
 		return x.Hardware
+	}
+	return ""
+}
+
+func (x *Disk) GetId() string {
+	if x != nil {
+		return x.Id
 	}
 	return ""
 }
@@ -1021,7 +1031,9 @@ type Drain struct {
 	Parallel uint32 `protobuf:"varint,3,opt,name=parallel,proto3" json:"parallel,omitempty"`
 	// The server stops, or its host shuts down: it says so itself, and takes the
 	// drain back when it has started again.
-	Leaving       bool `protobuf:"varint,4,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	Leaving bool `protobuf:"varint,4,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	// The operator accepts the shutdown risks that waiting cannot remove.
+	AllowDowntime bool `protobuf:"varint,5,opt,name=allow_downtime,json=allowDowntime,proto3" json:"allow_downtime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1080,6 +1092,13 @@ func (x *Drain) GetParallel() uint32 {
 func (x *Drain) GetLeaving() bool {
 	if x != nil {
 		return x.Leaving
+	}
+	return false
+}
+
+func (x *Drain) GetAllowDowntime() bool {
+	if x != nil {
+		return x.AllowDowntime
 	}
 	return false
 }
@@ -1431,7 +1450,7 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"Encryption\x12\x1d\n" +
 	"\n" +
 	"public_key\x18\x01 \x01(\tR\tpublicKey\x12\x1b\n" +
-	"\tin_kernel\x18\x02 \x01(\bR\binKernel\"\xc6\x01\n" +
+	"\tin_kernel\x18\x02 \x01(\bR\binKernel\"\xd6\x01\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x120\n" +
@@ -1439,7 +1458,8 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x14\n" +
 	"\x05class\x18\x05 \x01(\tR\x05class\x12\x18\n" +
 	"\aleaving\x18\x06 \x01(\bR\aleaving\x12\x1a\n" +
-	"\bhardware\x18\a \x01(\tR\bhardware\"\xa3\x01\n" +
+	"\bhardware\x18\a \x01(\tR\bhardware\x12\x0e\n" +
+	"\x02id\x18\b \x01(\tR\x02id\"\xa3\x01\n" +
 	"\tDiskUsage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -1455,12 +1475,13 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\n" +
 	"machine_id\x18\x02 \x01(\tR\tmachineId\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x10\n" +
-	"\x03udp\x18\x04 \x01(\bR\x03udp\"\x8b\x01\n" +
+	"\x03udp\x18\x04 \x01(\bR\x03udp\"\xb2\x01\n" +
 	"\x05Drain\x120\n" +
 	"\x05since\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1a\n" +
 	"\bevacuate\x18\x02 \x01(\bR\bevacuate\x12\x1a\n" +
 	"\bparallel\x18\x03 \x01(\rR\bparallel\x12\x18\n" +
-	"\aleaving\x18\x04 \x01(\bR\aleaving\"\xb6\x01\n" +
+	"\aleaving\x18\x04 \x01(\bR\aleaving\x12%\n" +
+	"\x0eallow_downtime\x18\x05 \x01(\bR\rallowDowntime\"\xb6\x01\n" +
 	"\x05Lease\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x15\n" +
 	"\x06run_id\x18\x02 \x01(\tR\x05runId\x120\n" +

@@ -87,7 +87,10 @@ type AddDiskRequest struct {
 	Path  string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Class string `protobuf:"bytes,3,opt,name=class,proto3" json:"class,omitempty"`
 	// Only say what is there, or refuse it.
-	DryRun        bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// Set by the server that forwards the request, which updates the volume records itself.
+	// Clients must leave it unset.
+	AttachOnly    bool `protobuf:"varint,5,opt,name=attach_only,json=attachOnly,proto3" json:"attach_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -150,6 +153,13 @@ func (x *AddDiskRequest) GetDryRun() bool {
 	return false
 }
 
+func (x *AddDiskRequest) GetAttachOnly() bool {
+	if x != nil {
+		return x.AttachOnly
+	}
+	return false
+}
+
 type AddDiskResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// What is at the path, in a line.
@@ -157,7 +167,15 @@ type AddDiskResponse struct {
 	// It is a device.
 	Formats bool `protobuf:"varint,2,opt,name=formats,proto3" json:"formats,omitempty"`
 	// The new disk's name; empty after a dry run.
-	Disk          string `protobuf:"bytes,3,opt,name=disk,proto3" json:"disk,omitempty"`
+	Disk string `protobuf:"bytes,3,opt,name=disk,proto3" json:"disk,omitempty"`
+	// The label found on a disk that Argon has used before. Absent for an empty disk.
+	Label *DiskLabel `protobuf:"bytes,4,opt,name=label,proto3" json:"label,omitempty"`
+	// The replicas found on such a disk.
+	Replicas []*FoundReplica `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	// What was done with each replica (after a dry run: what would be done), one line each.
+	Adoptions []string `protobuf:"bytes,6,rep,name=adoptions,proto3" json:"adoptions,omitempty"`
+	// The server already uses the disk; only replicas that are not yet adopted are affected.
+	Attached      bool `protobuf:"varint,7,opt,name=attached,proto3" json:"attached,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -213,6 +231,198 @@ func (x *AddDiskResponse) GetDisk() string {
 	return ""
 }
 
+func (x *AddDiskResponse) GetLabel() *DiskLabel {
+	if x != nil {
+		return x.Label
+	}
+	return nil
+}
+
+func (x *AddDiskResponse) GetReplicas() []*FoundReplica {
+	if x != nil {
+		return x.Replicas
+	}
+	return nil
+}
+
+func (x *AddDiskResponse) GetAdoptions() []string {
+	if x != nil {
+		return x.Adoptions
+	}
+	return nil
+}
+
+func (x *AddDiskResponse) GetAttached() bool {
+	if x != nil {
+		return x.Attached
+	}
+	return false
+}
+
+// DiskLabel identifies an Argon disk and the server that last used it.
+type DiskLabel struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The following fields are empty on a disk that was last used by an older version.
+	ClusterId     string `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	ServerId      string `protobuf:"bytes,3,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	Class         string `protobuf:"bytes,5,opt,name=class,proto3" json:"class,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskLabel) Reset() {
+	*x = DiskLabel{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskLabel) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskLabel) ProtoMessage() {}
+
+func (x *DiskLabel) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskLabel.ProtoReflect.Descriptor instead.
+func (*DiskLabel) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *DiskLabel) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *DiskLabel) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *DiskLabel) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
+func (x *DiskLabel) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DiskLabel) GetClass() string {
+	if x != nil {
+		return x.Class
+	}
+	return ""
+}
+
+// FoundReplica describes a replica as its superblock does (docs/volumes.md).
+type FoundReplica struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId    string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	ReplicaId   uint32                 `protobuf:"varint,2,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
+	SealedEpoch uint64                 `protobuf:"varint,3,opt,name=sealed_epoch,json=sealedEpoch,proto3" json:"sealed_epoch,omitempty"`
+	Incarnation uint64                 `protobuf:"varint,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	SnapshotIds []uint32               `protobuf:"varint,5,rep,packed,name=snapshot_ids,json=snapshotIds,proto3" json:"snapshot_ids,omitempty"`
+	// The replica reads unmodified blocks from the volume's base.
+	Based         bool `protobuf:"varint,6,opt,name=based,proto3" json:"based,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FoundReplica) Reset() {
+	*x = FoundReplica{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FoundReplica) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FoundReplica) ProtoMessage() {}
+
+func (x *FoundReplica) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FoundReplica.ProtoReflect.Descriptor instead.
+func (*FoundReplica) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FoundReplica) GetVolumeId() string {
+	if x != nil {
+		return x.VolumeId
+	}
+	return ""
+}
+
+func (x *FoundReplica) GetReplicaId() uint32 {
+	if x != nil {
+		return x.ReplicaId
+	}
+	return 0
+}
+
+func (x *FoundReplica) GetSealedEpoch() uint64 {
+	if x != nil {
+		return x.SealedEpoch
+	}
+	return 0
+}
+
+func (x *FoundReplica) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *FoundReplica) GetSnapshotIds() []uint32 {
+	if x != nil {
+		return x.SnapshotIds
+	}
+	return nil
+}
+
+func (x *FoundReplica) GetBased() bool {
+	if x != nil {
+		return x.Based
+	}
+	return false
+}
+
 type SetDiskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The server's.
@@ -228,7 +438,7 @@ type SetDiskRequest struct {
 
 func (x *SetDiskRequest) Reset() {
 	*x = SetDiskRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[2]
+	mi := &file_argon_v1_server_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -240,7 +450,7 @@ func (x *SetDiskRequest) String() string {
 func (*SetDiskRequest) ProtoMessage() {}
 
 func (x *SetDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[2]
+	mi := &file_argon_v1_server_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -253,7 +463,7 @@ func (x *SetDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDiskRequest.ProtoReflect.Descriptor instead.
 func (*SetDiskRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SetDiskRequest) GetName() string {
@@ -300,7 +510,7 @@ type SetDiskResponse struct {
 
 func (x *SetDiskResponse) Reset() {
 	*x = SetDiskResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[3]
+	mi := &file_argon_v1_server_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -312,7 +522,7 @@ func (x *SetDiskResponse) String() string {
 func (*SetDiskResponse) ProtoMessage() {}
 
 func (x *SetDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[3]
+	mi := &file_argon_v1_server_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -325,7 +535,7 @@ func (x *SetDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDiskResponse.ProtoReflect.Descriptor instead.
 func (*SetDiskResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SetDiskResponse) GetServer() *ServerView {
@@ -353,7 +563,7 @@ type DiskView struct {
 
 func (x *DiskView) Reset() {
 	*x = DiskView{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[4]
+	mi := &file_argon_v1_server_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -365,7 +575,7 @@ func (x *DiskView) String() string {
 func (*DiskView) ProtoMessage() {}
 
 func (x *DiskView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[4]
+	mi := &file_argon_v1_server_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -378,7 +588,7 @@ func (x *DiskView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskView.ProtoReflect.Descriptor instead.
 func (*DiskView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DiskView) GetServer() string {
@@ -435,7 +645,7 @@ type FindRouteRequest struct {
 
 func (x *FindRouteRequest) Reset() {
 	*x = FindRouteRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[5]
+	mi := &file_argon_v1_server_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -447,7 +657,7 @@ func (x *FindRouteRequest) String() string {
 func (*FindRouteRequest) ProtoMessage() {}
 
 func (x *FindRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[5]
+	mi := &file_argon_v1_server_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -460,7 +670,7 @@ func (x *FindRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRouteRequest.ProtoReflect.Descriptor instead.
 func (*FindRouteRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *FindRouteRequest) GetServer() string {
@@ -489,7 +699,7 @@ type FindRouteResponse struct {
 
 func (x *FindRouteResponse) Reset() {
 	*x = FindRouteResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[6]
+	mi := &file_argon_v1_server_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -501,7 +711,7 @@ func (x *FindRouteResponse) String() string {
 func (*FindRouteResponse) ProtoMessage() {}
 
 func (x *FindRouteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[6]
+	mi := &file_argon_v1_server_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -514,7 +724,7 @@ func (x *FindRouteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRouteResponse.ProtoReflect.Descriptor instead.
 func (*FindRouteResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FindRouteResponse) GetSource() string {
@@ -543,7 +753,7 @@ type DiagnoseRequest struct {
 
 func (x *DiagnoseRequest) Reset() {
 	*x = DiagnoseRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[7]
+	mi := &file_argon_v1_server_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -555,7 +765,7 @@ func (x *DiagnoseRequest) String() string {
 func (*DiagnoseRequest) ProtoMessage() {}
 
 func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[7]
+	mi := &file_argon_v1_server_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -568,7 +778,7 @@ func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnoseRequest.ProtoReflect.Descriptor instead.
 func (*DiagnoseRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DiagnoseRequest) GetServer() string {
@@ -598,7 +808,7 @@ type DiagnoseResponse struct {
 
 func (x *DiagnoseResponse) Reset() {
 	*x = DiagnoseResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[8]
+	mi := &file_argon_v1_server_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -610,7 +820,7 @@ func (x *DiagnoseResponse) String() string {
 func (*DiagnoseResponse) ProtoMessage() {}
 
 func (x *DiagnoseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[8]
+	mi := &file_argon_v1_server_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -623,7 +833,7 @@ func (x *DiagnoseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnoseResponse.ProtoReflect.Descriptor instead.
 func (*DiagnoseResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DiagnoseResponse) GetFile() string {
@@ -666,15 +876,17 @@ type ServerView struct {
 	// What is on its disk, as it measured it.
 	Usage *Usage `protobuf:"bytes,8,opt,name=usage,proto3" json:"usage,omitempty"`
 	// It tells others the catalog (Cluster.relay_ids).
-	Relay         bool        `protobuf:"varint,9,opt,name=relay,proto3" json:"relay,omitempty"`
-	Disks         []*DiskView `protobuf:"bytes,10,rep,name=disks,proto3" json:"disks,omitempty"`
+	Relay bool        `protobuf:"varint,9,opt,name=relay,proto3" json:"relay,omitempty"`
+	Disks []*DiskView `protobuf:"bytes,10,rep,name=disks,proto3" json:"disks,omitempty"`
+	// What would become unavailable if the server were switched off now, one line each.
+	ShutdownRisks []string `protobuf:"bytes,11,rep,name=shutdown_risks,json=shutdownRisks,proto3" json:"shutdown_risks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServerView) Reset() {
 	*x = ServerView{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[9]
+	mi := &file_argon_v1_server_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -686,7 +898,7 @@ func (x *ServerView) String() string {
 func (*ServerView) ProtoMessage() {}
 
 func (x *ServerView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[9]
+	mi := &file_argon_v1_server_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -699,7 +911,7 @@ func (x *ServerView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerView.ProtoReflect.Descriptor instead.
 func (*ServerView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ServerView) GetServer() *Server {
@@ -779,6 +991,13 @@ func (x *ServerView) GetDisks() []*DiskView {
 	return nil
 }
 
+func (x *ServerView) GetShutdownRisks() []string {
+	if x != nil {
+		return x.ShutdownRisks
+	}
+	return nil
+}
+
 // Whereabouts is where a server is reached.
 type Whereabouts struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -797,7 +1016,7 @@ type Whereabouts struct {
 
 func (x *Whereabouts) Reset() {
 	*x = Whereabouts{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[10]
+	mi := &file_argon_v1_server_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -809,7 +1028,7 @@ func (x *Whereabouts) String() string {
 func (*Whereabouts) ProtoMessage() {}
 
 func (x *Whereabouts) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[10]
+	mi := &file_argon_v1_server_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -822,7 +1041,7 @@ func (x *Whereabouts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Whereabouts.ProtoReflect.Descriptor instead.
 func (*Whereabouts) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Whereabouts) GetServerId() string {
@@ -897,7 +1116,7 @@ type ReadLogRequest struct {
 
 func (x *ReadLogRequest) Reset() {
 	*x = ReadLogRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[11]
+	mi := &file_argon_v1_server_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -909,7 +1128,7 @@ func (x *ReadLogRequest) String() string {
 func (*ReadLogRequest) ProtoMessage() {}
 
 func (x *ReadLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[11]
+	mi := &file_argon_v1_server_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -922,7 +1141,7 @@ func (x *ReadLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ReadLogRequest) GetServer() string {
@@ -962,7 +1181,7 @@ type ReadLogResponse struct {
 
 func (x *ReadLogResponse) Reset() {
 	*x = ReadLogResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[12]
+	mi := &file_argon_v1_server_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -974,7 +1193,7 @@ func (x *ReadLogResponse) String() string {
 func (*ReadLogResponse) ProtoMessage() {}
 
 func (x *ReadLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[12]
+	mi := &file_argon_v1_server_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -987,7 +1206,7 @@ func (x *ReadLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogResponse.ProtoReflect.Descriptor instead.
 func (*ReadLogResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReadLogResponse) GetLines() []string {
@@ -1013,7 +1232,7 @@ type SetServerRequest struct {
 
 func (x *SetServerRequest) Reset() {
 	*x = SetServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[13]
+	mi := &file_argon_v1_server_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1025,7 +1244,7 @@ func (x *SetServerRequest) String() string {
 func (*SetServerRequest) ProtoMessage() {}
 
 func (x *SetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[13]
+	mi := &file_argon_v1_server_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1038,7 +1257,7 @@ func (x *SetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServerRequest.ProtoReflect.Descriptor instead.
 func (*SetServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SetServerRequest) GetName() string {
@@ -1088,7 +1307,7 @@ type SetServerRolesRequest struct {
 
 func (x *SetServerRolesRequest) Reset() {
 	*x = SetServerRolesRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[14]
+	mi := &file_argon_v1_server_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1100,7 +1319,7 @@ func (x *SetServerRolesRequest) String() string {
 func (*SetServerRolesRequest) ProtoMessage() {}
 
 func (x *SetServerRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[14]
+	mi := &file_argon_v1_server_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1113,7 +1332,7 @@ func (x *SetServerRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServerRolesRequest.ProtoReflect.Descriptor instead.
 func (*SetServerRolesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetServerRolesRequest) GetName() string {
@@ -1146,7 +1365,7 @@ type SetServerRolesResponse struct {
 
 func (x *SetServerRolesResponse) Reset() {
 	*x = SetServerRolesResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[15]
+	mi := &file_argon_v1_server_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1158,7 +1377,7 @@ func (x *SetServerRolesResponse) String() string {
 func (*SetServerRolesResponse) ProtoMessage() {}
 
 func (x *SetServerRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[15]
+	mi := &file_argon_v1_server_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1171,7 +1390,7 @@ func (x *SetServerRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServerRolesResponse.ProtoReflect.Descriptor instead.
 func (*SetServerRolesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetServerRolesResponse) GetServer() *ServerView {
@@ -1191,7 +1410,7 @@ type SetServerResponse struct {
 
 func (x *SetServerResponse) Reset() {
 	*x = SetServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[16]
+	mi := &file_argon_v1_server_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1203,7 +1422,7 @@ func (x *SetServerResponse) String() string {
 func (*SetServerResponse) ProtoMessage() {}
 
 func (x *SetServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[16]
+	mi := &file_argon_v1_server_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1216,7 +1435,7 @@ func (x *SetServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServerResponse.ProtoReflect.Descriptor instead.
 func (*SetServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetServerResponse) GetServer() *ServerView {
@@ -1236,7 +1455,7 @@ type MeetServersRequest struct {
 
 func (x *MeetServersRequest) Reset() {
 	*x = MeetServersRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[17]
+	mi := &file_argon_v1_server_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1248,7 +1467,7 @@ func (x *MeetServersRequest) String() string {
 func (*MeetServersRequest) ProtoMessage() {}
 
 func (x *MeetServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[17]
+	mi := &file_argon_v1_server_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1261,7 +1480,7 @@ func (x *MeetServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeetServersRequest.ProtoReflect.Descriptor instead.
 func (*MeetServersRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MeetServersRequest) GetAddresses() []string {
@@ -1281,7 +1500,7 @@ type MeetServersResponse struct {
 
 func (x *MeetServersResponse) Reset() {
 	*x = MeetServersResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[18]
+	mi := &file_argon_v1_server_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1293,7 +1512,7 @@ func (x *MeetServersResponse) String() string {
 func (*MeetServersResponse) ProtoMessage() {}
 
 func (x *MeetServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[18]
+	mi := &file_argon_v1_server_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1306,7 +1525,7 @@ func (x *MeetServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeetServersResponse.ProtoReflect.Descriptor instead.
 func (*MeetServersResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MeetServersResponse) GetMet() []*Whereabouts {
@@ -1325,7 +1544,7 @@ type IntroduceRequest struct {
 
 func (x *IntroduceRequest) Reset() {
 	*x = IntroduceRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[19]
+	mi := &file_argon_v1_server_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1337,7 +1556,7 @@ func (x *IntroduceRequest) String() string {
 func (*IntroduceRequest) ProtoMessage() {}
 
 func (x *IntroduceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[19]
+	mi := &file_argon_v1_server_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1350,7 +1569,7 @@ func (x *IntroduceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IntroduceRequest.ProtoReflect.Descriptor instead.
 func (*IntroduceRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *IntroduceRequest) GetSelf() *Whereabouts {
@@ -1371,7 +1590,7 @@ type IntroduceResponse struct {
 
 func (x *IntroduceResponse) Reset() {
 	*x = IntroduceResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[20]
+	mi := &file_argon_v1_server_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1383,7 +1602,7 @@ func (x *IntroduceResponse) String() string {
 func (*IntroduceResponse) ProtoMessage() {}
 
 func (x *IntroduceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[20]
+	mi := &file_argon_v1_server_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1396,7 +1615,7 @@ func (x *IntroduceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IntroduceResponse.ProtoReflect.Descriptor instead.
 func (*IntroduceResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *IntroduceResponse) GetSelf() *Whereabouts {
@@ -1429,7 +1648,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[21]
+	mi := &file_argon_v1_server_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1441,7 +1660,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[21]
+	mi := &file_argon_v1_server_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1454,7 +1673,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListServersRequest) GetPageSize() uint32 {
@@ -1496,7 +1715,7 @@ type ListServersResponse struct {
 
 func (x *ListServersResponse) Reset() {
 	*x = ListServersResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[22]
+	mi := &file_argon_v1_server_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1508,7 +1727,7 @@ func (x *ListServersResponse) String() string {
 func (*ListServersResponse) ProtoMessage() {}
 
 func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[22]
+	mi := &file_argon_v1_server_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1521,7 +1740,7 @@ func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersResponse.ProtoReflect.Descriptor instead.
 func (*ListServersResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListServersResponse) GetServers() []*ServerView {
@@ -1547,7 +1766,7 @@ type GetServerRequest struct {
 
 func (x *GetServerRequest) Reset() {
 	*x = GetServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[23]
+	mi := &file_argon_v1_server_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1559,7 +1778,7 @@ func (x *GetServerRequest) String() string {
 func (*GetServerRequest) ProtoMessage() {}
 
 func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[23]
+	mi := &file_argon_v1_server_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1572,7 +1791,7 @@ func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerRequest.ProtoReflect.Descriptor instead.
 func (*GetServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetServerRequest) GetName() string {
@@ -1591,7 +1810,7 @@ type GetServerResponse struct {
 
 func (x *GetServerResponse) Reset() {
 	*x = GetServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[24]
+	mi := &file_argon_v1_server_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1603,7 +1822,7 @@ func (x *GetServerResponse) String() string {
 func (*GetServerResponse) ProtoMessage() {}
 
 func (x *GetServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[24]
+	mi := &file_argon_v1_server_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1616,7 +1835,7 @@ func (x *GetServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerResponse.ProtoReflect.Descriptor instead.
 func (*GetServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetServerResponse) GetServer() *ServerView {
@@ -1639,7 +1858,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[25]
+	mi := &file_argon_v1_server_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1651,7 +1870,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[25]
+	mi := &file_argon_v1_server_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1664,7 +1883,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RemoveServerRequest) GetName() string {
@@ -1696,7 +1915,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[26]
+	mi := &file_argon_v1_server_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1708,7 +1927,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[26]
+	mi := &file_argon_v1_server_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1721,7 +1940,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{28}
 }
 
 type DrainServerRequest struct {
@@ -1732,14 +1951,17 @@ type DrainServerRequest struct {
 	Parallel uint32 `protobuf:"varint,3,opt,name=parallel,proto3" json:"parallel,omitempty"`
 	// As in meta.revision when it was read: refused if somebody has changed it since.
 	// 0: whatever it is now.
-	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Drain the server even if switching it off will cost quorum or make a volume or an image
+	// unavailable. Without it such a drain is refused.
+	AllowDowntime bool `protobuf:"varint,5,opt,name=allow_downtime,json=allowDowntime,proto3" json:"allow_downtime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DrainServerRequest) Reset() {
 	*x = DrainServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[27]
+	mi := &file_argon_v1_server_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1751,7 +1973,7 @@ func (x *DrainServerRequest) String() string {
 func (*DrainServerRequest) ProtoMessage() {}
 
 func (x *DrainServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[27]
+	mi := &file_argon_v1_server_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1764,7 +1986,7 @@ func (x *DrainServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainServerRequest.ProtoReflect.Descriptor instead.
 func (*DrainServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DrainServerRequest) GetName() string {
@@ -1795,6 +2017,13 @@ func (x *DrainServerRequest) GetRevision() int64 {
 	return 0
 }
 
+func (x *DrainServerRequest) GetAllowDowntime() bool {
+	if x != nil {
+		return x.AllowDowntime
+	}
+	return false
+}
+
 type DrainServerResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Server        *ServerView            `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
@@ -1804,7 +2033,7 @@ type DrainServerResponse struct {
 
 func (x *DrainServerResponse) Reset() {
 	*x = DrainServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[28]
+	mi := &file_argon_v1_server_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1816,7 +2045,7 @@ func (x *DrainServerResponse) String() string {
 func (*DrainServerResponse) ProtoMessage() {}
 
 func (x *DrainServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[28]
+	mi := &file_argon_v1_server_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1829,7 +2058,7 @@ func (x *DrainServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainServerResponse.ProtoReflect.Descriptor instead.
 func (*DrainServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DrainServerResponse) GetServer() *ServerView {
@@ -1851,7 +2080,7 @@ type ActivateServerRequest struct {
 
 func (x *ActivateServerRequest) Reset() {
 	*x = ActivateServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[29]
+	mi := &file_argon_v1_server_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1863,7 +2092,7 @@ func (x *ActivateServerRequest) String() string {
 func (*ActivateServerRequest) ProtoMessage() {}
 
 func (x *ActivateServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[29]
+	mi := &file_argon_v1_server_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1876,7 +2105,7 @@ func (x *ActivateServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateServerRequest.ProtoReflect.Descriptor instead.
 func (*ActivateServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ActivateServerRequest) GetName() string {
@@ -1902,7 +2131,7 @@ type ActivateServerResponse struct {
 
 func (x *ActivateServerResponse) Reset() {
 	*x = ActivateServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[30]
+	mi := &file_argon_v1_server_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1914,7 +2143,7 @@ func (x *ActivateServerResponse) String() string {
 func (*ActivateServerResponse) ProtoMessage() {}
 
 func (x *ActivateServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[30]
+	mi := &file_argon_v1_server_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1927,7 +2156,7 @@ func (x *ActivateServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateServerResponse.ProtoReflect.Descriptor instead.
 func (*ActivateServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ActivateServerResponse) GetServer() *ServerView {
@@ -1941,16 +2170,37 @@ var File_argon_v1_server_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/server_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"k\n" +
+	"\x1dargon/v1/server_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x01\n" +
 	"\x0eAddDiskRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
 	"\x05class\x18\x03 \x01(\tR\x05class\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"U\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x1f\n" +
+	"\vattach_only\x18\x05 \x01(\bR\n" +
+	"attachOnly\"\xee\x01\n" +
 	"\x0fAddDiskResponse\x12\x14\n" +
 	"\x05found\x18\x01 \x01(\tR\x05found\x12\x18\n" +
 	"\aformats\x18\x02 \x01(\bR\aformats\x12\x12\n" +
-	"\x04disk\x18\x03 \x01(\tR\x04disk\"\xa4\x01\n" +
+	"\x04disk\x18\x03 \x01(\tR\x04disk\x12)\n" +
+	"\x05label\x18\x04 \x01(\v2\x13.argon.v1.DiskLabelR\x05label\x122\n" +
+	"\breplicas\x18\x05 \x03(\v2\x16.argon.v1.FoundReplicaR\breplicas\x12\x1c\n" +
+	"\tadoptions\x18\x06 \x03(\tR\tadoptions\x12\x1a\n" +
+	"\battached\x18\a \x01(\bR\battached\"\x81\x01\n" +
+	"\tDiskLabel\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x1b\n" +
+	"\tserver_id\x18\x03 \x01(\tR\bserverId\x12\x12\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x12\x14\n" +
+	"\x05class\x18\x05 \x01(\tR\x05class\"\xc8\x01\n" +
+	"\fFoundReplica\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x1d\n" +
+	"\n" +
+	"replica_id\x18\x02 \x01(\rR\treplicaId\x12!\n" +
+	"\fsealed_epoch\x18\x03 \x01(\x04R\vsealedEpoch\x12 \n" +
+	"\vincarnation\x18\x04 \x01(\x04R\vincarnation\x12!\n" +
+	"\fsnapshot_ids\x18\x05 \x03(\rR\vsnapshotIds\x12\x14\n" +
+	"\x05based\x18\x06 \x01(\bR\x05based\"\xa4\x01\n" +
 	"\x0eSetDiskRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x19\n" +
@@ -1982,7 +2232,7 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x10DiagnoseResponse\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xf7\x02\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\x9e\x03\n" +
 	"\n" +
 	"ServerView\x12(\n" +
 	"\x06server\x18\x01 \x01(\v2\x10.argon.v1.ServerR\x06server\x12\x14\n" +
@@ -1996,7 +2246,8 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x05usage\x18\b \x01(\v2\x0f.argon.v1.UsageR\x05usage\x12\x14\n" +
 	"\x05relay\x18\t \x01(\bR\x05relay\x12(\n" +
 	"\x05disks\x18\n" +
-	" \x03(\v2\x12.argon.v1.DiskViewR\x05disks\"\xe0\x01\n" +
+	" \x03(\v2\x12.argon.v1.DiskViewR\x05disks\x12%\n" +
+	"\x0eshutdown_risks\x18\v \x03(\tR\rshutdownRisks\"\xe0\x01\n" +
 	"\vWhereabouts\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -2057,12 +2308,13 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"\x16\n" +
-	"\x14RemoveServerResponse\"|\n" +
+	"\x14RemoveServerResponse\"\xa3\x01\n" +
 	"\x12DrainServerRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bevacuate\x18\x02 \x01(\bR\bevacuate\x12\x1a\n" +
 	"\bparallel\x18\x03 \x01(\rR\bparallel\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x03R\brevision\"C\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\x12%\n" +
+	"\x0eallow_downtime\x18\x05 \x01(\bR\rallowDowntime\"C\n" +
 	"\x13DrainServerResponse\x12,\n" +
 	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"G\n" +
 	"\x15ActivateServerRequest\x12\x12\n" +
@@ -2105,102 +2357,106 @@ func file_argon_v1_server_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_server_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_argon_v1_server_service_proto_goTypes = []any{
 	(Role)(0),                      // 0: argon.v1.Role
 	(*AddDiskRequest)(nil),         // 1: argon.v1.AddDiskRequest
 	(*AddDiskResponse)(nil),        // 2: argon.v1.AddDiskResponse
-	(*SetDiskRequest)(nil),         // 3: argon.v1.SetDiskRequest
-	(*SetDiskResponse)(nil),        // 4: argon.v1.SetDiskResponse
-	(*DiskView)(nil),               // 5: argon.v1.DiskView
-	(*FindRouteRequest)(nil),       // 6: argon.v1.FindRouteRequest
-	(*FindRouteResponse)(nil),      // 7: argon.v1.FindRouteResponse
-	(*DiagnoseRequest)(nil),        // 8: argon.v1.DiagnoseRequest
-	(*DiagnoseResponse)(nil),       // 9: argon.v1.DiagnoseResponse
-	(*ServerView)(nil),             // 10: argon.v1.ServerView
-	(*Whereabouts)(nil),            // 11: argon.v1.Whereabouts
-	(*ReadLogRequest)(nil),         // 12: argon.v1.ReadLogRequest
-	(*ReadLogResponse)(nil),        // 13: argon.v1.ReadLogResponse
-	(*SetServerRequest)(nil),       // 14: argon.v1.SetServerRequest
-	(*SetServerRolesRequest)(nil),  // 15: argon.v1.SetServerRolesRequest
-	(*SetServerRolesResponse)(nil), // 16: argon.v1.SetServerRolesResponse
-	(*SetServerResponse)(nil),      // 17: argon.v1.SetServerResponse
-	(*MeetServersRequest)(nil),     // 18: argon.v1.MeetServersRequest
-	(*MeetServersResponse)(nil),    // 19: argon.v1.MeetServersResponse
-	(*IntroduceRequest)(nil),       // 20: argon.v1.IntroduceRequest
-	(*IntroduceResponse)(nil),      // 21: argon.v1.IntroduceResponse
-	(*ListServersRequest)(nil),     // 22: argon.v1.ListServersRequest
-	(*ListServersResponse)(nil),    // 23: argon.v1.ListServersResponse
-	(*GetServerRequest)(nil),       // 24: argon.v1.GetServerRequest
-	(*GetServerResponse)(nil),      // 25: argon.v1.GetServerResponse
-	(*RemoveServerRequest)(nil),    // 26: argon.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),   // 27: argon.v1.RemoveServerResponse
-	(*DrainServerRequest)(nil),     // 28: argon.v1.DrainServerRequest
-	(*DrainServerResponse)(nil),    // 29: argon.v1.DrainServerResponse
-	(*ActivateServerRequest)(nil),  // 30: argon.v1.ActivateServerRequest
-	(*ActivateServerResponse)(nil), // 31: argon.v1.ActivateServerResponse
-	nil,                            // 32: argon.v1.SetServerRequest.LabelsEntry
-	(*Disk)(nil),                   // 33: argon.v1.Disk
-	(*DiskUsage)(nil),              // 34: argon.v1.DiskUsage
-	(*Server)(nil),                 // 35: argon.v1.Server
-	(*Resources)(nil),              // 36: argon.v1.Resources
-	(*Usage)(nil),                  // 37: argon.v1.Usage
-	(*timestamppb.Timestamp)(nil),  // 38: google.protobuf.Timestamp
+	(*DiskLabel)(nil),              // 3: argon.v1.DiskLabel
+	(*FoundReplica)(nil),           // 4: argon.v1.FoundReplica
+	(*SetDiskRequest)(nil),         // 5: argon.v1.SetDiskRequest
+	(*SetDiskResponse)(nil),        // 6: argon.v1.SetDiskResponse
+	(*DiskView)(nil),               // 7: argon.v1.DiskView
+	(*FindRouteRequest)(nil),       // 8: argon.v1.FindRouteRequest
+	(*FindRouteResponse)(nil),      // 9: argon.v1.FindRouteResponse
+	(*DiagnoseRequest)(nil),        // 10: argon.v1.DiagnoseRequest
+	(*DiagnoseResponse)(nil),       // 11: argon.v1.DiagnoseResponse
+	(*ServerView)(nil),             // 12: argon.v1.ServerView
+	(*Whereabouts)(nil),            // 13: argon.v1.Whereabouts
+	(*ReadLogRequest)(nil),         // 14: argon.v1.ReadLogRequest
+	(*ReadLogResponse)(nil),        // 15: argon.v1.ReadLogResponse
+	(*SetServerRequest)(nil),       // 16: argon.v1.SetServerRequest
+	(*SetServerRolesRequest)(nil),  // 17: argon.v1.SetServerRolesRequest
+	(*SetServerRolesResponse)(nil), // 18: argon.v1.SetServerRolesResponse
+	(*SetServerResponse)(nil),      // 19: argon.v1.SetServerResponse
+	(*MeetServersRequest)(nil),     // 20: argon.v1.MeetServersRequest
+	(*MeetServersResponse)(nil),    // 21: argon.v1.MeetServersResponse
+	(*IntroduceRequest)(nil),       // 22: argon.v1.IntroduceRequest
+	(*IntroduceResponse)(nil),      // 23: argon.v1.IntroduceResponse
+	(*ListServersRequest)(nil),     // 24: argon.v1.ListServersRequest
+	(*ListServersResponse)(nil),    // 25: argon.v1.ListServersResponse
+	(*GetServerRequest)(nil),       // 26: argon.v1.GetServerRequest
+	(*GetServerResponse)(nil),      // 27: argon.v1.GetServerResponse
+	(*RemoveServerRequest)(nil),    // 28: argon.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),   // 29: argon.v1.RemoveServerResponse
+	(*DrainServerRequest)(nil),     // 30: argon.v1.DrainServerRequest
+	(*DrainServerResponse)(nil),    // 31: argon.v1.DrainServerResponse
+	(*ActivateServerRequest)(nil),  // 32: argon.v1.ActivateServerRequest
+	(*ActivateServerResponse)(nil), // 33: argon.v1.ActivateServerResponse
+	nil,                            // 34: argon.v1.SetServerRequest.LabelsEntry
+	(*Disk)(nil),                   // 35: argon.v1.Disk
+	(*DiskUsage)(nil),              // 36: argon.v1.DiskUsage
+	(*Server)(nil),                 // 37: argon.v1.Server
+	(*Resources)(nil),              // 38: argon.v1.Resources
+	(*Usage)(nil),                  // 39: argon.v1.Usage
+	(*timestamppb.Timestamp)(nil),  // 40: google.protobuf.Timestamp
 }
 var file_argon_v1_server_service_proto_depIdxs = []int32{
-	10, // 0: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
-	33, // 1: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
-	34, // 2: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
-	35, // 3: argon.v1.ServerView.server:type_name -> argon.v1.Server
-	36, // 4: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
-	37, // 5: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
-	5,  // 6: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
-	38, // 7: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
-	32, // 8: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
-	0,  // 9: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
-	10, // 10: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
-	10, // 11: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
-	11, // 12: argon.v1.MeetServersResponse.met:type_name -> argon.v1.Whereabouts
-	11, // 13: argon.v1.IntroduceRequest.self:type_name -> argon.v1.Whereabouts
-	11, // 14: argon.v1.IntroduceResponse.self:type_name -> argon.v1.Whereabouts
-	11, // 15: argon.v1.IntroduceResponse.others:type_name -> argon.v1.Whereabouts
-	10, // 16: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
-	10, // 17: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
-	10, // 18: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
-	10, // 19: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
-	22, // 20: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
-	24, // 21: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
-	26, // 22: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
-	28, // 23: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
-	30, // 24: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
-	14, // 25: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
-	15, // 26: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
-	18, // 27: argon.v1.ServerService.MeetServers:input_type -> argon.v1.MeetServersRequest
-	20, // 28: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
-	12, // 29: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
-	8,  // 30: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
-	6,  // 31: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
-	1,  // 32: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
-	3,  // 33: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
-	23, // 34: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
-	25, // 35: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
-	27, // 36: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
-	29, // 37: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
-	31, // 38: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
-	17, // 39: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
-	16, // 40: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
-	19, // 41: argon.v1.ServerService.MeetServers:output_type -> argon.v1.MeetServersResponse
-	21, // 42: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
-	13, // 43: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
-	9,  // 44: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
-	7,  // 45: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
-	2,  // 46: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
-	4,  // 47: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
-	34, // [34:48] is the sub-list for method output_type
-	20, // [20:34] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	3,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
+	4,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica
+	12, // 2: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
+	35, // 3: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
+	36, // 4: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
+	37, // 5: argon.v1.ServerView.server:type_name -> argon.v1.Server
+	38, // 6: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
+	39, // 7: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
+	7,  // 8: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
+	40, // 9: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
+	34, // 10: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
+	0,  // 11: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
+	12, // 12: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
+	12, // 13: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
+	13, // 14: argon.v1.MeetServersResponse.met:type_name -> argon.v1.Whereabouts
+	13, // 15: argon.v1.IntroduceRequest.self:type_name -> argon.v1.Whereabouts
+	13, // 16: argon.v1.IntroduceResponse.self:type_name -> argon.v1.Whereabouts
+	13, // 17: argon.v1.IntroduceResponse.others:type_name -> argon.v1.Whereabouts
+	12, // 18: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
+	12, // 19: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
+	12, // 20: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
+	12, // 21: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
+	24, // 22: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
+	26, // 23: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
+	28, // 24: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
+	30, // 25: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
+	32, // 26: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
+	16, // 27: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
+	17, // 28: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
+	20, // 29: argon.v1.ServerService.MeetServers:input_type -> argon.v1.MeetServersRequest
+	22, // 30: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
+	14, // 31: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
+	10, // 32: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
+	8,  // 33: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
+	1,  // 34: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
+	5,  // 35: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
+	25, // 36: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
+	27, // 37: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
+	29, // 38: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
+	31, // 39: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
+	33, // 40: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
+	19, // 41: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
+	18, // 42: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
+	21, // 43: argon.v1.ServerService.MeetServers:output_type -> argon.v1.MeetServersResponse
+	23, // 44: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
+	15, // 45: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
+	11, // 46: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
+	9,  // 47: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
+	2,  // 48: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
+	6,  // 49: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
+	36, // [36:50] is the sub-list for method output_type
+	22, // [22:36] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_service_proto_init() }
@@ -2210,14 +2466,14 @@ func file_argon_v1_server_service_proto_init() {
 	}
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_server_proto_init()
-	file_argon_v1_server_service_proto_msgTypes[2].OneofWrappers = []any{}
+	file_argon_v1_server_service_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_service_proto_rawDesc), len(file_argon_v1_server_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   32,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1054,7 +1054,10 @@ type SetVolumeRequest struct {
 	RemoveLabels []string          `protobuf:"bytes,21,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
 	Storage      *Storage          `protobuf:"bytes,2,opt,name=storage,proto3" json:"storage,omitempty"`
 	// As in meta.revision when it was read; 0: whatever it is now.
-	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The new replica count, 1 to 3; 0 leaves it unchanged. If it is set, an absent storage
+	// leaves the placement unchanged; send an empty one to remove all constraints.
+	Replicas      uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1124,9 +1127,17 @@ func (x *SetVolumeRequest) GetRevision() int64 {
 	return 0
 }
 
+func (x *SetVolumeRequest) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
 type SetVolumeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Warnings      []string               `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1164,6 +1175,13 @@ func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
 func (x *SetVolumeResponse) GetVolume() *VolumeView {
 	if x != nil {
 		return x.Volume
+	}
+	return nil
+}
+
+func (x *SetVolumeResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -1962,18 +1980,20 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"\x8f\x02\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"\xab\x02\n" +
 	"\x10SetVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\x06labels\x18\x14 \x03(\v2&.argon.v1.SetVolumeRequest.LabelsEntryR\x06labels\x12#\n" +
 	"\rremove_labels\x18\x15 \x03(\tR\fremoveLabels\x12+\n" +
 	"\astorage\x18\x02 \x01(\v2\x11.argon.v1.StorageR\astorage\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\x1a9\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x1a\n" +
+	"\breplicas\x18\x04 \x01(\rR\breplicas\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"A\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"]\n" +
 	"\x11SetVolumeResponse\x12,\n" +
-	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"D\n" +
+	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"D\n" +
 	"\x14ResizeVolumeResponse\x12,\n" +
 	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"D\n" +
 	"\x12ScrubVolumeRequest\x12\x12\n" +

@@ -42,6 +42,8 @@ const (
 	ImageServiceListImagesProcedure = "/argon.v1.ImageService/ListImages"
 	// ImageServiceGetImageProcedure is the fully-qualified name of the ImageService's GetImage RPC.
 	ImageServiceGetImageProcedure = "/argon.v1.ImageService/GetImage"
+	// ImageServiceSetImageProcedure is the fully-qualified name of the ImageService's SetImage RPC.
+	ImageServiceSetImageProcedure = "/argon.v1.ImageService/SetImage"
 	// ImageServiceRemoveImageProcedure is the fully-qualified name of the ImageService's RemoveImage
 	// RPC.
 	ImageServiceRemoveImageProcedure = "/argon.v1.ImageService/RemoveImage"
@@ -55,6 +57,8 @@ type ImageServiceClient interface {
 	ImportImage(context.Context) *connect.BidiStreamForClient[v1.ImportImageRequest, v1.ImportImageResponse]
 	ListImages(context.Context, *connect.Request[v1.ListImagesRequest]) (*connect.Response[v1.ListImagesResponse], error)
 	GetImage(context.Context, *connect.Request[v1.GetImageRequest]) (*connect.Response[v1.GetImageResponse], error)
+	// Changes how many servers keep an image.
+	SetImage(context.Context, *connect.Request[v1.SetImageRequest]) (*connect.Response[v1.SetImageResponse], error)
 	RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error)
 	// The raw bytes, from a server that has them. For servers.
 	FetchImage(context.Context, *connect.Request[v1.FetchImageRequest]) (*connect.ServerStreamForClient[v1.FetchImageResponse], error)
@@ -89,6 +93,12 @@ func NewImageServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(imageServiceMethods.ByName("GetImage")),
 			connect.WithClientOptions(opts...),
 		),
+		setImage: connect.NewClient[v1.SetImageRequest, v1.SetImageResponse](
+			httpClient,
+			baseURL+ImageServiceSetImageProcedure,
+			connect.WithSchema(imageServiceMethods.ByName("SetImage")),
+			connect.WithClientOptions(opts...),
+		),
 		removeImage: connect.NewClient[v1.RemoveImageRequest, v1.RemoveImageResponse](
 			httpClient,
 			baseURL+ImageServiceRemoveImageProcedure,
@@ -109,6 +119,7 @@ type imageServiceClient struct {
 	importImage *connect.Client[v1.ImportImageRequest, v1.ImportImageResponse]
 	listImages  *connect.Client[v1.ListImagesRequest, v1.ListImagesResponse]
 	getImage    *connect.Client[v1.GetImageRequest, v1.GetImageResponse]
+	setImage    *connect.Client[v1.SetImageRequest, v1.SetImageResponse]
 	removeImage *connect.Client[v1.RemoveImageRequest, v1.RemoveImageResponse]
 	fetchImage  *connect.Client[v1.FetchImageRequest, v1.FetchImageResponse]
 }
@@ -128,6 +139,11 @@ func (c *imageServiceClient) GetImage(ctx context.Context, req *connect.Request[
 	return c.getImage.CallUnary(ctx, req)
 }
 
+// SetImage calls argon.v1.ImageService.SetImage.
+func (c *imageServiceClient) SetImage(ctx context.Context, req *connect.Request[v1.SetImageRequest]) (*connect.Response[v1.SetImageResponse], error) {
+	return c.setImage.CallUnary(ctx, req)
+}
+
 // RemoveImage calls argon.v1.ImageService.RemoveImage.
 func (c *imageServiceClient) RemoveImage(ctx context.Context, req *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error) {
 	return c.removeImage.CallUnary(ctx, req)
@@ -144,6 +160,8 @@ type ImageServiceHandler interface {
 	ImportImage(context.Context, *connect.BidiStream[v1.ImportImageRequest, v1.ImportImageResponse]) error
 	ListImages(context.Context, *connect.Request[v1.ListImagesRequest]) (*connect.Response[v1.ListImagesResponse], error)
 	GetImage(context.Context, *connect.Request[v1.GetImageRequest]) (*connect.Response[v1.GetImageResponse], error)
+	// Changes how many servers keep an image.
+	SetImage(context.Context, *connect.Request[v1.SetImageRequest]) (*connect.Response[v1.SetImageResponse], error)
 	RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error)
 	// The raw bytes, from a server that has them. For servers.
 	FetchImage(context.Context, *connect.Request[v1.FetchImageRequest], *connect.ServerStream[v1.FetchImageResponse]) error
@@ -174,6 +192,12 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(imageServiceMethods.ByName("GetImage")),
 		connect.WithHandlerOptions(opts...),
 	)
+	imageServiceSetImageHandler := connect.NewUnaryHandler(
+		ImageServiceSetImageProcedure,
+		svc.SetImage,
+		connect.WithSchema(imageServiceMethods.ByName("SetImage")),
+		connect.WithHandlerOptions(opts...),
+	)
 	imageServiceRemoveImageHandler := connect.NewUnaryHandler(
 		ImageServiceRemoveImageProcedure,
 		svc.RemoveImage,
@@ -194,6 +218,8 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 			imageServiceListImagesHandler.ServeHTTP(w, r)
 		case ImageServiceGetImageProcedure:
 			imageServiceGetImageHandler.ServeHTTP(w, r)
+		case ImageServiceSetImageProcedure:
+			imageServiceSetImageHandler.ServeHTTP(w, r)
 		case ImageServiceRemoveImageProcedure:
 			imageServiceRemoveImageHandler.ServeHTTP(w, r)
 		case ImageServiceFetchImageProcedure:
@@ -217,6 +243,10 @@ func (UnimplementedImageServiceHandler) ListImages(context.Context, *connect.Req
 
 func (UnimplementedImageServiceHandler) GetImage(context.Context, *connect.Request[v1.GetImageRequest]) (*connect.Response[v1.GetImageResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.GetImage is not implemented"))
+}
+
+func (UnimplementedImageServiceHandler) SetImage(context.Context, *connect.Request[v1.SetImageRequest]) (*connect.Response[v1.SetImageResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.SetImage is not implemented"))
 }
 
 func (UnimplementedImageServiceHandler) RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error) {

@@ -102,7 +102,8 @@ type ServerServiceClient interface {
 	// By which way a server's host sends something that is for an address, as its kernel
 	// says. Nothing is sent.
 	FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error)
-	// Gives a server one more disk: an empty device, which gets a file system, or an empty directory.
+	// Adds a disk to a server: an empty device, which is formatted, an empty directory, or a disk
+	// that this cluster has used before, whose replicas are adopted.
 	AddDisk(context.Context, *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error)
 	// Changes a disk's class, or has it emptied. Refused if its replicas would have nowhere to go.
 	SetDisk(context.Context, *connect.Request[v1.SetDiskRequest]) (*connect.Response[v1.SetDiskResponse], error)
@@ -325,7 +326,8 @@ type ServerServiceHandler interface {
 	// By which way a server's host sends something that is for an address, as its kernel
 	// says. Nothing is sent.
 	FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error)
-	// Gives a server one more disk: an empty device, which gets a file system, or an empty directory.
+	// Adds a disk to a server: an empty device, which is formatted, an empty directory, or a disk
+	// that this cluster has used before, whose replicas are adopted.
 	AddDisk(context.Context, *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error)
 	// Changes a disk's class, or has it emptied. Refused if its replicas would have nowhere to go.
 	SetDisk(context.Context, *connect.Request[v1.SetDiskRequest]) (*connect.Response[v1.SetDiskResponse], error)

@@ -91,7 +91,8 @@ type VolumeServiceClient interface {
 	// Grows a volume, and returns once the workload that uses it has the new size. It fails if the
 	// volume has grown but a container's file system or a machine's disk has not.
 	ResizeVolume(context.Context, *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error)
-	// Says where its replicas may lie. Those that lie elsewhere then move, also while it is used.
+	// Changes a volume's replica count or placement. Replicas are added, moved and removed in the
+	// background, also while the volume is in use.
 	SetVolume(context.Context, *connect.Request[v1.SetVolumeRequest]) (*connect.Response[v1.SetVolumeResponse], error)
 	// Has the replicas copy what they need of the volume's base, in the
 	// background.
@@ -296,7 +297,8 @@ type VolumeServiceHandler interface {
 	// Grows a volume, and returns once the workload that uses it has the new size. It fails if the
 	// volume has grown but a container's file system or a machine's disk has not.
 	ResizeVolume(context.Context, *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error)
-	// Says where its replicas may lie. Those that lie elsewhere then move, also while it is used.
+	// Changes a volume's replica count or placement. Replicas are added, moved and removed in the
+	// background, also while the volume is in use.
 	SetVolume(context.Context, *connect.Request[v1.SetVolumeRequest]) (*connect.Response[v1.SetVolumeResponse], error)
 	// Has the replicas copy what they need of the volume's base, in the
 	// background.
