@@ -1,9 +1,10 @@
 # make demo   see a machine survive the loss of its server
-# make test   everything: unit, simulation, end-to-end
+# make test   unit tests, simulation and the main end-to-end tests
 # make lint   formatting, vet, staticcheck
 # make help   the rest
 
 SHELL   := /bin/bash
+.SHELLFLAGS := -o pipefail -c
 ifeq ($(filter help clean needs-%,$(or $(MAKECMDGOALS),help)),)
 export PATH := $(or $(shell scripts/go.sh),$(error no Go))$(if $(PATH),:)$(PATH)
 endif
@@ -20,16 +21,19 @@ PROGRAM := build/program
 RUN_NEEDS   := qemu-system-x86_64=qemu-system-x86 qemu-img=qemu-utils ip=iproute2
 GUEST_NEEDS := cpio=cpio mkfs.ext4=e2fsprogs sfdisk=fdisk grub-mkimage=grub-common \
 	/usr/lib/grub/i386-pc/boot.img=grub-pc-bin xz=xz-utils
-TEST_NEEDS  := gcc=gcc /usr/include/stdlib.h=libc6-dev nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio \
-	mmdebstrap=mmdebstrap fakeroot=fakeroot losetup=mount bzip2=bzip2 /usr/share/OVMF/OVMF_CODE_4M.fd=ovmf \
-	virsh=libvirt-clients debugfs=e2fsprogs mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin \
-	xorriso=xorriso mkfs.xfs=xfsprogs mkfs.btrfs=btrfs-progs curl=curl ssh=openssh-client runc=runc busybox=busybox-static \
-	swtpm=swtpm tpm2=tpm2-tools efibootmgr=efibootmgr /usr/lib/memtest86+/memtest86+x64.iso=memtest86+
+TEST_NEEDS  := nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio losetup=mount bzip2=bzip2 curl=curl nft=nftables \
+	/usr/share/OVMF/OVMF_CODE_4M.fd=ovmf swtpm=swtpm /usr/lib/memtest86+/memtest86+x64.iso=memtest86+ \
+	virsh=libvirt-clients mkfs.xfs=xfsprogs mkfs.btrfs=btrfs-progs runc=runc busybox=busybox-static \
+	/lib/systemd/systemd-networkd=systemd
+# The race detector, and the guests of the larger tiers.
+CI_NEEDS    := gcc=gcc /usr/include/stdlib.h=libc6-dev mmdebstrap=mmdebstrap fakeroot=fakeroot ssh=openssh-client \
+	mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin xorriso=xorriso \
+	tpm2=tpm2-tools efibootmgr=efibootmgr
 CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph=ceph-common rbd=ceph-common nbdkit=nbdkit
 
 .PHONY: help
 help: ## what can be made
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | sort | expand -t 16
+	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | sort | expand -t 16
 
 .PHONY: build
 build: within ## bin/argon
@@ -56,6 +60,10 @@ needs-demo:
 needs-test:
 	@scripts/need.sh $(RUN_NEEDS) $(GUEST_NEEDS) $(TEST_NEEDS)
 
+.PHONY: needs-ci
+needs-ci:
+	@scripts/need.sh $(RUN_NEEDS) $(GUEST_NEEDS) $(TEST_NEEDS) $(CI_NEEDS)
+
 .PHONY: needs-ceph
 needs-ceph: ## Ceph and nbdkit, which make bench compares with if they are there
 	@scripts/need.sh $(CEPH_NEEDS)
@@ -67,20 +75,40 @@ $(GUEST): $(wildcard test/guest/*)
 $(PROGRAM): test/program/main.go
 	$(GO) build -o $@ ./test/program
 
-.PHONY: test
-test: needs-test build $(GUEST) ## unit, simulation and end-to-end tests
-	go test -race -timeout 15m $$(go list ./... | grep -v '/argon/test/\|/mirror/sim$$')
-	$(GO) test -timeout 10m ./internal/volume/mirror/sim -seeds 2000 -v
-	go test -race -p 2 -timeout 60m $$(go list ./test/... | grep -v /soak)
-	go test -race ./test/soak
+# The test tiers are described in CONTRIBUTING.md. In CI, an unlisted skip is a failure.
+REPORT   = $(GO) run ./test/report $(if $(CI),-strict)
+PACKAGES = $$(go list ./... | grep -v '/test/e2e$$\|/test/install$$')
+# Many tests wait for timeouts, so more packages run at once than there are cores.
+UNIT     = -json -vet=off -p 4 -timeout 20m -skip '^TestSoak$$'
+E2E      = $(GO) test -json -vet=off -count 1 ./test/e2e
 
-.PHONY: test-lag
-test-lag: needs-test build $(GUEST) ## the tests with every server's view of the catalog held back: finds races
-	$(GO) test -tags lag -p 2 -timeout 90m ./...
+.PHONY: test
+test: needs-test build $(GUEST) ## unit tests, 100 simulation seeds and ten end-to-end tests
+	$(GO) test $(UNIT) $(PACKAGES) | $(REPORT)
+	$(E2E) -parallel 3 -timeout 20m -tier quick | $(REPORT)
+
+.PHONY: build-race
+build-race:
+	go build -race ./...
+
+.PHONY: test-race
+test-race: needs-ci $(GUEST) ## the unit tests with the race detector
+	go test -race $(UNIT) $$(grep -v /mirror/sim$$ <<<"$(PACKAGES)") | $(REPORT)
+
+.PHONY: test-e2e
+test-e2e: needs-ci build $(GUEST) ## the end-to-end tests that are in neither test nor test-long
+	$(E2E) -parallel 3 -timeout 50m -tier ci | $(REPORT)
 
 .PHONY: test-long
-test-long: needs-test build ## Debian's own installer, and a Debian that is absorbed while its PostgreSQL commits
-	go test -timeout 60m ./test/e2e -run 'TestDebianInstaller|TestOldHost' -long -v
+test-long: needs-ci build $(GUEST) ## soak, installers, nested servers and 2,000 simulation seeds
+	$(GO) test -json -timeout 30m ./internal/volume/mirror/sim -run TestSeeds -seeds 2000 | $(REPORT)
+	go test -json -race -count 1 ./test/soak -run '^TestSoak$$' | $(REPORT)
+	$(GO) test -json -count 1 -timeout 30m ./test/install | $(REPORT)
+	$(E2E) -timeout 120m -tier long | $(REPORT)
+
+.PHONY: test-lag
+test-lag: needs-ci build $(GUEST) ## the tests with every server's view of the catalog held back: finds races
+	$(GO) test -tags lag -p 2 -timeout 90m ./...
 
 SEEDS ?= 20000
 
@@ -96,7 +124,7 @@ MINUTES ?= 10
 SEED ?= 0
 
 .PHONY: soak
-soak: needs-test ## five servers that fail for MINUTES while volumes are used (root); SEED=N repeats a run
+soak: needs-ci ## five servers that fail for MINUTES while volumes are used (root); SEED=N repeats a run
 	go test -timeout 0 ./test/soak -run TestSoak -v -minutes $(MINUTES) -seed $(SEED)
 
 FUZZTIME ?= 30s
@@ -111,7 +139,7 @@ fuzz: ## every fuzz test, FUZZTIME each, one after the other
 	done
 
 .PHONY: bench
-bench: needs-test build $(GUEST) ## failover, start, idle and volume measurements; needs-ceph to compare with Ceph
+bench: needs-ci build $(GUEST) ## failover, start, idle and volume measurements; needs-ceph to compare with Ceph
 	go test -run '^$$' -bench . -benchtime 1x -v -timeout 120m ./bench/...
 
 SERVERS ?= 5000

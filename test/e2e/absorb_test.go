@@ -40,7 +40,6 @@ func TestImportOfHost(t *testing.T) {
 // twice while its PostgreSQL commits, and once more when that has stopped. The machine that comes of it has its
 // hardware address and every transaction that was confirmed, also after it has moved and lost its server.
 func TestOldHost(t *testing.T) {
-	takesLong(t)
 	t.Parallel()
 	const mac = "00:25:90:12:34:56"
 	image, key := harness.OldDebianImage(t)

@@ -22,7 +22,7 @@ import (
 // one that does not sees no stream.
 func TestBus(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "bus", "create", "--size", "1GiB")
 	c.Argon(s, "program", "run", "shop", harness.Program(t), "--copies", "all")

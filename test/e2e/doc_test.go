@@ -4,27 +4,17 @@
 // What lives here: one file per kind of fault, each test telling one story. Long
 // tests that mostly wait are parallel, so that two at a time run after the
 // others; those that tell how long something took are not.
+// tiers_test.go assigns each test to `make test`, CI or `make test-long`.
 // What must not: helpers that more than one file needs (test/harness).
 package e2e_test
 
 import (
-	"flag"
 	"slices"
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
-
-var long = flag.Bool("long", false, "also run the tests that take emulated processors many minutes")
-
-// takesLong skips a test without -long.
-func takesLong(t *testing.T) {
-	t.Helper()
-	if !*long {
-		t.Skip("takes long: see make test-long")
-	}
-}
 
 // The machine of most tests: a guest that counts, its port published.
 const (

@@ -308,7 +308,7 @@ func startInOrder(t *testing.T, c *harness.Cluster, order []int) {
 // has been written, trimmed and grown since.
 func TestSnapshotHoldsAnInstant(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3})
+	c := clusters.Get(t, harness.Loopback)
 	c.Argon(c.S(1), "volume", "create", "data", "--size", "64MiB")
 	home := replicaOf(t, c, "data")
 	l := soak.NewLedger(1, 0, 16<<20/soak.CellSize, 1)

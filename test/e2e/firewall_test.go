@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -12,7 +11,7 @@ import (
 // runs. Published ports lead to it all the same, and who has a connection keeps it.
 func TestFirewall(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "image", "import", "tiny", harness.TinyImage(t))
 	c.Argon(s, "network", "create", "shop", "--subnet", "10.77.0.0/24")

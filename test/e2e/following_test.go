@@ -21,7 +21,7 @@ var addressMoves = flag.Int("address-moves", 3, "how often TestFollowingAddress 
 func TestFollowingAddress(t *testing.T) {
 	t.Parallel()
 	site := netip.MustParseAddr("10.91.0.50")
-	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	c := clusters.Get(t, harness.Namespaces)
 	s, home := c.S(1), c.S(2)
 	c.Argon(s, "image", "import", "tiny", harness.TinyImage(t))
 	c.Argon(s, "network", "create", "shop", "--subnet", "10.77.0.0/24")

@@ -17,7 +17,7 @@ import (
 // behind.
 func TestBadInput(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3})
+	c := clusters.Get(t, harness.Loopback)
 	s := c.S(1)
 	dir := t.TempDir()
 	tiny := harness.TinyImage(t)

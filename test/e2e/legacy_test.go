@@ -17,7 +17,7 @@ import (
 // does what others do: it moves, goes on from a checkpoint and from a snapshot, and survives its server.
 func TestOldSystem(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3})
+	c := clusters.Get(t, harness.Loopback)
 	s := c.S(1)
 	c.Argon(s, "image", "import", "setup", harness.InstallerCD(t))
 	if err := c.ArgonFails(s, "machine", "create", machine, "--image", "setup"); !strings.Contains(err, "is a CD") {
@@ -64,7 +64,6 @@ func TestOldSystem(t *testing.T) {
 // Debian's own installer boots from a CD, finds the card of the legacy profile, gets an address, and asks its
 // mirror. The test ends there: the mirror has nothing, and the drivers for disks are among what it would send.
 func TestDebianInstaller(t *testing.T) {
-	takesLong(t)
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 1, Netns: true})
 	s := c.S(1)

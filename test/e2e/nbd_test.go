@@ -22,7 +22,7 @@ func TestClients(t *testing.T) {
 			t.Skipf("needs %s, of the package %s", name, pkg)
 		}
 	}
-	c := harness.Up(t, devcluster.Options{Servers: 3})
+	c := clusters.Get(t, harness.Loopback)
 	c.Argon(c.S(1), "volume", "create", "data", "--size", "64MiB")
 	near := replicaOf(t, c, "data")
 	far := c.Other(near.Name, withReplica(c, near, "data", near).Name)

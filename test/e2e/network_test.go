@@ -13,7 +13,7 @@ import (
 // the address answer from another.
 func TestNetwork(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "image", "import", "tiny", harness.TinyImage(t))
 	c.Argon(s, "network", "create", "shop", "--subnet", "10.77.0.0/24")

@@ -23,7 +23,7 @@ var databaseKills = flag.Int("database-kills", 2, "how often the server of the d
 func TestPostgres(t *testing.T) {
 	t.Parallel()
 	archive := harness.PostgresImage(t)
-	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "network", "create", "office", "--bridge", devcluster.LANBridge)
 	c.Argon(s, "program", "run", "db", archive, "--one", "--user", "postgres", "--memory", "256MiB",

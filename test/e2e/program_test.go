@@ -17,7 +17,7 @@ import (
 // replaced copy by copy, and goes back when it is replaced by what does not work.
 func TestProgram(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "program", "run", "web", harness.Program(t), "--copies", "3", "--publish", "8080:80", "--memory", "64MiB", "--health", "http:80/", "--", "one")
 	page := func(server int) string { return c.Get("http://" + c.S(server).Address + ":8080/") }
@@ -75,7 +75,7 @@ func TestProgram(t *testing.T) {
 // again.
 func TestOneCopy(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "program", "run", "db", harness.Program(t), "--one", "--publish", "8080:80", "--memory", "64MiB", "--volume", "dbdata:/data,size=1GiB")
 	v, err := c.ProgramView(s, "db")
@@ -127,7 +127,7 @@ func TestOneCopy(t *testing.T) {
 // right result; the other has one copy lead, and gives no number twice.
 func TestExamples(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "program", "run", "primes", harness.StaticBinary(t, "primes", "./examples/primes"), "--copies", "all", "--memory", "64MiB")
 	c.Argon(s, "program", "run", "tickets", harness.StaticBinary(t, "tickets", "./examples/tickets"), "--copies", "3", "--memory", "64MiB", "--publish", "8080:80")

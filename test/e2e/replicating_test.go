@@ -10,7 +10,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -18,7 +17,7 @@ import (
 // goes on without one of their servers, and has all three again when that is back.
 func TestReplicatingProgram(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "program", "run", "kv", harness.StaticBinary(t, "etcd", "go.etcd.io/etcd/server/v3"),
 		"--copies", "3", "--memory", "256MiB", "--publish", "2379:2379", "--health", "http:2379/health",

@@ -23,7 +23,7 @@ func TestSnapshots(t *testing.T) {
 	if _, err := exec.LookPath("nbdcopy"); err != nil {
 		t.Skip("needs nbdcopy, of the package libnbd-bin")
 	}
-	c := harness.Up(t, devcluster.Options{Servers: 3})
+	c := clusters.Get(t, harness.Loopback)
 	s := c.S(1)
 	const size = 32 << 20
 	monday := make([]byte, size)

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -16,7 +15,7 @@ import (
 // from the formats of others, with what was on its disk.
 func TestMachineTransfer(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3})
+	c := clusters.Get(t, harness.Loopback)
 	home := counting(t, c, "2")
 	w := c.Watch(port, home)
 	counts(c, w, 5)

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -12,7 +11,7 @@ import (
 // after a migration, after the loss of the server, and as it was then after a checkpoint.
 func TestUEFI(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3})
+	c := clusters.Get(t, harness.Loopback)
 	s := c.S(1)
 	c.Argon(s, "image", "import", "uefi", harness.UEFIImage(t))
 	c.Argon(s, "machine", "create", machine, "--image", "uefi", "--replicas", "3", "--secure-boot", "on", "--tpm", "on",

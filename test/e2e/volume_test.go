@@ -22,7 +22,7 @@ import (
 // healed when servers come.
 func TestDegradedVolumeHeals(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3})
+	c := clusters.Get(t, harness.Loopback)
 	s, last := c.S(1), c.S(3)
 	must(t, last.Kill(t.Context()))
 	c.Eventually("the lease of the killed server ends", func() bool {
@@ -78,7 +78,7 @@ func TestConnect(t *testing.T) {
 	if err != nil {
 		t.Skip("needs nbdcopy, of the package libnbd-bin")
 	}
-	c := harness.Up(t, devcluster.Options{Servers: 3})
+	c := clusters.Get(t, harness.Loopback)
 	c.Argon(c.S(1), "volume", "create", "data", "--size", "64MiB")
 	data := make([]byte, 64<<20)
 	_, _ = rand.Read(data[8<<20 : 40<<20]) // and holes around it

@@ -8,6 +8,7 @@ package harness
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -93,15 +94,22 @@ type Cluster struct {
 // are printed.
 func Up(t testing.TB, o devcluster.Options) *Cluster {
 	t.Helper()
+	c := &Cluster{Cluster: start(t, o), T: t}
+	t.Cleanup(c.down)
+	return c
+}
+
+// start starts a cluster, which the caller must stop. Its directory is temporary unless o names one.
+func start(t testing.TB, o devcluster.Options) *devcluster.Cluster {
+	t.Helper()
 	if o.Binary == "" {
 		o.Binary = Binary(t)
 	}
 	if o.Dir == "" {
-		dir, err := os.MkdirTemp("", "argon-e2e-")
+		dir, err := os.MkdirTemp("", tempPrefix)
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { _ = os.RemoveAll(dir) })
 		o.Dir = dir
 	}
 	settings := &argonv1.Settings{Balance: argonv1.Balance_BALANCE_OFF}
@@ -113,9 +121,23 @@ func Up(t testing.TB, o devcluster.Options) *Cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &Cluster{Cluster: dc, T: t}
-	t.Cleanup(c.down)
-	return c
+	return dc
+}
+
+// tempPrefix starts the name of each directory that start creates.
+const tempPrefix = "argon-e2e-"
+
+// stop stops a cluster and removes its files.
+func stop(c *devcluster.Cluster) error {
+	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	defer cancel()
+	if err := c.Down(ctx, devcluster.KeepNothing); err != nil {
+		return fmt.Errorf("stop cluster: %w", err)
+	}
+	if strings.HasPrefix(filepath.Base(c.Dir()), tempPrefix) {
+		return os.RemoveAll(c.Dir())
+	}
+	return nil
 }
 
 // For is the same cluster for a part of its test.
@@ -128,8 +150,8 @@ func (c *Cluster) down() {
 	if c.T.Failed() {
 		c.explain(ctx)
 	}
-	if err := c.Down(ctx, devcluster.KeepNothing); err != nil {
-		c.T.Errorf("ending the cluster: %v", err)
+	if err := stop(c.Cluster); err != nil {
+		c.T.Error(err)
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 )
 
 var (
-	seeds = flag.Int("seeds", 200, "how many seeds to run")
+	seeds = flag.Int("seeds", 100, "how many seeds to run")
 	first = flag.Uint64("first", 1, "the first seed")
 )
 

@@ -1,0 +1,94 @@
+package e2e_test
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+var tier = flag.String("tier", "", "run one tier of tests: quick, ci or long (default: quick and ci, or the tests that -run selects)")
+
+// quickTier lists the tests that `make test` runs. Together they touch every
+// feature. A test that is in neither list belongs to the ci tier.
+var quickTier = []string{
+	"TestApply",                // apply, secrets
+	"TestBus",                  // messaging, JetStream
+	"TestCloneFromCheckpoint",  // checkpoints, clones
+	"TestConnect",              // volumes over NBD
+	"TestFirewall",             // overlay networks, DNS, firewall, live migration
+	"TestLinksCut",             // fencing, failover, resync
+	"TestMachineLife",          // images, machines, console, resize
+	"TestProgram",              // containers, rolling updates, cluster services
+	"TestServerThatNeverVotes", // joining, roles
+	"TestSnapshots",            // snapshots, export, import
+}
+
+// longTier lists the tests that only `make test-long` runs.
+var longTier = []string{
+	// Installers and whole operating systems.
+	"TestDebian", "TestDebianInstaller", "TestOldHost", "TestOldSystem",
+	// Servers nested in an emulated machine.
+	"TestDisksOnDebian", "TestKeepersOnDebian", "TestVersion2Only",
+}
+
+// clusters holds the idle clusters that tests share.
+var clusters harness.Pool
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	if err := selectTier(*tier); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(2)
+	}
+	status := m.Run()
+	if err := clusters.Close(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		status = 1
+	}
+	os.Exit(status)
+}
+
+// selectTier sets go test's -run or -skip flag, so that the tests of other
+// tiers are left out instead of being reported as skipped.
+func selectTier(name string) error {
+	exactly := func(tests ...[]string) string { return "^(" + strings.Join(slices.Concat(tests...), "|") + ")$" }
+	if selected := flag.Lookup("test.run").Value.String() + flag.Lookup("test.skip").Value.String(); selected != "" {
+		if name != "" {
+			return fmt.Errorf("-tier cannot be combined with -run or -skip")
+		}
+		return nil
+	}
+	switch name {
+	case "quick":
+		return flag.Set("test.run", exactly(quickTier))
+	case "ci":
+		return flag.Set("test.skip", exactly(quickTier, longTier))
+	case "long":
+		return flag.Set("test.run", exactly(longTier))
+	case "":
+		return flag.Set("test.skip", exactly(longTier))
+	}
+	return fmt.Errorf("invalid tier %q (want quick, ci or long)", name)
+}
+
+// TestTiers checks that the tier lists name existing tests, once each. A
+// renamed test would otherwise change its tier unnoticed.
+func TestTiers(t *testing.T) {
+	out, err := exec.Command(os.Args[0], "-test.list", "^Test").Output()
+	must(t, err)
+	unassigned := strings.Fields(string(out))
+	for _, name := range slices.Concat(quickTier, longTier) {
+		i := slices.Index(unassigned, name)
+		if i < 0 {
+			t.Errorf("%s does not exist or is listed twice", name)
+			continue
+		}
+		unassigned = slices.Delete(unassigned, i, i+1)
+	}
+}
