@@ -476,6 +476,8 @@ type Settings struct {
 	ScrubOff bool `protobuf:"varint,5,opt,name=scrub_off,json=scrubOff,proto3" json:"scrub_off,omitempty"`
 	// How many virtual CPUs each CPU of a server may be promised to [4].
 	CpuOvercommit uint32 `protobuf:"varint,6,opt,name=cpu_overcommit,json=cpuOvercommit,proto3" json:"cpu_overcommit,omitempty"`
+	// The maximum size of an unpacked container image [16 GiB].
+	MaxUnpackedImageBytes uint64 `protobuf:"varint,40,opt,name=max_unpacked_image_bytes,json=maxUnpackedImageBytes,proto3" json:"max_unpacked_image_bytes,omitempty"`
 	// What moves by itself, so that servers are evenly full.
 	Balance Balance `protobuf:"varint,7,opt,name=balance,proto3,enum=argon.v1.Balance" json:"balance,omitempty"`
 	// When that may begin, in hours of the day by UTC, such as "22-6"; empty: always.
@@ -561,6 +563,13 @@ func (x *Settings) GetScrubOff() bool {
 func (x *Settings) GetCpuOvercommit() uint32 {
 	if x != nil {
 		return x.CpuOvercommit
+	}
+	return 0
+}
+
+func (x *Settings) GetMaxUnpackedImageBytes() uint64 {
+	if x != nil {
+		return x.MaxUnpackedImageBytes
 	}
 	return 0
 }
@@ -872,7 +881,7 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"KeysMember\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1b\n" +
 	"\tmember_id\x18\x02 \x01(\x04R\bmemberId\x12\x18\n" +
-	"\alearner\x18\x03 \x01(\bR\alearner\"\xd2\x04\n" +
+	"\alearner\x18\x03 \x01(\bR\alearner\"\x8b\x05\n" +
 	"\bSettings\x12/\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12>\n" +
 	"\rreplica_grace\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\freplicaGrace\x12:\n" +
@@ -880,7 +889,8 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"voterGrace\x12@\n" +
 	"\x0escrub_interval\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\rscrubInterval\x12\x1b\n" +
 	"\tscrub_off\x18\x05 \x01(\bR\bscrubOff\x12%\n" +
-	"\x0ecpu_overcommit\x18\x06 \x01(\rR\rcpuOvercommit\x12+\n" +
+	"\x0ecpu_overcommit\x18\x06 \x01(\rR\rcpuOvercommit\x127\n" +
+	"\x18max_unpacked_image_bytes\x18( \x01(\x04R\x15maxUnpackedImageBytes\x12+\n" +
 	"\abalance\x18\a \x01(\x0e2\x11.argon.v1.BalanceR\abalance\x12#\n" +
 	"\rbalance_hours\x18\b \x01(\tR\fbalanceHours\x121\n" +
 	"\tprocessor\x18\t \x01(\x0e2\x13.argon.v1.ProcessorR\tprocessor\x12'\n" +

@@ -24,6 +24,60 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// VolumeTrust records who has had block-level write access to a volume. A crafted file
+// system can exploit the kernel that mounts it, so containers get trusted volumes only.
+type VolumeTrust int32
+
+const (
+	// The volume is trusted, unless it was created from an image or with a machine.
+	VolumeTrust_VOLUME_TRUST_UNSPECIFIED VolumeTrust = 0
+	// An import, a machine or an NBD client has had write access.
+	VolumeTrust_VOLUME_TRUST_UNTRUSTED VolumeTrust = 1
+	// An operator has accepted the content of the volume and of its snapshots.
+	VolumeTrust_VOLUME_TRUST_TRUSTED VolumeTrust = 2
+)
+
+// Enum value maps for VolumeTrust.
+var (
+	VolumeTrust_name = map[int32]string{
+		0: "VOLUME_TRUST_UNSPECIFIED",
+		1: "VOLUME_TRUST_UNTRUSTED",
+		2: "VOLUME_TRUST_TRUSTED",
+	}
+	VolumeTrust_value = map[string]int32{
+		"VOLUME_TRUST_UNSPECIFIED": 0,
+		"VOLUME_TRUST_UNTRUSTED":   1,
+		"VOLUME_TRUST_TRUSTED":     2,
+	}
+)
+
+func (x VolumeTrust) Enum() *VolumeTrust {
+	p := new(VolumeTrust)
+	*p = x
+	return p
+}
+
+func (x VolumeTrust) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (VolumeTrust) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_volume_proto_enumTypes[0].Descriptor()
+}
+
+func (VolumeTrust) Type() protoreflect.EnumType {
+	return &file_argon_v1_volume_proto_enumTypes[0]
+}
+
+func (x VolumeTrust) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use VolumeTrust.Descriptor instead.
+func (VolumeTrust) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{0}
+}
+
 // Medium is what a volume is to its machine.
 type Medium int32
 
@@ -73,11 +127,11 @@ func (x Medium) String() string {
 }
 
 func (Medium) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[0].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[1].Descriptor()
 }
 
 func (Medium) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[0]
+	return &file_argon_v1_volume_proto_enumTypes[1]
 }
 
 func (x Medium) Number() protoreflect.EnumNumber {
@@ -86,7 +140,7 @@ func (x Medium) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Medium.Descriptor instead.
 func (Medium) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{1}
 }
 
 // VolumeStore is an engine for volumes.
@@ -125,11 +179,11 @@ func (x VolumeStore) String() string {
 }
 
 func (VolumeStore) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[1].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[2].Descriptor()
 }
 
 func (VolumeStore) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[1]
+	return &file_argon_v1_volume_proto_enumTypes[2]
 }
 
 func (x VolumeStore) Number() protoreflect.EnumNumber {
@@ -138,7 +192,7 @@ func (x VolumeStore) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VolumeStore.Descriptor instead.
 func (VolumeStore) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{2}
 }
 
 type ReplicaState int32
@@ -184,11 +238,11 @@ func (x ReplicaState) String() string {
 }
 
 func (ReplicaState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[2].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[3].Descriptor()
 }
 
 func (ReplicaState) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[2]
+	return &file_argon_v1_volume_proto_enumTypes[3]
 }
 
 func (x ReplicaState) Number() protoreflect.EnumNumber {
@@ -197,7 +251,7 @@ func (x ReplicaState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReplicaState.Descriptor instead.
 func (ReplicaState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{3}
 }
 
 type SnapshotState int32
@@ -234,11 +288,11 @@ func (x SnapshotState) String() string {
 }
 
 func (SnapshotState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[3].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[4].Descriptor()
 }
 
 func (SnapshotState) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[3]
+	return &file_argon_v1_volume_proto_enumTypes[4]
 }
 
 func (x SnapshotState) Number() protoreflect.EnumNumber {
@@ -247,7 +301,7 @@ func (x SnapshotState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SnapshotState.Descriptor instead.
 func (SnapshotState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
 }
 
 // VolumeCondition says how a holder's volume serves.
@@ -293,11 +347,11 @@ func (x VolumeCondition) String() string {
 }
 
 func (VolumeCondition) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[4].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[5].Descriptor()
 }
 
 func (VolumeCondition) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[4]
+	return &file_argon_v1_volume_proto_enumTypes[5]
 }
 
 func (x VolumeCondition) Number() protoreflect.EnumNumber {
@@ -306,7 +360,7 @@ func (x VolumeCondition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VolumeCondition.Descriptor instead.
 func (VolumeCondition) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 type Volume struct {
@@ -351,6 +405,8 @@ type Volume struct {
 	// What keeps it. Unset: a mirror.
 	Store  VolumeStore `protobuf:"varint,21,opt,name=store,proto3,enum=argon.v1.VolumeStore" json:"store,omitempty"`
 	Medium Medium      `protobuf:"varint,22,opt,name=medium,proto3,enum=argon.v1.Medium" json:"medium,omitempty"`
+	// Whether a server's kernel may mount the volume for a container.
+	Trust VolumeTrust `protobuf:"varint,40,opt,name=trust,proto3,enum=argon.v1.VolumeTrust" json:"trust,omitempty"`
 	// How much of it a floppy is: a drive tells the format by that.
 	FloppyBytes uint64 `protobuf:"varint,23,opt,name=floppy_bytes,json=floppyBytes,proto3" json:"floppy_bytes,omitempty"`
 	// Absent: anywhere.
@@ -541,6 +597,13 @@ func (x *Volume) GetMedium() Medium {
 		return x.Medium
 	}
 	return Medium_MEDIUM_UNSPECIFIED
+}
+
+func (x *Volume) GetTrust() VolumeTrust {
+	if x != nil {
+		return x.Trust
+	}
+	return VolumeTrust_VOLUME_TRUST_UNSPECIFIED
 }
 
 func (x *Volume) GetFloppyBytes() uint64 {
@@ -1420,7 +1483,7 @@ var File_argon_v1_volume_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf9\x06\n" +
+	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa6\a\n" +
 	"\x06Volume\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -1450,7 +1513,8 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\rcheckpoint_id\x18\x13 \x01(\tR\fcheckpointId\x12\x19\n" +
 	"\bmade_for\x18\x14 \x01(\tR\amadeFor\x12+\n" +
 	"\x05store\x18\x15 \x01(\x0e2\x15.argon.v1.VolumeStoreR\x05store\x12(\n" +
-	"\x06medium\x18\x16 \x01(\x0e2\x10.argon.v1.MediumR\x06medium\x12!\n" +
+	"\x06medium\x18\x16 \x01(\x0e2\x10.argon.v1.MediumR\x06medium\x12+\n" +
+	"\x05trust\x18( \x01(\x0e2\x15.argon.v1.VolumeTrustR\x05trust\x12!\n" +
 	"\ffloppy_bytes\x18\x17 \x01(\x04R\vfloppyBytes\x12+\n" +
 	"\astorage\x18\x18 \x01(\v2\x11.argon.v1.StorageR\astorage\"\xaa\x01\n" +
 	"\aStorage\x12\x14\n" +
@@ -1546,7 +1610,11 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"used_bytes\x18\x03 \x01(\x04R\tusedBytes\x12%\n" +
 	"\x0esnapshot_bytes\x18\x04 \x01(\x04R\rsnapshotBytes\x12'\n" +
-	"\x0fflattened_bytes\x18\x05 \x01(\x04R\x0eflattenedBytes*\x83\x01\n" +
+	"\x0fflattened_bytes\x18\x05 \x01(\x04R\x0eflattenedBytes*a\n" +
+	"\vVolumeTrust\x12\x1c\n" +
+	"\x18VOLUME_TRUST_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16VOLUME_TRUST_UNTRUSTED\x10\x01\x12\x18\n" +
+	"\x14VOLUME_TRUST_TRUSTED\x10\x02*\x83\x01\n" +
 	"\x06Medium\x12\x16\n" +
 	"\x12MEDIUM_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tMEDIUM_CD\x10\x01\x12\x13\n" +
@@ -1588,56 +1656,58 @@ func file_argon_v1_volume_proto_rawDescGZIP() []byte {
 	return file_argon_v1_volume_proto_rawDescData
 }
 
-var file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
 var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_argon_v1_volume_proto_goTypes = []any{
-	(Medium)(0),                   // 0: argon.v1.Medium
-	(VolumeStore)(0),              // 1: argon.v1.VolumeStore
-	(ReplicaState)(0),             // 2: argon.v1.ReplicaState
-	(SnapshotState)(0),            // 3: argon.v1.SnapshotState
-	(VolumeCondition)(0),          // 4: argon.v1.VolumeCondition
-	(*Volume)(nil),                // 5: argon.v1.Volume
-	(*Storage)(nil),               // 6: argon.v1.Storage
-	(*Replica)(nil),               // 7: argon.v1.Replica
-	(*Snapshot)(nil),              // 8: argon.v1.Snapshot
-	(*Base)(nil),                  // 9: argon.v1.Base
-	(*Scrub)(nil),                 // 10: argon.v1.Scrub
-	(*Attachment)(nil),            // 11: argon.v1.Attachment
-	(*VolumeStatus)(nil),          // 12: argon.v1.VolumeStatus
-	(*ResyncProgress)(nil),        // 13: argon.v1.ResyncProgress
-	(*ReplicaUsage)(nil),          // 14: argon.v1.ReplicaUsage
-	nil,                           // 15: argon.v1.Storage.ServerLabelsEntry
-	nil,                           // 16: argon.v1.Snapshot.LabelsEntry
-	(*Meta)(nil),                  // 17: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
+	(VolumeTrust)(0),              // 0: argon.v1.VolumeTrust
+	(Medium)(0),                   // 1: argon.v1.Medium
+	(VolumeStore)(0),              // 2: argon.v1.VolumeStore
+	(ReplicaState)(0),             // 3: argon.v1.ReplicaState
+	(SnapshotState)(0),            // 4: argon.v1.SnapshotState
+	(VolumeCondition)(0),          // 5: argon.v1.VolumeCondition
+	(*Volume)(nil),                // 6: argon.v1.Volume
+	(*Storage)(nil),               // 7: argon.v1.Storage
+	(*Replica)(nil),               // 8: argon.v1.Replica
+	(*Snapshot)(nil),              // 9: argon.v1.Snapshot
+	(*Base)(nil),                  // 10: argon.v1.Base
+	(*Scrub)(nil),                 // 11: argon.v1.Scrub
+	(*Attachment)(nil),            // 12: argon.v1.Attachment
+	(*VolumeStatus)(nil),          // 13: argon.v1.VolumeStatus
+	(*ResyncProgress)(nil),        // 14: argon.v1.ResyncProgress
+	(*ReplicaUsage)(nil),          // 15: argon.v1.ReplicaUsage
+	nil,                           // 16: argon.v1.Storage.ServerLabelsEntry
+	nil,                           // 17: argon.v1.Snapshot.LabelsEntry
+	(*Meta)(nil),                  // 18: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
 }
 var file_argon_v1_volume_proto_depIdxs = []int32{
-	17, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
-	7,  // 1: argon.v1.Volume.replicas:type_name -> argon.v1.Replica
-	11, // 2: argon.v1.Volume.attachment:type_name -> argon.v1.Attachment
-	8,  // 3: argon.v1.Volume.snapshots:type_name -> argon.v1.Snapshot
-	9,  // 4: argon.v1.Volume.base:type_name -> argon.v1.Base
-	10, // 5: argon.v1.Volume.scrub:type_name -> argon.v1.Scrub
-	1,  // 6: argon.v1.Volume.store:type_name -> argon.v1.VolumeStore
-	0,  // 7: argon.v1.Volume.medium:type_name -> argon.v1.Medium
-	6,  // 8: argon.v1.Volume.storage:type_name -> argon.v1.Storage
-	15, // 9: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
-	2,  // 10: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
-	18, // 11: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
-	3,  // 12: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
-	18, // 13: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
-	16, // 14: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
-	18, // 15: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
-	18, // 16: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
-	4,  // 17: argon.v1.VolumeStatus.condition:type_name -> argon.v1.VolumeCondition
-	13, // 18: argon.v1.VolumeStatus.resyncs:type_name -> argon.v1.ResyncProgress
-	18, // 19: argon.v1.VolumeStatus.updated:type_name -> google.protobuf.Timestamp
-	18, // 20: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	18, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
+	8,  // 1: argon.v1.Volume.replicas:type_name -> argon.v1.Replica
+	12, // 2: argon.v1.Volume.attachment:type_name -> argon.v1.Attachment
+	9,  // 3: argon.v1.Volume.snapshots:type_name -> argon.v1.Snapshot
+	10, // 4: argon.v1.Volume.base:type_name -> argon.v1.Base
+	11, // 5: argon.v1.Volume.scrub:type_name -> argon.v1.Scrub
+	2,  // 6: argon.v1.Volume.store:type_name -> argon.v1.VolumeStore
+	1,  // 7: argon.v1.Volume.medium:type_name -> argon.v1.Medium
+	0,  // 8: argon.v1.Volume.trust:type_name -> argon.v1.VolumeTrust
+	7,  // 9: argon.v1.Volume.storage:type_name -> argon.v1.Storage
+	16, // 10: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
+	3,  // 11: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
+	19, // 12: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
+	4,  // 13: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
+	19, // 14: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
+	17, // 15: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
+	19, // 16: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
+	19, // 17: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
+	5,  // 18: argon.v1.VolumeStatus.condition:type_name -> argon.v1.VolumeCondition
+	14, // 19: argon.v1.VolumeStatus.resyncs:type_name -> argon.v1.ResyncProgress
+	19, // 20: argon.v1.VolumeStatus.updated:type_name -> google.protobuf.Timestamp
+	19, // 21: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_proto_init() }
@@ -1651,7 +1721,7 @@ func file_argon_v1_volume_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_proto_rawDesc), len(file_argon_v1_volume_proto_rawDesc)),
-			NumEnums:      5,
+			NumEnums:      6,
 			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
