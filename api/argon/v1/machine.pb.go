@@ -1672,6 +1672,11 @@ type Container struct {
 	ReloadSignal string `protobuf:"bytes,11,opt,name=reload_signal,json=reloadSignal,proto3" json:"reload_signal,omitempty"`
 	// It has a terminal, which people can use (ExecInProgram without a command).
 	Terminal bool `protobuf:"varint,12,opt,name=terminal,proto3" json:"terminal,omitempty"`
+	// The size of the writable layer, which holds all that the container writes outside its
+	// volumes. 0 means 1 GiB.
+	WritableLayerBytes uint64 `protobuf:"varint,40,opt,name=writable_layer_bytes,json=writableLayerBytes,proto3" json:"writable_layer_bytes,omitempty"`
+	// The maximum number of processes and threads. 0 means 2048.
+	PidsLimit uint32 `protobuf:"varint,41,opt,name=pids_limit,json=pidsLimit,proto3" json:"pids_limit,omitempty"`
 	// Programs that say the same here hear each other's messages and see the same streams, and
 	// so does the program of that name. Empty: it has its own.
 	Share string `protobuf:"bytes,13,opt,name=share,proto3" json:"share,omitempty"`
@@ -1794,6 +1799,20 @@ func (x *Container) GetTerminal() bool {
 		return x.Terminal
 	}
 	return false
+}
+
+func (x *Container) GetWritableLayerBytes() uint64 {
+	if x != nil {
+		return x.WritableLayerBytes
+	}
+	return 0
+}
+
+func (x *Container) GetPidsLimit() uint32 {
+	if x != nil {
+		return x.PidsLimit
+	}
+	return 0
 }
 
 func (x *Container) GetShare() string {
@@ -3603,7 +3622,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	" \x01(\x0e2\r.argon.v1.TpmR\x03tpm\x125\n" +
 	"\vsecure_boot\x18\v \x01(\x0e2\x14.argon.v1.SecureBootR\n" +
 	"secureBoot\x121\n" +
-	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\"\xb7\x03\n" +
+	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\"\x88\x04\n" +
 	"\tContainer\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
@@ -3617,7 +3636,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\asecrets\x18\n" +
 	" \x03(\v2\x13.argon.v1.SecretUseR\asecrets\x12#\n" +
 	"\rreload_signal\x18\v \x01(\tR\freloadSignal\x12\x1a\n" +
-	"\bterminal\x18\f \x01(\bR\bterminal\x12\x14\n" +
+	"\bterminal\x18\f \x01(\bR\bterminal\x120\n" +
+	"\x14writable_layer_bytes\x18( \x01(\x04R\x12writableLayerBytes\x12\x1d\n" +
+	"\n" +
+	"pids_limit\x18) \x01(\rR\tpidsLimit\x12\x14\n" +
 	"\x05share\x18\r \x01(\tR\x05share\x12\x10\n" +
 	"\x03bus\x18\x0e \x01(\bR\x03bus\"i\n" +
 	"\tSecretUse\x12\x12\n" +

@@ -199,6 +199,8 @@ type CreateVolumeRequest struct {
 	// ... or a snapshot of another volume: what it is a clone of.
 	SnapshotVolume string `protobuf:"bytes,5,opt,name=snapshot_volume,json=snapshotVolume,proto3" json:"snapshot_volume,omitempty"`
 	Snapshot       string `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// Trust the file system in that image or snapshot; see TrustVolume.
+	Trust bool `protobuf:"varint,40,opt,name=trust,proto3" json:"trust,omitempty"`
 	// Unset: a mirror. A local one is empty at first, and has one replica.
 	Store VolumeStore `protobuf:"varint,7,opt,name=store,proto3,enum=argon.v1.VolumeStore" json:"store,omitempty"`
 	// Of a local one: the server that keeps it. Empty: the cluster chooses.
@@ -280,6 +282,13 @@ func (x *CreateVolumeRequest) GetSnapshot() string {
 		return x.Snapshot
 	}
 	return ""
+}
+
+func (x *CreateVolumeRequest) GetTrust() bool {
+	if x != nil {
+		return x.Trust
+	}
+	return false
 }
 
 func (x *CreateVolumeRequest) GetStore() VolumeStore {
@@ -1230,6 +1239,103 @@ func (x *ResizeVolumeResponse) GetVolume() *VolumeView {
 	return nil
 }
 
+type TrustVolumeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// If not 0, the request fails unless the volume's meta.revision has this value.
+	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TrustVolumeRequest) Reset() {
+	*x = TrustVolumeRequest{}
+	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TrustVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TrustVolumeRequest) ProtoMessage() {}
+
+func (x *TrustVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TrustVolumeRequest.ProtoReflect.Descriptor instead.
+func (*TrustVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *TrustVolumeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TrustVolumeRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type TrustVolumeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TrustVolumeResponse) Reset() {
+	*x = TrustVolumeResponse{}
+	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TrustVolumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TrustVolumeResponse) ProtoMessage() {}
+
+func (x *TrustVolumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TrustVolumeResponse.ProtoReflect.Descriptor instead.
+func (*TrustVolumeResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *TrustVolumeResponse) GetVolume() *VolumeView {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
 type ScrubVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1242,7 +1348,7 @@ type ScrubVolumeRequest struct {
 
 func (x *ScrubVolumeRequest) Reset() {
 	*x = ScrubVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1254,7 +1360,7 @@ func (x *ScrubVolumeRequest) String() string {
 func (*ScrubVolumeRequest) ProtoMessage() {}
 
 func (x *ScrubVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1267,7 +1373,7 @@ func (x *ScrubVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ScrubVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ScrubVolumeRequest) GetName() string {
@@ -1295,7 +1401,7 @@ type ScrubVolumeResponse struct {
 
 func (x *ScrubVolumeResponse) Reset() {
 	*x = ScrubVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1307,7 +1413,7 @@ func (x *ScrubVolumeResponse) String() string {
 func (*ScrubVolumeResponse) ProtoMessage() {}
 
 func (x *ScrubVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1320,7 +1426,7 @@ func (x *ScrubVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ScrubVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ScrubVolumeResponse) GetVolume() *VolumeView {
@@ -1352,7 +1458,7 @@ type ExportVolumeRequest struct {
 
 func (x *ExportVolumeRequest) Reset() {
 	*x = ExportVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1364,7 +1470,7 @@ func (x *ExportVolumeRequest) String() string {
 func (*ExportVolumeRequest) ProtoMessage() {}
 
 func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1377,7 +1483,7 @@ func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ExportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ExportVolumeRequest) GetVolume() string {
@@ -1423,7 +1529,7 @@ type ExportVolumeResponse struct {
 
 func (x *ExportVolumeResponse) Reset() {
 	*x = ExportVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1435,7 +1541,7 @@ func (x *ExportVolumeResponse) String() string {
 func (*ExportVolumeResponse) ProtoMessage() {}
 
 func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1448,7 +1554,7 @@ func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ExportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ExportVolumeResponse) GetPart() isExportVolumeResponse_Part {
@@ -1537,7 +1643,7 @@ type ImportVolumeRequest struct {
 
 func (x *ImportVolumeRequest) Reset() {
 	*x = ImportVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1549,7 +1655,7 @@ func (x *ImportVolumeRequest) String() string {
 func (*ImportVolumeRequest) ProtoMessage() {}
 
 func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1562,7 +1668,7 @@ func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ImportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ImportVolumeRequest) GetPart() isImportVolumeRequest_Part {
@@ -1618,7 +1724,7 @@ type ImportVolumeResponse struct {
 
 func (x *ImportVolumeResponse) Reset() {
 	*x = ImportVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1736,7 @@ func (x *ImportVolumeResponse) String() string {
 func (*ImportVolumeResponse) ProtoMessage() {}
 
 func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1749,7 @@ func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ImportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ImportVolumeResponse) GetProgress() *Progress {
@@ -1679,7 +1785,7 @@ type FlattenVolumeRequest struct {
 
 func (x *FlattenVolumeRequest) Reset() {
 	*x = FlattenVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1691,7 +1797,7 @@ func (x *FlattenVolumeRequest) String() string {
 func (*FlattenVolumeRequest) ProtoMessage() {}
 
 func (x *FlattenVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1704,7 +1810,7 @@ func (x *FlattenVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolumeRequest.ProtoReflect.Descriptor instead.
 func (*FlattenVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FlattenVolumeRequest) GetName() string {
@@ -1730,7 +1836,7 @@ type FlattenVolumeResponse struct {
 
 func (x *FlattenVolumeResponse) Reset() {
 	*x = FlattenVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1742,7 +1848,7 @@ func (x *FlattenVolumeResponse) String() string {
 func (*FlattenVolumeResponse) ProtoMessage() {}
 
 func (x *FlattenVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1755,7 +1861,7 @@ func (x *FlattenVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolumeResponse.ProtoReflect.Descriptor instead.
 func (*FlattenVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FlattenVolumeResponse) GetVolume() *VolumeView {
@@ -1778,7 +1884,7 @@ type ExportVolumeResponse_Header struct {
 
 func (x *ExportVolumeResponse_Header) Reset() {
 	*x = ExportVolumeResponse_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[29]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1790,7 +1896,7 @@ func (x *ExportVolumeResponse_Header) String() string {
 func (*ExportVolumeResponse_Header) ProtoMessage() {}
 
 func (x *ExportVolumeResponse_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[29]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1803,7 +1909,7 @@ func (x *ExportVolumeResponse_Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeResponse_Header.ProtoReflect.Descriptor instead.
 func (*ExportVolumeResponse_Header) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{22, 0}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{24, 0}
 }
 
 func (x *ExportVolumeResponse_Header) GetVolume() string {
@@ -1849,7 +1955,7 @@ type ImportVolumeRequest_Header struct {
 
 func (x *ImportVolumeRequest_Header) Reset() {
 	*x = ImportVolumeRequest_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[30]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1861,7 +1967,7 @@ func (x *ImportVolumeRequest_Header) String() string {
 func (*ImportVolumeRequest_Header) ProtoMessage() {}
 
 func (x *ImportVolumeRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[30]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1874,7 +1980,7 @@ func (x *ImportVolumeRequest_Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeRequest_Header.ProtoReflect.Descriptor instead.
 func (*ImportVolumeRequest_Header) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{23, 0}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{25, 0}
 }
 
 func (x *ImportVolumeRequest_Header) GetName() string {
@@ -1919,7 +2025,7 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\bactivity\x18\x05 \x03(\tR\bactivity\x12,\n" +
 	"\x05usage\x18\x06 \x03(\v2\x16.argon.v1.ReplicaUsageR\x05usage\x12\x12\n" +
 	"\x04base\x18\a \x01(\tR\x04base\x12\x16\n" +
-	"\x06clones\x18\b \x03(\tR\x06clones\"\xa7\x03\n" +
+	"\x06clones\x18\b \x03(\tR\x06clones\"\xbd\x03\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -1927,7 +2033,8 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\breplicas\x18\x03 \x01(\rR\breplicas\x12\x14\n" +
 	"\x05image\x18\x04 \x01(\tR\x05image\x12'\n" +
 	"\x0fsnapshot_volume\x18\x05 \x01(\tR\x0esnapshotVolume\x12\x1a\n" +
-	"\bsnapshot\x18\x06 \x01(\tR\bsnapshot\x12+\n" +
+	"\bsnapshot\x18\x06 \x01(\tR\bsnapshot\x12\x14\n" +
+	"\x05trust\x18( \x01(\bR\x05trust\x12+\n" +
 	"\x05store\x18\a \x01(\x0e2\x15.argon.v1.VolumeStoreR\x05store\x12\x0e\n" +
 	"\x02on\x18\b \x01(\tR\x02on\x12A\n" +
 	"\x06labels\x18\t \x03(\v2).argon.v1.CreateVolumeRequest.LabelsEntryR\x06labels\x12+\n" +
@@ -1996,6 +2103,11 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"D\n" +
 	"\x14ResizeVolumeResponse\x12,\n" +
 	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"D\n" +
+	"\x12TrustVolumeRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"C\n" +
+	"\x13TrustVolumeResponse\x12,\n" +
+	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"D\n" +
 	"\x12ScrubVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"[\n" +
@@ -2045,7 +2157,7 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x16VOLUME_HEALTH_DEGRADED\x10\x02\x12\x1d\n" +
 	"\x19VOLUME_HEALTH_UNAVAILABLE\x10\x03\x12\x1a\n" +
 	"\x16VOLUME_HEALTH_CREATING\x10\x04\x12\x1a\n" +
-	"\x16VOLUME_HEALTH_REMOVING\x10\x052\x8d\b\n" +
+	"\x16VOLUME_HEALTH_REMOVING\x10\x052\xd9\b\n" +
 	"\rVolumeService\x12M\n" +
 	"\fCreateVolume\x12\x1d.argon.v1.CreateVolumeRequest\x1a\x1e.argon.v1.CreateVolumeResponse\x12J\n" +
 	"\vListVolumes\x12\x1c.argon.v1.ListVolumesRequest\x1a\x1d.argon.v1.ListVolumesResponse\x12D\n" +
@@ -2057,6 +2169,7 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\fResizeVolume\x12\x1d.argon.v1.ResizeVolumeRequest\x1a\x1e.argon.v1.ResizeVolumeResponse\x12D\n" +
 	"\tSetVolume\x12\x1a.argon.v1.SetVolumeRequest\x1a\x1b.argon.v1.SetVolumeResponse\x12P\n" +
 	"\rFlattenVolume\x12\x1e.argon.v1.FlattenVolumeRequest\x1a\x1f.argon.v1.FlattenVolumeResponse\x12J\n" +
+	"\vTrustVolume\x12\x1c.argon.v1.TrustVolumeRequest\x1a\x1d.argon.v1.TrustVolumeResponse\x12J\n" +
 	"\vScrubVolume\x12\x1c.argon.v1.ScrubVolumeRequest\x1a\x1d.argon.v1.ScrubVolumeResponse\x12O\n" +
 	"\fExportVolume\x12\x1d.argon.v1.ExportVolumeRequest\x1a\x1e.argon.v1.ExportVolumeResponse0\x01\x12Q\n" +
 	"\fImportVolume\x12\x1d.argon.v1.ImportVolumeRequest\x1a\x1e.argon.v1.ImportVolumeResponse(\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
@@ -2074,7 +2187,7 @@ func file_argon_v1_volume_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_volume_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_argon_v1_volume_service_proto_goTypes = []any{
 	(VolumeHealth)(0),                   // 0: argon.v1.VolumeHealth
 	(*VolumeView)(nil),                  // 1: argon.v1.VolumeView
@@ -2096,81 +2209,86 @@ var file_argon_v1_volume_service_proto_goTypes = []any{
 	(*SetVolumeRequest)(nil),            // 17: argon.v1.SetVolumeRequest
 	(*SetVolumeResponse)(nil),           // 18: argon.v1.SetVolumeResponse
 	(*ResizeVolumeResponse)(nil),        // 19: argon.v1.ResizeVolumeResponse
-	(*ScrubVolumeRequest)(nil),          // 20: argon.v1.ScrubVolumeRequest
-	(*ScrubVolumeResponse)(nil),         // 21: argon.v1.ScrubVolumeResponse
-	(*ExportVolumeRequest)(nil),         // 22: argon.v1.ExportVolumeRequest
-	(*ExportVolumeResponse)(nil),        // 23: argon.v1.ExportVolumeResponse
-	(*ImportVolumeRequest)(nil),         // 24: argon.v1.ImportVolumeRequest
-	(*ImportVolumeResponse)(nil),        // 25: argon.v1.ImportVolumeResponse
-	(*FlattenVolumeRequest)(nil),        // 26: argon.v1.FlattenVolumeRequest
-	(*FlattenVolumeResponse)(nil),       // 27: argon.v1.FlattenVolumeResponse
-	nil,                                 // 28: argon.v1.CreateVolumeRequest.LabelsEntry
-	nil,                                 // 29: argon.v1.SetVolumeRequest.LabelsEntry
-	(*ExportVolumeResponse_Header)(nil), // 30: argon.v1.ExportVolumeResponse.Header
-	(*ImportVolumeRequest_Header)(nil),  // 31: argon.v1.ImportVolumeRequest.Header
-	(*Volume)(nil),                      // 32: argon.v1.Volume
-	(*VolumeStatus)(nil),                // 33: argon.v1.VolumeStatus
-	(*ReplicaUsage)(nil),                // 34: argon.v1.ReplicaUsage
-	(VolumeStore)(0),                    // 35: argon.v1.VolumeStore
-	(*Storage)(nil),                     // 36: argon.v1.Storage
-	(*Progress)(nil),                    // 37: argon.v1.Progress
+	(*TrustVolumeRequest)(nil),          // 20: argon.v1.TrustVolumeRequest
+	(*TrustVolumeResponse)(nil),         // 21: argon.v1.TrustVolumeResponse
+	(*ScrubVolumeRequest)(nil),          // 22: argon.v1.ScrubVolumeRequest
+	(*ScrubVolumeResponse)(nil),         // 23: argon.v1.ScrubVolumeResponse
+	(*ExportVolumeRequest)(nil),         // 24: argon.v1.ExportVolumeRequest
+	(*ExportVolumeResponse)(nil),        // 25: argon.v1.ExportVolumeResponse
+	(*ImportVolumeRequest)(nil),         // 26: argon.v1.ImportVolumeRequest
+	(*ImportVolumeResponse)(nil),        // 27: argon.v1.ImportVolumeResponse
+	(*FlattenVolumeRequest)(nil),        // 28: argon.v1.FlattenVolumeRequest
+	(*FlattenVolumeResponse)(nil),       // 29: argon.v1.FlattenVolumeResponse
+	nil,                                 // 30: argon.v1.CreateVolumeRequest.LabelsEntry
+	nil,                                 // 31: argon.v1.SetVolumeRequest.LabelsEntry
+	(*ExportVolumeResponse_Header)(nil), // 32: argon.v1.ExportVolumeResponse.Header
+	(*ImportVolumeRequest_Header)(nil),  // 33: argon.v1.ImportVolumeRequest.Header
+	(*Volume)(nil),                      // 34: argon.v1.Volume
+	(*VolumeStatus)(nil),                // 35: argon.v1.VolumeStatus
+	(*ReplicaUsage)(nil),                // 36: argon.v1.ReplicaUsage
+	(VolumeStore)(0),                    // 37: argon.v1.VolumeStore
+	(*Storage)(nil),                     // 38: argon.v1.Storage
+	(*Progress)(nil),                    // 39: argon.v1.Progress
 }
 var file_argon_v1_volume_service_proto_depIdxs = []int32{
-	32, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
-	33, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus
+	34, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
+	35, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus
 	0,  // 2: argon.v1.VolumeView.health:type_name -> argon.v1.VolumeHealth
-	34, // 3: argon.v1.VolumeView.usage:type_name -> argon.v1.ReplicaUsage
-	35, // 4: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
-	28, // 5: argon.v1.CreateVolumeRequest.labels:type_name -> argon.v1.CreateVolumeRequest.LabelsEntry
-	36, // 6: argon.v1.CreateVolumeRequest.storage:type_name -> argon.v1.Storage
+	36, // 3: argon.v1.VolumeView.usage:type_name -> argon.v1.ReplicaUsage
+	37, // 4: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
+	30, // 5: argon.v1.CreateVolumeRequest.labels:type_name -> argon.v1.CreateVolumeRequest.LabelsEntry
+	38, // 6: argon.v1.CreateVolumeRequest.storage:type_name -> argon.v1.Storage
 	1,  // 7: argon.v1.CreateVolumeResponse.volume:type_name -> argon.v1.VolumeView
 	0,  // 8: argon.v1.ListVolumesRequest.healths:type_name -> argon.v1.VolumeHealth
 	1,  // 9: argon.v1.ListVolumesResponse.volumes:type_name -> argon.v1.VolumeView
 	1,  // 10: argon.v1.GetVolumeResponse.volume:type_name -> argon.v1.VolumeView
 	1,  // 11: argon.v1.WatchVolumeResponse.volume:type_name -> argon.v1.VolumeView
 	1,  // 12: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.VolumeView
-	29, // 13: argon.v1.SetVolumeRequest.labels:type_name -> argon.v1.SetVolumeRequest.LabelsEntry
-	36, // 14: argon.v1.SetVolumeRequest.storage:type_name -> argon.v1.Storage
+	31, // 13: argon.v1.SetVolumeRequest.labels:type_name -> argon.v1.SetVolumeRequest.LabelsEntry
+	38, // 14: argon.v1.SetVolumeRequest.storage:type_name -> argon.v1.Storage
 	1,  // 15: argon.v1.SetVolumeResponse.volume:type_name -> argon.v1.VolumeView
 	1,  // 16: argon.v1.ResizeVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 17: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	30, // 18: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
-	37, // 19: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
-	31, // 20: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
-	37, // 21: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
-	1,  // 22: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 23: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	2,  // 24: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
-	4,  // 25: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
-	6,  // 26: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
-	8,  // 27: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
-	10, // 28: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
-	12, // 29: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
-	14, // 30: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
-	16, // 31: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
-	17, // 32: argon.v1.VolumeService.SetVolume:input_type -> argon.v1.SetVolumeRequest
-	26, // 33: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
-	20, // 34: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
-	22, // 35: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
-	24, // 36: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
-	3,  // 37: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
-	5,  // 38: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
-	7,  // 39: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
-	9,  // 40: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
-	11, // 41: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
-	13, // 42: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
-	15, // 43: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
-	19, // 44: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
-	18, // 45: argon.v1.VolumeService.SetVolume:output_type -> argon.v1.SetVolumeResponse
-	27, // 46: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
-	21, // 47: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
-	23, // 48: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
-	25, // 49: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
-	37, // [37:50] is the sub-list for method output_type
-	24, // [24:37] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	1,  // 17: argon.v1.TrustVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 18: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	32, // 19: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
+	39, // 20: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
+	33, // 21: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
+	39, // 22: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
+	1,  // 23: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 24: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	2,  // 25: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
+	4,  // 26: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
+	6,  // 27: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
+	8,  // 28: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
+	10, // 29: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
+	12, // 30: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
+	14, // 31: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
+	16, // 32: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
+	17, // 33: argon.v1.VolumeService.SetVolume:input_type -> argon.v1.SetVolumeRequest
+	28, // 34: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
+	20, // 35: argon.v1.VolumeService.TrustVolume:input_type -> argon.v1.TrustVolumeRequest
+	22, // 36: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
+	24, // 37: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
+	26, // 38: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
+	3,  // 39: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
+	5,  // 40: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
+	7,  // 41: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
+	9,  // 42: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
+	11, // 43: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
+	13, // 44: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
+	15, // 45: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
+	19, // 46: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
+	18, // 47: argon.v1.VolumeService.SetVolume:output_type -> argon.v1.SetVolumeResponse
+	29, // 48: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
+	21, // 49: argon.v1.VolumeService.TrustVolume:output_type -> argon.v1.TrustVolumeResponse
+	23, // 50: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
+	25, // 51: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
+	27, // 52: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
+	39, // [39:53] is the sub-list for method output_type
+	25, // [25:39] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_service_proto_init() }
@@ -2180,13 +2298,13 @@ func file_argon_v1_volume_service_proto_init() {
 	}
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_volume_proto_init()
-	file_argon_v1_volume_service_proto_msgTypes[22].OneofWrappers = []any{
+	file_argon_v1_volume_service_proto_msgTypes[24].OneofWrappers = []any{
 		(*ExportVolumeResponse_Header_)(nil),
 		(*ExportVolumeResponse_Data)(nil),
 		(*ExportVolumeResponse_Zeros)(nil),
 		(*ExportVolumeResponse_Progress)(nil),
 	}
-	file_argon_v1_volume_service_proto_msgTypes[23].OneofWrappers = []any{
+	file_argon_v1_volume_service_proto_msgTypes[25].OneofWrappers = []any{
 		(*ImportVolumeRequest_Header_)(nil),
 		(*ImportVolumeRequest_Data)(nil),
 	}
@@ -2196,7 +2314,7 @@ func file_argon_v1_volume_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_service_proto_rawDesc), len(file_argon_v1_volume_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   31,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -63,6 +63,9 @@ const (
 	// VolumeServiceFlattenVolumeProcedure is the fully-qualified name of the VolumeService's
 	// FlattenVolume RPC.
 	VolumeServiceFlattenVolumeProcedure = "/argon.v1.VolumeService/FlattenVolume"
+	// VolumeServiceTrustVolumeProcedure is the fully-qualified name of the VolumeService's TrustVolume
+	// RPC.
+	VolumeServiceTrustVolumeProcedure = "/argon.v1.VolumeService/TrustVolume"
 	// VolumeServiceScrubVolumeProcedure is the fully-qualified name of the VolumeService's ScrubVolume
 	// RPC.
 	VolumeServiceScrubVolumeProcedure = "/argon.v1.VolumeService/ScrubVolume"
@@ -97,6 +100,9 @@ type VolumeServiceClient interface {
 	// Has the replicas copy what they need of the volume's base, in the
 	// background.
 	FlattenVolume(context.Context, *connect.Request[v1.FlattenVolumeRequest]) (*connect.Response[v1.FlattenVolumeResponse], error)
+	// Allows servers to mount the volume's file system for containers. The consent lasts
+	// until an import, a machine or an NBD client gets write access again.
+	TrustVolume(context.Context, *connect.Request[v1.TrustVolumeRequest]) (*connect.Response[v1.TrustVolumeResponse], error)
 	// Has the replicas compared, in the background.
 	ScrubVolume(context.Context, *connect.Request[v1.ScrubVolumeRequest]) (*connect.Response[v1.ScrubVolumeResponse], error)
 	// The first message says what follows; then comes the data.
@@ -177,6 +183,12 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(volumeServiceMethods.ByName("FlattenVolume")),
 			connect.WithClientOptions(opts...),
 		),
+		trustVolume: connect.NewClient[v1.TrustVolumeRequest, v1.TrustVolumeResponse](
+			httpClient,
+			baseURL+VolumeServiceTrustVolumeProcedure,
+			connect.WithSchema(volumeServiceMethods.ByName("TrustVolume")),
+			connect.WithClientOptions(opts...),
+		),
 		scrubVolume: connect.NewClient[v1.ScrubVolumeRequest, v1.ScrubVolumeResponse](
 			httpClient,
 			baseURL+VolumeServiceScrubVolumeProcedure,
@@ -210,6 +222,7 @@ type volumeServiceClient struct {
 	resizeVolume   *connect.Client[v1.ResizeVolumeRequest, v1.ResizeVolumeResponse]
 	setVolume      *connect.Client[v1.SetVolumeRequest, v1.SetVolumeResponse]
 	flattenVolume  *connect.Client[v1.FlattenVolumeRequest, v1.FlattenVolumeResponse]
+	trustVolume    *connect.Client[v1.TrustVolumeRequest, v1.TrustVolumeResponse]
 	scrubVolume    *connect.Client[v1.ScrubVolumeRequest, v1.ScrubVolumeResponse]
 	exportVolume   *connect.Client[v1.ExportVolumeRequest, v1.ExportVolumeResponse]
 	importVolume   *connect.Client[v1.ImportVolumeRequest, v1.ImportVolumeResponse]
@@ -265,6 +278,11 @@ func (c *volumeServiceClient) FlattenVolume(ctx context.Context, req *connect.Re
 	return c.flattenVolume.CallUnary(ctx, req)
 }
 
+// TrustVolume calls argon.v1.VolumeService.TrustVolume.
+func (c *volumeServiceClient) TrustVolume(ctx context.Context, req *connect.Request[v1.TrustVolumeRequest]) (*connect.Response[v1.TrustVolumeResponse], error) {
+	return c.trustVolume.CallUnary(ctx, req)
+}
+
 // ScrubVolume calls argon.v1.VolumeService.ScrubVolume.
 func (c *volumeServiceClient) ScrubVolume(ctx context.Context, req *connect.Request[v1.ScrubVolumeRequest]) (*connect.Response[v1.ScrubVolumeResponse], error) {
 	return c.scrubVolume.CallUnary(ctx, req)
@@ -303,6 +321,9 @@ type VolumeServiceHandler interface {
 	// Has the replicas copy what they need of the volume's base, in the
 	// background.
 	FlattenVolume(context.Context, *connect.Request[v1.FlattenVolumeRequest]) (*connect.Response[v1.FlattenVolumeResponse], error)
+	// Allows servers to mount the volume's file system for containers. The consent lasts
+	// until an import, a machine or an NBD client gets write access again.
+	TrustVolume(context.Context, *connect.Request[v1.TrustVolumeRequest]) (*connect.Response[v1.TrustVolumeResponse], error)
 	// Has the replicas compared, in the background.
 	ScrubVolume(context.Context, *connect.Request[v1.ScrubVolumeRequest]) (*connect.Response[v1.ScrubVolumeResponse], error)
 	// The first message says what follows; then comes the data.
@@ -379,6 +400,12 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(volumeServiceMethods.ByName("FlattenVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
+	volumeServiceTrustVolumeHandler := connect.NewUnaryHandler(
+		VolumeServiceTrustVolumeProcedure,
+		svc.TrustVolume,
+		connect.WithSchema(volumeServiceMethods.ByName("TrustVolume")),
+		connect.WithHandlerOptions(opts...),
+	)
 	volumeServiceScrubVolumeHandler := connect.NewUnaryHandler(
 		VolumeServiceScrubVolumeProcedure,
 		svc.ScrubVolume,
@@ -419,6 +446,8 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 			volumeServiceSetVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceFlattenVolumeProcedure:
 			volumeServiceFlattenVolumeHandler.ServeHTTP(w, r)
+		case VolumeServiceTrustVolumeProcedure:
+			volumeServiceTrustVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceScrubVolumeProcedure:
 			volumeServiceScrubVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceExportVolumeProcedure:
@@ -472,6 +501,10 @@ func (UnimplementedVolumeServiceHandler) SetVolume(context.Context, *connect.Req
 
 func (UnimplementedVolumeServiceHandler) FlattenVolume(context.Context, *connect.Request[v1.FlattenVolumeRequest]) (*connect.Response[v1.FlattenVolumeResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.FlattenVolume is not implemented"))
+}
+
+func (UnimplementedVolumeServiceHandler) TrustVolume(context.Context, *connect.Request[v1.TrustVolumeRequest]) (*connect.Response[v1.TrustVolumeResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.TrustVolume is not implemented"))
 }
 
 func (UnimplementedVolumeServiceHandler) ScrubVolume(context.Context, *connect.Request[v1.ScrubVolumeRequest]) (*connect.Response[v1.ScrubVolumeResponse], error) {
