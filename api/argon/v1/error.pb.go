@@ -64,6 +64,8 @@ const (
 	ErrorReason_ERROR_REASON_WOULD_LOSE_DATA ErrorReason = 18
 	// What it is, or how it is now, does not allow this.
 	ErrorReason_ERROR_REASON_UNSUITABLE ErrorReason = 19
+	// The record has deletion protection: switch that off first.
+	ErrorReason_ERROR_REASON_PROTECTED ErrorReason = 20
 	// resource_exhausted: no server has room for it.
 	ErrorReason_ERROR_REASON_NO_ROOM ErrorReason = 30
 	// resource_exhausted: there are as many as there can be.
@@ -105,6 +107,7 @@ var (
 		17: "ERROR_REASON_SERVER_DOWN",
 		18: "ERROR_REASON_WOULD_LOSE_DATA",
 		19: "ERROR_REASON_UNSUITABLE",
+		20: "ERROR_REASON_PROTECTED",
 		30: "ERROR_REASON_NO_ROOM",
 		31: "ERROR_REASON_TOO_MANY",
 		32: "ERROR_REASON_CATALOG_FULL",
@@ -134,6 +137,7 @@ var (
 		"ERROR_REASON_SERVER_DOWN":     17,
 		"ERROR_REASON_WOULD_LOSE_DATA": 18,
 		"ERROR_REASON_UNSUITABLE":      19,
+		"ERROR_REASON_PROTECTED":       20,
 		"ERROR_REASON_NO_ROOM":         30,
 		"ERROR_REASON_TOO_MANY":        31,
 		"ERROR_REASON_CATALOG_FULL":    32,
@@ -183,8 +187,11 @@ type ErrorDetail struct {
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	// Of a conflict: who changed the record last, such as "client alice", and when.
-	ChangedBy     string                 `protobuf:"bytes,4,opt,name=changed_by,json=changedBy,proto3" json:"changed_by,omitempty"`
-	Changed       *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=changed,proto3" json:"changed,omitempty"`
+	ChangedBy string                 `protobuf:"bytes,4,opt,name=changed_by,json=changedBy,proto3" json:"changed_by,omitempty"`
+	Changed   *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=changed,proto3" json:"changed,omitempty"`
+	// What a refused removal would destroy, such as "snapshot db/monday" or "checkpoint
+	// before-upgrade". Repeat the request with these in accepted_losses to go ahead.
+	Losses        []string `protobuf:"bytes,6,rep,name=losses,proto3" json:"losses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -254,18 +261,26 @@ func (x *ErrorDetail) GetChanged() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *ErrorDetail) GetLosses() []string {
+	if x != nil {
+		return x.Losses
+	}
+	return nil
+}
+
 var File_argon_v1_error_proto protoreflect.FileDescriptor
 
 const file_argon_v1_error_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/error.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb9\x01\n" +
+	"\x14argon/v1/error.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd1\x01\n" +
 	"\vErrorDetail\x12-\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x15.argon.v1.ErrorReasonR\x06reason\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"changed_by\x18\x04 \x01(\tR\tchangedBy\x124\n" +
-	"\achanged\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\achanged*\x8b\x06\n" +
+	"\achanged\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\achanged\x12\x16\n" +
+	"\x06losses\x18\x06 \x03(\tR\x06losses*\xa7\x06\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ERROR_REASON_INVALID\x10\x01\x12\x1f\n" +
@@ -285,7 +300,8 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x16ERROR_REASON_SUSPENDED\x10\x10\x12\x1c\n" +
 	"\x18ERROR_REASON_SERVER_DOWN\x10\x11\x12 \n" +
 	"\x1cERROR_REASON_WOULD_LOSE_DATA\x10\x12\x12\x1b\n" +
-	"\x17ERROR_REASON_UNSUITABLE\x10\x13\x12\x18\n" +
+	"\x17ERROR_REASON_UNSUITABLE\x10\x13\x12\x1a\n" +
+	"\x16ERROR_REASON_PROTECTED\x10\x14\x12\x18\n" +
 	"\x14ERROR_REASON_NO_ROOM\x10\x1e\x12\x19\n" +
 	"\x15ERROR_REASON_TOO_MANY\x10\x1f\x12\x1d\n" +
 	"\x19ERROR_REASON_CATALOG_FULL\x10 \x12\x1c\n" +

@@ -164,9 +164,11 @@ type CreateMachineRequest struct {
 	// The same for a floppy.
 	Floppy string `protobuf:"bytes,11,opt,name=floppy,proto3" json:"floppy,omitempty"`
 	// Where the disks may lie that are made with it.
-	Storage       *Storage `protobuf:"bytes,12,opt,name=storage,proto3" json:"storage,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Storage *Storage `protobuf:"bytes,12,opt,name=storage,proto3" json:"storage,omitempty"`
+	// See Meta.deletion_protection.
+	DeletionProtection bool `protobuf:"varint,13,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *CreateMachineRequest) Reset() {
@@ -281,6 +283,13 @@ func (x *CreateMachineRequest) GetStorage() *Storage {
 		return x.Storage
 	}
 	return nil
+}
+
+func (x *CreateMachineRequest) GetDeletionProtection() bool {
+	if x != nil {
+		return x.DeletionProtection
+	}
+	return false
 }
 
 type CreateMachineResponse struct {
@@ -876,7 +885,12 @@ type RemoveMachineRequest struct {
 	KeepVolumes bool `protobuf:"varint,3,opt,name=keep_volumes,json=keepVolumes,proto3" json:"keep_volumes,omitempty"`
 	// As in meta.revision when it was read: refused if somebody has changed it since.
 	// 0: whatever it is now.
-	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The removal is refused with ERROR_REASON_WOULD_LOSE_DATA if it would destroy anything
+	// that is not listed here. ErrorDetail.losses has the entries.
+	AcceptedLosses []string `protobuf:"bytes,5,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
+	// Accept all losses without listing them. This does not override deletion protection.
+	AcceptLoss    bool `protobuf:"varint,6,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -937,6 +951,20 @@ func (x *RemoveMachineRequest) GetRevision() int64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *RemoveMachineRequest) GetAcceptedLosses() []string {
+	if x != nil {
+		return x.AcceptedLosses
+	}
+	return nil
+}
+
+func (x *RemoveMachineRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
+	}
+	return false
 }
 
 type RemoveMachineResponse struct {
@@ -1344,9 +1372,11 @@ type SetMachineRequest struct {
 	EjectFloppy  bool   `protobuf:"varint,19,opt,name=eject_floppy,json=ejectFloppy,proto3" json:"eject_floppy,omitempty"`
 	// The new replica count, 1 to 3, of the volumes that were created with the machine and of its
 	// checkpoints; 0 leaves it unchanged. Volumes that were created separately keep theirs.
-	Replicas      uint32 `protobuf:"varint,30,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Replicas uint32 `protobuf:"varint,30,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// See Meta.deletion_protection. Absent: unchanged.
+	DeletionProtection *bool `protobuf:"varint,20,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SetMachineRequest) Reset() {
@@ -1517,6 +1547,13 @@ func (x *SetMachineRequest) GetReplicas() uint32 {
 		return x.Replicas
 	}
 	return 0
+}
+
+func (x *SetMachineRequest) GetDeletionProtection() bool {
+	if x != nil && x.DeletionProtection != nil {
+		return *x.DeletionProtection
+	}
+	return false
 }
 
 type SetMachineResponse struct {
@@ -3173,7 +3210,7 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\rnetwork_names\x18\b \x03(\tR\fnetworkNames\x12$\n" +
 	"\vcpu_percent\x18\t \x01(\rH\x00R\n" +
 	"cpuPercent\x88\x01\x01B\x0e\n" +
-	"\f_cpu_percent\"\xd7\x03\n" +
+	"\f_cpu_percent\"\x88\x04\n" +
 	"\x14CreateMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12\x14\n" +
@@ -3188,7 +3225,8 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x02cd\x18\n" +
 	" \x01(\tR\x02cd\x12\x16\n" +
 	"\x06floppy\x18\v \x01(\tR\x06floppy\x12+\n" +
-	"\astorage\x18\f \x01(\v2\x11.argon.v1.StorageR\astorage\x1a9\n" +
+	"\astorage\x18\f \x01(\v2\x11.argon.v1.StorageR\astorage\x12/\n" +
+	"\x13deletion_protection\x18\r \x01(\bR\x12deletionProtection\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"d\n" +
@@ -3229,12 +3267,15 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"F\n" +
 	"\x13StopMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"\x7f\n" +
+	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"\xc9\x01\n" +
 	"\x14RemoveMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12!\n" +
 	"\fkeep_volumes\x18\x03 \x01(\bR\vkeepVolumes\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x03R\brevision\":\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\x12'\n" +
+	"\x0faccepted_losses\x18\x05 \x03(\tR\x0eacceptedLosses\x12\x1f\n" +
+	"\vaccept_loss\x18\x06 \x01(\bR\n" +
+	"acceptLoss\":\n" +
 	"\x15RemoveMachineResponse\x12!\n" +
 	"\fkept_volumes\x18\x01 \x03(\tR\vkeptVolumes\")\n" +
 	"\x13ResetMachineRequest\x12\x12\n" +
@@ -3254,7 +3295,7 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\astopped\x18\x04 \x01(\bR\astopped\"\\\n" +
 	"\x13CopyMachineResponse\x12/\n" +
 	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x14\n" +
-	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xa5\x06\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xf3\x06\n" +
 	"\x11SetMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12;\n" +
@@ -3277,10 +3318,12 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\beject_cd\x18\x11 \x01(\bR\aejectCd\x12#\n" +
 	"\rinsert_floppy\x18\x12 \x01(\tR\finsertFloppy\x12!\n" +
 	"\feject_floppy\x18\x13 \x01(\bR\vejectFloppy\x12\x1a\n" +
-	"\breplicas\x18\x1e \x01(\rR\breplicas\x1a9\n" +
+	"\breplicas\x18\x1e \x01(\rR\breplicas\x124\n" +
+	"\x13deletion_protection\x18\x14 \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"d\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
+	"\x14_deletion_protection\"d\n" +
 	"\x12SetMachineResponse\x12/\n" +
 	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x1d\n" +
 	"\n" +
@@ -3603,6 +3646,7 @@ func file_argon_v1_machine_service_proto_init() {
 	file_argon_v1_program_proto_init()
 	file_argon_v1_volume_proto_init()
 	file_argon_v1_machine_service_proto_msgTypes[0].OneofWrappers = []any{}
+	file_argon_v1_machine_service_proto_msgTypes[21].OneofWrappers = []any{}
 	file_argon_v1_machine_service_proto_msgTypes[47].OneofWrappers = []any{
 		(*ImportMachineRequest_Machine)(nil),
 		(*ImportMachineRequest_File_)(nil),

@@ -42,9 +42,12 @@ type Meta struct {
 	CreatedRevision int64 `protobuf:"varint,6,opt,name=created_revision,json=createdRevision,proto3" json:"created_revision,omitempty"`
 	// The last change that somebody asked for; absent: none, since it was made. What
 	// the cluster writes down by itself is none.
-	LastChange    *Change `protobuf:"bytes,7,opt,name=last_change,json=lastChange,proto3" json:"last_change,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LastChange *Change `protobuf:"bytes,7,opt,name=last_change,json=lastChange,proto3" json:"last_change,omitempty"`
+	// Volumes, machines and programs only: the record cannot be removed until this is
+	// switched off.
+	DeletionProtection bool `protobuf:"varint,8,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Meta) Reset() {
@@ -124,6 +127,13 @@ func (x *Meta) GetLastChange() *Change {
 		return x.LastChange
 	}
 	return nil
+}
+
+func (x *Meta) GetDeletionProtection() bool {
+	if x != nil {
+		return x.DeletionProtection
+	}
+	return false
 }
 
 // Change says who changed a record.
@@ -325,7 +335,7 @@ var File_argon_v1_meta_proto protoreflect.FileDescriptor
 
 const file_argon_v1_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13argon/v1/meta.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc9\x02\n" +
+	"\x13argon/v1/meta.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfa\x02\n" +
 	"\x04Meta\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -334,7 +344,8 @@ const file_argon_v1_meta_proto_rawDesc = "" +
 	"\x06labels\x18\x05 \x03(\v2\x1a.argon.v1.Meta.LabelsEntryR\x06labels\x12)\n" +
 	"\x10created_revision\x18\x06 \x01(\x03R\x0fcreatedRevision\x121\n" +
 	"\vlast_change\x18\a \x01(\v2\x10.argon.v1.ChangeR\n" +
-	"lastChange\x1a9\n" +
+	"lastChange\x12/\n" +
+	"\x13deletion_protection\x18\b \x01(\bR\x12deletionProtection\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"m\n" +

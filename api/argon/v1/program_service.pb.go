@@ -132,10 +132,12 @@ type CreateProgramRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Its container's image may be given by name.
-	Spec          *ProgramSpec      `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	Labels        map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Spec   *ProgramSpec      `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Labels map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// See Meta.deletion_protection.
+	DeletionProtection bool `protobuf:"varint,4,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *CreateProgramRequest) Reset() {
@@ -187,6 +189,13 @@ func (x *CreateProgramRequest) GetLabels() map[string]string {
 		return x.Labels
 	}
 	return nil
+}
+
+func (x *CreateProgramRequest) GetDeletionProtection() bool {
+	if x != nil {
+		return x.DeletionProtection
+	}
+	return false
 }
 
 type CreateProgramResponse struct {
@@ -534,10 +543,12 @@ type SetProgramRequest struct {
 	// 0: whatever it is now.
 	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Labels to set, and to take away. Its copies have the same, and run on.
-	Labels        map[string]string `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	RemoveLabels  []string          `protobuf:"bytes,5,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Labels       map[string]string `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	RemoveLabels []string          `protobuf:"bytes,5,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
+	// See Meta.deletion_protection. Absent: unchanged.
+	DeletionProtection *bool `protobuf:"varint,6,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SetProgramRequest) Reset() {
@@ -603,6 +614,13 @@ func (x *SetProgramRequest) GetRemoveLabels() []string {
 		return x.RemoveLabels
 	}
 	return nil
+}
+
+func (x *SetProgramRequest) GetDeletionProtection() bool {
+	if x != nil && x.DeletionProtection != nil {
+		return *x.DeletionProtection
+	}
+	return false
 }
 
 type SetProgramResponse struct {
@@ -1052,7 +1070,12 @@ type RemoveProgramRequest struct {
 	// Also when it is wanted running.
 	Force bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
 	// As in SetProgramRequest.
-	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The removal is refused with ERROR_REASON_WOULD_LOSE_DATA if it would destroy anything
+	// that is not listed here. ErrorDetail.losses has the entries.
+	AcceptedLosses []string `protobuf:"bytes,4,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
+	// Accept all losses without listing them. This does not override deletion protection.
+	AcceptLoss    bool `protobuf:"varint,5,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1106,6 +1129,20 @@ func (x *RemoveProgramRequest) GetRevision() int64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *RemoveProgramRequest) GetAcceptedLosses() []string {
+	if x != nil {
+		return x.AcceptedLosses
+	}
+	return nil
+}
+
+func (x *RemoveProgramRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
+	}
+	return false
 }
 
 type RemoveProgramResponse struct {
@@ -1163,7 +1200,11 @@ type ReadProgramLogRequest struct {
 	// Only so many lines of each copy, the last ones; 0: all.
 	Lines uint32 `protobuf:"varint,4,opt,name=lines,proto3" json:"lines,omitempty"`
 	// Go on with what is printed from now on.
-	Follow        bool `protobuf:"varint,5,opt,name=follow,proto3" json:"follow,omitempty"`
+	Follow bool `protobuf:"varint,5,opt,name=follow,proto3" json:"follow,omitempty"`
+	// Overrides since for the copies with these numbers, to resume a stream that broke.
+	CopySince map[uint32]*timestamppb.Timestamp `protobuf:"bytes,6,rep,name=copy_since,json=copySince,proto3" json:"copy_since,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// With follow: begin with an empty response, which shows that the stream is established.
+	Bookmark      bool `protobuf:"varint,7,opt,name=bookmark,proto3" json:"bookmark,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1229,6 +1270,20 @@ func (x *ReadProgramLogRequest) GetLines() uint32 {
 func (x *ReadProgramLogRequest) GetFollow() bool {
 	if x != nil {
 		return x.Follow
+	}
+	return false
+}
+
+func (x *ReadProgramLogRequest) GetCopySince() map[uint32]*timestamppb.Timestamp {
+	if x != nil {
+		return x.CopySince
+	}
+	return nil
+}
+
+func (x *ReadProgramLogRequest) GetBookmark() bool {
+	if x != nil {
+		return x.Bookmark
 	}
 	return false
 }
@@ -1477,7 +1532,7 @@ type ExecInProgramRequest_Start struct {
 
 func (x *ExecInProgramRequest_Start) Reset() {
 	*x = ExecInProgramRequest_Start{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[27]
+	mi := &file_argon_v1_program_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1489,7 +1544,7 @@ func (x *ExecInProgramRequest_Start) String() string {
 func (*ExecInProgramRequest_Start) ProtoMessage() {}
 
 func (x *ExecInProgramRequest_Start) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[27]
+	mi := &file_argon_v1_program_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1560,11 +1615,12 @@ const file_argon_v1_program_service_proto_rawDesc = "" +
 	"\x05image\x18\x05 \x01(\tR\x05image\x12\x12\n" +
 	"\x04done\x18\x06 \x01(\rR\x04done\x12\x16\n" +
 	"\x06failed\x18\a \x01(\rR\x06failed\x125\n" +
-	"\bnext_run\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\anextRun\"\xd4\x01\n" +
+	"\bnext_run\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\anextRun\"\x85\x02\n" +
 	"\x14CreateProgramRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProgramSpecR\x04spec\x12B\n" +
-	"\x06labels\x18\x03 \x03(\v2*.argon.v1.CreateProgramRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\x06labels\x18\x03 \x03(\v2*.argon.v1.CreateProgramRequest.LabelsEntryR\x06labels\x12/\n" +
+	"\x13deletion_protection\x18\x04 \x01(\bR\x12deletionProtection\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"H\n" +
@@ -1586,16 +1642,18 @@ const file_argon_v1_program_service_proto_rawDesc = "" +
 	"\x13WatchProgramRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"G\n" +
 	"\x14WatchProgramResponse\x12/\n" +
-	"\aprogram\x18\x01 \x01(\v2\x15.argon.v1.ProgramViewR\aprogram\"\x8f\x02\n" +
+	"\aprogram\x18\x01 \x01(\v2\x15.argon.v1.ProgramViewR\aprogram\"\xdd\x02\n" +
 	"\x11SetProgramRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProgramSpecR\x04spec\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12?\n" +
 	"\x06labels\x18\x04 \x03(\v2'.argon.v1.SetProgramRequest.LabelsEntryR\x06labels\x12#\n" +
-	"\rremove_labels\x18\x05 \x03(\tR\fremoveLabels\x1a9\n" +
+	"\rremove_labels\x18\x05 \x03(\tR\fremoveLabels\x124\n" +
+	"\x13deletion_protection\x18\x06 \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"E\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
+	"\x14_deletion_protection\"E\n" +
 	"\x12SetProgramResponse\x12/\n" +
 	"\aprogram\x18\x01 \x01(\v2\x15.argon.v1.ProgramViewR\aprogram\"X\n" +
 	"\x16RollBackProgramRequest\x12\x12\n" +
@@ -1618,19 +1676,28 @@ const file_argon_v1_program_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"I\n" +
 	"\x16RestartProgramResponse\x12/\n" +
-	"\aprogram\x18\x01 \x01(\v2\x15.argon.v1.ProgramViewR\aprogram\"\\\n" +
+	"\aprogram\x18\x01 \x01(\v2\x15.argon.v1.ProgramViewR\aprogram\"\xa6\x01\n" +
 	"\x14RemoveProgramRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\":\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\x12'\n" +
+	"\x0faccepted_losses\x18\x04 \x03(\tR\x0eacceptedLosses\x12\x1f\n" +
+	"\vaccept_loss\x18\x05 \x01(\bR\n" +
+	"acceptLoss\":\n" +
 	"\x15RemoveProgramResponse\x12!\n" +
-	"\fkept_volumes\x18\x01 \x03(\tR\vkeptVolumes\"\x9f\x01\n" +
+	"\fkept_volumes\x18\x01 \x03(\tR\vkeptVolumes\"\xe4\x02\n" +
 	"\x15ReadProgramLogRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04copy\x18\x02 \x01(\rR\x04copy\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
 	"\x05lines\x18\x04 \x01(\rR\x05lines\x12\x16\n" +
-	"\x06follow\x18\x05 \x01(\bR\x06follow\"\xad\x01\n" +
+	"\x06follow\x18\x05 \x01(\bR\x06follow\x12M\n" +
+	"\n" +
+	"copy_since\x18\x06 \x03(\v2..argon.v1.ReadProgramLogRequest.CopySinceEntryR\tcopySince\x12\x1a\n" +
+	"\bbookmark\x18\a \x01(\bR\bbookmark\x1aX\n" +
+	"\x0eCopySinceEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\rR\x03key\x120\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\"\xad\x01\n" +
 	"\x16ReadProgramLogResponse\x12\x12\n" +
 	"\x04copy\x18\x01 \x01(\rR\x04copy\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
@@ -1684,7 +1751,7 @@ func file_argon_v1_program_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_program_service_proto_rawDescData
 }
 
-var file_argon_v1_program_service_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_argon_v1_program_service_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_argon_v1_program_service_proto_goTypes = []any{
 	(*ProgramView)(nil),                // 0: argon.v1.ProgramView
 	(*CreateProgramRequest)(nil),       // 1: argon.v1.CreateProgramRequest
@@ -1713,61 +1780,64 @@ var file_argon_v1_program_service_proto_goTypes = []any{
 	(*ExecInProgramResponse)(nil),      // 24: argon.v1.ExecInProgramResponse
 	nil,                                // 25: argon.v1.CreateProgramRequest.LabelsEntry
 	nil,                                // 26: argon.v1.SetProgramRequest.LabelsEntry
-	(*ExecInProgramRequest_Start)(nil), // 27: argon.v1.ExecInProgramRequest.Start
-	(*Program)(nil),                    // 28: argon.v1.Program
-	(*MachineView)(nil),                // 29: argon.v1.MachineView
-	(*timestamppb.Timestamp)(nil),      // 30: google.protobuf.Timestamp
-	(*ProgramSpec)(nil),                // 31: argon.v1.ProgramSpec
+	nil,                                // 27: argon.v1.ReadProgramLogRequest.CopySinceEntry
+	(*ExecInProgramRequest_Start)(nil), // 28: argon.v1.ExecInProgramRequest.Start
+	(*Program)(nil),                    // 29: argon.v1.Program
+	(*MachineView)(nil),                // 30: argon.v1.MachineView
+	(*timestamppb.Timestamp)(nil),      // 31: google.protobuf.Timestamp
+	(*ProgramSpec)(nil),                // 32: argon.v1.ProgramSpec
 }
 var file_argon_v1_program_service_proto_depIdxs = []int32{
-	28, // 0: argon.v1.ProgramView.program:type_name -> argon.v1.Program
-	29, // 1: argon.v1.ProgramView.copies:type_name -> argon.v1.MachineView
-	30, // 2: argon.v1.ProgramView.next_run:type_name -> google.protobuf.Timestamp
-	31, // 3: argon.v1.CreateProgramRequest.spec:type_name -> argon.v1.ProgramSpec
+	29, // 0: argon.v1.ProgramView.program:type_name -> argon.v1.Program
+	30, // 1: argon.v1.ProgramView.copies:type_name -> argon.v1.MachineView
+	31, // 2: argon.v1.ProgramView.next_run:type_name -> google.protobuf.Timestamp
+	32, // 3: argon.v1.CreateProgramRequest.spec:type_name -> argon.v1.ProgramSpec
 	25, // 4: argon.v1.CreateProgramRequest.labels:type_name -> argon.v1.CreateProgramRequest.LabelsEntry
 	0,  // 5: argon.v1.CreateProgramResponse.program:type_name -> argon.v1.ProgramView
 	0,  // 6: argon.v1.ListProgramsResponse.programs:type_name -> argon.v1.ProgramView
 	0,  // 7: argon.v1.GetProgramResponse.program:type_name -> argon.v1.ProgramView
 	0,  // 8: argon.v1.WatchProgramResponse.program:type_name -> argon.v1.ProgramView
-	31, // 9: argon.v1.SetProgramRequest.spec:type_name -> argon.v1.ProgramSpec
+	32, // 9: argon.v1.SetProgramRequest.spec:type_name -> argon.v1.ProgramSpec
 	26, // 10: argon.v1.SetProgramRequest.labels:type_name -> argon.v1.SetProgramRequest.LabelsEntry
 	0,  // 11: argon.v1.SetProgramResponse.program:type_name -> argon.v1.ProgramView
 	0,  // 12: argon.v1.RollBackProgramResponse.program:type_name -> argon.v1.ProgramView
 	0,  // 13: argon.v1.StartProgramResponse.program:type_name -> argon.v1.ProgramView
 	0,  // 14: argon.v1.StopProgramResponse.program:type_name -> argon.v1.ProgramView
 	0,  // 15: argon.v1.RestartProgramResponse.program:type_name -> argon.v1.ProgramView
-	30, // 16: argon.v1.ReadProgramLogRequest.since:type_name -> google.protobuf.Timestamp
-	30, // 17: argon.v1.ReadProgramLogResponse.time:type_name -> google.protobuf.Timestamp
-	27, // 18: argon.v1.ExecInProgramRequest.start:type_name -> argon.v1.ExecInProgramRequest.Start
-	1,  // 19: argon.v1.ProgramService.CreateProgram:input_type -> argon.v1.CreateProgramRequest
-	3,  // 20: argon.v1.ProgramService.ListPrograms:input_type -> argon.v1.ListProgramsRequest
-	5,  // 21: argon.v1.ProgramService.GetProgram:input_type -> argon.v1.GetProgramRequest
-	7,  // 22: argon.v1.ProgramService.WatchProgram:input_type -> argon.v1.WatchProgramRequest
-	9,  // 23: argon.v1.ProgramService.SetProgram:input_type -> argon.v1.SetProgramRequest
-	11, // 24: argon.v1.ProgramService.RollBackProgram:input_type -> argon.v1.RollBackProgramRequest
-	13, // 25: argon.v1.ProgramService.StartProgram:input_type -> argon.v1.StartProgramRequest
-	15, // 26: argon.v1.ProgramService.StopProgram:input_type -> argon.v1.StopProgramRequest
-	17, // 27: argon.v1.ProgramService.RestartProgram:input_type -> argon.v1.RestartProgramRequest
-	19, // 28: argon.v1.ProgramService.RemoveProgram:input_type -> argon.v1.RemoveProgramRequest
-	21, // 29: argon.v1.ProgramService.ReadProgramLog:input_type -> argon.v1.ReadProgramLogRequest
-	23, // 30: argon.v1.ProgramService.ExecInProgram:input_type -> argon.v1.ExecInProgramRequest
-	2,  // 31: argon.v1.ProgramService.CreateProgram:output_type -> argon.v1.CreateProgramResponse
-	4,  // 32: argon.v1.ProgramService.ListPrograms:output_type -> argon.v1.ListProgramsResponse
-	6,  // 33: argon.v1.ProgramService.GetProgram:output_type -> argon.v1.GetProgramResponse
-	8,  // 34: argon.v1.ProgramService.WatchProgram:output_type -> argon.v1.WatchProgramResponse
-	10, // 35: argon.v1.ProgramService.SetProgram:output_type -> argon.v1.SetProgramResponse
-	12, // 36: argon.v1.ProgramService.RollBackProgram:output_type -> argon.v1.RollBackProgramResponse
-	14, // 37: argon.v1.ProgramService.StartProgram:output_type -> argon.v1.StartProgramResponse
-	16, // 38: argon.v1.ProgramService.StopProgram:output_type -> argon.v1.StopProgramResponse
-	18, // 39: argon.v1.ProgramService.RestartProgram:output_type -> argon.v1.RestartProgramResponse
-	20, // 40: argon.v1.ProgramService.RemoveProgram:output_type -> argon.v1.RemoveProgramResponse
-	22, // 41: argon.v1.ProgramService.ReadProgramLog:output_type -> argon.v1.ReadProgramLogResponse
-	24, // 42: argon.v1.ProgramService.ExecInProgram:output_type -> argon.v1.ExecInProgramResponse
-	31, // [31:43] is the sub-list for method output_type
-	19, // [19:31] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	31, // 16: argon.v1.ReadProgramLogRequest.since:type_name -> google.protobuf.Timestamp
+	27, // 17: argon.v1.ReadProgramLogRequest.copy_since:type_name -> argon.v1.ReadProgramLogRequest.CopySinceEntry
+	31, // 18: argon.v1.ReadProgramLogResponse.time:type_name -> google.protobuf.Timestamp
+	28, // 19: argon.v1.ExecInProgramRequest.start:type_name -> argon.v1.ExecInProgramRequest.Start
+	31, // 20: argon.v1.ReadProgramLogRequest.CopySinceEntry.value:type_name -> google.protobuf.Timestamp
+	1,  // 21: argon.v1.ProgramService.CreateProgram:input_type -> argon.v1.CreateProgramRequest
+	3,  // 22: argon.v1.ProgramService.ListPrograms:input_type -> argon.v1.ListProgramsRequest
+	5,  // 23: argon.v1.ProgramService.GetProgram:input_type -> argon.v1.GetProgramRequest
+	7,  // 24: argon.v1.ProgramService.WatchProgram:input_type -> argon.v1.WatchProgramRequest
+	9,  // 25: argon.v1.ProgramService.SetProgram:input_type -> argon.v1.SetProgramRequest
+	11, // 26: argon.v1.ProgramService.RollBackProgram:input_type -> argon.v1.RollBackProgramRequest
+	13, // 27: argon.v1.ProgramService.StartProgram:input_type -> argon.v1.StartProgramRequest
+	15, // 28: argon.v1.ProgramService.StopProgram:input_type -> argon.v1.StopProgramRequest
+	17, // 29: argon.v1.ProgramService.RestartProgram:input_type -> argon.v1.RestartProgramRequest
+	19, // 30: argon.v1.ProgramService.RemoveProgram:input_type -> argon.v1.RemoveProgramRequest
+	21, // 31: argon.v1.ProgramService.ReadProgramLog:input_type -> argon.v1.ReadProgramLogRequest
+	23, // 32: argon.v1.ProgramService.ExecInProgram:input_type -> argon.v1.ExecInProgramRequest
+	2,  // 33: argon.v1.ProgramService.CreateProgram:output_type -> argon.v1.CreateProgramResponse
+	4,  // 34: argon.v1.ProgramService.ListPrograms:output_type -> argon.v1.ListProgramsResponse
+	6,  // 35: argon.v1.ProgramService.GetProgram:output_type -> argon.v1.GetProgramResponse
+	8,  // 36: argon.v1.ProgramService.WatchProgram:output_type -> argon.v1.WatchProgramResponse
+	10, // 37: argon.v1.ProgramService.SetProgram:output_type -> argon.v1.SetProgramResponse
+	12, // 38: argon.v1.ProgramService.RollBackProgram:output_type -> argon.v1.RollBackProgramResponse
+	14, // 39: argon.v1.ProgramService.StartProgram:output_type -> argon.v1.StartProgramResponse
+	16, // 40: argon.v1.ProgramService.StopProgram:output_type -> argon.v1.StopProgramResponse
+	18, // 41: argon.v1.ProgramService.RestartProgram:output_type -> argon.v1.RestartProgramResponse
+	20, // 42: argon.v1.ProgramService.RemoveProgram:output_type -> argon.v1.RemoveProgramResponse
+	22, // 43: argon.v1.ProgramService.ReadProgramLog:output_type -> argon.v1.ReadProgramLogResponse
+	24, // 44: argon.v1.ProgramService.ExecInProgram:output_type -> argon.v1.ExecInProgramResponse
+	33, // [33:45] is the sub-list for method output_type
+	21, // [21:33] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_program_service_proto_init() }
@@ -1777,13 +1847,14 @@ func file_argon_v1_program_service_proto_init() {
 	}
 	file_argon_v1_machine_service_proto_init()
 	file_argon_v1_program_proto_init()
+	file_argon_v1_program_service_proto_msgTypes[9].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_program_service_proto_rawDesc), len(file_argon_v1_program_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

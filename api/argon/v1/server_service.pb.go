@@ -1109,7 +1109,9 @@ type ReadLogRequest struct {
 	// Leaves out what was logged before.
 	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
 	// Goes on with what is logged from now on.
-	Follow        bool `protobuf:"varint,4,opt,name=follow,proto3" json:"follow,omitempty"`
+	Follow bool `protobuf:"varint,4,opt,name=follow,proto3" json:"follow,omitempty"`
+	// Resume after the response that had this cursor. lines and since are then not allowed.
+	Cursor        string `protobuf:"bytes,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1172,9 +1174,19 @@ func (x *ReadLogRequest) GetFollow() bool {
 	return false
 }
 
+func (x *ReadLogRequest) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
+}
+
 type ReadLogResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Lines         []string               `protobuf:"bytes,1,rep,name=lines,proto3" json:"lines,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Lines []string               `protobuf:"bytes,1,rep,name=lines,proto3" json:"lines,omitempty"`
+	// An opaque position in the log, behind these lines. With follow, the first response has
+	// a cursor and no lines.
+	Cursor        string `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1214,6 +1226,13 @@ func (x *ReadLogResponse) GetLines() []string {
 		return x.Lines
 	}
 	return nil
+}
+
+func (x *ReadLogResponse) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
 }
 
 type SetServerRequest struct {
@@ -2256,14 +2275,16 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\tdata_port\x18\x05 \x01(\rR\bdataPort\x12\x1b\n" +
 	"\tpeer_port\x18\x06 \x01(\rR\bpeerPort\x12\x1b\n" +
 	"\tetcd_port\x18\a \x01(\rR\betcdPort\x12\x14\n" +
-	"\x05votes\x18\b \x01(\bR\x05votes\"\x88\x01\n" +
+	"\x05votes\x18\b \x01(\bR\x05votes\"\xa0\x01\n" +
 	"\x0eReadLogRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x14\n" +
 	"\x05lines\x18\x02 \x01(\rR\x05lines\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x16\n" +
-	"\x06follow\x18\x04 \x01(\bR\x06follow\"'\n" +
+	"\x06follow\x18\x04 \x01(\bR\x06follow\x12\x16\n" +
+	"\x06cursor\x18\x05 \x01(\tR\x06cursor\"?\n" +
 	"\x0fReadLogResponse\x12\x14\n" +
-	"\x05lines\x18\x01 \x03(\tR\x05lines\"\x83\x02\n" +
+	"\x05lines\x18\x01 \x03(\tR\x05lines\x12\x16\n" +
+	"\x06cursor\x18\x02 \x01(\tR\x06cursor\"\x83\x02\n" +
 	"\x10SetServerRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12!\n" +

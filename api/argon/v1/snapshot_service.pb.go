@@ -164,8 +164,10 @@ func (x *CreateSnapshotRequest) GetLabels() map[string]string {
 }
 
 type CreateSnapshotResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Snapshots     []*SnapshotView        `protobuf:"bytes,1,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Snapshots []*SnapshotView        `protobuf:"bytes,1,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
+	// For example, that the guest's freeze ended before the snapshot was taken.
+	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -203,6 +205,13 @@ func (*CreateSnapshotResponse) Descriptor() ([]byte, []int) {
 func (x *CreateSnapshotResponse) GetSnapshots() []*SnapshotView {
 	if x != nil {
 		return x.Snapshots
+	}
+	return nil
+}
+
+func (x *CreateSnapshotResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -453,9 +462,12 @@ type RemoveSnapshotRequest struct {
 	Name    string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	// Volumes that are based on it get what they need of it first; until then
 	// the snapshot stays, and is marked as being removed.
-	Flatten       bool `protobuf:"varint,4,opt,name=flatten,proto3" json:"flatten,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Flatten bool `protobuf:"varint,4,opt,name=flatten,proto3" json:"flatten,omitempty"`
+	// As in RemoveVolumeRequest. A checkpoint is lost with any of its snapshots.
+	AcceptedLosses []string `protobuf:"bytes,5,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
+	AcceptLoss     bool     `protobuf:"varint,6,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RemoveSnapshotRequest) Reset() {
@@ -512,6 +524,20 @@ func (x *RemoveSnapshotRequest) GetName() string {
 func (x *RemoveSnapshotRequest) GetFlatten() bool {
 	if x != nil {
 		return x.Flatten
+	}
+	return false
+}
+
+func (x *RemoveSnapshotRequest) GetAcceptedLosses() []string {
+	if x != nil {
+		return x.AcceptedLosses
+	}
+	return nil
+}
+
+func (x *RemoveSnapshotRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
 	}
 	return false
 }
@@ -683,9 +709,10 @@ const file_argon_v1_snapshot_service_proto_rawDesc = "" +
 	"\x06labels\x18\x04 \x03(\v2+.argon.v1.CreateSnapshotRequest.LabelsEntryR\x06labels\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"N\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"j\n" +
 	"\x16CreateSnapshotResponse\x124\n" +
-	"\tsnapshots\x18\x01 \x03(\v2\x16.argon.v1.SnapshotViewR\tsnapshots\"\xa4\x02\n" +
+	"\tsnapshots\x18\x01 \x03(\v2\x16.argon.v1.SnapshotViewR\tsnapshots\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xa4\x02\n" +
 	"\x14ListSnapshotsRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x18\n" +
 	"\amachine\x18\x02 \x01(\tR\amachine\x12\x1b\n" +
@@ -705,12 +732,15 @@ const file_argon_v1_snapshot_service_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"I\n" +
 	"\x13GetSnapshotResponse\x122\n" +
-	"\bsnapshot\x18\x01 \x01(\v2\x16.argon.v1.SnapshotViewR\bsnapshot\"w\n" +
+	"\bsnapshot\x18\x01 \x01(\v2\x16.argon.v1.SnapshotViewR\bsnapshot\"\xc1\x01\n" +
 	"\x15RemoveSnapshotRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x18\n" +
 	"\amachine\x18\x02 \x01(\tR\amachine\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x18\n" +
-	"\aflatten\x18\x04 \x01(\bR\aflatten\"5\n" +
+	"\aflatten\x18\x04 \x01(\bR\aflatten\x12'\n" +
+	"\x0faccepted_losses\x18\x05 \x03(\tR\x0eacceptedLosses\x12\x1f\n" +
+	"\vaccept_loss\x18\x06 \x01(\bR\n" +
+	"acceptLoss\"5\n" +
 	"\x16RemoveSnapshotResponse\x12\x1b\n" +
 	"\twaits_for\x18\x01 \x03(\tR\bwaitsFor\"W\n" +
 	"\x0fRollBackRequest\x12\x16\n" +
