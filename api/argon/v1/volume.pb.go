@@ -254,6 +254,59 @@ func (ReplicaState) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_volume_proto_rawDescGZIP(), []int{3}
 }
 
+// SnapshotConsistency is the state of the file systems in a snapshot.
+type SnapshotConsistency int32
+
+const (
+	// Not recorded: the snapshot was taken by an older version.
+	SnapshotConsistency_SNAPSHOT_CONSISTENCY_UNSPECIFIED SnapshotConsistency = 0
+	// As after a power failure at that instant.
+	SnapshotConsistency_SNAPSHOT_CONSISTENCY_CRASH SnapshotConsistency = 1
+	// The guest agent kept the file systems frozen until the snapshot was taken.
+	SnapshotConsistency_SNAPSHOT_CONSISTENCY_QUIESCED SnapshotConsistency = 2
+)
+
+// Enum value maps for SnapshotConsistency.
+var (
+	SnapshotConsistency_name = map[int32]string{
+		0: "SNAPSHOT_CONSISTENCY_UNSPECIFIED",
+		1: "SNAPSHOT_CONSISTENCY_CRASH",
+		2: "SNAPSHOT_CONSISTENCY_QUIESCED",
+	}
+	SnapshotConsistency_value = map[string]int32{
+		"SNAPSHOT_CONSISTENCY_UNSPECIFIED": 0,
+		"SNAPSHOT_CONSISTENCY_CRASH":       1,
+		"SNAPSHOT_CONSISTENCY_QUIESCED":    2,
+	}
+)
+
+func (x SnapshotConsistency) Enum() *SnapshotConsistency {
+	p := new(SnapshotConsistency)
+	*p = x
+	return p
+}
+
+func (x SnapshotConsistency) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SnapshotConsistency) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_volume_proto_enumTypes[4].Descriptor()
+}
+
+func (SnapshotConsistency) Type() protoreflect.EnumType {
+	return &file_argon_v1_volume_proto_enumTypes[4]
+}
+
+func (x SnapshotConsistency) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SnapshotConsistency.Descriptor instead.
+func (SnapshotConsistency) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
+}
+
 type SnapshotState int32
 
 const (
@@ -288,11 +341,11 @@ func (x SnapshotState) String() string {
 }
 
 func (SnapshotState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[4].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[5].Descriptor()
 }
 
 func (SnapshotState) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[4]
+	return &file_argon_v1_volume_proto_enumTypes[5]
 }
 
 func (x SnapshotState) Number() protoreflect.EnumNumber {
@@ -301,7 +354,7 @@ func (x SnapshotState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SnapshotState.Descriptor instead.
 func (SnapshotState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 // VolumeCondition says how a holder's volume serves.
@@ -347,11 +400,11 @@ func (x VolumeCondition) String() string {
 }
 
 func (VolumeCondition) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[5].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[6].Descriptor()
 }
 
 func (VolumeCondition) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[5]
+	return &file_argon_v1_volume_proto_enumTypes[6]
 }
 
 func (x VolumeCondition) Number() protoreflect.EnumNumber {
@@ -360,7 +413,7 @@ func (x VolumeCondition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VolumeCondition.Descriptor instead.
 func (VolumeCondition) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 type Volume struct {
@@ -410,7 +463,10 @@ type Volume struct {
 	// How much of it a floppy is: a drive tells the format by that.
 	FloppyBytes uint64 `protobuf:"varint,23,opt,name=floppy_bytes,json=floppyBytes,proto3" json:"floppy_bytes,omitempty"`
 	// Absent: anywhere.
-	Storage       *Storage `protobuf:"bytes,24,opt,name=storage,proto3" json:"storage,omitempty"`
+	Storage *Storage `protobuf:"bytes,24,opt,name=storage,proto3" json:"storage,omitempty"`
+	// Set while an import fills the volume. The controller removes the volume if that
+	// daemon ends first.
+	TemporaryFor  *DaemonRun `protobuf:"bytes,25,opt,name=temporary_for,json=temporaryFor,proto3" json:"temporary_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -616,6 +672,13 @@ func (x *Volume) GetFloppyBytes() uint64 {
 func (x *Volume) GetStorage() *Storage {
 	if x != nil {
 		return x.Storage
+	}
+	return nil
+}
+
+func (x *Volume) GetTemporaryFor() *DaemonRun {
+	if x != nil {
+		return x.TemporaryFor
 	}
 	return nil
 }
@@ -854,7 +917,11 @@ type Snapshot struct {
 	Labels    map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Being deleted: no new volume is made from it, and it goes once no volume
 	// needs it any more.
-	Removing      bool `protobuf:"varint,11,opt,name=removing,proto3" json:"removing,omitempty"`
+	Removing    bool                `protobuf:"varint,11,opt,name=removing,proto3" json:"removing,omitempty"`
+	Consistency SnapshotConsistency `protobuf:"varint,12,opt,name=consistency,proto3,enum=argon.v1.SnapshotConsistency" json:"consistency,omitempty"`
+	// Set on a snapshot that a copy, an export or an import needs only while it runs. The
+	// controller removes the snapshot if that daemon ends first.
+	TemporaryFor  *DaemonRun `protobuf:"bytes,13,opt,name=temporary_for,json=temporaryFor,proto3" json:"temporary_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -966,6 +1033,74 @@ func (x *Snapshot) GetRemoving() bool {
 	return false
 }
 
+func (x *Snapshot) GetConsistency() SnapshotConsistency {
+	if x != nil {
+		return x.Consistency
+	}
+	return SnapshotConsistency_SNAPSHOT_CONSISTENCY_UNSPECIFIED
+}
+
+func (x *Snapshot) GetTemporaryFor() *DaemonRun {
+	if x != nil {
+		return x.TemporaryFor
+	}
+	return nil
+}
+
+// DaemonRun identifies one run of a server's daemon, from its start to its exit or reload.
+type DaemonRun struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	ServerId string                 `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// See Lease.run_id.
+	RunId         string `protobuf:"bytes,2,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DaemonRun) Reset() {
+	*x = DaemonRun{}
+	mi := &file_argon_v1_volume_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DaemonRun) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DaemonRun) ProtoMessage() {}
+
+func (x *DaemonRun) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DaemonRun.ProtoReflect.Descriptor instead.
+func (*DaemonRun) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DaemonRun) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
+func (x *DaemonRun) GetRunId() string {
+	if x != nil {
+		return x.RunId
+	}
+	return ""
+}
+
 // Base is what a volume was made from: what its replicas do not hold
 // themselves is read there.
 type Base struct {
@@ -984,7 +1119,7 @@ type Base struct {
 
 func (x *Base) Reset() {
 	*x = Base{}
-	mi := &file_argon_v1_volume_proto_msgTypes[4]
+	mi := &file_argon_v1_volume_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -996,7 +1131,7 @@ func (x *Base) String() string {
 func (*Base) ProtoMessage() {}
 
 func (x *Base) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[4]
+	mi := &file_argon_v1_volume_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,7 +1144,7 @@ func (x *Base) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Base.ProtoReflect.Descriptor instead.
 func (*Base) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Base) GetImageId() string {
@@ -1058,7 +1193,7 @@ type Scrub struct {
 
 func (x *Scrub) Reset() {
 	*x = Scrub{}
-	mi := &file_argon_v1_volume_proto_msgTypes[5]
+	mi := &file_argon_v1_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1205,7 @@ func (x *Scrub) String() string {
 func (*Scrub) ProtoMessage() {}
 
 func (x *Scrub) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[5]
+	mi := &file_argon_v1_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1218,7 @@ func (x *Scrub) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scrub.ProtoReflect.Descriptor instead.
 func (*Scrub) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Scrub) GetWanted() uint64 {
@@ -1147,7 +1282,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_argon_v1_volume_proto_msgTypes[6]
+	mi := &file_argon_v1_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1159,7 +1294,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[6]
+	mi := &file_argon_v1_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1172,7 +1307,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Attachment) GetServerId() string {
@@ -1232,7 +1367,7 @@ type VolumeStatus struct {
 
 func (x *VolumeStatus) Reset() {
 	*x = VolumeStatus{}
-	mi := &file_argon_v1_volume_proto_msgTypes[7]
+	mi := &file_argon_v1_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1244,7 +1379,7 @@ func (x *VolumeStatus) String() string {
 func (*VolumeStatus) ProtoMessage() {}
 
 func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[7]
+	mi := &file_argon_v1_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1257,7 +1392,7 @@ func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatus.ProtoReflect.Descriptor instead.
 func (*VolumeStatus) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VolumeStatus) GetVolumeId() string {
@@ -1337,7 +1472,7 @@ type ResyncProgress struct {
 
 func (x *ResyncProgress) Reset() {
 	*x = ResyncProgress{}
-	mi := &file_argon_v1_volume_proto_msgTypes[8]
+	mi := &file_argon_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1349,7 +1484,7 @@ func (x *ResyncProgress) String() string {
 func (*ResyncProgress) ProtoMessage() {}
 
 func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[8]
+	mi := &file_argon_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1362,7 +1497,7 @@ func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncProgress.ProtoReflect.Descriptor instead.
 func (*ResyncProgress) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ResyncProgress) GetReplicaId() uint32 {
@@ -1416,7 +1551,7 @@ type ReplicaUsage struct {
 
 func (x *ReplicaUsage) Reset() {
 	*x = ReplicaUsage{}
-	mi := &file_argon_v1_volume_proto_msgTypes[9]
+	mi := &file_argon_v1_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1428,7 +1563,7 @@ func (x *ReplicaUsage) String() string {
 func (*ReplicaUsage) ProtoMessage() {}
 
 func (x *ReplicaUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[9]
+	mi := &file_argon_v1_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1441,7 +1576,7 @@ func (x *ReplicaUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaUsage.ProtoReflect.Descriptor instead.
 func (*ReplicaUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ReplicaUsage) GetVolumeId() string {
@@ -1483,7 +1618,7 @@ var File_argon_v1_volume_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa6\a\n" +
+	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe0\a\n" +
 	"\x06Volume\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -1516,7 +1651,8 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\x06medium\x18\x16 \x01(\x0e2\x10.argon.v1.MediumR\x06medium\x12+\n" +
 	"\x05trust\x18( \x01(\x0e2\x15.argon.v1.VolumeTrustR\x05trust\x12!\n" +
 	"\ffloppy_bytes\x18\x17 \x01(\x04R\vfloppyBytes\x12+\n" +
-	"\astorage\x18\x18 \x01(\v2\x11.argon.v1.StorageR\astorage\"\xaa\x01\n" +
+	"\astorage\x18\x18 \x01(\v2\x11.argon.v1.StorageR\astorage\x128\n" +
+	"\rtemporary_for\x18\x19 \x01(\v2\x13.argon.v1.DaemonRunR\ftemporaryFor\"\xaa\x01\n" +
 	"\aStorage\x12\x14\n" +
 	"\x05class\x18\x01 \x01(\tR\x05class\x12H\n" +
 	"\rserver_labels\x18\x02 \x03(\v2#.argon.v1.Storage.ServerLabelsEntryR\fserverLabels\x1a?\n" +
@@ -1538,7 +1674,7 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	" \x01(\bR\x05based\x12\x1a\n" +
 	"\bretiring\x18\v \x01(\bR\bretiring\x12\x16\n" +
 	"\x06moving\x18\f \x01(\bR\x06moving\x12\x12\n" +
-	"\x04disk\x18\r \x01(\tR\x04disk\"\xb7\x03\n" +
+	"\x04disk\x18\r \x01(\tR\x04disk\"\xb2\x04\n" +
 	"\bSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12-\n" +
@@ -1556,10 +1692,15 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"group_size\x18\t \x01(\rR\tgroupSize\x126\n" +
 	"\x06labels\x18\n" +
 	" \x03(\v2\x1e.argon.v1.Snapshot.LabelsEntryR\x06labels\x12\x1a\n" +
-	"\bremoving\x18\v \x01(\bR\bremoving\x1a9\n" +
+	"\bremoving\x18\v \x01(\bR\bremoving\x12?\n" +
+	"\vconsistency\x18\f \x01(\x0e2\x1d.argon.v1.SnapshotConsistencyR\vconsistency\x128\n" +
+	"\rtemporary_for\x18\r \x01(\v2\x13.argon.v1.DaemonRunR\ftemporaryFor\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x7f\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"?\n" +
+	"\tDaemonRun\x12\x1b\n" +
+	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x15\n" +
+	"\x06run_id\x18\x02 \x01(\tR\x05runId\"\x7f\n" +
 	"\x04Base\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x1b\n" +
 	"\tvolume_id\x18\x02 \x01(\tR\bvolumeId\x12\x1f\n" +
@@ -1632,7 +1773,11 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\x16REPLICA_STATE_CREATING\x10\x01\x12\x19\n" +
 	"\x15REPLICA_STATE_IN_SYNC\x10\x02\x12\x1d\n" +
 	"\x19REPLICA_STATE_OUT_OF_SYNC\x10\x03\x12\x1a\n" +
-	"\x16REPLICA_STATE_REMOVING\x10\x04*f\n" +
+	"\x16REPLICA_STATE_REMOVING\x10\x04*~\n" +
+	"\x13SnapshotConsistency\x12$\n" +
+	" SNAPSHOT_CONSISTENCY_UNSPECIFIED\x10\x00\x12\x1e\n" +
+	"\x1aSNAPSHOT_CONSISTENCY_CRASH\x10\x01\x12!\n" +
+	"\x1dSNAPSHOT_CONSISTENCY_QUIESCED\x10\x02*f\n" +
 	"\rSnapshotState\x12\x1e\n" +
 	"\x1aSNAPSHOT_STATE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17SNAPSHOT_STATE_CREATING\x10\x01\x12\x18\n" +
@@ -1656,58 +1801,63 @@ func file_argon_v1_volume_proto_rawDescGZIP() []byte {
 	return file_argon_v1_volume_proto_rawDescData
 }
 
-var file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_argon_v1_volume_proto_goTypes = []any{
 	(VolumeTrust)(0),              // 0: argon.v1.VolumeTrust
 	(Medium)(0),                   // 1: argon.v1.Medium
 	(VolumeStore)(0),              // 2: argon.v1.VolumeStore
 	(ReplicaState)(0),             // 3: argon.v1.ReplicaState
-	(SnapshotState)(0),            // 4: argon.v1.SnapshotState
-	(VolumeCondition)(0),          // 5: argon.v1.VolumeCondition
-	(*Volume)(nil),                // 6: argon.v1.Volume
-	(*Storage)(nil),               // 7: argon.v1.Storage
-	(*Replica)(nil),               // 8: argon.v1.Replica
-	(*Snapshot)(nil),              // 9: argon.v1.Snapshot
-	(*Base)(nil),                  // 10: argon.v1.Base
-	(*Scrub)(nil),                 // 11: argon.v1.Scrub
-	(*Attachment)(nil),            // 12: argon.v1.Attachment
-	(*VolumeStatus)(nil),          // 13: argon.v1.VolumeStatus
-	(*ResyncProgress)(nil),        // 14: argon.v1.ResyncProgress
-	(*ReplicaUsage)(nil),          // 15: argon.v1.ReplicaUsage
-	nil,                           // 16: argon.v1.Storage.ServerLabelsEntry
-	nil,                           // 17: argon.v1.Snapshot.LabelsEntry
-	(*Meta)(nil),                  // 18: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
+	(SnapshotConsistency)(0),      // 4: argon.v1.SnapshotConsistency
+	(SnapshotState)(0),            // 5: argon.v1.SnapshotState
+	(VolumeCondition)(0),          // 6: argon.v1.VolumeCondition
+	(*Volume)(nil),                // 7: argon.v1.Volume
+	(*Storage)(nil),               // 8: argon.v1.Storage
+	(*Replica)(nil),               // 9: argon.v1.Replica
+	(*Snapshot)(nil),              // 10: argon.v1.Snapshot
+	(*DaemonRun)(nil),             // 11: argon.v1.DaemonRun
+	(*Base)(nil),                  // 12: argon.v1.Base
+	(*Scrub)(nil),                 // 13: argon.v1.Scrub
+	(*Attachment)(nil),            // 14: argon.v1.Attachment
+	(*VolumeStatus)(nil),          // 15: argon.v1.VolumeStatus
+	(*ResyncProgress)(nil),        // 16: argon.v1.ResyncProgress
+	(*ReplicaUsage)(nil),          // 17: argon.v1.ReplicaUsage
+	nil,                           // 18: argon.v1.Storage.ServerLabelsEntry
+	nil,                           // 19: argon.v1.Snapshot.LabelsEntry
+	(*Meta)(nil),                  // 20: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
 }
 var file_argon_v1_volume_proto_depIdxs = []int32{
-	18, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
-	8,  // 1: argon.v1.Volume.replicas:type_name -> argon.v1.Replica
-	12, // 2: argon.v1.Volume.attachment:type_name -> argon.v1.Attachment
-	9,  // 3: argon.v1.Volume.snapshots:type_name -> argon.v1.Snapshot
-	10, // 4: argon.v1.Volume.base:type_name -> argon.v1.Base
-	11, // 5: argon.v1.Volume.scrub:type_name -> argon.v1.Scrub
+	20, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
+	9,  // 1: argon.v1.Volume.replicas:type_name -> argon.v1.Replica
+	14, // 2: argon.v1.Volume.attachment:type_name -> argon.v1.Attachment
+	10, // 3: argon.v1.Volume.snapshots:type_name -> argon.v1.Snapshot
+	12, // 4: argon.v1.Volume.base:type_name -> argon.v1.Base
+	13, // 5: argon.v1.Volume.scrub:type_name -> argon.v1.Scrub
 	2,  // 6: argon.v1.Volume.store:type_name -> argon.v1.VolumeStore
 	1,  // 7: argon.v1.Volume.medium:type_name -> argon.v1.Medium
 	0,  // 8: argon.v1.Volume.trust:type_name -> argon.v1.VolumeTrust
-	7,  // 9: argon.v1.Volume.storage:type_name -> argon.v1.Storage
-	16, // 10: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
-	3,  // 11: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
-	19, // 12: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
-	4,  // 13: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
-	19, // 14: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
-	17, // 15: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
-	19, // 16: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
-	19, // 17: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
-	5,  // 18: argon.v1.VolumeStatus.condition:type_name -> argon.v1.VolumeCondition
-	14, // 19: argon.v1.VolumeStatus.resyncs:type_name -> argon.v1.ResyncProgress
-	19, // 20: argon.v1.VolumeStatus.updated:type_name -> google.protobuf.Timestamp
-	19, // 21: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	8,  // 9: argon.v1.Volume.storage:type_name -> argon.v1.Storage
+	11, // 10: argon.v1.Volume.temporary_for:type_name -> argon.v1.DaemonRun
+	18, // 11: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
+	3,  // 12: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
+	21, // 13: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
+	5,  // 14: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
+	21, // 15: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
+	19, // 16: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
+	4,  // 17: argon.v1.Snapshot.consistency:type_name -> argon.v1.SnapshotConsistency
+	11, // 18: argon.v1.Snapshot.temporary_for:type_name -> argon.v1.DaemonRun
+	21, // 19: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
+	21, // 20: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
+	6,  // 21: argon.v1.VolumeStatus.condition:type_name -> argon.v1.VolumeCondition
+	16, // 22: argon.v1.VolumeStatus.resyncs:type_name -> argon.v1.ResyncProgress
+	21, // 23: argon.v1.VolumeStatus.updated:type_name -> google.protobuf.Timestamp
+	21, // 24: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_proto_init() }
@@ -1721,8 +1871,8 @@ func file_argon_v1_volume_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_proto_rawDesc), len(file_argon_v1_volume_proto_rawDesc)),
-			NumEnums:      6,
-			NumMessages:   12,
+			NumEnums:      7,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

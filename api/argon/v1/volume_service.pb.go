@@ -207,9 +207,11 @@ type CreateVolumeRequest struct {
 	On     string            `protobuf:"bytes,8,opt,name=on,proto3" json:"on,omitempty"`
 	Labels map[string]string `protobuf:"bytes,9,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Absent: anywhere; for a clone, as its parent.
-	Storage       *Storage `protobuf:"bytes,10,opt,name=storage,proto3" json:"storage,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Storage *Storage `protobuf:"bytes,10,opt,name=storage,proto3" json:"storage,omitempty"`
+	// See Meta.deletion_protection.
+	DeletionProtection bool `protobuf:"varint,11,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *CreateVolumeRequest) Reset() {
@@ -317,6 +319,13 @@ func (x *CreateVolumeRequest) GetStorage() *Storage {
 		return x.Storage
 	}
 	return nil
+}
+
+func (x *CreateVolumeRequest) GetDeletionProtection() bool {
+	if x != nil {
+		return x.DeletionProtection
+	}
+	return false
 }
 
 type CreateVolumeResponse struct {
@@ -704,7 +713,12 @@ type RemoveVolumeRequest struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// As in meta.revision when it was read: refused if somebody has changed it since.
 	// 0: whatever it is now.
-	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The removal is refused with ERROR_REASON_WOULD_LOSE_DATA if it would destroy anything
+	// that is not listed here. ErrorDetail.losses has the entries.
+	AcceptedLosses []string `protobuf:"bytes,3,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
+	// Accept all losses without listing them. This does not override deletion protection.
+	AcceptLoss    bool `protobuf:"varint,4,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -751,6 +765,20 @@ func (x *RemoveVolumeRequest) GetRevision() int64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *RemoveVolumeRequest) GetAcceptedLosses() []string {
+	if x != nil {
+		return x.AcceptedLosses
+	}
+	return nil
+}
+
+func (x *RemoveVolumeRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
+	}
+	return false
 }
 
 type RemoveVolumeResponse struct {
@@ -1066,9 +1094,11 @@ type SetVolumeRequest struct {
 	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The new replica count, 1 to 3; 0 leaves it unchanged. If it is set, an absent storage
 	// leaves the placement unchanged; send an empty one to remove all constraints.
-	Replicas      uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Replicas uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// See Meta.deletion_protection. Absent: unchanged.
+	DeletionProtection *bool `protobuf:"varint,40,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SetVolumeRequest) Reset() {
@@ -1141,6 +1171,13 @@ func (x *SetVolumeRequest) GetReplicas() uint32 {
 		return x.Replicas
 	}
 	return 0
+}
+
+func (x *SetVolumeRequest) GetDeletionProtection() bool {
+	if x != nil && x.DeletionProtection != nil {
+		return *x.DeletionProtection
+	}
+	return false
 }
 
 type SetVolumeResponse struct {
@@ -2025,7 +2062,7 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\bactivity\x18\x05 \x03(\tR\bactivity\x12,\n" +
 	"\x05usage\x18\x06 \x03(\v2\x16.argon.v1.ReplicaUsageR\x05usage\x12\x12\n" +
 	"\x04base\x18\a \x01(\tR\x04base\x12\x16\n" +
-	"\x06clones\x18\b \x03(\tR\x06clones\"\xbd\x03\n" +
+	"\x06clones\x18\b \x03(\tR\x06clones\"\xee\x03\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -2039,7 +2076,8 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x02on\x18\b \x01(\tR\x02on\x12A\n" +
 	"\x06labels\x18\t \x03(\v2).argon.v1.CreateVolumeRequest.LabelsEntryR\x06labels\x12+\n" +
 	"\astorage\x18\n" +
-	" \x01(\v2\x11.argon.v1.StorageR\astorage\x1a9\n" +
+	" \x01(\v2\x11.argon.v1.StorageR\astorage\x12/\n" +
+	"\x13deletion_protection\x18\v \x01(\bR\x12deletionProtection\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"`\n" +
@@ -2066,10 +2104,13 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x12WatchVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"C\n" +
 	"\x13WatchVolumeResponse\x12,\n" +
-	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"E\n" +
+	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"\x8f\x01\n" +
 	"\x13RemoveVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\x16\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12'\n" +
+	"\x0faccepted_losses\x18\x03 \x03(\tR\x0eacceptedLosses\x12\x1f\n" +
+	"\vaccept_loss\x18\x04 \x01(\bR\n" +
+	"acceptLoss\"\x16\n" +
 	"\x14RemoveVolumeResponse\"*\n" +
 	"\x14ConnectVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\")\n" +
@@ -2087,17 +2128,19 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"\xab\x02\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"\xf9\x02\n" +
 	"\x10SetVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\x06labels\x18\x14 \x03(\v2&.argon.v1.SetVolumeRequest.LabelsEntryR\x06labels\x12#\n" +
 	"\rremove_labels\x18\x15 \x03(\tR\fremoveLabels\x12+\n" +
 	"\astorage\x18\x02 \x01(\v2\x11.argon.v1.StorageR\astorage\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x1a\n" +
-	"\breplicas\x18\x04 \x01(\rR\breplicas\x1a9\n" +
+	"\breplicas\x18\x04 \x01(\rR\breplicas\x124\n" +
+	"\x13deletion_protection\x18( \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"]\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
+	"\x14_deletion_protection\"]\n" +
 	"\x11SetVolumeResponse\x12,\n" +
 	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"D\n" +
@@ -2298,6 +2341,7 @@ func file_argon_v1_volume_service_proto_init() {
 	}
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_volume_proto_init()
+	file_argon_v1_volume_service_proto_msgTypes[16].OneofWrappers = []any{}
 	file_argon_v1_volume_service_proto_msgTypes[24].OneofWrappers = []any{
 		(*ExportVolumeResponse_Header_)(nil),
 		(*ExportVolumeResponse_Data)(nil),
