@@ -32,7 +32,9 @@ type NetworkView struct {
 	// The names of the servers that have no bridge for it, and run no machines of it.
 	NotOn []string `protobuf:"bytes,3,rep,name=not_on,json=notOn,proto3" json:"not_on,omitempty"`
 	// Why, where such a server knows: its name, and one line.
-	Problems      []string `protobuf:"bytes,4,rep,name=problems,proto3" json:"problems,omitempty"`
+	Problems []string `protobuf:"bytes,4,rep,name=problems,proto3" json:"problems,omitempty"`
+	// Security risks of the network's configuration, one line each.
+	Warnings      []string `protobuf:"bytes,70,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -91,6 +93,13 @@ func (x *NetworkView) GetNotOn() []string {
 func (x *NetworkView) GetProblems() []string {
 	if x != nil {
 		return x.Problems
+	}
+	return nil
+}
+
+func (x *NetworkView) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -819,14 +828,15 @@ var File_argon_v1_network_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_network_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/network_service.proto\x12\bargon.v1\x1a\x16argon/v1/network.proto\x1a google/protobuf/field_mask.proto\"\x8d\x01\n" +
+	"\x1eargon/v1/network_service.proto\x12\bargon.v1\x1a\x16argon/v1/network.proto\x1a google/protobuf/field_mask.proto\"\xa9\x01\n" +
 	"\vNetworkView\x12+\n" +
 	"\anetwork\x18\x01 \x01(\v2\x11.argon.v1.NetworkR\anetwork\x12\x1e\n" +
 	"\n" +
 	"interfaces\x18\x02 \x01(\rR\n" +
 	"interfaces\x12\x15\n" +
 	"\x06not_on\x18\x03 \x03(\tR\x05notOn\x12\x1a\n" +
-	"\bproblems\x18\x04 \x03(\tR\bproblems\"q\n" +
+	"\bproblems\x18\x04 \x03(\tR\bproblems\x12\x1a\n" +
+	"\bwarnings\x18F \x03(\tR\bwarnings\"q\n" +
 	"\rNetworkMember\x12\x18\n" +
 	"\amachine\x18\x01 \x01(\tR\amachine\x12\x10\n" +
 	"\x03mac\x18\x02 \x01(\tR\x03mac\x12\x1c\n" +
