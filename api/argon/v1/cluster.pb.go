@@ -491,8 +491,12 @@ type Settings struct {
 	BalanceBytesPerSecond uint64 `protobuf:"varint,10,opt,name=balance_bytes_per_second,json=balanceBytesPerSecond,proto3" json:"balance_bytes_per_second,omitempty"`
 	// How many things may be on their way into or out of a zone at once [8].
 	BalanceLinkMoves uint32 `protobuf:"varint,11,opt,name=balance_link_moves,json=balanceLinkMoves,proto3" json:"balance_link_moves,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// IP addresses, CIDR prefixes and host names that servers may download images from although
+	// they are not public: loopback, link-local, private, or a server's own. Each entry may have a
+	// port, such as "registry.lan:5000". Empty: only public addresses are allowed.
+	ImportAllow   []string `protobuf:"bytes,70,rep,name=import_allow,json=importAllow,proto3" json:"import_allow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
@@ -614,6 +618,13 @@ func (x *Settings) GetBalanceLinkMoves() uint32 {
 		return x.BalanceLinkMoves
 	}
 	return 0
+}
+
+func (x *Settings) GetImportAllow() []string {
+	if x != nil {
+		return x.ImportAllow
+	}
+	return nil
 }
 
 type Token struct {
@@ -881,7 +892,7 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"KeysMember\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1b\n" +
 	"\tmember_id\x18\x02 \x01(\x04R\bmemberId\x12\x18\n" +
-	"\alearner\x18\x03 \x01(\bR\alearner\"\x8b\x05\n" +
+	"\alearner\x18\x03 \x01(\bR\alearner\"\xae\x05\n" +
 	"\bSettings\x12/\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12>\n" +
 	"\rreplica_grace\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\freplicaGrace\x12:\n" +
@@ -897,7 +908,8 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\x0fprocessor_model\x18\x14 \x01(\tR\x0eprocessorModel\x127\n" +
 	"\x18balance_bytes_per_second\x18\n" +
 	" \x01(\x04R\x15balanceBytesPerSecond\x12,\n" +
-	"\x12balance_link_moves\x18\v \x01(\rR\x10balanceLinkMoves\"\x94\x02\n" +
+	"\x12balance_link_moves\x18\v \x01(\rR\x10balanceLinkMoves\x12!\n" +
+	"\fimport_allow\x18F \x03(\tR\vimportAllow\"\x94\x02\n" +
 	"\x05Token\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12$\n" +
 	"\vsecret_hash\x18\x02 \x01(\fB\x03\x80\x01\x01R\n" +

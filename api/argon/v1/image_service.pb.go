@@ -795,15 +795,15 @@ var File_argon_v1_image_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/image_service.proto\x12\bargon.v1\x1a\x14argon/v1/image.proto\"\x89\x02\n" +
+	"\x1cargon/v1/image_service.proto\x12\bargon.v1\x1a\x14argon/v1/image.proto\"\x8e\x02\n" +
 	"\x12ImportImageRequest\x12=\n" +
 	"\x06header\x18\x01 \x01(\v2#.argon.v1.ImportImageRequest.HeaderH\x00R\x06header\x12\x14\n" +
-	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x1a\x95\x01\n" +
+	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x1a\x9a\x01\n" +
 	"\x06Header\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06format\x18\x02 \x01(\tR\x06format\x12\x16\n" +
-	"\x06sha256\x18\x03 \x01(\tR\x06sha256\x12\x10\n" +
-	"\x03url\x18\x04 \x01(\tR\x03url\x12\x1d\n" +
+	"\x06sha256\x18\x03 \x01(\tR\x06sha256\x12\x15\n" +
+	"\x03url\x18\x04 \x01(\tB\x03\x80\x01\x01R\x03url\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x05 \x01(\x04R\tsizeBytes\x12\x16\n" +
 	"\x06source\x18\x06 \x01(\tR\x06sourceB\x06\n" +
