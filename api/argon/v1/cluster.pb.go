@@ -641,7 +641,9 @@ type Token struct {
 	// How many servers it lets in; 0: one.
 	Servers uint32 `protobuf:"varint,7,opt,name=servers,proto3" json:"servers,omitempty"`
 	// The servers that it let in.
-	Admitted      []string `protobuf:"bytes,8,rep,name=admitted,proto3" json:"admitted,omitempty"`
+	Admitted []string `protobuf:"bytes,8,rep,name=admitted,proto3" json:"admitted,omitempty"`
+	// The roles that a joining server may have. Empty allows all roles.
+	Roles         []Role `protobuf:"varint,9,rep,packed,name=roles,proto3,enum=argon.v1.Role" json:"roles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -728,6 +730,13 @@ func (x *Token) GetServers() uint32 {
 func (x *Token) GetAdmitted() []string {
 	if x != nil {
 		return x.Admitted
+	}
+	return nil
+}
+
+func (x *Token) GetRoles() []Role {
+	if x != nil {
+		return x.Roles
 	}
 	return nil
 }
@@ -909,7 +918,7 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\x18balance_bytes_per_second\x18\n" +
 	" \x01(\x04R\x15balanceBytesPerSecond\x12,\n" +
 	"\x12balance_link_moves\x18\v \x01(\rR\x10balanceLinkMoves\x12!\n" +
-	"\fimport_allow\x18F \x03(\tR\vimportAllow\"\x94\x02\n" +
+	"\fimport_allow\x18F \x03(\tR\vimportAllow\"\xba\x02\n" +
 	"\x05Token\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12$\n" +
 	"\vsecret_hash\x18\x02 \x01(\fB\x03\x80\x01\x01R\n" +
@@ -919,7 +928,8 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\aused_by\x18\x05 \x01(\tR\x06usedBy\x12\x1a\n" +
 	"\brevision\x18\x06 \x01(\x03R\brevision\x12\x18\n" +
 	"\aservers\x18\a \x01(\rR\aservers\x12\x1a\n" +
-	"\badmitted\x18\b \x03(\tR\badmitted\"\xfe\x02\n" +
+	"\badmitted\x18\b \x03(\tR\badmitted\x12$\n" +
+	"\x05roles\x18\t \x03(\x0e2\x0e.argon.v1.RoleR\x05roles\"\xfe\x02\n" +
 	"\x11ClientCertificate\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\tR\x06serial\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x124\n" +
@@ -965,6 +975,7 @@ var file_argon_v1_cluster_proto_goTypes = []any{
 	(*SecretValue)(nil),           // 9: argon.v1.SecretValue
 	(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
 	(Processor)(0),                // 11: argon.v1.Processor
+	(Role)(0),                     // 12: argon.v1.Role
 }
 var file_argon_v1_cluster_proto_depIdxs = []int32{
 	8,  // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
@@ -983,14 +994,15 @@ var file_argon_v1_cluster_proto_depIdxs = []int32{
 	11, // 13: argon.v1.Settings.processor:type_name -> argon.v1.Processor
 	8,  // 14: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
 	8,  // 15: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	8,  // 16: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
-	8,  // 17: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
-	8,  // 18: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	12, // 16: argon.v1.Token.roles:type_name -> argon.v1.Role
+	8,  // 17: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
+	8,  // 18: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
+	8,  // 19: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_proto_init() }

@@ -470,7 +470,7 @@ func (x *InitResponse) GetServer() *Server {
 
 type JoinRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Any member's API: "host" or "host:port".
+	// The API of a server that has the vote role: "host" or "host:port".
 	Address    string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Token      string `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
 	ServerName string `protobuf:"bytes,3,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
@@ -480,7 +480,7 @@ type JoinRequest struct {
 	OwnAddress string `protobuf:"bytes,6,opt,name=own_address,json=ownAddress,proto3" json:"own_address,omitempty"`
 	// See Server.data_address.
 	DataAddress string `protobuf:"bytes,7,opt,name=data_address,json=dataAddress,proto3" json:"data_address,omitempty"`
-	// What the server is for; empty: for everything.
+	// The server's roles. If it is empty, the server gets the roles that the token allows.
 	Roles         []Role `protobuf:"varint,8,rep,packed,name=roles,proto3,enum=argon.v1.Role" json:"roles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -634,8 +634,11 @@ type AdmitRequest struct {
 	// Of a server that was part of an earlier incarnation and stays who it is: its
 	// certificate of then. The request is of the same key.
 	FormerCertificatePem string `protobuf:"bytes,4,opt,name=former_certificate_pem,json=formerCertificatePem,proto3" json:"former_certificate_pem,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// The roles that the operator asked for. If it is empty, the server gets the
+	// roles that the token allows.
+	Roles         []Role `protobuf:"varint,5,rep,packed,name=roles,proto3,enum=argon.v1.Role" json:"roles,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AdmitRequest) Reset() {
@@ -694,6 +697,13 @@ func (x *AdmitRequest) GetFormerCertificatePem() string {
 		return x.FormerCertificatePem
 	}
 	return ""
+}
+
+func (x *AdmitRequest) GetRoles() []Role {
+	if x != nil {
+		return x.Roles
+	}
+	return nil
 }
 
 type AdmitResponse struct {
@@ -1411,7 +1421,9 @@ type CreateTokenRequest struct {
 	// In whole seconds. 0: one hour. At most 30 days.
 	Ttl *durationpb.Duration `protobuf:"bytes,1,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// How many servers it lets in; 0: one. At most 1,000.
-	Servers       uint32 `protobuf:"varint,2,opt,name=servers,proto3" json:"servers,omitempty"`
+	Servers uint32 `protobuf:"varint,2,opt,name=servers,proto3" json:"servers,omitempty"`
+	// The roles that a joining server may have. Empty allows all roles.
+	Roles         []Role `protobuf:"varint,3,rep,packed,name=roles,proto3,enum=argon.v1.Role" json:"roles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1458,6 +1470,13 @@ func (x *CreateTokenRequest) GetServers() uint32 {
 		return x.Servers
 	}
 	return 0
+}
+
+func (x *CreateTokenRequest) GetRoles() []Role {
+	if x != nil {
+		return x.Roles
+	}
+	return nil
 }
 
 type CreateTokenResponse struct {
@@ -2558,12 +2577,13 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x05roles\x18\b \x03(\x0e2\x0e.argon.v1.RoleR\x05roles\"e\n" +
 	"\fJoinResponse\x12+\n" +
 	"\acluster\x18\x01 \x01(\v2\x11.argon.v1.ClusterR\acluster\x12(\n" +
-	"\x06server\x18\x02 \x01(\v2\x10.argon.v1.ServerR\x06server\"\xb5\x01\n" +
+	"\x06server\x18\x02 \x01(\v2\x10.argon.v1.ServerR\x06server\"\xdb\x01\n" +
 	"\fAdmitRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12/\n" +
 	"\x13certificate_request\x18\x02 \x01(\fR\x12certificateRequest\x12(\n" +
 	"\x06server\x18\x03 \x01(\v2\x10.argon.v1.ServerR\x06server\x124\n" +
-	"\x16former_certificate_pem\x18\x04 \x01(\tR\x14formerCertificatePem\"\xb6\x01\n" +
+	"\x16former_certificate_pem\x18\x04 \x01(\tR\x14formerCertificatePem\x12$\n" +
+	"\x05roles\x18\x05 \x03(\x0e2\x0e.argon.v1.RoleR\x05roles\"\xb6\x01\n" +
 	"\rAdmitResponse\x12+\n" +
 	"\acluster\x18\x01 \x01(\v2\x11.argon.v1.ClusterR\acluster\x12(\n" +
 	"\x06server\x18\x02 \x01(\v2\x10.argon.v1.ServerR\x06server\x12'\n" +
@@ -2611,10 +2631,11 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\aservers\x18\x01 \x01(\rR\aservers\x12#\n" +
 	"\rzones_without\x18\x02 \x03(\tR\fzonesWithout\x12!\n" +
 	"\fmore_unknown\x18\x03 \x01(\bR\vmoreUnknown\x12#\n" +
-	"\rzones_unknown\x18\x04 \x01(\rR\fzonesUnknown\"[\n" +
+	"\rzones_unknown\x18\x04 \x01(\rR\fzonesUnknown\"\x81\x01\n" +
 	"\x12CreateTokenRequest\x12+\n" +
 	"\x03ttl\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x18\n" +
-	"\aservers\x18\x02 \x01(\rR\aservers\"\x97\x01\n" +
+	"\aservers\x18\x02 \x01(\rR\aservers\x12$\n" +
+	"\x05roles\x18\x03 \x03(\x0e2\x0e.argon.v1.RoleR\x05roles\"\x97\x01\n" +
 	"\x13CreateTokenResponse\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12'\n" +
 	"\x06record\x18\x02 \x01(\v2\x0f.argon.v1.TokenR\x06record\x12\x18\n" +
@@ -2801,66 +2822,68 @@ var file_argon_v1_cluster_service_proto_depIdxs = []int32{
 	41, // 7: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
 	42, // 8: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
 	42, // 9: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
-	41, // 10: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
-	42, // 11: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
-	41, // 12: argon.v1.RotateAuthorityResponse.cluster:type_name -> argon.v1.Cluster
-	0,  // 13: argon.v1.StatusResponse.state:type_name -> argon.v1.ClusterState
-	41, // 14: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
-	42, // 15: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
-	44, // 16: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
-	2,  // 17: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogLoad
-	20, // 18: argon.v1.StatusResponse.reserve:type_name -> argon.v1.Reserve
-	19, // 19: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
-	1,  // 20: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
-	45, // 21: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	46, // 22: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
-	46, // 23: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
-	45, // 24: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
-	47, // 25: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
-	47, // 26: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
-	48, // 27: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
-	35, // 28: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
-	36, // 29: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	49, // 30: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
-	45, // 31: argon.v1.ShowBalanceResponse.left:type_name -> google.protobuf.Duration
-	36, // 32: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	5,  // 33: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
-	7,  // 34: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
-	9,  // 35: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
-	11, // 36: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
-	13, // 37: argon.v1.ClusterService.RotateAuthority:input_type -> argon.v1.RotateAuthorityRequest
-	17, // 38: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
-	21, // 39: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
-	23, // 40: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
-	25, // 41: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
-	27, // 42: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
-	29, // 43: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
-	31, // 44: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
-	3,  // 45: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
-	33, // 46: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
-	37, // 47: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
-	15, // 48: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
-	6,  // 49: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
-	8,  // 50: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
-	10, // 51: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
-	12, // 52: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
-	14, // 53: argon.v1.ClusterService.RotateAuthority:output_type -> argon.v1.RotateAuthorityResponse
-	18, // 54: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
-	22, // 55: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
-	24, // 56: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
-	26, // 57: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
-	28, // 58: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
-	30, // 59: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
-	32, // 60: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
-	4,  // 61: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
-	34, // 62: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
-	38, // 63: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
-	16, // 64: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
-	49, // [49:65] is the sub-list for method output_type
-	33, // [33:49] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	43, // 10: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
+	41, // 11: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
+	42, // 12: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
+	41, // 13: argon.v1.RotateAuthorityResponse.cluster:type_name -> argon.v1.Cluster
+	0,  // 14: argon.v1.StatusResponse.state:type_name -> argon.v1.ClusterState
+	41, // 15: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
+	42, // 16: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
+	44, // 17: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
+	2,  // 18: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogLoad
+	20, // 19: argon.v1.StatusResponse.reserve:type_name -> argon.v1.Reserve
+	19, // 20: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
+	1,  // 21: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
+	45, // 22: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	43, // 23: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
+	46, // 24: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
+	46, // 25: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
+	45, // 26: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
+	47, // 27: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
+	47, // 28: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
+	48, // 29: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
+	35, // 30: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
+	36, // 31: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	49, // 32: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
+	45, // 33: argon.v1.ShowBalanceResponse.left:type_name -> google.protobuf.Duration
+	36, // 34: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	5,  // 35: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
+	7,  // 36: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
+	9,  // 37: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
+	11, // 38: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
+	13, // 39: argon.v1.ClusterService.RotateAuthority:input_type -> argon.v1.RotateAuthorityRequest
+	17, // 40: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
+	21, // 41: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
+	23, // 42: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
+	25, // 43: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
+	27, // 44: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
+	29, // 45: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
+	31, // 46: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
+	3,  // 47: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
+	33, // 48: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
+	37, // 49: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
+	15, // 50: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
+	6,  // 51: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
+	8,  // 52: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
+	10, // 53: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
+	12, // 54: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
+	14, // 55: argon.v1.ClusterService.RotateAuthority:output_type -> argon.v1.RotateAuthorityResponse
+	18, // 56: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
+	22, // 57: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
+	24, // 58: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
+	26, // 59: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
+	28, // 60: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
+	30, // 61: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
+	32, // 62: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
+	4,  // 63: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
+	34, // 64: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
+	38, // 65: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
+	16, // 66: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
+	51, // [51:67] is the sub-list for method output_type
+	35, // [35:51] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_service_proto_init() }

@@ -25,6 +25,62 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// What a server is for.
+type Role int32
+
+const (
+	Role_ROLE_UNSPECIFIED Role = 0
+	// It runs machines and programs.
+	Role_ROLE_COMPUTE Role = 1
+	// It keeps replicas of volumes, and images.
+	Role_ROLE_STORE Role = 2
+	// It may be chosen to keep the catalog.
+	Role_ROLE_VOTE Role = 3
+)
+
+// Enum value maps for Role.
+var (
+	Role_name = map[int32]string{
+		0: "ROLE_UNSPECIFIED",
+		1: "ROLE_COMPUTE",
+		2: "ROLE_STORE",
+		3: "ROLE_VOTE",
+	}
+	Role_value = map[string]int32{
+		"ROLE_UNSPECIFIED": 0,
+		"ROLE_COMPUTE":     1,
+		"ROLE_STORE":       2,
+		"ROLE_VOTE":        3,
+	}
+)
+
+func (x Role) Enum() *Role {
+	p := new(Role)
+	*p = x
+	return p
+}
+
+func (x Role) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Role) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_server_proto_enumTypes[0].Descriptor()
+}
+
+func (Role) Type() protoreflect.EnumType {
+	return &file_argon_v1_server_proto_enumTypes[0]
+}
+
+func (x Role) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Role.Descriptor instead.
+func (Role) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{0}
+}
+
 // A server's place in etcd.
 type VoterRole int32
 
@@ -64,11 +120,11 @@ func (x VoterRole) String() string {
 }
 
 func (VoterRole) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[0].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[1].Descriptor()
 }
 
 func (VoterRole) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[0]
+	return &file_argon_v1_server_proto_enumTypes[1]
 }
 
 func (x VoterRole) Number() protoreflect.EnumNumber {
@@ -77,7 +133,7 @@ func (x VoterRole) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VoterRole.Descriptor instead.
 func (VoterRole) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{1}
 }
 
 // Processor is what a guest's processors can do: all of its server's, or what all of a time can (the
@@ -127,11 +183,11 @@ func (x Processor) String() string {
 }
 
 func (Processor) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[1].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[2].Descriptor()
 }
 
 func (Processor) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[1]
+	return &file_argon_v1_server_proto_enumTypes[2]
 }
 
 func (x Processor) Number() protoreflect.EnumNumber {
@@ -140,7 +196,7 @@ func (x Processor) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Processor.Descriptor instead.
 func (Processor) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
 }
 
 // Acceleration says how a guest's processors are made.
@@ -183,11 +239,11 @@ func (x Acceleration) String() string {
 }
 
 func (Acceleration) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[2].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[3].Descriptor()
 }
 
 func (Acceleration) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[2]
+	return &file_argon_v1_server_proto_enumTypes[3]
 }
 
 func (x Acceleration) Number() protoreflect.EnumNumber {
@@ -196,7 +252,7 @@ func (x Acceleration) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Acceleration.Descriptor instead.
 func (Acceleration) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{3}
 }
 
 type Server struct {
@@ -1509,7 +1565,13 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"cpuPercent\x12!\n" +
 	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x127\n" +
 	"\x18network_bytes_per_second\x18\x04 \x01(\x04R\x15networkBytesPerSecond\x127\n" +
-	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*l\n" +
+	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*M\n" +
+	"\x04Role\x12\x14\n" +
+	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
+	"\fROLE_COMPUTE\x10\x01\x12\x0e\n" +
+	"\n" +
+	"ROLE_STORE\x10\x02\x12\r\n" +
+	"\tROLE_VOTE\x10\x03*l\n" +
 	"\tVoterRole\x12\x1a\n" +
 	"\x16VOTER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11VOTER_ROLE_CLIENT\x10\x01\x12\x16\n" +
@@ -1540,49 +1602,50 @@ func file_argon_v1_server_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_proto_rawDescData
 }
 
-var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_argon_v1_server_proto_goTypes = []any{
-	(VoterRole)(0),                // 0: argon.v1.VoterRole
-	(Processor)(0),                // 1: argon.v1.Processor
-	(Acceleration)(0),             // 2: argon.v1.Acceleration
-	(*Server)(nil),                // 3: argon.v1.Server
-	(*NetworkCard)(nil),           // 4: argon.v1.NetworkCard
-	(*Encryption)(nil),            // 5: argon.v1.Encryption
-	(*Disk)(nil),                  // 6: argon.v1.Disk
-	(*DiskUsage)(nil),             // 7: argon.v1.DiskUsage
-	(*ClosedPort)(nil),            // 8: argon.v1.ClosedPort
-	(*Drain)(nil),                 // 9: argon.v1.Drain
-	(*Lease)(nil),                 // 10: argon.v1.Lease
-	(*Usage)(nil),                 // 11: argon.v1.Usage
-	(*WorkloadUsage)(nil),         // 12: argon.v1.WorkloadUsage
-	(*Meta)(nil),                  // 13: argon.v1.Meta
-	(*Resources)(nil),             // 14: argon.v1.Resources
-	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
-	(*ReplicaUsage)(nil),          // 17: argon.v1.ReplicaUsage
+	(Role)(0),                     // 0: argon.v1.Role
+	(VoterRole)(0),                // 1: argon.v1.VoterRole
+	(Processor)(0),                // 2: argon.v1.Processor
+	(Acceleration)(0),             // 3: argon.v1.Acceleration
+	(*Server)(nil),                // 4: argon.v1.Server
+	(*NetworkCard)(nil),           // 5: argon.v1.NetworkCard
+	(*Encryption)(nil),            // 6: argon.v1.Encryption
+	(*Disk)(nil),                  // 7: argon.v1.Disk
+	(*DiskUsage)(nil),             // 8: argon.v1.DiskUsage
+	(*ClosedPort)(nil),            // 9: argon.v1.ClosedPort
+	(*Drain)(nil),                 // 10: argon.v1.Drain
+	(*Lease)(nil),                 // 11: argon.v1.Lease
+	(*Usage)(nil),                 // 12: argon.v1.Usage
+	(*WorkloadUsage)(nil),         // 13: argon.v1.WorkloadUsage
+	(*Meta)(nil),                  // 14: argon.v1.Meta
+	(*Resources)(nil),             // 15: argon.v1.Resources
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 17: google.protobuf.Duration
+	(*ReplicaUsage)(nil),          // 18: argon.v1.ReplicaUsage
 }
 var file_argon_v1_server_proto_depIdxs = []int32{
-	13, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
-	0,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
-	14, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
-	14, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
-	2,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
-	9,  // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
-	15, // 6: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
-	6,  // 7: argon.v1.Server.disks:type_name -> argon.v1.Disk
-	8,  // 8: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
-	5,  // 9: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
-	4,  // 10: argon.v1.Server.cards:type_name -> argon.v1.NetworkCard
-	1,  // 11: argon.v1.Server.processor:type_name -> argon.v1.Processor
-	15, // 12: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
-	15, // 13: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
-	15, // 14: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
-	16, // 15: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	15, // 16: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
-	17, // 17: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
-	12, // 18: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
-	7,  // 19: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
+	14, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
+	1,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
+	15, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
+	15, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
+	3,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
+	10, // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
+	16, // 6: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
+	7,  // 7: argon.v1.Server.disks:type_name -> argon.v1.Disk
+	9,  // 8: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
+	6,  // 9: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
+	5,  // 10: argon.v1.Server.cards:type_name -> argon.v1.NetworkCard
+	2,  // 11: argon.v1.Server.processor:type_name -> argon.v1.Processor
+	16, // 12: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
+	16, // 13: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
+	16, // 14: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
+	17, // 15: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	16, // 16: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
+	18, // 17: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
+	13, // 18: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
+	8,  // 19: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
 	20, // [20:20] is the sub-list for method output_type
 	20, // [20:20] is the sub-list for method input_type
 	20, // [20:20] is the sub-list for extension type_name
@@ -1602,7 +1665,7 @@ func file_argon_v1_server_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_proto_rawDesc), len(file_argon_v1_server_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      4,
 			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,

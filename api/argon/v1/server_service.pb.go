@@ -24,62 +24,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// What a server is for.
-type Role int32
-
-const (
-	Role_ROLE_UNSPECIFIED Role = 0
-	// It runs machines and programs.
-	Role_ROLE_COMPUTE Role = 1
-	// It keeps replicas of volumes, and images.
-	Role_ROLE_STORE Role = 2
-	// It may be chosen to keep the catalog.
-	Role_ROLE_VOTE Role = 3
-)
-
-// Enum value maps for Role.
-var (
-	Role_name = map[int32]string{
-		0: "ROLE_UNSPECIFIED",
-		1: "ROLE_COMPUTE",
-		2: "ROLE_STORE",
-		3: "ROLE_VOTE",
-	}
-	Role_value = map[string]int32{
-		"ROLE_UNSPECIFIED": 0,
-		"ROLE_COMPUTE":     1,
-		"ROLE_STORE":       2,
-		"ROLE_VOTE":        3,
-	}
-)
-
-func (x Role) Enum() *Role {
-	p := new(Role)
-	*p = x
-	return p
-}
-
-func (x Role) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (Role) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_service_proto_enumTypes[0].Descriptor()
-}
-
-func (Role) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_service_proto_enumTypes[0]
-}
-
-func (x Role) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use Role.Descriptor instead.
-func (Role) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{0}
-}
-
 type AddDiskRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Server string                 `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
@@ -2342,13 +2286,7 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"F\n" +
 	"\x16ActivateServerResponse\x12,\n" +
-	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server*M\n" +
-	"\x04Role\x12\x14\n" +
-	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
-	"\fROLE_COMPUTE\x10\x01\x12\x0e\n" +
-	"\n" +
-	"ROLE_STORE\x10\x02\x12\r\n" +
-	"\tROLE_VOTE\x10\x032\x8b\b\n" +
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\x8b\b\n" +
 	"\rServerService\x12J\n" +
 	"\vListServers\x12\x1c.argon.v1.ListServersRequest\x1a\x1d.argon.v1.ListServersResponse\x12D\n" +
 	"\tGetServer\x12\x1a.argon.v1.GetServerRequest\x1a\x1b.argon.v1.GetServerResponse\x12M\n" +
@@ -2377,102 +2315,101 @@ func file_argon_v1_server_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_service_proto_rawDescData
 }
 
-var file_argon_v1_server_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_argon_v1_server_service_proto_goTypes = []any{
-	(Role)(0),                      // 0: argon.v1.Role
-	(*AddDiskRequest)(nil),         // 1: argon.v1.AddDiskRequest
-	(*AddDiskResponse)(nil),        // 2: argon.v1.AddDiskResponse
-	(*DiskLabel)(nil),              // 3: argon.v1.DiskLabel
-	(*FoundReplica)(nil),           // 4: argon.v1.FoundReplica
-	(*SetDiskRequest)(nil),         // 5: argon.v1.SetDiskRequest
-	(*SetDiskResponse)(nil),        // 6: argon.v1.SetDiskResponse
-	(*DiskView)(nil),               // 7: argon.v1.DiskView
-	(*FindRouteRequest)(nil),       // 8: argon.v1.FindRouteRequest
-	(*FindRouteResponse)(nil),      // 9: argon.v1.FindRouteResponse
-	(*DiagnoseRequest)(nil),        // 10: argon.v1.DiagnoseRequest
-	(*DiagnoseResponse)(nil),       // 11: argon.v1.DiagnoseResponse
-	(*ServerView)(nil),             // 12: argon.v1.ServerView
-	(*Whereabouts)(nil),            // 13: argon.v1.Whereabouts
-	(*ReadLogRequest)(nil),         // 14: argon.v1.ReadLogRequest
-	(*ReadLogResponse)(nil),        // 15: argon.v1.ReadLogResponse
-	(*SetServerRequest)(nil),       // 16: argon.v1.SetServerRequest
-	(*SetServerRolesRequest)(nil),  // 17: argon.v1.SetServerRolesRequest
-	(*SetServerRolesResponse)(nil), // 18: argon.v1.SetServerRolesResponse
-	(*SetServerResponse)(nil),      // 19: argon.v1.SetServerResponse
-	(*MeetServersRequest)(nil),     // 20: argon.v1.MeetServersRequest
-	(*MeetServersResponse)(nil),    // 21: argon.v1.MeetServersResponse
-	(*IntroduceRequest)(nil),       // 22: argon.v1.IntroduceRequest
-	(*IntroduceResponse)(nil),      // 23: argon.v1.IntroduceResponse
-	(*ListServersRequest)(nil),     // 24: argon.v1.ListServersRequest
-	(*ListServersResponse)(nil),    // 25: argon.v1.ListServersResponse
-	(*GetServerRequest)(nil),       // 26: argon.v1.GetServerRequest
-	(*GetServerResponse)(nil),      // 27: argon.v1.GetServerResponse
-	(*RemoveServerRequest)(nil),    // 28: argon.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),   // 29: argon.v1.RemoveServerResponse
-	(*DrainServerRequest)(nil),     // 30: argon.v1.DrainServerRequest
-	(*DrainServerResponse)(nil),    // 31: argon.v1.DrainServerResponse
-	(*ActivateServerRequest)(nil),  // 32: argon.v1.ActivateServerRequest
-	(*ActivateServerResponse)(nil), // 33: argon.v1.ActivateServerResponse
-	nil,                            // 34: argon.v1.SetServerRequest.LabelsEntry
-	(*Disk)(nil),                   // 35: argon.v1.Disk
-	(*DiskUsage)(nil),              // 36: argon.v1.DiskUsage
-	(*Server)(nil),                 // 37: argon.v1.Server
-	(*Resources)(nil),              // 38: argon.v1.Resources
-	(*Usage)(nil),                  // 39: argon.v1.Usage
-	(*timestamppb.Timestamp)(nil),  // 40: google.protobuf.Timestamp
+	(*AddDiskRequest)(nil),         // 0: argon.v1.AddDiskRequest
+	(*AddDiskResponse)(nil),        // 1: argon.v1.AddDiskResponse
+	(*DiskLabel)(nil),              // 2: argon.v1.DiskLabel
+	(*FoundReplica)(nil),           // 3: argon.v1.FoundReplica
+	(*SetDiskRequest)(nil),         // 4: argon.v1.SetDiskRequest
+	(*SetDiskResponse)(nil),        // 5: argon.v1.SetDiskResponse
+	(*DiskView)(nil),               // 6: argon.v1.DiskView
+	(*FindRouteRequest)(nil),       // 7: argon.v1.FindRouteRequest
+	(*FindRouteResponse)(nil),      // 8: argon.v1.FindRouteResponse
+	(*DiagnoseRequest)(nil),        // 9: argon.v1.DiagnoseRequest
+	(*DiagnoseResponse)(nil),       // 10: argon.v1.DiagnoseResponse
+	(*ServerView)(nil),             // 11: argon.v1.ServerView
+	(*Whereabouts)(nil),            // 12: argon.v1.Whereabouts
+	(*ReadLogRequest)(nil),         // 13: argon.v1.ReadLogRequest
+	(*ReadLogResponse)(nil),        // 14: argon.v1.ReadLogResponse
+	(*SetServerRequest)(nil),       // 15: argon.v1.SetServerRequest
+	(*SetServerRolesRequest)(nil),  // 16: argon.v1.SetServerRolesRequest
+	(*SetServerRolesResponse)(nil), // 17: argon.v1.SetServerRolesResponse
+	(*SetServerResponse)(nil),      // 18: argon.v1.SetServerResponse
+	(*MeetServersRequest)(nil),     // 19: argon.v1.MeetServersRequest
+	(*MeetServersResponse)(nil),    // 20: argon.v1.MeetServersResponse
+	(*IntroduceRequest)(nil),       // 21: argon.v1.IntroduceRequest
+	(*IntroduceResponse)(nil),      // 22: argon.v1.IntroduceResponse
+	(*ListServersRequest)(nil),     // 23: argon.v1.ListServersRequest
+	(*ListServersResponse)(nil),    // 24: argon.v1.ListServersResponse
+	(*GetServerRequest)(nil),       // 25: argon.v1.GetServerRequest
+	(*GetServerResponse)(nil),      // 26: argon.v1.GetServerResponse
+	(*RemoveServerRequest)(nil),    // 27: argon.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),   // 28: argon.v1.RemoveServerResponse
+	(*DrainServerRequest)(nil),     // 29: argon.v1.DrainServerRequest
+	(*DrainServerResponse)(nil),    // 30: argon.v1.DrainServerResponse
+	(*ActivateServerRequest)(nil),  // 31: argon.v1.ActivateServerRequest
+	(*ActivateServerResponse)(nil), // 32: argon.v1.ActivateServerResponse
+	nil,                            // 33: argon.v1.SetServerRequest.LabelsEntry
+	(*Disk)(nil),                   // 34: argon.v1.Disk
+	(*DiskUsage)(nil),              // 35: argon.v1.DiskUsage
+	(*Server)(nil),                 // 36: argon.v1.Server
+	(*Resources)(nil),              // 37: argon.v1.Resources
+	(*Usage)(nil),                  // 38: argon.v1.Usage
+	(*timestamppb.Timestamp)(nil),  // 39: google.protobuf.Timestamp
+	(Role)(0),                      // 40: argon.v1.Role
 }
 var file_argon_v1_server_service_proto_depIdxs = []int32{
-	3,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
-	4,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica
-	12, // 2: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
-	35, // 3: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
-	36, // 4: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
-	37, // 5: argon.v1.ServerView.server:type_name -> argon.v1.Server
-	38, // 6: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
-	39, // 7: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
-	7,  // 8: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
-	40, // 9: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
-	34, // 10: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
-	0,  // 11: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
-	12, // 12: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
-	12, // 13: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
-	13, // 14: argon.v1.MeetServersResponse.met:type_name -> argon.v1.Whereabouts
-	13, // 15: argon.v1.IntroduceRequest.self:type_name -> argon.v1.Whereabouts
-	13, // 16: argon.v1.IntroduceResponse.self:type_name -> argon.v1.Whereabouts
-	13, // 17: argon.v1.IntroduceResponse.others:type_name -> argon.v1.Whereabouts
-	12, // 18: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
-	12, // 19: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
-	12, // 20: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
-	12, // 21: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
-	24, // 22: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
-	26, // 23: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
-	28, // 24: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
-	30, // 25: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
-	32, // 26: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
-	16, // 27: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
-	17, // 28: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
-	20, // 29: argon.v1.ServerService.MeetServers:input_type -> argon.v1.MeetServersRequest
-	22, // 30: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
-	14, // 31: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
-	10, // 32: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
-	8,  // 33: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
-	1,  // 34: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
-	5,  // 35: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
-	25, // 36: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
-	27, // 37: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
-	29, // 38: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
-	31, // 39: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
-	33, // 40: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
-	19, // 41: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
-	18, // 42: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
-	21, // 43: argon.v1.ServerService.MeetServers:output_type -> argon.v1.MeetServersResponse
-	23, // 44: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
-	15, // 45: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
-	11, // 46: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
-	9,  // 47: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
-	2,  // 48: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
-	6,  // 49: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
+	2,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
+	3,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica
+	11, // 2: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
+	34, // 3: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
+	35, // 4: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
+	36, // 5: argon.v1.ServerView.server:type_name -> argon.v1.Server
+	37, // 6: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
+	38, // 7: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
+	6,  // 8: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
+	39, // 9: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
+	33, // 10: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
+	40, // 11: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
+	11, // 12: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
+	11, // 13: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
+	12, // 14: argon.v1.MeetServersResponse.met:type_name -> argon.v1.Whereabouts
+	12, // 15: argon.v1.IntroduceRequest.self:type_name -> argon.v1.Whereabouts
+	12, // 16: argon.v1.IntroduceResponse.self:type_name -> argon.v1.Whereabouts
+	12, // 17: argon.v1.IntroduceResponse.others:type_name -> argon.v1.Whereabouts
+	11, // 18: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
+	11, // 19: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
+	11, // 20: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
+	11, // 21: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
+	23, // 22: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
+	25, // 23: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
+	27, // 24: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
+	29, // 25: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
+	31, // 26: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
+	15, // 27: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
+	16, // 28: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
+	19, // 29: argon.v1.ServerService.MeetServers:input_type -> argon.v1.MeetServersRequest
+	21, // 30: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
+	13, // 31: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
+	9,  // 32: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
+	7,  // 33: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
+	0,  // 34: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
+	4,  // 35: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
+	24, // 36: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
+	26, // 37: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
+	28, // 38: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
+	30, // 39: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
+	32, // 40: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
+	18, // 41: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
+	17, // 42: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
+	20, // 43: argon.v1.ServerService.MeetServers:output_type -> argon.v1.MeetServersResponse
+	22, // 44: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
+	14, // 45: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
+	10, // 46: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
+	8,  // 47: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
+	1,  // 48: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
+	5,  // 49: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
 	36, // [36:50] is the sub-list for method output_type
 	22, // [22:36] is the sub-list for method input_type
 	22, // [22:22] is the sub-list for extension type_name
@@ -2493,14 +2430,13 @@ func file_argon_v1_server_service_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_service_proto_rawDesc), len(file_argon_v1_server_service_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      0,
 			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_argon_v1_server_service_proto_goTypes,
 		DependencyIndexes: file_argon_v1_server_service_proto_depIdxs,
-		EnumInfos:         file_argon_v1_server_service_proto_enumTypes,
 		MessageInfos:      file_argon_v1_server_service_proto_msgTypes,
 	}.Build()
 	File_argon_v1_server_service_proto = out.File
