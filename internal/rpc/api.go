@@ -14,6 +14,9 @@ import (
 // at most 1 MiB.
 const maxMessage = 4 << 20
 
+// vncPath is where browsers open a machine's display.
+const vncPath = "/vnc"
+
 // API answers every call of this server's API. Safe for concurrent use.
 type API struct {
 	local Local
@@ -44,12 +47,12 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(argonv1connect.NewSecretServiceHandler(secretService{a}, options...))
 	mux.Handle(argonv1connect.NewEventServiceHandler(eventService{a}, options...))
 	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogService{a}, options...))
-	mux.HandleFunc("GET /vnc", a.webDisplay)
+	mux.HandleFunc("GET "+vncPath, a.webDisplay)
 	mux.HandleFunc("GET "+metricsPath, a.metrics)
 	mux.Handle("/debug/pprof/", a.profiles())
 	mux.HandleFunc("GET "+installPath+"{token}", a.installScript)
 	mux.HandleFunc("GET "+installPath+"{token}/argon", a.installProgram)
-	return a.whileGood(a.throughVoter(mux))
+	return a.whileAuthorized(a.throughVoter(mux))
 }
 
 // parts are those of a member, or the error for who calls a server that is

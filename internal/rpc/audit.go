@@ -6,7 +6,6 @@ import (
 	"path"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -24,7 +23,7 @@ const auditWithin = time.Second
 // it, too: also when the catalog does not take it.
 func (a *API) audit(ctx context.Context, procedure string, request any, failed error) {
 	c, p := callerOf(ctx), a.local.Parts()
-	if p == nil || c.Kind != Admin && c.Kind != Client || looksOnly(procedure) || p.View.State() == nil {
+	if p == nil || c.Kind != Admin && c.Kind != Client || !audited(procedure) || p.View.State() == nil {
 		return
 	}
 	who := callerName(p.View.State(), p.askedAt(ctx), c)
@@ -58,20 +57,4 @@ func subjectOf(request protoreflect.Message) string {
 		}
 	}
 	return ""
-}
-
-// auditedStream is recorded at its first message: a console may stay open for days.
-type auditedStream struct {
-	connect.StreamingHandlerConn
-	begun func(first any) // nil: it was called
-}
-
-// Receive implements connect.StreamingHandlerConn.
-func (s *auditedStream) Receive(m any) error {
-	err := s.StreamingHandlerConn.Receive(m)
-	if err == nil && s.begun != nil {
-		s.begun(m)
-		s.begun = nil
-	}
-	return err
 }

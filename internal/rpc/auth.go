@@ -9,7 +9,7 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
@@ -25,6 +25,14 @@ type Caller struct {
 	// By is the server that hands the call on, and vouches for who made it; nil: it
 	// came from them.
 	By *Caller `json:"-"`
+}
+
+// server returns the server that makes or forwards the call, or nil.
+func (c Caller) server() *Caller {
+	if c.Kind == Server {
+		return &c
+	}
+	return c.By
 }
 
 // CallerKind says by what right somebody calls.
@@ -94,8 +102,7 @@ func ForTLS(h http.Handler, identify func(tls.ConnectionState) (Caller, error)) 
 
 // forNobody reports whether what is asked for needs no certificate.
 func forNobody(path string) bool {
-	return path == argonv1connect.ClusterServiceAdmitProcedure || path == argonv1connect.ClusterServiceRenewCertificateProcedure ||
-		strings.HasPrefix(path, installPath)
+	return permissionOf(path).GetAudience() == argonv1.Audience_AUDIENCE_ANYONE || strings.HasPrefix(path, installPath)
 }
 
 // refuse answers a request without reading it, in the words of its protocol.
@@ -116,84 +123,6 @@ func callerOf(ctx context.Context) Caller {
 	return c
 }
 
-// authorize decides whether a caller may call a procedure.
-func (a *API) authorize(ctx context.Context, procedure string) error {
-	c := callerOf(ctx)
-	if c.By != nil {
-		if err := a.stillServer(ctx, *c.By); err != nil {
-			return err
-		}
-		if err := a.mayHandOn(*c.By, procedure); err != nil {
-			return err
-		}
-	}
-	switch procedure {
-	case argonv1connect.ClusterServiceInitProcedure, argonv1connect.ClusterServiceJoinProcedure:
-		if c.Kind != Admin || c.By != nil {
-			return failure(reasonNotAllowed, "a server is initialised or joined only through its own unix socket: run the command on that server")
-		}
-	case argonv1connect.ClusterServiceAdmitProcedure, argonv1connect.ClusterServiceRenewCertificateProcedure:
-		return nil // the credential is in the request
-	case argonv1connect.ServerServiceMeetServersProcedure:
-		// It works without the catalog, which says who may call.
-		if c.Kind != Admin || c.By != nil {
-			return failure(reasonNotAllowed, "a server is led to others only through its own unix socket: run the command on that server")
-		}
-	case argonv1connect.ServerServiceIntroduceProcedure:
-		return a.mayIntroduce(c)
-	case argonv1connect.CatalogServiceFollowCatalogProcedure:
-		if c.Kind != Server || c.By != nil {
-			return failure(reasonNotAllowed, "only servers follow the catalog: see `argon events -f`")
-		}
-	case argonv1connect.SecretServiceFetchSecretKeyProcedure:
-		if c.Kind != Server || c.By != nil {
-			return failure(reasonNotAllowed, "only servers have the keys of secrets")
-		}
-	case argonv1connect.ImageServiceFetchImageProcedure:
-		if c.Kind == Client {
-			return failure(reasonNotAllowed, "only servers fetch images")
-		}
-	}
-	switch c.Kind {
-	case Admin:
-		return nil
-	case Client:
-		return a.stillClient(ctx, c)
-	case Monitor:
-		if procedure != metricsPath {
-			return failure(reasonNotAllowed, "the certificate of %s is good for %s only", c.ID, metricsPath)
-		}
-		return a.stillClient(ctx, c)
-	case Server:
-		if err := a.stillServer(ctx, c); err != nil {
-			return err
-		}
-		return a.maySay(c, procedure)
-	}
-	return errNobody()
-}
-
-// stillServer refuses the certificates of servers that were removed, or that
-// joined anew with another one. One may have joined a moment ago, which the
-// view need not show yet.
-func (a *API) stillServer(ctx context.Context, c Caller) error {
-	p, err := a.parts()
-	if err != nil {
-		return err
-	}
-	if stillKnown(p.View.State(), c) {
-		return nil
-	}
-	st, err := p.fresh(ctx)
-	if err != nil {
-		return err
-	}
-	if !stillKnown(st, c) {
-		return failure(reasonNotAllowed, "%s is not part of this cluster any more", resource{"server", c.ID})
-	}
-	return nil
-}
-
 // stillKnown reports whether the records have the server with this certificate.
 func stillKnown(st *catalog.State, c Caller) bool {
 	s := st.Servers.Get(c.ID)
@@ -206,6 +135,9 @@ type interceptor struct{ api *API }
 func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		err := i.api.authorize(ctx, req.Spec().Procedure)
+		if err == nil {
+			err = i.api.authorizeObject(ctx, req.Spec().Procedure, req.Any())
+		}
 		if err == nil {
 			var res connect.AnyResponse
 			res, err = next(ctx, req)
@@ -225,11 +157,35 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
 		err := i.api.authorize(ctx, conn.Spec().Procedure)
 		if err == nil {
-			err = next(ctx, &auditedStream{conn, func(first any) { i.api.audit(ctx, conn.Spec().Procedure, first, nil) }})
+			err = next(ctx, &checkedStream{conn, func(first any) error {
+				if err := i.api.authorizeObject(ctx, conn.Spec().Procedure, first); err != nil {
+					return err
+				}
+				i.api.audit(ctx, conn.Spec().Procedure, first, nil)
+				return nil
+			}})
 		}
 		if err != nil {
 			return i.api.asConnect(ctx, conn.Spec().Procedure, err)
 		}
 		return nil
 	}
+}
+
+// checkedStream authorizes and audits a stream at its first message, which names the object.
+type checkedStream struct {
+	connect.StreamingHandlerConn
+	check func(first any) error // nil after it has succeeded
+}
+
+// Receive implements connect.StreamingHandlerConn.
+func (s *checkedStream) Receive(m any) error {
+	if err := s.StreamingHandlerConn.Receive(m); err != nil || s.check == nil {
+		return err
+	}
+	if err := s.check(m); err != nil {
+		return err
+	}
+	s.check = nil
+	return nil
 }

@@ -6,7 +6,6 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/record"
 )
 
 // BackupCluster sends a copy of the catalog; to a server that never votes, one without the cluster's keys.
@@ -15,8 +14,7 @@ func (s clusterService) BackupCluster(ctx context.Context, _ *connect.Request[ar
 	if err != nil {
 		return err
 	}
-	c := callerOf(ctx)
-	return p.Members.Backup(ctx, c.Kind == Server && record.Confined(p.View.State().Servers.Get(c.ID)), func(b []byte) error {
+	return p.Members.Backup(ctx, scopeOf(ctx, p.View.State()).confined(), func(b []byte) error {
 		return to.Send(&argonv1.BackupClusterResponse{Data: b})
 	})
 }

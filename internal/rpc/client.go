@@ -5,17 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/record"
 )
@@ -120,53 +117,6 @@ func (a *API) noteClient(ctx context.Context, p *Parts, c Caller) {
 	})
 	if err != nil && !errors.Is(err, catalog.ErrExists) {
 		a.log.Warn("a client certificate from before they were recorded can't be", "client", c.ID, "err", err)
-	}
-}
-
-// whileGood ends what a client has under way when its certificate is revoked.
-func (a *API) whileGood(h http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c, p := callerOf(r.Context()), a.local.Parts()
-		// A client that revokes its own is still told so.
-		if c.Kind != Client || p == nil || r.URL.Path == argonv1connect.ClusterServiceRevokeClientProcedure {
-			h.ServeHTTP(w, r)
-			return
-		}
-		ctx, cancel := context.WithCancel(r.Context())
-		var watching sync.WaitGroup
-		watching.Go(func() {
-			if !untilRevoked(ctx, p, c) {
-				return
-			}
-			cancel()
-			// Whoever waits for the next message, or to send one, is woken.
-			control := http.NewResponseController(w)
-			_ = control.SetReadDeadline(time.Unix(1, 0))
-			_ = control.SetWriteDeadline(time.Unix(1, 0))
-		})
-		defer watching.Wait()
-		defer cancel()
-		h.ServeHTTP(w, r.WithContext(ctx))
-	})
-}
-
-// untilRevoked waits until a client's certificate is revoked, or until ctx ends; it
-// reports whether the certificate is.
-func untilRevoked(ctx context.Context, p *Parts, c Caller) bool {
-	// One that is revoked already is refused in words.
-	if p.View.State().Clients.Get(c.Serial).GetRevoked() != nil {
-		return false
-	}
-	for {
-		changed := p.View.ChangedAmong(catalog.KindClient)
-		if p.View.State().Clients.Get(c.Serial).GetRevoked() != nil {
-			return true
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return false
-		}
 	}
 }
 

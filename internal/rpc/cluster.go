@@ -176,6 +176,7 @@ func (s clusterService) Status(ctx context.Context, _ *connect.Request[argonv1.S
 	if st.Of == "" {
 		res.Reserve = machines.Reserve(p.Ledgers.Of(st))
 	}
+	scopeOf(ctx, st).redactStatus(res)
 	if callerOf(ctx).By != nil {
 		res.Version = res.GetServer().GetVersion()
 	}

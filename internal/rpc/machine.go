@@ -181,8 +181,9 @@ func (s machineService) ListMachines(ctx context.Context, req *connect.Request[a
 	if err != nil {
 		return nil, err
 	}
+	visible := scopeOf(ctx, st)
 	list, next, err := page(req.Msg, byNames(&st.Machines, req.Msg.GetNamePrefix()), func(m *argonv1.Machine) bool {
-		return m.GetCopyOf() == nil && (server == "" || m.GetAssignment().GetServerId() == server) &&
+		return visible.hasMachine(m) && m.GetCopyOf() == nil && (server == "" || m.GetAssignment().GetServerId() == server) &&
 			oneOf(m.GetStatus().GetState(), req.Msg.GetStates()) && has(m.GetMeta().GetLabels(), req.Msg.GetLabels())
 	})
 	return answer(&argonv1.ListMachinesResponse{Machines: views(st, list, machineView), NextPageToken: next}, err)

@@ -82,7 +82,7 @@ func TestImages(t *testing.T) {
 	wantError(t, err, connect.CodeInvalidArgument, "https")
 
 	id := image.GetMeta().GetId()
-	stream, err := w.images.FetchImage(t.Context(), connect.NewRequest(&argonv1.FetchImageRequest{Id: id}))
+	stream, err := w.as(serverB).images.FetchImage(t.Context(), connect.NewRequest(&argonv1.FetchImageRequest{Id: id}))
 	w.must(err)
 	got := make([]byte, 2*mib)
 	for stream.Receive() {

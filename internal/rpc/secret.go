@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -210,4 +211,37 @@ func (s secretService) FetchSecretKey(_ context.Context, req *connect.Request[ar
 		return nil, failure(reasonNotFound, "this server has no key of secrets %.20q", req.Msg.GetId())
 	}
 	return answer(&argonv1.FetchSecretKeyResponse{Key: key}, err)
+}
+
+// FetchSecretValue returns the value of a secret that the machine in the request uses.
+func (s secretService) FetchSecretValue(ctx context.Context, req *connect.Request[argonv1.FetchSecretValueRequest]) (*connect.Response[argonv1.FetchSecretValueResponse], error) {
+	p, err := s.parts()
+	if err != nil {
+		return nil, err
+	}
+	// The view is enough for a fixed version, so containers restart while there is no quorum.
+	st := p.View.State()
+	if req.Msg.GetVersion() == 0 || !usesSecret(st, req.Msg) {
+		if st, err = p.fresh(ctx); err != nil {
+			return nil, err
+		}
+	}
+	name := req.Msg.GetName()
+	if !usesSecret(st, req.Msg) {
+		return nil, failure(reasonNotAllowed, "machine %.40q does not use version %d of secret %.130q", req.Msg.GetMachineId(), req.Msg.GetVersion(), name)
+	}
+	found, ok := byName(&st.Secrets, name)
+	if !ok {
+		return nil, notFound("secret", name)
+	}
+	value, err := p.Secrets.Open(ctx, found, cmp.Or(req.Msg.GetVersion(), secret.Latest(found)))
+	return answer(&argonv1.FetchSecretValueResponse{Value: value}, err)
+}
+
+// usesSecret reports whether the request's machine uses that version of the secret.
+func usesSecret(st *catalog.State, req *argonv1.FetchSecretValueRequest) bool {
+	uses := st.Machines.Get(req.GetMachineId()).GetSpec().GetContainer().GetSecrets()
+	return slices.ContainsFunc(uses, func(use *argonv1.SecretUse) bool {
+		return use.GetName() == req.GetName() && use.GetVersion() == req.GetVersion()
+	})
 }

@@ -24,7 +24,9 @@ func (s serverService) ListServers(ctx context.Context, req *connect.Request[arg
 	list, next, err := page(req.Msg, byNames(&st.Servers, req.Msg.GetNamePrefix()), func(s *argonv1.Server) bool {
 		return req.Msg.GetZone() == "" || record.InZone(s, req.Msg.GetZone())
 	})
-	return answer(&argonv1.ListServersResponse{Servers: views(st, list, serverView), NextPageToken: next}, err)
+	servers := views(st, list, serverView)
+	scopeOf(ctx, st).redactServers(servers...)
+	return answer(&argonv1.ListServersResponse{Servers: servers, NextPageToken: next}, err)
 }
 
 func (s serverService) GetServer(ctx context.Context, req *connect.Request[argonv1.GetServerRequest]) (*connect.Response[argonv1.GetServerResponse], error) {
@@ -36,7 +38,9 @@ func (s serverService) GetServer(ctx context.Context, req *connect.Request[argon
 	if !ok {
 		return nil, notFound("server", req.Msg.GetName())
 	}
-	return answer(&argonv1.GetServerResponse{Server: serverView(st, server)}, nil)
+	view := serverView(st, server)
+	scopeOf(ctx, st).redactServers(view)
+	return answer(&argonv1.GetServerResponse{Server: view}, nil)
 }
 
 func (s serverService) RemoveServer(ctx context.Context, req *connect.Request[argonv1.RemoveServerRequest]) (*connect.Response[argonv1.RemoveServerResponse], error) {

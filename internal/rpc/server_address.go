@@ -103,7 +103,7 @@ func (a *API) mayIntroduce(c Caller) error {
 	}
 	if p := a.local.Parts(); p != nil {
 		if st := p.View.State(); st != nil && !stillKnown(st, c) {
-			return failure(reasonNotAllowed, "%s is not part of this cluster any more", resource{"server", c.ID})
+			return errRemovedServer(c.ID)
 		}
 	}
 	return nil

@@ -319,9 +319,10 @@ func (s volumeService) ListVolumes(ctx context.Context, req *connect.Request[arg
 	if err != nil {
 		return nil, err
 	}
+	visible := scopeOf(ctx, st)
 	list, next, err := page(req.Msg, byNames(&st.Volumes, req.Msg.GetNamePrefix()), func(v *argonv1.Volume) bool {
 		health, _ := volumeHealth(st, v)
-		return (v.GetCheckpointId() == "" || req.Msg.GetAll()) && (server == "" || isOn(v, server)) &&
+		return visible.hasVolume(v) && (v.GetCheckpointId() == "" || req.Msg.GetAll()) && (server == "" || isOn(v, server)) &&
 			(machine == "" || userOf(st, v).GetMeta().GetId() == machine) && oneOf(health, req.Msg.GetHealths())
 	})
 	return answer(&argonv1.ListVolumesResponse{Volumes: views(st, list, volumeView), NextPageToken: next}, err)

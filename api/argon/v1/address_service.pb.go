@@ -612,7 +612,7 @@ var File_argon_v1_address_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_address_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/address_service.proto\x12\bargon.v1\x1a\x16argon/v1/address.proto\"\xb7\x01\n" +
+	"\x1eargon/v1/address_service.proto\x12\bargon.v1\x1a\x16argon/v1/address.proto\x1a\x19argon/v1/permission.proto\"\xb7\x01\n" +
 	"\vAddressView\x12+\n" +
 	"\aaddress\x18\x01 \x01(\v2\x11.argon.v1.AddressR\aaddress\x12\x18\n" +
 	"\anetwork\x18\x02 \x01(\tR\anetwork\x12\x18\n" +
@@ -647,15 +647,20 @@ const file_argon_v1_address_service_proto_rawDesc = "" +
 	"\x14RemoveAddressRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"\x17\n" +
-	"\x15RemoveAddressResponse2\x98\x03\n" +
-	"\x0eAddressService\x12P\n" +
-	"\rCreateAddress\x12\x1e.argon.v1.CreateAddressRequest\x1a\x1f.argon.v1.CreateAddressResponse\x12P\n" +
-	"\rListAddresses\x12\x1e.argon.v1.ListAddressesRequest\x1a\x1f.argon.v1.ListAddressesResponse\x12G\n" +
+	"\x15RemoveAddressResponse2\xf7\x03\n" +
+	"\x0eAddressService\x12c\n" +
+	"\rCreateAddress\x12\x1e.argon.v1.CreateAddressRequest\x1a\x1f.argon.v1.CreateAddressResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aaddress\x10\x06\x18\x01\x12c\n" +
+	"\rListAddresses\x12\x1e.argon.v1.ListAddressesRequest\x1a\x1f.argon.v1.ListAddressesResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aaddress\x10\x01\x18\x01\x12Z\n" +
 	"\n" +
-	"GetAddress\x12\x1b.argon.v1.GetAddressRequest\x1a\x1c.argon.v1.GetAddressResponse\x12G\n" +
+	"GetAddress\x12\x1b.argon.v1.GetAddressRequest\x1a\x1c.argon.v1.GetAddressResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aaddress\x10\x01\x18\x01\x12Z\n" +
 	"\n" +
-	"SetAddress\x12\x1b.argon.v1.SetAddressRequest\x1a\x1c.argon.v1.SetAddressResponse\x12P\n" +
-	"\rRemoveAddress\x12\x1e.argon.v1.RemoveAddressRequest\x1a\x1f.argon.v1.RemoveAddressResponseB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"SetAddress\x12\x1b.argon.v1.SetAddressRequest\x1a\x1c.argon.v1.SetAddressResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aaddress\x10\a\x18\x01\x12c\n" +
+	"\rRemoveAddress\x12\x1e.argon.v1.RemoveAddressRequest\x1a\x1f.argon.v1.RemoveAddressResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aaddress\x10\b\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_address_service_proto_rawDescOnce sync.Once
@@ -717,6 +722,7 @@ func file_argon_v1_address_service_proto_init() {
 		return
 	}
 	file_argon_v1_address_proto_init()
+	file_argon_v1_permission_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -306,7 +306,7 @@ var File_argon_v1_catalog_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_catalog_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/catalog_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x1egoogle/protobuf/duration.proto\"\x8e\x01\n" +
+	"\x1eargon/v1/catalog_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x19argon/v1/permission.proto\x1a\x1egoogle/protobuf/duration.proto\"\x8e\x01\n" +
 	"\x14FollowCatalogRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x1d\n" +
 	"\n" +
@@ -327,9 +327,10 @@ const file_argon_v1_catalog_service_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x19\n" +
 	"\x05value\x18\x03 \x01(\fH\x00R\x05value\x88\x01\x01B\b\n" +
-	"\x06_value2f\n" +
-	"\x0eCatalogService\x12T\n" +
-	"\rFollowCatalog\x12\x1e.argon.v1.FollowCatalogRequest\x1a\x1f.argon.v1.FollowCatalogResponse(\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x06_value2{\n" +
+	"\x0eCatalogService\x12i\n" +
+	"\rFollowCatalog\x12\x1e.argon.v1.FollowCatalogRequest\x1a\x1f.argon.v1.FollowCatalogResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\acatalog\x10\x01\x18\x03 \x01(\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_catalog_service_proto_rawDescOnce sync.Once
@@ -372,6 +373,7 @@ func file_argon_v1_catalog_service_proto_init() {
 		return
 	}
 	file_argon_v1_cluster_proto_init()
+	file_argon_v1_permission_proto_init()
 	file_argon_v1_catalog_service_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -409,7 +409,7 @@ var File_argon_v1_checkpoint_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_checkpoint_service_proto_rawDesc = "" +
 	"\n" +
-	"!argon/v1/checkpoint_service.proto\x12\bargon.v1\x1a\x19argon/v1/checkpoint.proto\"\xa6\x01\n" +
+	"!argon/v1/checkpoint_service.proto\x12\bargon.v1\x1a\x19argon/v1/checkpoint.proto\x1a\x19argon/v1/permission.proto\"\xa6\x01\n" +
 	"\x0eCheckpointView\x124\n" +
 	"\n" +
 	"checkpoint\x18\x01 \x01(\v2\x14.argon.v1.CheckpointR\n" +
@@ -438,11 +438,17 @@ const file_argon_v1_checkpoint_service_proto_rawDesc = "" +
 	"\x17RemoveCheckpointRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"\x1a\n" +
-	"\x18RemoveCheckpointResponse2\x98\x02\n" +
-	"\x11CheckpointService\x12V\n" +
-	"\x0fListCheckpoints\x12 .argon.v1.ListCheckpointsRequest\x1a!.argon.v1.ListCheckpointsResponse\x12P\n" +
-	"\rGetCheckpoint\x12\x1e.argon.v1.GetCheckpointRequest\x1a\x1f.argon.v1.GetCheckpointResponse\x12Y\n" +
-	"\x10RemoveCheckpoint\x12!.argon.v1.RemoveCheckpointRequest\x1a\".argon.v1.RemoveCheckpointResponseB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x18RemoveCheckpointResponse2\xda\x02\n" +
+	"\x11CheckpointService\x12l\n" +
+	"\x0fListCheckpoints\x12 .argon.v1.ListCheckpointsRequest\x1a!.argon.v1.ListCheckpointsResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\n" +
+	"checkpoint\x10\x01\x18\x01\x12f\n" +
+	"\rGetCheckpoint\x12\x1e.argon.v1.GetCheckpointRequest\x1a\x1f.argon.v1.GetCheckpointResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\n" +
+	"checkpoint\x10\x01\x18\x01\x12o\n" +
+	"\x10RemoveCheckpoint\x12!.argon.v1.RemoveCheckpointRequest\x1a\".argon.v1.RemoveCheckpointResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\n" +
+	"checkpoint\x10\b\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_checkpoint_service_proto_rawDescOnce sync.Once
@@ -492,6 +498,7 @@ func file_argon_v1_checkpoint_service_proto_init() {
 		return
 	}
 	file_argon_v1_checkpoint_proto_init()
+	file_argon_v1_permission_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -321,7 +321,7 @@ var File_argon_v1_event_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_event_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/event_service.proto\x12\bargon.v1\x1a\x14argon/v1/event.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xec\x01\n" +
+	"\x1cargon/v1/event_service.proto\x12\bargon.v1\x1a\x14argon/v1/event.proto\x1a\x19argon/v1/permission.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xec\x01\n" +
 	"\x11ListEventsRequest\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\rR\x05limit\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x12\n" +
@@ -343,11 +343,13 @@ const file_argon_v1_event_service_proto_rawDesc = "" +
 	"\bbookmark\x18\x06 \x01(\bR\bbookmark\"T\n" +
 	"\x13WatchEventsResponse\x12%\n" +
 	"\x05event\x18\x01 \x01(\v2\x0f.argon.v1.EventR\x05event\x12\x16\n" +
-	"\x06cursor\x18\x02 \x01(\tR\x06cursor2\xa5\x01\n" +
-	"\fEventService\x12G\n" +
+	"\x06cursor\x18\x02 \x01(\tR\x06cursor2\xc7\x01\n" +
+	"\fEventService\x12X\n" +
 	"\n" +
-	"ListEvents\x12\x1b.argon.v1.ListEventsRequest\x1a\x1c.argon.v1.ListEventsResponse\x12L\n" +
-	"\vWatchEvents\x12\x1c.argon.v1.WatchEventsRequest\x1a\x1d.argon.v1.WatchEventsResponse0\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"ListEvents\x12\x1b.argon.v1.ListEventsRequest\x1a\x1c.argon.v1.ListEventsResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05event\x10\x01\x18\x01\x12]\n" +
+	"\vWatchEvents\x12\x1c.argon.v1.WatchEventsRequest\x1a\x1d.argon.v1.WatchEventsResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05event\x10\x01\x18\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_event_service_proto_rawDescOnce sync.Once
@@ -392,6 +394,7 @@ func file_argon_v1_event_service_proto_init() {
 		return
 	}
 	file_argon_v1_event_proto_init()
+	file_argon_v1_permission_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -630,7 +630,7 @@ var File_argon_v1_firewall_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_firewall_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1fargon/v1/firewall_service.proto\x12\bargon.v1\x1a\x17argon/v1/firewall.proto\x1a google/protobuf/field_mask.proto\"\xac\x01\n" +
+	"\x1fargon/v1/firewall_service.proto\x12\bargon.v1\x1a\x17argon/v1/firewall.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\xac\x01\n" +
 	"\x10FirewallRuleView\x12*\n" +
 	"\x04rule\x18\x01 \x01(\v2\x16.argon.v1.FirewallRuleR\x04rule\x12\x18\n" +
 	"\anetwork\x18\x02 \x01(\tR\anetwork\x12\x12\n" +
@@ -668,13 +668,18 @@ const file_argon_v1_firewall_service_proto_rawDesc = "" +
 	"\x19RemoveFirewallRuleRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"\x1c\n" +
-	"\x1aRemoveFirewallRuleResponse2\xe1\x03\n" +
-	"\x0fFirewallService\x12_\n" +
-	"\x12CreateFirewallRule\x12#.argon.v1.CreateFirewallRuleRequest\x1a$.argon.v1.CreateFirewallRuleResponse\x12\\\n" +
-	"\x11ListFirewallRules\x12\".argon.v1.ListFirewallRulesRequest\x1a#.argon.v1.ListFirewallRulesResponse\x12V\n" +
-	"\x0fGetFirewallRule\x12 .argon.v1.GetFirewallRuleRequest\x1a!.argon.v1.GetFirewallRuleResponse\x12V\n" +
-	"\x0fSetFirewallRule\x12 .argon.v1.SetFirewallRuleRequest\x1a!.argon.v1.SetFirewallRuleResponse\x12_\n" +
-	"\x12RemoveFirewallRule\x12#.argon.v1.RemoveFirewallRuleRequest\x1a$.argon.v1.RemoveFirewallRuleResponseB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x1aRemoveFirewallRuleResponse2\xc5\x04\n" +
+	"\x0fFirewallService\x12s\n" +
+	"\x12CreateFirewallRule\x12#.argon.v1.CreateFirewallRuleRequest\x1a$.argon.v1.CreateFirewallRuleResponse\"\x12\x8a\xb5\x18\x0e\n" +
+	"\bfirewall\x10\x06\x18\x01\x12p\n" +
+	"\x11ListFirewallRules\x12\".argon.v1.ListFirewallRulesRequest\x1a#.argon.v1.ListFirewallRulesResponse\"\x12\x8a\xb5\x18\x0e\n" +
+	"\bfirewall\x10\x01\x18\x01\x12j\n" +
+	"\x0fGetFirewallRule\x12 .argon.v1.GetFirewallRuleRequest\x1a!.argon.v1.GetFirewallRuleResponse\"\x12\x8a\xb5\x18\x0e\n" +
+	"\bfirewall\x10\x01\x18\x01\x12j\n" +
+	"\x0fSetFirewallRule\x12 .argon.v1.SetFirewallRuleRequest\x1a!.argon.v1.SetFirewallRuleResponse\"\x12\x8a\xb5\x18\x0e\n" +
+	"\bfirewall\x10\a\x18\x01\x12s\n" +
+	"\x12RemoveFirewallRule\x12#.argon.v1.RemoveFirewallRuleRequest\x1a$.argon.v1.RemoveFirewallRuleResponse\"\x12\x8a\xb5\x18\x0e\n" +
+	"\bfirewall\x10\b\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_firewall_service_proto_rawDescOnce sync.Once
@@ -737,6 +742,7 @@ func file_argon_v1_firewall_service_proto_init() {
 		return
 	}
 	file_argon_v1_firewall_proto_init()
+	file_argon_v1_permission_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

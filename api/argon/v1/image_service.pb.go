@@ -700,6 +700,96 @@ func (x *FetchImageResponse) GetData() []byte {
 	return nil
 }
 
+type CheckImageAccessRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The image.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The server that wants to fetch it.
+	ServerId      string `protobuf:"bytes,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckImageAccessRequest) Reset() {
+	*x = CheckImageAccessRequest{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckImageAccessRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckImageAccessRequest) ProtoMessage() {}
+
+func (x *CheckImageAccessRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckImageAccessRequest.ProtoReflect.Descriptor instead.
+func (*CheckImageAccessRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *CheckImageAccessRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *CheckImageAccessRequest) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
+type CheckImageAccessResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckImageAccessResponse) Reset() {
+	*x = CheckImageAccessResponse{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckImageAccessResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckImageAccessResponse) ProtoMessage() {}
+
+func (x *CheckImageAccessResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckImageAccessResponse.ProtoReflect.Descriptor instead.
+func (*CheckImageAccessResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{13}
+}
+
 type ImportImageRequest_Header struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -721,7 +811,7 @@ type ImportImageRequest_Header struct {
 
 func (x *ImportImageRequest_Header) Reset() {
 	*x = ImportImageRequest_Header{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[12]
+	mi := &file_argon_v1_image_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -733,7 +823,7 @@ func (x *ImportImageRequest_Header) String() string {
 func (*ImportImageRequest_Header) ProtoMessage() {}
 
 func (x *ImportImageRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[12]
+	mi := &file_argon_v1_image_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -795,7 +885,7 @@ var File_argon_v1_image_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/image_service.proto\x12\bargon.v1\x1a\x14argon/v1/image.proto\"\x8e\x02\n" +
+	"\x1cargon/v1/image_service.proto\x12\bargon.v1\x1a\x14argon/v1/image.proto\x1a\x19argon/v1/permission.proto\"\x8e\x02\n" +
 	"\x12ImportImageRequest\x12=\n" +
 	"\x06header\x18\x01 \x01(\v2#.argon.v1.ImportImageRequest.HeaderH\x00R\x06header\x12\x14\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x1a\x9a\x01\n" +
@@ -845,16 +935,28 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"@\n" +
 	"\x12FetchImageResponse\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data2\xc4\x03\n" +
-	"\fImageService\x12N\n" +
-	"\vImportImage\x12\x1c.argon.v1.ImportImageRequest\x1a\x1d.argon.v1.ImportImageResponse(\x010\x01\x12G\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\"F\n" +
+	"\x17CheckImageAccessRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\tR\bserverId\"\x1a\n" +
+	"\x18CheckImageAccessResponse2\xa2\x05\n" +
+	"\fImageService\x12_\n" +
+	"\vImportImage\x12\x1c.argon.v1.ImportImageRequest\x1a\x1d.argon.v1.ImportImageResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05image\x10\x06\x18\x01(\x010\x01\x12X\n" +
 	"\n" +
-	"ListImages\x12\x1b.argon.v1.ListImagesRequest\x1a\x1c.argon.v1.ListImagesResponse\x12A\n" +
-	"\bGetImage\x12\x19.argon.v1.GetImageRequest\x1a\x1a.argon.v1.GetImageResponse\x12A\n" +
-	"\bSetImage\x12\x19.argon.v1.SetImageRequest\x1a\x1a.argon.v1.SetImageResponse\x12J\n" +
-	"\vRemoveImage\x12\x1c.argon.v1.RemoveImageRequest\x1a\x1d.argon.v1.RemoveImageResponse\x12I\n" +
+	"ListImages\x12\x1b.argon.v1.ListImagesRequest\x1a\x1c.argon.v1.ListImagesResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05image\x10\x01\x18\x01\x12R\n" +
+	"\bGetImage\x12\x19.argon.v1.GetImageRequest\x1a\x1a.argon.v1.GetImageResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05image\x10\x01\x18\x01\x12R\n" +
+	"\bSetImage\x12\x19.argon.v1.SetImageRequest\x1a\x1a.argon.v1.SetImageResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05image\x10\a\x18\x01\x12[\n" +
+	"\vRemoveImage\x12\x1c.argon.v1.RemoveImageRequest\x1a\x1d.argon.v1.RemoveImageResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05image\x10\b\x18\x01\x12`\n" +
 	"\n" +
-	"FetchImage\x12\x1b.argon.v1.FetchImageRequest\x1a\x1c.argon.v1.FetchImageResponse0\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"FetchImage\x12\x1b.argon.v1.FetchImageRequest\x1a\x1c.argon.v1.FetchImageResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\x05image\x10\x03\x18\x03 \x022\x02id0\x01\x12p\n" +
+	"\x10CheckImageAccess\x12!.argon.v1.CheckImageAccessRequest\x1a\".argon.v1.CheckImageAccessResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\x05image\x10\x01\x18\x03 \x022\x02idB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_image_service_proto_rawDescOnce sync.Once
@@ -868,7 +970,7 @@ func file_argon_v1_image_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_image_service_proto_rawDescData
 }
 
-var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_argon_v1_image_service_proto_goTypes = []any{
 	(*ImportImageRequest)(nil),        // 0: argon.v1.ImportImageRequest
 	(*ImportImageResponse)(nil),       // 1: argon.v1.ImportImageResponse
@@ -882,29 +984,33 @@ var file_argon_v1_image_service_proto_goTypes = []any{
 	(*RemoveImageResponse)(nil),       // 9: argon.v1.RemoveImageResponse
 	(*FetchImageRequest)(nil),         // 10: argon.v1.FetchImageRequest
 	(*FetchImageResponse)(nil),        // 11: argon.v1.FetchImageResponse
-	(*ImportImageRequest_Header)(nil), // 12: argon.v1.ImportImageRequest.Header
-	(*Image)(nil),                     // 13: argon.v1.Image
+	(*CheckImageAccessRequest)(nil),   // 12: argon.v1.CheckImageAccessRequest
+	(*CheckImageAccessResponse)(nil),  // 13: argon.v1.CheckImageAccessResponse
+	(*ImportImageRequest_Header)(nil), // 14: argon.v1.ImportImageRequest.Header
+	(*Image)(nil),                     // 15: argon.v1.Image
 }
 var file_argon_v1_image_service_proto_depIdxs = []int32{
-	12, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
-	13, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image
-	13, // 2: argon.v1.ListImagesResponse.images:type_name -> argon.v1.Image
-	13, // 3: argon.v1.GetImageResponse.image:type_name -> argon.v1.Image
-	13, // 4: argon.v1.SetImageResponse.image:type_name -> argon.v1.Image
+	14, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
+	15, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image
+	15, // 2: argon.v1.ListImagesResponse.images:type_name -> argon.v1.Image
+	15, // 3: argon.v1.GetImageResponse.image:type_name -> argon.v1.Image
+	15, // 4: argon.v1.SetImageResponse.image:type_name -> argon.v1.Image
 	0,  // 5: argon.v1.ImageService.ImportImage:input_type -> argon.v1.ImportImageRequest
 	2,  // 6: argon.v1.ImageService.ListImages:input_type -> argon.v1.ListImagesRequest
 	4,  // 7: argon.v1.ImageService.GetImage:input_type -> argon.v1.GetImageRequest
 	6,  // 8: argon.v1.ImageService.SetImage:input_type -> argon.v1.SetImageRequest
 	8,  // 9: argon.v1.ImageService.RemoveImage:input_type -> argon.v1.RemoveImageRequest
 	10, // 10: argon.v1.ImageService.FetchImage:input_type -> argon.v1.FetchImageRequest
-	1,  // 11: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
-	3,  // 12: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
-	5,  // 13: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
-	7,  // 14: argon.v1.ImageService.SetImage:output_type -> argon.v1.SetImageResponse
-	9,  // 15: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
-	11, // 16: argon.v1.ImageService.FetchImage:output_type -> argon.v1.FetchImageResponse
-	11, // [11:17] is the sub-list for method output_type
-	5,  // [5:11] is the sub-list for method input_type
+	12, // 11: argon.v1.ImageService.CheckImageAccess:input_type -> argon.v1.CheckImageAccessRequest
+	1,  // 12: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
+	3,  // 13: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
+	5,  // 14: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
+	7,  // 15: argon.v1.ImageService.SetImage:output_type -> argon.v1.SetImageResponse
+	9,  // 16: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
+	11, // 17: argon.v1.ImageService.FetchImage:output_type -> argon.v1.FetchImageResponse
+	13, // 18: argon.v1.ImageService.CheckImageAccess:output_type -> argon.v1.CheckImageAccessResponse
+	12, // [12:19] is the sub-list for method output_type
+	5,  // [5:12] is the sub-list for method input_type
 	5,  // [5:5] is the sub-list for extension type_name
 	5,  // [5:5] is the sub-list for extension extendee
 	0,  // [0:5] is the sub-list for field type_name
@@ -916,6 +1022,7 @@ func file_argon_v1_image_service_proto_init() {
 		return
 	}
 	file_argon_v1_image_proto_init()
+	file_argon_v1_permission_proto_init()
 	file_argon_v1_image_service_proto_msgTypes[0].OneofWrappers = []any{
 		(*ImportImageRequest_Header_)(nil),
 		(*ImportImageRequest_Data)(nil),
@@ -926,7 +1033,7 @@ func file_argon_v1_image_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_image_service_proto_rawDesc), len(file_argon_v1_image_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

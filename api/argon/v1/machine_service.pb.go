@@ -3196,7 +3196,7 @@ var File_argon_v1_machine_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/machine_service.proto\x12\bargon.v1\x1a!argon/v1/checkpoint_service.proto\x1a\x16argon/v1/machine.proto\x1a\x16argon/v1/program.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\"\xd3\x02\n" +
+	"\x1eargon/v1/machine_service.proto\x12\bargon.v1\x1a!argon/v1/checkpoint_service.proto\x1a\x16argon/v1/machine.proto\x1a\x19argon/v1/permission.proto\x1a\x16argon/v1/program.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\"\xd3\x02\n" +
 	"\vMachineView\x12+\n" +
 	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x12\x1f\n" +
 	"\vserver_name\x18\x02 \x01(\tR\n" +
@@ -3430,36 +3430,62 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"done_bytes\x18\x02 \x01(\x04R\tdoneBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
 	"totalBytes\x12\x12\n" +
-	"\x04data\x18\x04 \x01(\fR\x04data2\xea\x0f\n" +
-	"\x0eMachineService\x12P\n" +
-	"\rCreateMachine\x12\x1e.argon.v1.CreateMachineRequest\x1a\x1f.argon.v1.CreateMachineResponse\x12M\n" +
-	"\fListMachines\x12\x1d.argon.v1.ListMachinesRequest\x1a\x1e.argon.v1.ListMachinesResponse\x12G\n" +
+	"\x04data\x18\x04 \x01(\fR\x04data2\xd2\x13\n" +
+	"\x0eMachineService\x12c\n" +
+	"\rCreateMachine\x12\x1e.argon.v1.CreateMachineRequest\x1a\x1f.argon.v1.CreateMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x06\x18\x01\x12b\n" +
+	"\fListMachines\x12\x1d.argon.v1.ListMachinesRequest\x1a\x1e.argon.v1.ListMachinesResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\amachine\x10\x01\x18\x01 \x01\x12b\n" +
 	"\n" +
-	"GetMachine\x12\x1b.argon.v1.GetMachineRequest\x1a\x1c.argon.v1.GetMachineResponse\x12O\n" +
-	"\fWatchMachine\x12\x1d.argon.v1.WatchMachineRequest\x1a\x1e.argon.v1.WatchMachineResponse0\x01\x12M\n" +
-	"\fStartMachine\x12\x1d.argon.v1.StartMachineRequest\x1a\x1e.argon.v1.StartMachineResponse\x12J\n" +
-	"\vStopMachine\x12\x1c.argon.v1.StopMachineRequest\x1a\x1d.argon.v1.StopMachineResponse\x12P\n" +
-	"\rRemoveMachine\x12\x1e.argon.v1.RemoveMachineRequest\x1a\x1f.argon.v1.RemoveMachineResponse\x12S\n" +
-	"\x0eMigrateMachine\x12\x1f.argon.v1.MigrateMachineRequest\x1a .argon.v1.MigrateMachineResponse\x12V\n" +
-	"\x0fCancelMigration\x12 .argon.v1.CancelMigrationRequest\x1a!.argon.v1.CancelMigrationResponse\x12M\n" +
-	"\fSetFirstBoot\x12\x1d.argon.v1.SetFirstBootRequest\x1a\x1e.argon.v1.SetFirstBootResponse\x12G\n" +
+	"GetMachine\x12\x1b.argon.v1.GetMachineRequest\x1a\x1c.argon.v1.GetMachineResponse\"\x19\x8a\xb5\x18\x15\n" +
+	"\amachine\x10\x01\x18\x01 \x02*\x04name\x12b\n" +
+	"\fWatchMachine\x12\x1d.argon.v1.WatchMachineRequest\x1a\x1e.argon.v1.WatchMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x01\x18\x010\x01\x12`\n" +
+	"\fStartMachine\x12\x1d.argon.v1.StartMachineRequest\x1a\x1e.argon.v1.StartMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x05\x18\x01\x12]\n" +
+	"\vStopMachine\x12\x1c.argon.v1.StopMachineRequest\x1a\x1d.argon.v1.StopMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x05\x18\x01\x12c\n" +
+	"\rRemoveMachine\x12\x1e.argon.v1.RemoveMachineRequest\x1a\x1f.argon.v1.RemoveMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\b\x18\x01\x12f\n" +
+	"\x0eMigrateMachine\x12\x1f.argon.v1.MigrateMachineRequest\x1a .argon.v1.MigrateMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x05\x18\x01\x12i\n" +
+	"\x0fCancelMigration\x12 .argon.v1.CancelMigrationRequest\x1a!.argon.v1.CancelMigrationResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x05\x18\x01\x12`\n" +
+	"\fSetFirstBoot\x12\x1d.argon.v1.SetFirstBootRequest\x1a\x1e.argon.v1.SetFirstBootResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\a\x18\x01\x12Z\n" +
 	"\n" +
-	"SetMachine\x12\x1b.argon.v1.SetMachineRequest\x1a\x1c.argon.v1.SetMachineResponse\x12M\n" +
-	"\fResetMachine\x12\x1d.argon.v1.ResetMachineRequest\x1a\x1e.argon.v1.ResetMachineResponse\x12S\n" +
-	"\x0eRestartMachine\x12\x1f.argon.v1.RestartMachineRequest\x1a .argon.v1.RestartMachineResponse\x12J\n" +
-	"\vCopyMachine\x12\x1c.argon.v1.CopyMachineRequest\x1a\x1d.argon.v1.CopyMachineResponse\x12\\\n" +
-	"\x11CheckpointMachine\x12\".argon.v1.CheckpointMachineRequest\x1a#.argon.v1.CheckpointMachineResponse\x12S\n" +
-	"\x0eSuspendMachine\x12\x1f.argon.v1.SuspendMachineRequest\x1a .argon.v1.SuspendMachineResponse\x12P\n" +
-	"\rResumeMachine\x12\x1e.argon.v1.ResumeMachineRequest\x1a\x1f.argon.v1.ResumeMachineResponse\x12M\n" +
-	"\fCloneMachine\x12\x1d.argon.v1.CloneMachineRequest\x1a\x1e.argon.v1.CloneMachineResponse\x12B\n" +
-	"\aConsole\x12\x18.argon.v1.ConsoleRequest\x1a\x19.argon.v1.ConsoleResponse(\x010\x01\x12S\n" +
-	"\x0eReadConsoleLog\x12\x1f.argon.v1.ReadConsoleLogRequest\x1a .argon.v1.ReadConsoleLogResponse\x12B\n" +
-	"\aDisplay\x12\x18.argon.v1.DisplayRequest\x1a\x19.argon.v1.DisplayResponse(\x010\x01\x12I\n" +
+	"SetMachine\x12\x1b.argon.v1.SetMachineRequest\x1a\x1c.argon.v1.SetMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\a\x18\x01\x12`\n" +
+	"\fResetMachine\x12\x1d.argon.v1.ResetMachineRequest\x1a\x1e.argon.v1.ResetMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x05\x18\x01\x12f\n" +
+	"\x0eRestartMachine\x12\x1f.argon.v1.RestartMachineRequest\x1a .argon.v1.RestartMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x05\x18\x01\x12]\n" +
+	"\vCopyMachine\x12\x1c.argon.v1.CopyMachineRequest\x1a\x1d.argon.v1.CopyMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x06\x18\x01\x12r\n" +
+	"\x11CheckpointMachine\x12\".argon.v1.CheckpointMachineRequest\x1a#.argon.v1.CheckpointMachineResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\n" +
-	"Screenshot\x12\x1b.argon.v1.ScreenshotRequest\x1a\x1c.argon.v1.ScreenshotResponse0\x01\x12U\n" +
-	"\x0eQuiesceMachine\x12\x1f.argon.v1.QuiesceMachineRequest\x1a .argon.v1.QuiesceMachineResponse0\x01\x12T\n" +
-	"\rImportMachine\x12\x1e.argon.v1.ImportMachineRequest\x1a\x1f.argon.v1.ImportMachineResponse(\x010\x01\x12R\n" +
-	"\rExportMachine\x12\x1e.argon.v1.ExportMachineRequest\x1a\x1f.argon.v1.ExportMachineResponse0\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"checkpoint\x10\x06\x18\x01\x12f\n" +
+	"\x0eSuspendMachine\x12\x1f.argon.v1.SuspendMachineRequest\x1a .argon.v1.SuspendMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x05\x18\x01\x12c\n" +
+	"\rResumeMachine\x12\x1e.argon.v1.ResumeMachineRequest\x1a\x1f.argon.v1.ResumeMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x05\x18\x01\x12`\n" +
+	"\fCloneMachine\x12\x1d.argon.v1.CloneMachineRequest\x1a\x1e.argon.v1.CloneMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x06\x18\x01\x12U\n" +
+	"\aConsole\x12\x18.argon.v1.ConsoleRequest\x1a\x19.argon.v1.ConsoleResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x04\x18\x01(\x010\x01\x12f\n" +
+	"\x0eReadConsoleLog\x12\x1f.argon.v1.ReadConsoleLogRequest\x1a .argon.v1.ReadConsoleLogResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x02\x18\x01\x12U\n" +
+	"\aDisplay\x12\x18.argon.v1.DisplayRequest\x1a\x19.argon.v1.DisplayResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x04\x18\x01(\x010\x01\x12\\\n" +
+	"\n" +
+	"Screenshot\x12\x1b.argon.v1.ScreenshotRequest\x1a\x1c.argon.v1.ScreenshotResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x03\x18\x010\x01\x12h\n" +
+	"\x0eQuiesceMachine\x12\x1f.argon.v1.QuiesceMachineRequest\x1a .argon.v1.QuiesceMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x05\x18\x010\x01\x12g\n" +
+	"\rImportMachine\x12\x1e.argon.v1.ImportMachineRequest\x1a\x1f.argon.v1.ImportMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x06\x18\x01(\x010\x01\x12e\n" +
+	"\rExportMachine\x12\x1e.argon.v1.ExportMachineRequest\x1a\x1f.argon.v1.ExportMachineResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x03\x18\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_machine_service_proto_rawDescOnce sync.Once
@@ -3643,6 +3669,7 @@ func file_argon_v1_machine_service_proto_init() {
 	}
 	file_argon_v1_checkpoint_service_proto_init()
 	file_argon_v1_machine_proto_init()
+	file_argon_v1_permission_proto_init()
 	file_argon_v1_program_proto_init()
 	file_argon_v1_volume_proto_init()
 	file_argon_v1_machine_service_proto_msgTypes[0].OneofWrappers = []any{}

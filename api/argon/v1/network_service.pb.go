@@ -828,7 +828,7 @@ var File_argon_v1_network_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_network_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/network_service.proto\x12\bargon.v1\x1a\x16argon/v1/network.proto\x1a google/protobuf/field_mask.proto\"\xa9\x01\n" +
+	"\x1eargon/v1/network_service.proto\x12\bargon.v1\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\xa9\x01\n" +
 	"\vNetworkView\x12+\n" +
 	"\anetwork\x18\x01 \x01(\v2\x11.argon.v1.NetworkR\anetwork\x12\x1e\n" +
 	"\n" +
@@ -881,16 +881,22 @@ const file_argon_v1_network_service_proto_rawDesc = "" +
 	"\x03udp\x18\x04 \x01(\bR\x03udp\"D\n" +
 	"\x14TraceNetworkResponse\x12\x12\n" +
 	"\x04hops\x18\x01 \x03(\tR\x04hops\x12\x18\n" +
-	"\astopped\x18\x02 \x01(\tR\astopped2\xe4\x03\n" +
-	"\x0eNetworkService\x12P\n" +
-	"\rCreateNetwork\x12\x1e.argon.v1.CreateNetworkRequest\x1a\x1f.argon.v1.CreateNetworkResponse\x12M\n" +
-	"\fListNetworks\x12\x1d.argon.v1.ListNetworksRequest\x1a\x1e.argon.v1.ListNetworksResponse\x12G\n" +
+	"\astopped\x18\x02 \x01(\tR\astopped2\xd6\x04\n" +
+	"\x0eNetworkService\x12c\n" +
+	"\rCreateNetwork\x12\x1e.argon.v1.CreateNetworkRequest\x1a\x1f.argon.v1.CreateNetworkResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\anetwork\x10\x06\x18\x01\x12`\n" +
+	"\fListNetworks\x12\x1d.argon.v1.ListNetworksRequest\x1a\x1e.argon.v1.ListNetworksResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\anetwork\x10\x01\x18\x01\x12Z\n" +
 	"\n" +
-	"GetNetwork\x12\x1b.argon.v1.GetNetworkRequest\x1a\x1c.argon.v1.GetNetworkResponse\x12G\n" +
+	"GetNetwork\x12\x1b.argon.v1.GetNetworkRequest\x1a\x1c.argon.v1.GetNetworkResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\anetwork\x10\x01\x18\x01\x12Z\n" +
 	"\n" +
-	"SetNetwork\x12\x1b.argon.v1.SetNetworkRequest\x1a\x1c.argon.v1.SetNetworkResponse\x12P\n" +
-	"\rRemoveNetwork\x12\x1e.argon.v1.RemoveNetworkRequest\x1a\x1f.argon.v1.RemoveNetworkResponse\x12M\n" +
-	"\fTraceNetwork\x12\x1d.argon.v1.TraceNetworkRequest\x1a\x1e.argon.v1.TraceNetworkResponseB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"SetNetwork\x12\x1b.argon.v1.SetNetworkRequest\x1a\x1c.argon.v1.SetNetworkResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\anetwork\x10\a\x18\x01\x12c\n" +
+	"\rRemoveNetwork\x12\x1e.argon.v1.RemoveNetworkRequest\x1a\x1f.argon.v1.RemoveNetworkResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\anetwork\x10\b\x18\x01\x12`\n" +
+	"\fTraceNetwork\x12\x1d.argon.v1.TraceNetworkRequest\x1a\x1e.argon.v1.TraceNetworkResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\anetwork\x10\x01\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_network_service_proto_rawDescOnce sync.Once
@@ -959,6 +965,7 @@ func file_argon_v1_network_service_proto_init() {
 		return
 	}
 	file_argon_v1_network_proto_init()
+	file_argon_v1_permission_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

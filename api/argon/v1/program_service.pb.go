@@ -1606,7 +1606,7 @@ var File_argon_v1_program_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_program_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/program_service.proto\x12\bargon.v1\x1a\x1eargon/v1/machine_service.proto\x1a\x16argon/v1/program.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8e\x02\n" +
+	"\x1eargon/v1/program_service.proto\x12\bargon.v1\x1a\x1eargon/v1/machine_service.proto\x1a\x19argon/v1/permission.proto\x1a\x16argon/v1/program.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8e\x02\n" +
 	"\vProgramView\x12+\n" +
 	"\aprogram\x18\x01 \x01(\v2\x11.argon.v1.ProgramR\aprogram\x12-\n" +
 	"\x06copies\x18\x02 \x03(\v2\x15.argon.v1.MachineViewR\x06copies\x12\x12\n" +
@@ -1722,22 +1722,34 @@ const file_argon_v1_program_service_proto_rawDesc = "" +
 	"\x06output\x18\x01 \x01(\fR\x06output\x12!\n" +
 	"\ferror_output\x18\x02 \x01(\fR\verrorOutput\x12\x14\n" +
 	"\x05ended\x18\x03 \x01(\bR\x05ended\x12\x12\n" +
-	"\x04code\x18\x04 \x01(\x05R\x04code2\xdb\a\n" +
-	"\x0eProgramService\x12P\n" +
-	"\rCreateProgram\x12\x1e.argon.v1.CreateProgramRequest\x1a\x1f.argon.v1.CreateProgramResponse\x12M\n" +
-	"\fListPrograms\x12\x1d.argon.v1.ListProgramsRequest\x1a\x1e.argon.v1.ListProgramsResponse\x12G\n" +
+	"\x04code\x18\x04 \x01(\x05R\x04code2\xbf\t\n" +
+	"\x0eProgramService\x12c\n" +
+	"\rCreateProgram\x12\x1e.argon.v1.CreateProgramRequest\x1a\x1f.argon.v1.CreateProgramResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aprogram\x10\x06\x18\x01\x12`\n" +
+	"\fListPrograms\x12\x1d.argon.v1.ListProgramsRequest\x1a\x1e.argon.v1.ListProgramsResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aprogram\x10\x01\x18\x01\x12Z\n" +
 	"\n" +
-	"GetProgram\x12\x1b.argon.v1.GetProgramRequest\x1a\x1c.argon.v1.GetProgramResponse\x12O\n" +
-	"\fWatchProgram\x12\x1d.argon.v1.WatchProgramRequest\x1a\x1e.argon.v1.WatchProgramResponse0\x01\x12G\n" +
+	"GetProgram\x12\x1b.argon.v1.GetProgramRequest\x1a\x1c.argon.v1.GetProgramResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aprogram\x10\x01\x18\x01\x12b\n" +
+	"\fWatchProgram\x12\x1d.argon.v1.WatchProgramRequest\x1a\x1e.argon.v1.WatchProgramResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aprogram\x10\x01\x18\x010\x01\x12Z\n" +
 	"\n" +
-	"SetProgram\x12\x1b.argon.v1.SetProgramRequest\x1a\x1c.argon.v1.SetProgramResponse\x12V\n" +
-	"\x0fRollBackProgram\x12 .argon.v1.RollBackProgramRequest\x1a!.argon.v1.RollBackProgramResponse\x12M\n" +
-	"\fStartProgram\x12\x1d.argon.v1.StartProgramRequest\x1a\x1e.argon.v1.StartProgramResponse\x12J\n" +
-	"\vStopProgram\x12\x1c.argon.v1.StopProgramRequest\x1a\x1d.argon.v1.StopProgramResponse\x12S\n" +
-	"\x0eRestartProgram\x12\x1f.argon.v1.RestartProgramRequest\x1a .argon.v1.RestartProgramResponse\x12P\n" +
-	"\rRemoveProgram\x12\x1e.argon.v1.RemoveProgramRequest\x1a\x1f.argon.v1.RemoveProgramResponse\x12U\n" +
-	"\x0eReadProgramLog\x12\x1f.argon.v1.ReadProgramLogRequest\x1a .argon.v1.ReadProgramLogResponse0\x01\x12T\n" +
-	"\rExecInProgram\x12\x1e.argon.v1.ExecInProgramRequest\x1a\x1f.argon.v1.ExecInProgramResponse(\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"SetProgram\x12\x1b.argon.v1.SetProgramRequest\x1a\x1c.argon.v1.SetProgramResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aprogram\x10\a\x18\x01\x12i\n" +
+	"\x0fRollBackProgram\x12 .argon.v1.RollBackProgramRequest\x1a!.argon.v1.RollBackProgramResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aprogram\x10\a\x18\x01\x12`\n" +
+	"\fStartProgram\x12\x1d.argon.v1.StartProgramRequest\x1a\x1e.argon.v1.StartProgramResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aprogram\x10\x05\x18\x01\x12]\n" +
+	"\vStopProgram\x12\x1c.argon.v1.StopProgramRequest\x1a\x1d.argon.v1.StopProgramResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aprogram\x10\x05\x18\x01\x12f\n" +
+	"\x0eRestartProgram\x12\x1f.argon.v1.RestartProgramRequest\x1a .argon.v1.RestartProgramResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aprogram\x10\x05\x18\x01\x12c\n" +
+	"\rRemoveProgram\x12\x1e.argon.v1.RemoveProgramRequest\x1a\x1f.argon.v1.RemoveProgramResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aprogram\x10\b\x18\x01\x12h\n" +
+	"\x0eReadProgramLog\x12\x1f.argon.v1.ReadProgramLogRequest\x1a .argon.v1.ReadProgramLogResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aprogram\x10\x02\x18\x010\x01\x12g\n" +
+	"\rExecInProgram\x12\x1e.argon.v1.ExecInProgramRequest\x1a\x1f.argon.v1.ExecInProgramResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\aprogram\x10\x04\x18\x01(\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_program_service_proto_rawDescOnce sync.Once
@@ -1846,6 +1858,7 @@ func file_argon_v1_program_service_proto_init() {
 		return
 	}
 	file_argon_v1_machine_service_proto_init()
+	file_argon_v1_permission_proto_init()
 	file_argon_v1_program_proto_init()
 	file_argon_v1_program_service_proto_msgTypes[9].OneofWrappers = []any{}
 	type x struct{}

@@ -614,11 +614,117 @@ func (x *FetchSecretKeyResponse) GetKey() []byte {
 	return nil
 }
 
+type FetchSecretValueRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The machine that uses the secret.
+	MachineId string `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
+	// The secret's name and version, as in the machine's SecretUse.
+	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Version       uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FetchSecretValueRequest) Reset() {
+	*x = FetchSecretValueRequest{}
+	mi := &file_argon_v1_secret_service_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FetchSecretValueRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FetchSecretValueRequest) ProtoMessage() {}
+
+func (x *FetchSecretValueRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_secret_service_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FetchSecretValueRequest.ProtoReflect.Descriptor instead.
+func (*FetchSecretValueRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *FetchSecretValueRequest) GetMachineId() string {
+	if x != nil {
+		return x.MachineId
+	}
+	return ""
+}
+
+func (x *FetchSecretValueRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *FetchSecretValueRequest) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+type FetchSecretValueResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Value         []byte                 `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FetchSecretValueResponse) Reset() {
+	*x = FetchSecretValueResponse{}
+	mi := &file_argon_v1_secret_service_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FetchSecretValueResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FetchSecretValueResponse) ProtoMessage() {}
+
+func (x *FetchSecretValueResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_secret_service_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FetchSecretValueResponse.ProtoReflect.Descriptor instead.
+func (*FetchSecretValueResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *FetchSecretValueResponse) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
 var File_argon_v1_secret_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_secret_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/secret_service.proto\x12\bargon.v1\x1a\x15argon/v1/secret.proto\"n\n" +
+	"\x1dargon/v1/secret_service.proto\x12\bargon.v1\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\"n\n" +
 	"\n" +
 	"SecretView\x12(\n" +
 	"\x06secret\x18\x01 \x01(\v2\x10.argon.v1.SecretR\x06secret\x12\x1a\n" +
@@ -654,13 +760,28 @@ const file_argon_v1_secret_service_proto_rawDesc = "" +
 	"\x15FetchSecretKeyRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"/\n" +
 	"\x16FetchSecretKeyResponse\x12\x15\n" +
-	"\x03key\x18\x01 \x01(\fB\x03\x80\x01\x01R\x03key2\x9f\x03\n" +
-	"\rSecretService\x12D\n" +
-	"\tSetSecret\x12\x1a.argon.v1.SetSecretRequest\x1a\x1b.argon.v1.SetSecretResponse\x12J\n" +
-	"\vListSecrets\x12\x1c.argon.v1.ListSecretsRequest\x1a\x1d.argon.v1.ListSecretsResponse\x12M\n" +
-	"\fRemoveSecret\x12\x1d.argon.v1.RemoveSecretRequest\x1a\x1e.argon.v1.RemoveSecretResponse\x12X\n" +
-	"\x0fRotateSecretKey\x12 .argon.v1.RotateSecretKeyRequest\x1a!.argon.v1.RotateSecretKeyResponse0\x01\x12S\n" +
-	"\x0eFetchSecretKey\x12\x1f.argon.v1.FetchSecretKeyRequest\x1a .argon.v1.FetchSecretKeyResponseB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x03key\x18\x01 \x01(\fB\x03\x80\x01\x01R\x03key\"f\n" +
+	"\x17FetchSecretValueRequest\x12\x1d\n" +
+	"\n" +
+	"machine_id\x18\x01 \x01(\tR\tmachineId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\"5\n" +
+	"\x18FetchSecretValueResponse\x12\x19\n" +
+	"\x05value\x18\x01 \x01(\fB\x03\x80\x01\x01R\x05value2\xf5\x04\n" +
+	"\rSecretService\x12V\n" +
+	"\tSetSecret\x12\x1a.argon.v1.SetSecretRequest\x1a\x1b.argon.v1.SetSecretResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06secret\x10\a\x18\x01\x12\\\n" +
+	"\vListSecrets\x12\x1c.argon.v1.ListSecretsRequest\x1a\x1d.argon.v1.ListSecretsResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06secret\x10\x01\x18\x01\x12_\n" +
+	"\fRemoveSecret\x12\x1d.argon.v1.RemoveSecretRequest\x1a\x1e.argon.v1.RemoveSecretResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06secret\x10\b\x18\x01\x12j\n" +
+	"\x0fRotateSecretKey\x12 .argon.v1.RotateSecretKeyRequest\x1a!.argon.v1.RotateSecretKeyResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06secret\x10\a\x18\x010\x01\x12e\n" +
+	"\x0eFetchSecretKey\x12\x1f.argon.v1.FetchSecretKeyRequest\x1a .argon.v1.FetchSecretKeyResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06secret\x10\x03\x18\x03\x12z\n" +
+	"\x10FetchSecretValue\x12!.argon.v1.FetchSecretValueRequest\x1a\".argon.v1.FetchSecretValueResponse\"\x1f\x8a\xb5\x18\x1b\n" +
+	"\amachine\x10\x03\x18\x03 \x022\n" +
+	"machine_idB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_secret_service_proto_rawDescOnce sync.Once
@@ -674,23 +795,25 @@ func file_argon_v1_secret_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_secret_service_proto_rawDescData
 }
 
-var file_argon_v1_secret_service_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_argon_v1_secret_service_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_argon_v1_secret_service_proto_goTypes = []any{
-	(*SecretView)(nil),              // 0: argon.v1.SecretView
-	(*SetSecretRequest)(nil),        // 1: argon.v1.SetSecretRequest
-	(*SetSecretResponse)(nil),       // 2: argon.v1.SetSecretResponse
-	(*ListSecretsRequest)(nil),      // 3: argon.v1.ListSecretsRequest
-	(*ListSecretsResponse)(nil),     // 4: argon.v1.ListSecretsResponse
-	(*RemoveSecretRequest)(nil),     // 5: argon.v1.RemoveSecretRequest
-	(*RemoveSecretResponse)(nil),    // 6: argon.v1.RemoveSecretResponse
-	(*RotateSecretKeyRequest)(nil),  // 7: argon.v1.RotateSecretKeyRequest
-	(*RotateSecretKeyResponse)(nil), // 8: argon.v1.RotateSecretKeyResponse
-	(*FetchSecretKeyRequest)(nil),   // 9: argon.v1.FetchSecretKeyRequest
-	(*FetchSecretKeyResponse)(nil),  // 10: argon.v1.FetchSecretKeyResponse
-	(*Secret)(nil),                  // 11: argon.v1.Secret
+	(*SecretView)(nil),               // 0: argon.v1.SecretView
+	(*SetSecretRequest)(nil),         // 1: argon.v1.SetSecretRequest
+	(*SetSecretResponse)(nil),        // 2: argon.v1.SetSecretResponse
+	(*ListSecretsRequest)(nil),       // 3: argon.v1.ListSecretsRequest
+	(*ListSecretsResponse)(nil),      // 4: argon.v1.ListSecretsResponse
+	(*RemoveSecretRequest)(nil),      // 5: argon.v1.RemoveSecretRequest
+	(*RemoveSecretResponse)(nil),     // 6: argon.v1.RemoveSecretResponse
+	(*RotateSecretKeyRequest)(nil),   // 7: argon.v1.RotateSecretKeyRequest
+	(*RotateSecretKeyResponse)(nil),  // 8: argon.v1.RotateSecretKeyResponse
+	(*FetchSecretKeyRequest)(nil),    // 9: argon.v1.FetchSecretKeyRequest
+	(*FetchSecretKeyResponse)(nil),   // 10: argon.v1.FetchSecretKeyResponse
+	(*FetchSecretValueRequest)(nil),  // 11: argon.v1.FetchSecretValueRequest
+	(*FetchSecretValueResponse)(nil), // 12: argon.v1.FetchSecretValueResponse
+	(*Secret)(nil),                   // 13: argon.v1.Secret
 }
 var file_argon_v1_secret_service_proto_depIdxs = []int32{
-	11, // 0: argon.v1.SecretView.secret:type_name -> argon.v1.Secret
+	13, // 0: argon.v1.SecretView.secret:type_name -> argon.v1.Secret
 	0,  // 1: argon.v1.SetSecretResponse.secret:type_name -> argon.v1.SecretView
 	0,  // 2: argon.v1.ListSecretsResponse.secrets:type_name -> argon.v1.SecretView
 	1,  // 3: argon.v1.SecretService.SetSecret:input_type -> argon.v1.SetSecretRequest
@@ -698,13 +821,15 @@ var file_argon_v1_secret_service_proto_depIdxs = []int32{
 	5,  // 5: argon.v1.SecretService.RemoveSecret:input_type -> argon.v1.RemoveSecretRequest
 	7,  // 6: argon.v1.SecretService.RotateSecretKey:input_type -> argon.v1.RotateSecretKeyRequest
 	9,  // 7: argon.v1.SecretService.FetchSecretKey:input_type -> argon.v1.FetchSecretKeyRequest
-	2,  // 8: argon.v1.SecretService.SetSecret:output_type -> argon.v1.SetSecretResponse
-	4,  // 9: argon.v1.SecretService.ListSecrets:output_type -> argon.v1.ListSecretsResponse
-	6,  // 10: argon.v1.SecretService.RemoveSecret:output_type -> argon.v1.RemoveSecretResponse
-	8,  // 11: argon.v1.SecretService.RotateSecretKey:output_type -> argon.v1.RotateSecretKeyResponse
-	10, // 12: argon.v1.SecretService.FetchSecretKey:output_type -> argon.v1.FetchSecretKeyResponse
-	8,  // [8:13] is the sub-list for method output_type
-	3,  // [3:8] is the sub-list for method input_type
+	11, // 8: argon.v1.SecretService.FetchSecretValue:input_type -> argon.v1.FetchSecretValueRequest
+	2,  // 9: argon.v1.SecretService.SetSecret:output_type -> argon.v1.SetSecretResponse
+	4,  // 10: argon.v1.SecretService.ListSecrets:output_type -> argon.v1.ListSecretsResponse
+	6,  // 11: argon.v1.SecretService.RemoveSecret:output_type -> argon.v1.RemoveSecretResponse
+	8,  // 12: argon.v1.SecretService.RotateSecretKey:output_type -> argon.v1.RotateSecretKeyResponse
+	10, // 13: argon.v1.SecretService.FetchSecretKey:output_type -> argon.v1.FetchSecretKeyResponse
+	12, // 14: argon.v1.SecretService.FetchSecretValue:output_type -> argon.v1.FetchSecretValueResponse
+	9,  // [9:15] is the sub-list for method output_type
+	3,  // [3:9] is the sub-list for method input_type
 	3,  // [3:3] is the sub-list for extension type_name
 	3,  // [3:3] is the sub-list for extension extendee
 	0,  // [0:3] is the sub-list for field type_name
@@ -715,6 +840,7 @@ func file_argon_v1_secret_service_proto_init() {
 	if File_argon_v1_secret_service_proto != nil {
 		return
 	}
+	file_argon_v1_permission_proto_init()
 	file_argon_v1_secret_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -722,7 +848,7 @@ func file_argon_v1_secret_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_secret_service_proto_rawDesc), len(file_argon_v1_secret_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

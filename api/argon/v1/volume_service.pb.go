@@ -2052,7 +2052,7 @@ var File_argon_v1_volume_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/volume_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\"\xa4\x02\n" +
+	"\x1dargon/v1/volume_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/volume.proto\"\xa4\x02\n" +
 	"\n" +
 	"VolumeView\x12(\n" +
 	"\x06volume\x18\x01 \x01(\v2\x10.argon.v1.VolumeR\x06volume\x12.\n" +
@@ -2200,22 +2200,37 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x16VOLUME_HEALTH_DEGRADED\x10\x02\x12\x1d\n" +
 	"\x19VOLUME_HEALTH_UNAVAILABLE\x10\x03\x12\x1a\n" +
 	"\x16VOLUME_HEALTH_CREATING\x10\x04\x12\x1a\n" +
-	"\x16VOLUME_HEALTH_REMOVING\x10\x052\xd9\b\n" +
-	"\rVolumeService\x12M\n" +
-	"\fCreateVolume\x12\x1d.argon.v1.CreateVolumeRequest\x1a\x1e.argon.v1.CreateVolumeResponse\x12J\n" +
-	"\vListVolumes\x12\x1c.argon.v1.ListVolumesRequest\x1a\x1d.argon.v1.ListVolumesResponse\x12D\n" +
-	"\tGetVolume\x12\x1a.argon.v1.GetVolumeRequest\x1a\x1b.argon.v1.GetVolumeResponse\x12L\n" +
-	"\vWatchVolume\x12\x1c.argon.v1.WatchVolumeRequest\x1a\x1d.argon.v1.WatchVolumeResponse0\x01\x12M\n" +
-	"\fRemoveVolume\x12\x1d.argon.v1.RemoveVolumeRequest\x1a\x1e.argon.v1.RemoveVolumeResponse\x12R\n" +
-	"\rConnectVolume\x12\x1e.argon.v1.ConnectVolumeRequest\x1a\x1f.argon.v1.ConnectVolumeResponse0\x01\x12S\n" +
-	"\x0ePromoteReplica\x12\x1f.argon.v1.PromoteReplicaRequest\x1a .argon.v1.PromoteReplicaResponse\x12M\n" +
-	"\fResizeVolume\x12\x1d.argon.v1.ResizeVolumeRequest\x1a\x1e.argon.v1.ResizeVolumeResponse\x12D\n" +
-	"\tSetVolume\x12\x1a.argon.v1.SetVolumeRequest\x1a\x1b.argon.v1.SetVolumeResponse\x12P\n" +
-	"\rFlattenVolume\x12\x1e.argon.v1.FlattenVolumeRequest\x1a\x1f.argon.v1.FlattenVolumeResponse\x12J\n" +
-	"\vTrustVolume\x12\x1c.argon.v1.TrustVolumeRequest\x1a\x1d.argon.v1.TrustVolumeResponse\x12J\n" +
-	"\vScrubVolume\x12\x1c.argon.v1.ScrubVolumeRequest\x1a\x1d.argon.v1.ScrubVolumeResponse\x12O\n" +
-	"\fExportVolume\x12\x1d.argon.v1.ExportVolumeRequest\x1a\x1e.argon.v1.ExportVolumeResponse0\x01\x12Q\n" +
-	"\fImportVolume\x12\x1d.argon.v1.ImportVolumeRequest\x1a\x1e.argon.v1.ImportVolumeResponse(\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x16VOLUME_HEALTH_REMOVING\x10\x052\xdf\n" +
+	"\n" +
+	"\rVolumeService\x12_\n" +
+	"\fCreateVolume\x12\x1d.argon.v1.CreateVolumeRequest\x1a\x1e.argon.v1.CreateVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06volume\x10\x06\x18\x01\x12^\n" +
+	"\vListVolumes\x12\x1c.argon.v1.ListVolumesRequest\x1a\x1d.argon.v1.ListVolumesResponse\"\x12\x8a\xb5\x18\x0e\n" +
+	"\x06volume\x10\x01\x18\x01 \x01\x12^\n" +
+	"\tGetVolume\x12\x1a.argon.v1.GetVolumeRequest\x1a\x1b.argon.v1.GetVolumeResponse\"\x18\x8a\xb5\x18\x14\n" +
+	"\x06volume\x10\x01\x18\x01 \x02*\x04name\x12^\n" +
+	"\vWatchVolume\x12\x1c.argon.v1.WatchVolumeRequest\x1a\x1d.argon.v1.WatchVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06volume\x10\x01\x18\x010\x01\x12_\n" +
+	"\fRemoveVolume\x12\x1d.argon.v1.RemoveVolumeRequest\x1a\x1e.argon.v1.RemoveVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06volume\x10\b\x18\x01\x12d\n" +
+	"\rConnectVolume\x12\x1e.argon.v1.ConnectVolumeRequest\x1a\x1f.argon.v1.ConnectVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06volume\x10\x04\x18\x010\x01\x12e\n" +
+	"\x0ePromoteReplica\x12\x1f.argon.v1.PromoteReplicaRequest\x1a .argon.v1.PromoteReplicaResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06volume\x10\a\x18\x01\x12_\n" +
+	"\fResizeVolume\x12\x1d.argon.v1.ResizeVolumeRequest\x1a\x1e.argon.v1.ResizeVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06volume\x10\a\x18\x01\x12V\n" +
+	"\tSetVolume\x12\x1a.argon.v1.SetVolumeRequest\x1a\x1b.argon.v1.SetVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06volume\x10\a\x18\x01\x12b\n" +
+	"\rFlattenVolume\x12\x1e.argon.v1.FlattenVolumeRequest\x1a\x1f.argon.v1.FlattenVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06volume\x10\a\x18\x01\x12\\\n" +
+	"\vTrustVolume\x12\x1c.argon.v1.TrustVolumeRequest\x1a\x1d.argon.v1.TrustVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06volume\x10\a\x18\x01\x12\\\n" +
+	"\vScrubVolume\x12\x1c.argon.v1.ScrubVolumeRequest\x1a\x1d.argon.v1.ScrubVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06volume\x10\x05\x18\x01\x12a\n" +
+	"\fExportVolume\x12\x1d.argon.v1.ExportVolumeRequest\x1a\x1e.argon.v1.ExportVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06volume\x10\x03\x18\x010\x01\x12c\n" +
+	"\fImportVolume\x12\x1d.argon.v1.ImportVolumeRequest\x1a\x1e.argon.v1.ImportVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06volume\x10\x06\x18\x01(\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_volume_service_proto_rawDescOnce sync.Once
@@ -2340,6 +2355,7 @@ func file_argon_v1_volume_service_proto_init() {
 		return
 	}
 	file_argon_v1_meta_proto_init()
+	file_argon_v1_permission_proto_init()
 	file_argon_v1_volume_proto_init()
 	file_argon_v1_volume_service_proto_msgTypes[16].OneofWrappers = []any{}
 	file_argon_v1_volume_service_proto_msgTypes[24].OneofWrappers = []any{

@@ -49,6 +49,9 @@ const (
 	ImageServiceRemoveImageProcedure = "/argon.v1.ImageService/RemoveImage"
 	// ImageServiceFetchImageProcedure is the fully-qualified name of the ImageService's FetchImage RPC.
 	ImageServiceFetchImageProcedure = "/argon.v1.ImageService/FetchImage"
+	// ImageServiceCheckImageAccessProcedure is the fully-qualified name of the ImageService's
+	// CheckImageAccess RPC.
+	ImageServiceCheckImageAccessProcedure = "/argon.v1.ImageService/CheckImageAccess"
 )
 
 // ImageServiceClient is a client for the argon.v1.ImageService service.
@@ -62,6 +65,9 @@ type ImageServiceClient interface {
 	RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error)
 	// The raw bytes, from a server that has them. For servers.
 	FetchImage(context.Context, *connect.Request[v1.FetchImageRequest]) (*connect.ServerStreamForClient[v1.FetchImageResponse], error)
+	// Succeeds if a confined server may fetch an image. A server that stores the image but holds
+	// only its own part of the catalog asks a voter before it answers FetchImage.
+	CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error)
 }
 
 // NewImageServiceClient constructs a client for the argon.v1.ImageService service. By default, it
@@ -111,17 +117,24 @@ func NewImageServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(imageServiceMethods.ByName("FetchImage")),
 			connect.WithClientOptions(opts...),
 		),
+		checkImageAccess: connect.NewClient[v1.CheckImageAccessRequest, v1.CheckImageAccessResponse](
+			httpClient,
+			baseURL+ImageServiceCheckImageAccessProcedure,
+			connect.WithSchema(imageServiceMethods.ByName("CheckImageAccess")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // imageServiceClient implements ImageServiceClient.
 type imageServiceClient struct {
-	importImage *connect.Client[v1.ImportImageRequest, v1.ImportImageResponse]
-	listImages  *connect.Client[v1.ListImagesRequest, v1.ListImagesResponse]
-	getImage    *connect.Client[v1.GetImageRequest, v1.GetImageResponse]
-	setImage    *connect.Client[v1.SetImageRequest, v1.SetImageResponse]
-	removeImage *connect.Client[v1.RemoveImageRequest, v1.RemoveImageResponse]
-	fetchImage  *connect.Client[v1.FetchImageRequest, v1.FetchImageResponse]
+	importImage      *connect.Client[v1.ImportImageRequest, v1.ImportImageResponse]
+	listImages       *connect.Client[v1.ListImagesRequest, v1.ListImagesResponse]
+	getImage         *connect.Client[v1.GetImageRequest, v1.GetImageResponse]
+	setImage         *connect.Client[v1.SetImageRequest, v1.SetImageResponse]
+	removeImage      *connect.Client[v1.RemoveImageRequest, v1.RemoveImageResponse]
+	fetchImage       *connect.Client[v1.FetchImageRequest, v1.FetchImageResponse]
+	checkImageAccess *connect.Client[v1.CheckImageAccessRequest, v1.CheckImageAccessResponse]
 }
 
 // ImportImage calls argon.v1.ImageService.ImportImage.
@@ -154,6 +167,11 @@ func (c *imageServiceClient) FetchImage(ctx context.Context, req *connect.Reques
 	return c.fetchImage.CallServerStream(ctx, req)
 }
 
+// CheckImageAccess calls argon.v1.ImageService.CheckImageAccess.
+func (c *imageServiceClient) CheckImageAccess(ctx context.Context, req *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error) {
+	return c.checkImageAccess.CallUnary(ctx, req)
+}
+
 // ImageServiceHandler is an implementation of the argon.v1.ImageService service.
 type ImageServiceHandler interface {
 	// The first message is the header; data follows unless a URL is given.
@@ -165,6 +183,9 @@ type ImageServiceHandler interface {
 	RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error)
 	// The raw bytes, from a server that has them. For servers.
 	FetchImage(context.Context, *connect.Request[v1.FetchImageRequest], *connect.ServerStream[v1.FetchImageResponse]) error
+	// Succeeds if a confined server may fetch an image. A server that stores the image but holds
+	// only its own part of the catalog asks a voter before it answers FetchImage.
+	CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error)
 }
 
 // NewImageServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -210,6 +231,12 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(imageServiceMethods.ByName("FetchImage")),
 		connect.WithHandlerOptions(opts...),
 	)
+	imageServiceCheckImageAccessHandler := connect.NewUnaryHandler(
+		ImageServiceCheckImageAccessProcedure,
+		svc.CheckImageAccess,
+		connect.WithSchema(imageServiceMethods.ByName("CheckImageAccess")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.v1.ImageService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case ImageServiceImportImageProcedure:
@@ -224,6 +251,8 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 			imageServiceRemoveImageHandler.ServeHTTP(w, r)
 		case ImageServiceFetchImageProcedure:
 			imageServiceFetchImageHandler.ServeHTTP(w, r)
+		case ImageServiceCheckImageAccessProcedure:
+			imageServiceCheckImageAccessHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -255,4 +284,8 @@ func (UnimplementedImageServiceHandler) RemoveImage(context.Context, *connect.Re
 
 func (UnimplementedImageServiceHandler) FetchImage(context.Context, *connect.Request[v1.FetchImageRequest], *connect.ServerStream[v1.FetchImageResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.FetchImage is not implemented"))
+}
+
+func (UnimplementedImageServiceHandler) CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.CheckImageAccess is not implemented"))
 }

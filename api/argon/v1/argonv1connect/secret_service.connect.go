@@ -49,6 +49,9 @@ const (
 	// SecretServiceFetchSecretKeyProcedure is the fully-qualified name of the SecretService's
 	// FetchSecretKey RPC.
 	SecretServiceFetchSecretKeyProcedure = "/argon.v1.SecretService/FetchSecretKey"
+	// SecretServiceFetchSecretValueProcedure is the fully-qualified name of the SecretService's
+	// FetchSecretValue RPC.
+	SecretServiceFetchSecretValueProcedure = "/argon.v1.SecretService/FetchSecretValue"
 )
 
 // SecretServiceClient is a client for the argon.v1.SecretService service.
@@ -63,8 +66,12 @@ type SecretServiceClient interface {
 	// that is under way. It goes on whatever becomes of who asked, and ends when all secrets are
 	// sealed anew and the servers forget the old key.
 	RotateSecretKey(context.Context, *connect.Request[v1.RotateSecretKeyRequest]) (*connect.ServerStreamForClient[v1.RotateSecretKeyResponse], error)
-	// A key that secrets are sealed with, if the server that is asked has it. For servers only.
+	// A key that secrets are sealed with, if the server that is asked has it. Only for
+	// servers that may vote.
 	FetchSecretKey(context.Context, *connect.Request[v1.FetchSecretKeyRequest]) (*connect.Response[v1.FetchSecretKeyResponse], error)
+	// Returns the value of a secret that a machine or a program's container uses. Confined servers,
+	// which have no encryption key, call it on a voter for the workloads assigned to them.
+	FetchSecretValue(context.Context, *connect.Request[v1.FetchSecretValueRequest]) (*connect.Response[v1.FetchSecretValueResponse], error)
 }
 
 // NewSecretServiceClient constructs a client for the argon.v1.SecretService service. By default, it
@@ -108,16 +115,23 @@ func NewSecretServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(secretServiceMethods.ByName("FetchSecretKey")),
 			connect.WithClientOptions(opts...),
 		),
+		fetchSecretValue: connect.NewClient[v1.FetchSecretValueRequest, v1.FetchSecretValueResponse](
+			httpClient,
+			baseURL+SecretServiceFetchSecretValueProcedure,
+			connect.WithSchema(secretServiceMethods.ByName("FetchSecretValue")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // secretServiceClient implements SecretServiceClient.
 type secretServiceClient struct {
-	setSecret       *connect.Client[v1.SetSecretRequest, v1.SetSecretResponse]
-	listSecrets     *connect.Client[v1.ListSecretsRequest, v1.ListSecretsResponse]
-	removeSecret    *connect.Client[v1.RemoveSecretRequest, v1.RemoveSecretResponse]
-	rotateSecretKey *connect.Client[v1.RotateSecretKeyRequest, v1.RotateSecretKeyResponse]
-	fetchSecretKey  *connect.Client[v1.FetchSecretKeyRequest, v1.FetchSecretKeyResponse]
+	setSecret        *connect.Client[v1.SetSecretRequest, v1.SetSecretResponse]
+	listSecrets      *connect.Client[v1.ListSecretsRequest, v1.ListSecretsResponse]
+	removeSecret     *connect.Client[v1.RemoveSecretRequest, v1.RemoveSecretResponse]
+	rotateSecretKey  *connect.Client[v1.RotateSecretKeyRequest, v1.RotateSecretKeyResponse]
+	fetchSecretKey   *connect.Client[v1.FetchSecretKeyRequest, v1.FetchSecretKeyResponse]
+	fetchSecretValue *connect.Client[v1.FetchSecretValueRequest, v1.FetchSecretValueResponse]
 }
 
 // SetSecret calls argon.v1.SecretService.SetSecret.
@@ -145,6 +159,11 @@ func (c *secretServiceClient) FetchSecretKey(ctx context.Context, req *connect.R
 	return c.fetchSecretKey.CallUnary(ctx, req)
 }
 
+// FetchSecretValue calls argon.v1.SecretService.FetchSecretValue.
+func (c *secretServiceClient) FetchSecretValue(ctx context.Context, req *connect.Request[v1.FetchSecretValueRequest]) (*connect.Response[v1.FetchSecretValueResponse], error) {
+	return c.fetchSecretValue.CallUnary(ctx, req)
+}
+
 // SecretServiceHandler is an implementation of the argon.v1.SecretService service.
 type SecretServiceHandler interface {
 	// Makes a secret, or gives it another value. The copies of programs that use it are
@@ -157,8 +176,12 @@ type SecretServiceHandler interface {
 	// that is under way. It goes on whatever becomes of who asked, and ends when all secrets are
 	// sealed anew and the servers forget the old key.
 	RotateSecretKey(context.Context, *connect.Request[v1.RotateSecretKeyRequest], *connect.ServerStream[v1.RotateSecretKeyResponse]) error
-	// A key that secrets are sealed with, if the server that is asked has it. For servers only.
+	// A key that secrets are sealed with, if the server that is asked has it. Only for
+	// servers that may vote.
 	FetchSecretKey(context.Context, *connect.Request[v1.FetchSecretKeyRequest]) (*connect.Response[v1.FetchSecretKeyResponse], error)
+	// Returns the value of a secret that a machine or a program's container uses. Confined servers,
+	// which have no encryption key, call it on a voter for the workloads assigned to them.
+	FetchSecretValue(context.Context, *connect.Request[v1.FetchSecretValueRequest]) (*connect.Response[v1.FetchSecretValueResponse], error)
 }
 
 // NewSecretServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -198,6 +221,12 @@ func NewSecretServiceHandler(svc SecretServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(secretServiceMethods.ByName("FetchSecretKey")),
 		connect.WithHandlerOptions(opts...),
 	)
+	secretServiceFetchSecretValueHandler := connect.NewUnaryHandler(
+		SecretServiceFetchSecretValueProcedure,
+		svc.FetchSecretValue,
+		connect.WithSchema(secretServiceMethods.ByName("FetchSecretValue")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.v1.SecretService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case SecretServiceSetSecretProcedure:
@@ -210,6 +239,8 @@ func NewSecretServiceHandler(svc SecretServiceHandler, opts ...connect.HandlerOp
 			secretServiceRotateSecretKeyHandler.ServeHTTP(w, r)
 		case SecretServiceFetchSecretKeyProcedure:
 			secretServiceFetchSecretKeyHandler.ServeHTTP(w, r)
+		case SecretServiceFetchSecretValueProcedure:
+			secretServiceFetchSecretValueHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -237,4 +268,8 @@ func (UnimplementedSecretServiceHandler) RotateSecretKey(context.Context, *conne
 
 func (UnimplementedSecretServiceHandler) FetchSecretKey(context.Context, *connect.Request[v1.FetchSecretKeyRequest]) (*connect.Response[v1.FetchSecretKeyResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.FetchSecretKey is not implemented"))
+}
+
+func (UnimplementedSecretServiceHandler) FetchSecretValue(context.Context, *connect.Request[v1.FetchSecretValueRequest]) (*connect.Response[v1.FetchSecretValueResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.FetchSecretValue is not implemented"))
 }

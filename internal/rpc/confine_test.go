@@ -1,0 +1,218 @@
+package rpc
+
+import (
+	"context"
+	"log/slog"
+	"net/http/httptest"
+	"net/url"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+var (
+	serverB = Caller{Kind: Server, ID: "B", Serial: "1"}
+	// adminViaB is what server B claims when it forwards a call from its admin socket.
+	adminViaB = Caller{Kind: Admin, By: &serverB}
+)
+
+// as returns clients whose calls come from c.
+func (w *world) as(c Caller) *world {
+	other := &world{t: w.t}
+	other.serve(asServer(New(w.local, w.parts.Log).Handler(), c))
+	return other
+}
+
+func (w *world) changeServer(id string, change func(*argonv1.Server)) {
+	w.t.Helper()
+	_, err := w.store.Servers.Update(w.t.Context(), id, func(s *argonv1.Server) error { change(s); return nil })
+	w.must(err)
+	w.must(w.view.Sync(w.t.Context()))
+}
+
+func neverVotes(s *argonv1.Server) { s.NeverVotes = true }
+
+// confinedWorld has voter A and confined server B. Each has a machine with an image and a secret,
+// and a volume. The objects are named "a" and "b" after their server.
+func confinedWorld(t *testing.T) *world {
+	w := newWorld(t)
+	withKeys(w)
+	for _, name := range []string{"a", "b"} {
+		id := strings.ToUpper(name)
+		_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: name, Value: []byte("value of " + name)})
+		w.must(err)
+		w.must(w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "I" + id, Name: name}, Copies: []*argonv1.ImageCopy{{ServerId: "C"}}}))
+		w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Id: "V" + id, Name: name}, Replicas: []*argonv1.Replica{{Id: 1, ServerId: id}}}))
+		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
+			Meta: &argonv1.Meta{Id: "M" + id, Name: name}, Assignment: &argonv1.Assignment{ServerId: id},
+			Spec: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "I" + id, Secrets: []*argonv1.SecretUse{{Name: name, Version: 1}}}},
+		}))
+	}
+	w.changeServer("A", func(s *argonv1.Server) { s.VoterRole = argonv1.VoterRole_VOTER_ROLE_VOTER })
+	w.changeServer("B", neverVotes)
+	return w
+}
+
+// The lists are spelled out, so opening a user's RPC to confined servers takes a second edit.
+func TestConfinedServerProcedures(t *testing.T) {
+	w := confinedWorld(t)
+	api := New(w.local, w.parts.Log)
+	allowed := []string{"Admit", "RenewCertificate", "Status", "ListServers", "GetServer", "ListMachines", "GetMachine", "ListVolumes", "GetVolume"}
+	all := procedures()
+	all[metricsPath] = ""
+	for procedure := range all {
+		name := path.Base(procedure)
+		wantForwarded := slices.Contains(allowed, name)
+		if err := api.authorize(context.WithValue(t.Context(), callerKey{}, adminViaB), procedure); (err == nil) != wantForwarded {
+			t.Errorf("%s forwarded by a confined server: error %v, want allowed = %v", name, err, wantForwarded)
+		}
+		if permissionOf(procedure).GetAudience() == argonv1.Audience_AUDIENCE_SERVERS && name != "FetchSecretKey" {
+			continue
+		}
+		want := wantForwarded || name == "BackupCluster"
+		if err := api.authorize(context.WithValue(t.Context(), callerKey{}, serverB), procedure); (err == nil) != want {
+			t.Errorf("%s called by a confined server: error %v, want allowed = %v", name, err, want)
+		}
+	}
+}
+
+func TestConfinedServerSeesOnlyItsObjects(t *testing.T) {
+	w := confinedWorld(t)
+	for _, caller := range []Caller{serverB, adminViaB} {
+		b := w.as(caller)
+		for name, want := range map[string]connect.Code{"b": 0, "a": connect.CodePermissionDenied, "missing": connect.CodePermissionDenied} {
+			_, err := call(t, b.machines.GetMachine, &argonv1.GetMachineRequest{Name: name})
+			wantError(t, err, want, "")
+			_, err = call(t, b.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: name})
+			wantError(t, err, want, "")
+		}
+		machines, err := call(t, b.machines.ListMachines, &argonv1.ListMachinesRequest{})
+		w.must(err)
+		if got := machines.GetMachines(); len(got) != 1 || got[0].GetMachine().GetMeta().GetName() != "b" {
+			t.Errorf("machines = %v, want only b", got)
+		}
+		volumes, err := call(t, b.volumes.ListVolumes, &argonv1.ListVolumesRequest{})
+		w.must(err)
+		if got := volumes.GetVolumes(); len(got) != 1 || got[0].GetVolume().GetMeta().GetName() != "b" {
+			t.Errorf("volumes = %v, want only b", got)
+		}
+		status, err := call(t, b.cluster.Status, &argonv1.StatusRequest{})
+		w.must(err)
+		if got := status.GetWarnings(); len(got) != 1 || !strings.Contains(got[0], "hidden") {
+			t.Errorf("warnings = %q, want only their number", got)
+		}
+	}
+}
+
+func TestConfinedServerGetsOnlyItsSecrets(t *testing.T) {
+	w := confinedWorld(t)
+	_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "b", Value: []byte("next value")})
+	w.must(err)
+	b := w.as(serverB)
+	for _, tt := range []struct {
+		machine, secret string
+		version         uint32
+		want            string // empty: denied
+	}{
+		{"MB", "b", 1, "value of b"},
+		{"MB", "b", 2, ""},
+		{"MB", "b", 0, ""},
+		{"MB", "a", 1, ""},
+		{"MA", "a", 1, ""},
+		{"", "a", 1, ""},
+	} {
+		res, err := call(t, b.secrets.FetchSecretValue, &argonv1.FetchSecretValueRequest{MachineId: tt.machine, Name: tt.secret, Version: tt.version})
+		if string(res.GetValue()) != tt.want || tt.want == "" && connect.CodeOf(err) != connect.CodePermissionDenied {
+			t.Errorf("%+v: got %q, %v", tt, res.GetValue(), err)
+		}
+	}
+}
+
+// partOf returns the API of server C, which holds only its own part of the catalog.
+func (w *world) partOf() *world {
+	w.addServer("c")
+	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), Caller{Kind: Server, ID: "C", Serial: "1"}))
+	voter.EnableHTTP2 = true
+	voter.StartTLS()
+	at, err := url.Parse(voter.URL)
+	w.must(err)
+	view := catalog.NewView(w.store, slog.New(slog.DiscardHandler)).From(catalog.Source{
+		ServerID: "C", Whole: func(*catalog.State) bool { return false },
+		Follow: func(ctx context.Context, _ *argonv1.Server) catalog.Stream {
+			return argonv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx)
+		},
+	})
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { _ = view.Run(ctx) })
+	w.t.Cleanup(func() {
+		cancel()
+		_ = voter.Listener.Close()
+		voter.CloseClientConnections() // Close alone waits for the view's stream
+		voter.Close()
+		running.Wait()
+	})
+	w.must(view.Sync(w.t.Context()))
+	parts := *w.parts
+	parts.ServerID, parts.View, parts.Peers = "C", view, onePeer{url: at, transport: voter.Client().Transport}
+	return &world{t: w.t, parts: &parts, local: &fakeLocal{parts: &parts}}
+}
+
+func TestConfinedServerFetchesOnlyItsImages(t *testing.T) {
+	w := confinedWorld(t)
+	w.must(w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "COPY", Name: "copy"}, Copies: []*argonv1.ImageCopy{{ServerId: "C"}, {ServerId: "B"}}}))
+	for name, source := range map[string]*world{"voter": w, "partial view": w.partOf()} {
+		// The images have no files, so an authorized fetch fails with NotFound.
+		for id, want := range map[string]connect.Code{"IB": connect.CodeNotFound, "COPY": connect.CodeNotFound, "IA": connect.CodePermissionDenied} {
+			stream, err := source.as(serverB).images.FetchImage(t.Context(), connect.NewRequest(&argonv1.FetchImageRequest{Id: id}))
+			w.must(err)
+			if stream.Receive() || connect.CodeOf(stream.Err()) != want {
+				t.Errorf("fetch %s from %s: %v, want %v", id, name, stream.Err(), want)
+			}
+			w.must(stream.Close())
+		}
+	}
+}
+
+func TestStreamsEndWithTheServersRights(t *testing.T) {
+	remove := func(w *world) { w.must(w.store.Servers.Delete(w.t.Context(), w.view.State().Servers.Get("B"))) }
+	for _, tt := range []struct {
+		name   string
+		caller Caller
+		revoke func(*world)
+	}{
+		{"removed", serverB, remove},
+		{"forwarder removed", adminViaB, remove},
+		{"confined", serverB, func(w *world) { w.changeServer("B", neverVotes) }},
+		{"certificate replaced", serverB, func(w *world) { w.changeServer("B", func(s *argonv1.Server) { s.CertificateSerial = "2" }) }},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			w := newWorld(t)
+			w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}}))
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			defer time.AfterFunc(20*time.Second, cancel).Stop() // only to fail instead of hanging
+			stream, err := w.as(tt.caller).machines.WatchMachine(ctx, connect.NewRequest(&argonv1.WatchMachineRequest{Name: "web"}))
+			w.must(err)
+			defer stream.Close()
+			if !stream.Receive() {
+				t.Fatal(stream.Err())
+			}
+			tt.revoke(w)
+			for stream.Receive() {
+			}
+			if ctx.Err() != nil {
+				t.Error("the stream stayed open")
+			}
+		})
+	}
+}

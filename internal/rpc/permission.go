@@ -1,0 +1,110 @@
+package rpc
+
+import (
+	"context"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+)
+
+// This file enforces the permission that each RPC declares in its proto (docs/decisions/0067).
+
+// methodOf returns the method that is served at a URL path, or nil.
+func methodOf(procedure string) protoreflect.MethodDescriptor {
+	service, method, _ := strings.Cut(strings.TrimPrefix(procedure, "/"), "/")
+	found, _ := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(service))
+	if s, ok := found.(protoreflect.ServiceDescriptor); ok {
+		return s.Methods().ByName(protoreflect.Name(method))
+	}
+	return nil
+}
+
+// permissionOf returns the permission of a procedure, or nil if the procedure does not
+// declare a complete one.
+func permissionOf(procedure string) *argonv1.Permission {
+	if procedure == metricsPath {
+		return &argonv1.Permission{Resource: "metrics", Verb: argonv1.Verb_VERB_READ, Audience: argonv1.Audience_AUDIENCE_USERS}
+	}
+	method := methodOf(procedure)
+	if method == nil {
+		return nil
+	}
+	perm, _ := proto.GetExtension(method.Options(), argonv1.E_Permission).(*argonv1.Permission)
+	if perm.GetResource() == "" || perm.GetVerb() == argonv1.Verb_VERB_UNSPECIFIED || perm.GetAudience() == argonv1.Audience_AUDIENCE_UNSPECIFIED {
+		return nil
+	}
+	return perm
+}
+
+// audited reports whether users' calls of a procedure are recorded in the audit log.
+func audited(procedure string) bool {
+	verb := permissionOf(procedure).GetVerb()
+	return verb != argonv1.Verb_VERB_READ && verb != argonv1.Verb_VERB_READ_LOGS
+}
+
+// authorize decides whether the caller may call a procedure at all. authorizeObject checks
+// the object once the request has been read.
+func (a *API) authorize(ctx context.Context, procedure string) error {
+	c, perm := callerOf(ctx), permissionOf(procedure)
+	switch {
+	case perm == nil:
+		return failure(reasonNotAllowed, "%.100q declares no permission", procedure)
+	case procedure == argonv1connect.ServerServiceIntroduceProcedure:
+		return a.mayIntroduce(c) // must work without the catalog
+	}
+	if err := checkAudience(c, perm); err != nil {
+		return err
+	}
+	if perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE && c.By == nil {
+		return nil // the handler verifies the credential in the request
+	}
+	if c.server() != nil {
+		if err := a.authorizeServer(ctx, c, perm); err != nil {
+			return err
+		}
+	}
+	if c.Kind == Client || c.Kind == Monitor {
+		return a.stillClient(ctx, c)
+	}
+	return nil
+}
+
+// checkAudience rejects the kinds of callers that a procedure is not for.
+func checkAudience(c Caller, perm *argonv1.Permission) error {
+	switch audience := perm.GetAudience(); {
+	case audience == argonv1.Audience_AUDIENCE_ANYONE:
+		return nil
+	case audience == argonv1.Audience_AUDIENCE_ADMIN_SOCKET && (c.Kind != Admin || c.By != nil):
+		return failure(reasonNotAllowed, "this call is accepted only on the server's own unix socket: run the command on that server")
+	case c.Kind == Nobody || c.Kind > Server:
+		return errNobody()
+	case audience == argonv1.Audience_AUDIENCE_SERVERS && (c.Kind != Server || c.By != nil):
+		return failure(reasonNotAllowed, "only servers of the cluster may make this call")
+	case c.Kind == Monitor && perm.GetResource() != "metrics":
+		return failure(reasonNotAllowed, "the certificate of %s is good for %s only", c.ID, metricsPath)
+	}
+	return nil
+}
+
+// authorizeServer checks the server that makes or forwards a call. The view may not show a
+// server that has just joined or has just been given the vote role, so a denial is confirmed
+// against the current catalog.
+func (a *API) authorizeServer(ctx context.Context, c Caller, perm *argonv1.Permission) error {
+	p, err := a.parts()
+	if err != nil {
+		return err
+	}
+	if checkServer(p.View.State(), c, perm) == nil {
+		return nil
+	}
+	st, err := p.fresh(ctx)
+	if err != nil {
+		return err
+	}
+	return checkServer(st, c, perm)
+}

@@ -1,0 +1,78 @@
+package rpc
+
+import (
+	"context"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// whileAuthorized aborts a call in progress when its client certificate is revoked, or when the
+// server that made or forwarded it is removed or loses the right to make it.
+func (a *API) whileAuthorized(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		p, authorized := a.local.Parts(), revocable(callerOf(r.Context()), r.URL.Path)
+		if p == nil || authorized == nil {
+			h.ServeHTTP(w, r)
+			return
+		}
+		was := authorized(p.View.State())
+		ctx, cancel := context.WithCancel(r.Context())
+		var watching sync.WaitGroup
+		watching.Go(func() {
+			if !untilRevoked(ctx, p.View, authorized, was) {
+				return
+			}
+			cancel()
+			// Wake a handler that is blocked on reading or writing a message.
+			control := http.NewResponseController(w)
+			_ = control.SetReadDeadline(time.Unix(1, 0))
+			_ = control.SetWriteDeadline(time.Unix(1, 0))
+		})
+		defer watching.Wait()
+		defer cancel()
+		h.ServeHTTP(w, r.WithContext(ctx))
+	})
+}
+
+// revocable returns the condition under which a call may continue, or nil if it always may.
+func revocable(c Caller, path string) func(*catalog.State) bool {
+	// A client that revokes its own certificate still gets the response.
+	client := c.Kind == Client && path != argonv1connect.ClusterServiceRevokeClientProcedure
+	if path == vncPath {
+		path = argonv1connect.MachineServiceDisplayProcedure
+	}
+	// A server's unary calls finish, so it can remove itself. FollowCatalog ends after it has
+	// sent the removal, which is how the removed server learns of it.
+	method := methodOf(path)
+	server := c.server() != nil && method != nil && (method.IsStreamingServer() || method.IsStreamingClient()) &&
+		path != argonv1connect.CatalogServiceFollowCatalogProcedure
+	if !client && !server {
+		return nil
+	}
+	perm := permissionOf(path)
+	return func(st *catalog.State) bool {
+		return (!client || st.Clients.Get(c.Serial).GetRevoked() == nil) && (!server || checkServer(st, c, perm) == nil)
+	}
+}
+
+// untilRevoked waits until authorized changes from true to false, and reports whether that happened
+// before ctx ended. A call that was never authorized is left to the interceptor, which explains why.
+func untilRevoked(ctx context.Context, view *catalog.View, authorized func(*catalog.State) bool, was bool) bool {
+	for {
+		changed := view.ChangedAmong(catalog.KindClient, catalog.KindServer)
+		is := authorized(view.State())
+		if was && !is {
+			return true
+		}
+		was = is
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
