@@ -2536,7 +2536,7 @@ var File_argon_v1_cluster_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/cluster_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x15argon/v1/server.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x80\x01\n" +
+	"\x1eargon/v1/cluster_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x80\x01\n" +
 	"\vCatalogLoad\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x01 \x01(\x04R\tusedBytes\x12\x1f\n" +
@@ -2723,27 +2723,43 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x1aSURVIVABILITY_LIMIT_QUORUM\x10\x01\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_REPLICAS\x10\x02\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_CAPACITY\x10\x03\x12\x1f\n" +
-	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xc3\t\n" +
-	"\x0eClusterService\x125\n" +
-	"\x04Init\x12\x15.argon.v1.InitRequest\x1a\x16.argon.v1.InitResponse\x125\n" +
-	"\x04Join\x12\x15.argon.v1.JoinRequest\x1a\x16.argon.v1.JoinResponse\x128\n" +
-	"\x05Admit\x12\x16.argon.v1.AdmitRequest\x1a\x17.argon.v1.AdmitResponse\x12Y\n" +
-	"\x10RenewCertificate\x12!.argon.v1.RenewCertificateRequest\x1a\".argon.v1.RenewCertificateResponse\x12V\n" +
-	"\x0fRotateAuthority\x12 .argon.v1.RotateAuthorityRequest\x1a!.argon.v1.RotateAuthorityResponse\x12;\n" +
-	"\x06Status\x12\x17.argon.v1.StatusRequest\x1a\x18.argon.v1.StatusResponse\x12J\n" +
-	"\vCreateToken\x12\x1c.argon.v1.CreateTokenRequest\x1a\x1d.argon.v1.CreateTokenResponse\x12G\n" +
+	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xeb\v\n" +
+	"\x0eClusterService\x12H\n" +
+	"\x04Init\x12\x15.argon.v1.InitRequest\x1a\x16.argon.v1.InitResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\x06\x18\x02\x12G\n" +
+	"\x04Join\x12\x15.argon.v1.JoinRequest\x1a\x16.argon.v1.JoinResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\x06\x18\x02\x12J\n" +
+	"\x05Admit\x12\x16.argon.v1.AdmitRequest\x1a\x17.argon.v1.AdmitResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\x06\x18\x04\x12k\n" +
+	"\x10RenewCertificate\x12!.argon.v1.RenewCertificateRequest\x1a\".argon.v1.RenewCertificateResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\a\x18\x04\x12i\n" +
+	"\x0fRotateAuthority\x12 .argon.v1.RotateAuthorityRequest\x1a!.argon.v1.RotateAuthorityResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\a\x18\x01\x12P\n" +
+	"\x06Status\x12\x17.argon.v1.StatusRequest\x1a\x18.argon.v1.StatusResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\acluster\x10\x01\x18\x01 \x01\x12[\n" +
+	"\vCreateToken\x12\x1c.argon.v1.CreateTokenRequest\x1a\x1d.argon.v1.CreateTokenResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05token\x10\x06\x18\x01\x12X\n" +
 	"\n" +
-	"ListTokens\x12\x1b.argon.v1.ListTokensRequest\x1a\x1c.argon.v1.ListTokensResponse\x12J\n" +
-	"\vDeleteToken\x12\x1c.argon.v1.DeleteTokenRequest\x1a\x1d.argon.v1.DeleteTokenResponse\x12k\n" +
-	"\x16IssueClientCertificate\x12'.argon.v1.IssueClientCertificateRequest\x1a(.argon.v1.IssueClientCertificateResponse\x12J\n" +
-	"\vListClients\x12\x1c.argon.v1.ListClientsRequest\x1a\x1d.argon.v1.ListClientsResponse\x12M\n" +
-	"\fRevokeClient\x12\x1d.argon.v1.RevokeClientRequest\x1a\x1e.argon.v1.RevokeClientResponse\x12G\n" +
+	"ListTokens\x12\x1b.argon.v1.ListTokensRequest\x1a\x1c.argon.v1.ListTokensResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05token\x10\x01\x18\x01\x12[\n" +
+	"\vDeleteToken\x12\x1c.argon.v1.DeleteTokenRequest\x1a\x1d.argon.v1.DeleteTokenResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05token\x10\b\x18\x01\x12}\n" +
+	"\x16IssueClientCertificate\x12'.argon.v1.IssueClientCertificateRequest\x1a(.argon.v1.IssueClientCertificateResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06client\x10\x06\x18\x01\x12\\\n" +
+	"\vListClients\x12\x1c.argon.v1.ListClientsRequest\x1a\x1d.argon.v1.ListClientsResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06client\x10\x01\x18\x01\x12_\n" +
+	"\fRevokeClient\x12\x1d.argon.v1.RevokeClientRequest\x1a\x1e.argon.v1.RevokeClientResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06client\x10\b\x18\x01\x12Z\n" +
 	"\n" +
-	"SetCluster\x12\x1b.argon.v1.SetClusterRequest\x1a\x1c.argon.v1.SetClusterResponse\x12J\n" +
-	"\vShowBalance\x12\x1c.argon.v1.ShowBalanceRequest\x1a\x1d.argon.v1.ShowBalanceResponse\x12G\n" +
+	"SetCluster\x12\x1b.argon.v1.SetClusterRequest\x1a\x1c.argon.v1.SetClusterResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\a\x18\x01\x12]\n" +
+	"\vShowBalance\x12\x1c.argon.v1.ShowBalanceRequest\x1a\x1d.argon.v1.ShowBalanceResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\x01\x18\x01\x12Z\n" +
 	"\n" +
-	"RunBalance\x12\x1b.argon.v1.RunBalanceRequest\x1a\x1c.argon.v1.RunBalanceResponse\x12R\n" +
-	"\rBackupCluster\x12\x1e.argon.v1.BackupClusterRequest\x1a\x1f.argon.v1.BackupClusterResponse0\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"RunBalance\x12\x1b.argon.v1.RunBalanceRequest\x1a\x1c.argon.v1.RunBalanceResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\x05\x18\x01\x12g\n" +
+	"\rBackupCluster\x12\x1e.argon.v1.BackupClusterRequest\x1a\x1f.argon.v1.BackupClusterResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\acluster\x10\x03\x18\x01 \x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_cluster_service_proto_rawDescOnce sync.Once
@@ -2892,6 +2908,7 @@ func file_argon_v1_cluster_service_proto_init() {
 		return
 	}
 	file_argon_v1_cluster_proto_init()
+	file_argon_v1_permission_proto_init()
 	file_argon_v1_server_proto_init()
 	file_argon_v1_server_service_proto_init()
 	type x struct{}

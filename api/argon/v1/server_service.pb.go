@@ -2133,7 +2133,7 @@ var File_argon_v1_server_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/server_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x01\n" +
+	"\x1dargon/v1/server_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x01\n" +
 	"\x0eAddDiskRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -2286,22 +2286,37 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"F\n" +
 	"\x16ActivateServerResponse\x12,\n" +
-	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\x8b\b\n" +
-	"\rServerService\x12J\n" +
-	"\vListServers\x12\x1c.argon.v1.ListServersRequest\x1a\x1d.argon.v1.ListServersResponse\x12D\n" +
-	"\tGetServer\x12\x1a.argon.v1.GetServerRequest\x1a\x1b.argon.v1.GetServerResponse\x12M\n" +
-	"\fRemoveServer\x12\x1d.argon.v1.RemoveServerRequest\x1a\x1e.argon.v1.RemoveServerResponse\x12J\n" +
-	"\vDrainServer\x12\x1c.argon.v1.DrainServerRequest\x1a\x1d.argon.v1.DrainServerResponse\x12S\n" +
-	"\x0eActivateServer\x12\x1f.argon.v1.ActivateServerRequest\x1a .argon.v1.ActivateServerResponse\x12D\n" +
-	"\tSetServer\x12\x1a.argon.v1.SetServerRequest\x1a\x1b.argon.v1.SetServerResponse\x12S\n" +
-	"\x0eSetServerRoles\x12\x1f.argon.v1.SetServerRolesRequest\x1a .argon.v1.SetServerRolesResponse\x12J\n" +
-	"\vMeetServers\x12\x1c.argon.v1.MeetServersRequest\x1a\x1d.argon.v1.MeetServersResponse\x12D\n" +
-	"\tIntroduce\x12\x1a.argon.v1.IntroduceRequest\x1a\x1b.argon.v1.IntroduceResponse\x12@\n" +
-	"\aReadLog\x12\x18.argon.v1.ReadLogRequest\x1a\x19.argon.v1.ReadLogResponse0\x01\x12C\n" +
-	"\bDiagnose\x12\x19.argon.v1.DiagnoseRequest\x1a\x1a.argon.v1.DiagnoseResponse0\x01\x12D\n" +
-	"\tFindRoute\x12\x1a.argon.v1.FindRouteRequest\x1a\x1b.argon.v1.FindRouteResponse\x12>\n" +
-	"\aAddDisk\x12\x18.argon.v1.AddDiskRequest\x1a\x19.argon.v1.AddDiskResponse\x12>\n" +
-	"\aSetDisk\x12\x18.argon.v1.SetDiskRequest\x1a\x19.argon.v1.SetDiskResponseB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\x8d\n" +
+	"\n" +
+	"\rServerService\x12^\n" +
+	"\vListServers\x12\x1c.argon.v1.ListServersRequest\x1a\x1d.argon.v1.ListServersResponse\"\x12\x8a\xb5\x18\x0e\n" +
+	"\x06server\x10\x01\x18\x01 \x01\x12X\n" +
+	"\tGetServer\x12\x1a.argon.v1.GetServerRequest\x1a\x1b.argon.v1.GetServerResponse\"\x12\x8a\xb5\x18\x0e\n" +
+	"\x06server\x10\x01\x18\x01 \x01\x12_\n" +
+	"\fRemoveServer\x12\x1d.argon.v1.RemoveServerRequest\x1a\x1e.argon.v1.RemoveServerResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\b\x18\x01\x12\\\n" +
+	"\vDrainServer\x12\x1c.argon.v1.DrainServerRequest\x1a\x1d.argon.v1.DrainServerResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\x05\x18\x01\x12e\n" +
+	"\x0eActivateServer\x12\x1f.argon.v1.ActivateServerRequest\x1a .argon.v1.ActivateServerResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\x05\x18\x01\x12V\n" +
+	"\tSetServer\x12\x1a.argon.v1.SetServerRequest\x1a\x1b.argon.v1.SetServerResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\a\x18\x01\x12e\n" +
+	"\x0eSetServerRoles\x12\x1f.argon.v1.SetServerRolesRequest\x1a .argon.v1.SetServerRolesResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\a\x18\x01\x12\\\n" +
+	"\vMeetServers\x12\x1c.argon.v1.MeetServersRequest\x1a\x1d.argon.v1.MeetServersResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\x05\x18\x02\x12X\n" +
+	"\tIntroduce\x12\x1a.argon.v1.IntroduceRequest\x1a\x1b.argon.v1.IntroduceResponse\"\x12\x8a\xb5\x18\x0e\n" +
+	"\x06server\x10\x01\x18\x03 \x01\x12R\n" +
+	"\aReadLog\x12\x18.argon.v1.ReadLogRequest\x1a\x19.argon.v1.ReadLogResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\x02\x18\x010\x01\x12U\n" +
+	"\bDiagnose\x12\x19.argon.v1.DiagnoseRequest\x1a\x1a.argon.v1.DiagnoseResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\x03\x18\x010\x01\x12V\n" +
+	"\tFindRoute\x12\x1a.argon.v1.FindRouteRequest\x1a\x1b.argon.v1.FindRouteResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\x01\x18\x01\x12P\n" +
+	"\aAddDisk\x12\x18.argon.v1.AddDiskRequest\x1a\x19.argon.v1.AddDiskResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\a\x18\x01\x12P\n" +
+	"\aSetDisk\x12\x18.argon.v1.SetDiskRequest\x1a\x19.argon.v1.SetDiskResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\a\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_server_service_proto_rawDescOnce sync.Once
@@ -2423,6 +2438,7 @@ func file_argon_v1_server_service_proto_init() {
 		return
 	}
 	file_argon_v1_meta_proto_init()
+	file_argon_v1_permission_proto_init()
 	file_argon_v1_server_proto_init()
 	file_argon_v1_server_service_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
