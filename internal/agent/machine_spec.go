@@ -76,6 +76,9 @@ func (a *Agent) disksOf(m *argonv1.Machine, h *argonv1.Hardware) (disks []hyperv
 		if err != nil {
 			return nil, err
 		}
+		if v := a.View.State().Volumes.Get(d.GetId()); m.GetCopyOf() != nil && !record.Trusted(v) {
+			return nil, record.UntrustedError(v)
+		}
 		disks = append(disks, disk)
 	}
 	return disks, nil

@@ -26,9 +26,10 @@ import (
 
 // The controllers that are used.
 const (
-	cpu     = "cpu"
-	memory  = "memory"
-	freezer = "freezer" // version 1 only
+	cpu            = "cpu"
+	memory         = "memory"
+	pidsController = "pids"
+	freezer        = "freezer" // version 1 only
 )
 
 // Options are what a Tree is opened with.
@@ -63,10 +64,10 @@ type Tree struct {
 	dirs Dirs
 	// homes are the groups of version 1 that this process is in.
 	homes map[string]string
-	// cpu and memory can be limited.
-	cpu, memory bool
-	reason      string
-	lock        *os.File
+	// cpu, memory and pids report which controllers are available.
+	cpu, memory, pids bool
+	reason            string
+	lock              *os.File
 }
 
 // Open makes the tree, or takes up the one that an earlier process left, whose
@@ -141,7 +142,7 @@ func (t *Tree) make(own groups, name string) error {
 	for {
 		*t = Tree{dirs: Dirs{V1: map[string]string{}}, homes: map[string]string{}}
 		t.makeV2(own.v2, name)
-		for _, controller := range []string{cpu, memory, freezer} {
+		for _, controller := range []string{cpu, memory, pidsController, freezer} {
 			t.makeV1(own.v1[controller], controller, name)
 		}
 		dir := t.anyDir()
@@ -167,7 +168,7 @@ func (t *Tree) make(own groups, name string) error {
 
 // anyDir is one of the tree's directories; empty if it has none.
 func (t *Tree) anyDir() string {
-	return cmp.Or(t.dirs.V2, t.dirs.V1[freezer], t.dirs.V1[memory], t.dirs.V1[cpu])
+	return cmp.Or(t.dirs.V2, t.dirs.V1[freezer], t.dirs.V1[memory], t.dirs.V1[cpu], t.dirs.V1[pidsController])
 }
 
 // makeV2 makes the group of version 2, and hands on the controllers that can be.
@@ -186,14 +187,14 @@ func (t *Tree) makeV2(own, name string) {
 		return
 	}
 	t.dirs.V2 = dir
-	if !offers(own, cpu) && !offers(own, memory) {
+	if !offers(own, cpu) && !offers(own, memory) && !offers(own, pidsController) {
 		return
 	}
 	if err := vacate(own, name); err != nil {
 		t.reason = err.Error()
 		return
 	}
-	for controller, has := range map[string]*bool{cpu: &t.cpu, memory: &t.memory} {
+	for controller, has := range t.limiters() {
 		if !offers(own, controller) {
 			continue
 		}
@@ -203,6 +204,11 @@ func (t *Tree) makeV2(own, name string) {
 		}
 		*has = write(dir, "cgroup.subtree_control", "+"+controller) == nil
 	}
+}
+
+// limiters maps each controller that enforces limits to the field that records its availability.
+func (t *Tree) limiters() map[string]*bool {
+	return map[string]*bool{cpu: &t.cpu, memory: &t.memory, pidsController: &t.pids}
 }
 
 // vacate moves this process out of its own group into one below, if it is alone
@@ -229,7 +235,7 @@ func vacate(own, name string) error {
 
 // makeV1 makes the group of one controller of version 1.
 func (t *Tree) makeV1(own, controller, name string) {
-	limits := map[string]*bool{cpu: &t.cpu, memory: &t.memory}[controller]
+	limits := t.limiters()[controller]
 	if own == "" || limits != nil && *limits {
 		return
 	}
@@ -278,7 +284,7 @@ func (t *Tree) Describe() string {
 	for _, l := range []struct {
 		name string
 		has  bool
-	}{{"processors", t.cpu}, {"memory", t.memory}} {
+	}{{"processors", t.cpu}, {"memory", t.memory}, {"processes", t.pids}} {
 		if l.has {
 			limits = append(limits, l.name)
 		}
@@ -289,7 +295,7 @@ func (t *Tree) Describe() string {
 	case len(limits) == 0:
 		return kill + ", no limits: the controllers are not there"
 	}
-	return kill + ", limits of " + strings.Join(limits, " and ")
+	return kill + ", limits of " + strings.Join(limits, ", ")
 }
 
 // all lists the tree's directories, that of version 2 first.

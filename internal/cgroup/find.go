@@ -79,7 +79,7 @@ func ownGroups(mounts []mount, paths map[string]string) groups {
 				own.v2 = dir
 			}
 		}
-		for _, controller := range []string{cpu, memory, freezer} {
+		for _, controller := range []string{cpu, memory, pidsController, freezer} {
 			path, ok := paths[controller]
 			if !ok || !slices.Contains(m.controllers, controller) || own.v1[controller] != "" {
 				continue

@@ -2,6 +2,7 @@ package cgroup
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -31,6 +32,8 @@ type Limits struct {
 	// CPUWeight is 1 to 10000, usually 100.
 	CPUWeight   uint32 `json:"cpu_weight,omitempty"`
 	MemoryBytes uint64 `json:"memory_bytes,omitempty"`
+	// Pids is the maximum number of processes and threads.
+	Pids uint32 `json:"pids,omitempty"`
 }
 
 // Make makes a group, empty.
@@ -80,7 +83,7 @@ func (g *Group) Start(attr *syscall.SysProcAttr, start func() error) error {
 // Set sets the limits; those that the host does not know are left out.
 func (g *Group) Set(l Limits) error {
 	var errs error
-	for _, f := range limitFiles(l, g.tree.dirs, g.tree.cpu, g.tree.memory) {
+	for _, f := range append(limitFiles(l, g.tree.dirs, g.tree.cpu, g.tree.memory), pidsFiles(l, g.tree.dirs, g.tree.pids)...) {
 		errs = errors.Join(errs, write(filepath.Join(f.dir, g.name), f.name, f.value))
 	}
 	return errs
@@ -149,6 +152,17 @@ func memoryFiles(l Limits, d Dirs, has bool) []limitFile {
 		files = append(files, limitFile{d.V2, "memory.max", strconv.FormatUint(l.MemoryBytes, 10)})
 	}
 	return files
+}
+
+func pidsFiles(l Limits, d Dirs, has bool) []limitFile {
+	if !has {
+		return nil
+	}
+	value := "max"
+	if l.Pids != 0 {
+		value = strconv.FormatUint(uint64(l.Pids), 10)
+	}
+	return []limitFile{{cmp.Or(d.V1[pidsController], d.V2), "pids.max", value}}
 }
 
 // rounds bounds how often a group of version 1 is gone through: what is frozen

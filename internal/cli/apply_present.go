@@ -187,7 +187,7 @@ var changeable = map[string][]string{
 
 // onlyNew are the fields that say how a thing begins, and nothing of what it is then.
 var onlyNew = map[string][]string{
-	"volume":  {"image", "snapshot_volume", "snapshot", "on"},
+	"volume":  {"image", "snapshot_volume", "snapshot", "on", "trust"},
 	"machine": {"image", "disk_bytes", "replicas", "storage", "cd", "floppy", "on", "spec.first_boot", "spec.container.image_id"},
 }
 

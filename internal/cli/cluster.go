@@ -184,7 +184,7 @@ makes each failover slower by as much.`,
 // settingFlags are the cluster's settings.
 type settingFlags struct {
 	lease, replicas, voters, scrub time.Duration
-	rate                           byteSize
+	rate, maxImage                 byteSize
 	overcommit, linkMoves          uint32
 	balance, hours, cpu            string
 }
@@ -196,6 +196,7 @@ func (s *settingFlags) add(flags *pflag.FlagSet, usual settingFlags) {
 	flags.DurationVar(&s.voters, "voter-grace", usual.voters, "how long a voter may be away before another server replaces it")
 	flags.DurationVar(&s.scrub, "scrub-interval", usual.scrub, "how long after one scrub of a volume the next one is due; 0: none is")
 	flags.Uint32Var(&s.overcommit, "cpu-overcommit", usual.overcommit, "how many virtual CPUs each CPU may be promised to")
+	flags.Var(&s.maxImage, "max-unpacked-image", "maximum size of an unpacked container image (default "+formatBytes(record.DefaultMaxUnpackedImageBytes)+")")
 	flags.StringVar(&s.cpu, "cpu", "auto", "what machines on KVM find as `PROCESSOR`: auto (what all servers have), v1 to v4 (levels of x86-64), a model such as EPYC-Rome, or host (all of their server's: they move only to the same)")
 	flags.StringVar(&s.balance, "balance", usual.balance, "`WHAT` moves so that servers are evenly full: replicas, auto (machines, too), propose or off")
 	flags.StringVar(&s.hours, "balance-hours", "", "`HOURS` of the day in which that begins, by UTC, such as 22-6; empty: always")
@@ -210,6 +211,10 @@ func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*ar
 	if has("cpu-overcommit") {
 		set.CpuOvercommit = s.overcommit
 		mask.Paths = append(mask.Paths, "cpu_overcommit")
+	}
+	if has("max-unpacked-image") {
+		set.MaxUnpackedImageBytes = uint64(s.maxImage)
+		mask.Paths = append(mask.Paths, "max_unpacked_image_bytes")
 	}
 	if has("balance") {
 		var err error
@@ -282,6 +287,9 @@ var clusterFields = []column[*argonv1.Cluster]{
 	}},
 	{"cpu overcommit", func(c *argonv1.Cluster) cell {
 		return number(cmp.Or(c.GetSettings().GetCpuOvercommit(), record.DefaultCPUOvercommit))
+	}},
+	{"max unpacked image", func(c *argonv1.Cluster) cell {
+		return plain(formatBytes(record.MaxUnpackedImageBytes(c.GetSettings())))
 	}},
 	{"cpu", func(c *argonv1.Cluster) cell {
 		return plain(cmp.Or(c.GetSettings().GetProcessorModel(), record.Word(c.GetSettings().GetProcessor()), "auto"))

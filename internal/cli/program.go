@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strconv"
@@ -11,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/container"
 	"github.com/argon-cluster/argon/internal/record"
 )
 
@@ -386,6 +388,12 @@ var programDetails = []column[*argonv1.ProgramView]{
 	{"ended", func(v *argonv1.ProgramView) cell { return plain(formatTime(v.GetProgram().GetRunEnded())) }},
 	{"memory", func(v *argonv1.ProgramView) cell {
 		return plain(formatBytes(v.GetProgram().GetSpec().GetCopy().GetMemoryBytes()))
+	}},
+	{"writable layer", func(v *argonv1.ProgramView) cell {
+		return plain(formatBytes(cmp.Or(v.GetProgram().GetSpec().GetCopy().GetContainer().GetWritableLayerBytes(), container.DefaultLayerBytes)))
+	}},
+	{"pids limit", func(v *argonv1.ProgramView) cell {
+		return number(cmp.Or(v.GetProgram().GetSpec().GetCopy().GetContainer().GetPidsLimit(), container.DefaultPidsLimit))
 	}},
 	{"volumes", func(v *argonv1.ProgramView) cell {
 		var list []string

@@ -15,6 +15,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/container"
 )
 
 // This file: `argon program run` and `argon program update`.
@@ -154,8 +155,8 @@ type programFlags struct {
 	one, readOnly, terminal bool
 	ports, networks, env    []string
 	volumes                 []string
-	memory                  wholeSize
-	cpus                    uint32
+	memory, layer           wholeSize
+	cpus, pidsLimit         uint32
 	cpuCap                  cpuCap
 	cpuWeight, least        uint32
 	networkRate             byteSize
@@ -184,6 +185,9 @@ func (p *programFlags) add(a *app, cmd *cobra.Command) {
 	f.StringArrayVar(&p.volumes, "volume", nil, "mount this `VOLUME`, such as data:/var/data,size=20GiB; repeated")
 	f.StringArrayVar(&p.networks, "network", nil, "be in this network, `NAME[,ip=IP]`; repeated (default: the one called default)")
 	f.Var(&p.memory, "memory", "for each copy; one that takes more is ended")
+	p.layer = wholeSize{bytes: container.DefaultLayerBytes, bare: "GiB"}
+	f.Var(&p.layer, "writable-layer", "limit the data that each copy can write outside its volumes")
+	f.Uint32Var(&p.pidsLimit, "pids-limit", container.DefaultPidsLimit, "limit each copy to `N` processes and threads")
 	f.Uint32Var(&p.cpus, "cpus", 0, "set so many processors aside for each copy, `N`")
 	f.Var(&p.cpuCap, "cpu-cap", "at most so much of the processors for each copy, such as 50% of one; 0: no limit")
 	f.Uint32Var(&p.cpuWeight, "cpu-weight", 0, "against others when processors are short, 1 to 10000; usual is 100")
@@ -250,6 +254,8 @@ func (p *programFlags) read(cmd *cobra.Command, args []string, s *argonv1.Progra
 	set("one", func() { s.One, s.Copies = p.one, 1 })
 	set("env", func() { c.Environment = mergeEnv(c.GetEnvironment(), p.env) })
 	set("memory", func() { of.MemoryBytes = p.memory.bytes })
+	set("writable-layer", func() { c.WritableLayerBytes = p.layer.bytes })
+	set("pids-limit", func() { c.PidsLimit = p.pidsLimit })
 	set("cpus", func() { of.Cpus = p.cpus })
 	set("user", func() { c.User = p.user })
 	set("workdir", func() { c.WorkDir = p.workDir })

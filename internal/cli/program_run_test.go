@@ -9,6 +9,19 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
+func TestProgramLimitFlags(t *testing.T) {
+	var flags programFlags
+	cmd, spec := &cobra.Command{}, &argonv1.ProgramSpec{}
+	flags.add(&app{}, cmd)
+	if err := cmd.ParseFlags([]string{"--writable-layer", "64MiB", "--pids-limit", "100"}); err != nil {
+		t.Fatal(err)
+	}
+	err := flags.read(cmd, nil, spec)
+	if c := spec.GetCopy().GetContainer(); err != nil || c.GetWritableLayerBytes() != 64<<20 || c.GetPidsLimit() != 100 {
+		t.Errorf("got %v, %v", c, err)
+	}
+}
+
 func TestProgramFlagsForPlaces(t *testing.T) {
 	var flags programFlags
 	cmd, spec := &cobra.Command{}, &argonv1.ProgramSpec{}

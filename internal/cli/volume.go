@@ -23,7 +23,7 @@ func (a *app) volumeCommand() *cobra.Command {
 		a.volumeCreateCommand(), a.volumeListCommand(), a.volumeShowCommand(), a.volumeRemoveCommand(),
 		a.volumeConnectCommand(), a.volumePromoteCommand(),
 		a.volumeSetCommand(), a.volumeResizeCommand(), a.volumeFlattenCommand(), a.volumeScrubCommand(),
-		a.volumeExportCommand(), a.volumeImportCommand())
+		a.volumeExportCommand(), a.volumeImportCommand(), a.volumeTrustCommand())
 }
 
 func (a *app) volumeCreateCommand() *cobra.Command {
@@ -52,6 +52,7 @@ snapshots, and ties the machine that has it to the server.`,
 	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 2, "how many servers keep a copy: 1, 2 or 3")
 	cmd.Flags().StringVar(&req.Image, "image", "", "a clone of this image")
 	cmd.Flags().StringVar(&snapshot, "snapshot", "", "a clone of this snapshot, `VOLUME/NAME`")
+	cmd.Flags().BoolVar(&req.Trust, "trust", false, "allow containers to mount the file system of the image or snapshot; see argon volume trust")
 	cmd.Flags().StringVar(&store, "store", "mirror", "what keeps it: mirror (replicas on several servers) or local")
 	cmd.Flags().StringVar(&req.On, "on", "", "the `SERVER` that keeps a local volume (default: the cluster chooses)")
 	addStorage(cmd, &req.Storage)

@@ -20,7 +20,7 @@
 //		ID: "web-3", Root: tree.Root, Args: tree.Args(nil), Env: tree.Config.Env,
 //		User: tree.Config.User, WorkDir: tree.Config.WorkingDir, StopSignal: tree.Config.StopSignal,
 //		Mounts: []container.Mount{
-//			{Source: socketsDir, Target: "/run/argon"}, {Source: nbdSocket, Target: "/data"},
+//			{Source: socketsDir, Target: "/run/argon", ReadOnly: true}, {Source: nbdSocket, Target: "/data"},
 //		},
 //		Files: []container.File{{Target: "/etc/resolv.conf", Data: nameservers}},
 //	})

@@ -107,19 +107,17 @@ func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("making its directory: %w", err)
 	}
-	for _, name := range []string{exitFile, socketFile, keeperLog} {
-		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	for _, name := range []string{exitFile, socketFile, keeperLog, oldLayerDir} {
+		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return nil, fmt.Errorf("cleaning its directory: %w", err)
 		}
 	}
-	if err := makeLayer(dir); err != nil {
-		return nil, err
-	}
+	s.setDefaults()
 	s.Files = withHosts(&s)
 	keeper := e.opts.Keeper
 	pid, err := e.opts.Runner.Start(ctx, runtime.Process{
 		ID: s.ID, Path: keeper[0], Args: slices.Concat(keeper[1:], []string{dir}),
-		Dir: dir, LogPath: filepath.Join(dir, keeperLog), Limits: s.Limits, Namespaces: namespaces,
+		Dir: dir, LogPath: filepath.Join(dir, keeperLog), Limits: s.cgroupLimits(), Namespaces: namespaces,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("starting its keeper: %w", err)

@@ -126,7 +126,6 @@ func keep(dir string, log io.Writer) (_ Exit, err error) {
 	_ = l.Close()
 	end()
 	serving.Wait()
-	dropLayer(dir, log)
 	return exit, err
 }
 

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"path/filepath"
 	"strconv"
 	"sync"
 
 	"github.com/argon-cluster/argon/internal/network"
+	"github.com/argon-cluster/argon/internal/nofollow"
 )
 
 // This file: sockets of the host's as ports of the container's loopback.
@@ -53,11 +53,7 @@ func (r relay) serve(ctx context.Context) {
 }
 
 func (r relay) lead(ctx context.Context, conn net.Conn) {
-	var host net.Conn
-	err := inDir(filepath.Dir(r.socket), filepath.Base(r.socket), func(path string) (err error) {
-		host, err = new(net.Dialer).DialContext(ctx, "unix", path)
-		return err
-	})
+	host, err := nofollow.Dial(ctx, r.socket)
 	if err != nil {
 		_ = conn.Close()
 		return

@@ -157,7 +157,7 @@ func (k *keeper) beginBeside(e runc.Program, files []*os.File) (one *os.Process,
 	}
 	e.Env = slices.Concat(k.spec.Env, e.Env)
 	p := runc.Process(e, who)
-	if p.Rlimits, err = runc.Rlimits(); err != nil {
+	if p.Rlimits, err = runc.Rlimits(k.spec.PidsLimit); err != nil {
 		return nil, nil, err
 	}
 	if e.Terminal {

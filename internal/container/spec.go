@@ -43,6 +43,10 @@ type Spec struct {
 	Relays []Relay `json:"relays,omitempty"`
 	// Limits hold for all that runs in it together.
 	Limits cgroup.Limits `json:"limits,omitzero"`
+	// LayerBytes is the size of the writable layer. Zero means DefaultLayerBytes.
+	LayerBytes int64 `json:"layer_bytes,omitempty"`
+	// PidsLimit limits the container's processes and threads. Zero means DefaultPidsLimit.
+	PidsLimit uint32 `json:"pids_limit,omitempty"`
 	// Health is how it is asked how it is; nil: it is well as soon as it runs.
 	Health *Health `json:"health,omitempty"`
 	// Terminal: it has one, which Exec without Args leads to.
@@ -61,7 +65,8 @@ type Mount struct {
 	// the file system can't do that (tmpfs before Linux 6.3, so /run of Debian 12), they are
 	// nobody's: it uses them if all may.
 	Source string `json:"source"`
-	// Target is the absolute path in the container. It is made where it is missing.
+	// Target is the absolute path in the container. It is made where it is missing. Symlinks
+	// in it are resolved inside the container, and must not lead to /, /dev, /proc or /sys.
 	Target   string `json:"target"`
 	ReadOnly bool   `json:"read_only,omitempty"`
 	// FileSystem is ext4 or xfs; empty: ext4.
@@ -80,7 +85,8 @@ type File struct {
 // Relay is a TCP port of a container's 127.0.0.1 that leads to a socket of the host's.
 type Relay struct {
 	Port uint16 `json:"port"`
-	// Socket is the absolute path on the host.
+	// Socket is the absolute path on the host. It must not be a link, and the container must not
+	// be able to rename the directories above it.
 	Socket string `json:"socket"`
 }
 
@@ -153,12 +159,12 @@ type Exit struct {
 
 // Names in a container's directory.
 const (
-	exitFile   = "exit.json"
-	socketFile = "keeper.sock"
-	keeperLog  = "keeper.log"
-	logDir     = "log"
-	layerDir   = "layer"      // what it writes outside of its mounts
-	usersFile  = "users.lock" // beside all of them
+	exitFile    = "exit.json"
+	socketFile  = "keeper.sock"
+	keeperLog   = "keeper.log"
+	logDir      = "log"
+	oldLayerDir = "layer"      // the writable layer of earlier versions
+	usersFile   = "users.lock" // beside all of them
 )
 
 // writeFile writes what others read whole or not at all.

@@ -15,6 +15,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"io"
 	"math/big"
 	"net"
 	"net/netip"
@@ -23,6 +24,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/nofollow"
 )
 
 // What a copy finds. The certificate is replaced in time, the others stay.
@@ -127,7 +130,7 @@ func (a *Authority) Renew(dir string, o Owner, now time.Time) (again time.Time, 
 
 // keyIn is the key of a file, which is made if it is not there.
 func keyIn(path string) (*ecdsa.PrivateKey, error) {
-	if text, err := os.ReadFile(path); err == nil {
+	if text, err := readKeyFile(path); err == nil {
 		if block, _ := pem.Decode(text); block != nil {
 			if key, err := x509.ParsePKCS8PrivateKey(block.Bytes); err == nil {
 				if key, ok := key.(*ecdsa.PrivateKey); ok {
@@ -147,11 +150,37 @@ func keyIn(path string) (*ecdsa.PrivateKey, error) {
 	return key, write(path, "PRIVATE KEY", der)
 }
 
+// maxKeyFileBytes is far more than a PEM-encoded P-256 key needs.
+const maxKeyFileBytes = 4096
+
+// readKeyFile reads a key file that the container may have replaced.
+func readKeyFile(path string) ([]byte, error) {
+	f, err := nofollow.OpenFile(path, os.O_RDONLY, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, maxKeyFileBytes))
+}
+
+// createFile replaces path with a new file. It never writes through a link at path.
+func createFile(path string, data []byte) error {
+	if err := os.RemoveAll(path); err != nil {
+		return err
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o444)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	return errors.Join(err, f.Close())
+}
+
 // write writes a file for all of a copy's users: nobody else comes to its directory. It need not
 // outlast the copy, which waits for it: so not for a disk, too.
 func write(path, kind string, der []byte) error {
 	next := path + ".new"
-	err := os.WriteFile(next, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o444)
+	err := createFile(next, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
 	if err == nil {
 		err = os.Rename(next, path)
 	}

@@ -103,7 +103,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		links:  dataLinks{now: time.Now},
 	}
 	m.secrets = &secret.Keys{Dir: secret.Dir(s.paths.dir), Ask: m.askSecretKey}
-	programs, err := newProgramImages(s.paths)
+	programs, err := newProgramImages(s.paths, m.settings)
 	if err != nil {
 		return nil, err
 	}

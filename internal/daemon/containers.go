@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"math"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -44,6 +43,9 @@ func programsPossible() error {
 	if _, err := exec.LookPath("runc"); err != nil {
 		return errors.New("runc is not installed")
 	}
+	if _, err := exec.LookPath("mkfs.ext4"); err != nil {
+		return errors.New("mkfs.ext4 is not installed (package e2fsprogs)")
+	}
 	return nil
 }
 
@@ -71,7 +73,9 @@ func (s *server) newContainers(m *memberParts) (hypervisor.Hypervisor, *containe
 	}
 	return containers.New(containers.Options{
 		Runner: s.runner, Engine: engine,
-		Image: func(ctx context.Context, id string) (rootfs.Tree, error) { return unpacked(ctx, s.paths, m.images, id) },
+		Image: func(ctx context.Context, id string) (rootfs.Tree, error) {
+			return unpacked(ctx, s.paths, m.images, m.settings(), id)
+		},
 		Serve: func(ctx context.Context, guestID string) (containers.Service, error) {
 			return m.serveCopy(ctx, s.paths.machine(guestID), agent.MachineOf(guestID))
 		},
@@ -85,7 +89,7 @@ func (s *server) newContainers(m *memberParts) (hypervisor.Hypervisor, *containe
 
 // unpacked is an image that lies here, unpacked once. Without an id it is empty: what runs Argon's
 // own program has that mounted.
-func unpacked(ctx context.Context, p paths, images *image.Store, id string) (rootfs.Tree, error) {
+func unpacked(ctx context.Context, p paths, images *image.Store, settings *argonv1.Settings, id string) (rootfs.Tree, error) {
 	dir := p.program(id)
 	if t, err := rootfs.Open(dir); err == nil {
 		return t, nil
@@ -97,12 +101,7 @@ func unpacked(ctx context.Context, p paths, images *image.Store, id string) (roo
 		root := p.program("empty")
 		return rootfs.Tree{Root: root}, os.MkdirAll(root, 0o755)
 	}
-	img, err := rootfs.Load(images.Path(id), rootfs.LoadOptions{Spool: p.spool()})
-	if err != nil {
-		return rootfs.Tree{}, err
-	}
-	defer img.Close()
-	return rootfs.Unpack(ctx, img, dir, math.MaxInt64)
+	return unpackImage(ctx, images.Path(id), dir, p.spool(), settings)
 }
 
 // programImages implements image.Programs.
@@ -110,13 +109,19 @@ type programImages struct {
 	spool string
 	// kernels are where one for machines is looked for.
 	kernels []string
+	// settings returns the cluster's current settings.
+	settings func() *argonv1.Settings
 }
 
 // Pack implements image.Programs.
 func (p programImages) Pack(path, name string, w io.Writer) error {
-	img, err := rootfs.Load(path, rootfs.LoadOptions{Name: name, Spool: p.spool})
+	limit, err := newUnpackLimit(p.settings(), p.spool)
 	if err != nil {
 		return err
+	}
+	img, err := rootfs.Load(path, rootfs.LoadOptions{Name: name, Spool: p.spool, MaxSpoolBytes: limit.bytes})
+	if err != nil {
+		return limit.explain(err)
 	}
 	defer img.Close()
 	return img.Write(w)

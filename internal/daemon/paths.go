@@ -95,6 +95,11 @@ func (d guestDirs) Make(guestID string) (string, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", fmt.Errorf("making the guest's directory: %w", err)
 	}
+	// An interrupted start can leave the directory with the guest's user, who must not be able to
+	// rename the files that the daemon is about to write there.
+	if err := errors.Join(os.Lchown(dir, os.Geteuid(), os.Getegid()), os.Chmod(dir, 0o700)); err != nil {
+		return "", fmt.Errorf("reclaim guest directory: %w", err)
+	}
 	return dir, nil
 }
 

@@ -11,17 +11,15 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/container/rootfs"
 	"github.com/argon-cluster/argon/internal/guestinit/order"
-	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/image/bootdisk"
 )
 
 // This file: disks that boot programs, for machines of their own.
 
 // newProgramImages removes what an interrupted import left.
-func newProgramImages(p paths) (programImages, error) {
-	images := programImages{spool: p.spool(), kernels: []string{p.kernel(), "/"}}
+func newProgramImages(p paths, settings func() *argonv1.Settings) (programImages, error) {
+	images := programImages{spool: p.spool(), kernels: []string{p.kernel(), "/"}, settings: settings}
 	left, err := filepath.Glob(filepath.Join(images.spool, treePrefix+"*"))
 	for _, dir := range left {
 		err = errors.Join(err, os.RemoveAll(dir))
@@ -42,22 +40,12 @@ func (p programImages) Disk(ctx context.Context, archive string, disk *os.File) 
 	if err != nil {
 		return err
 	}
-	img, err := rootfs.Load(archive, rootfs.LoadOptions{Spool: p.spool})
-	if err != nil {
-		return err
-	}
-	defer img.Close()
 	dir, err := os.MkdirTemp(p.spool, treePrefix)
 	if err != nil {
 		return fmt.Errorf("unpacking the image: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	free, _, err := host.FreeIn(dir)
-	if err != nil {
-		return err
-	}
-	// Its files are here twice until the disk is made.
-	tree, err := rootfs.Unpack(ctx, img, filepath.Join(dir, "image"), int64(free/2))
+	tree, err := unpackImage(ctx, archive, filepath.Join(dir, "image"), p.spool, p.settings())
 	if err != nil {
 		return err
 	}

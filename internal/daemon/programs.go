@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/credential"
 	"github.com/argon-cluster/argon/internal/hypervisor/containers"
 	"github.com/argon-cluster/argon/internal/network/dhcp"
+	"github.com/argon-cluster/argon/internal/nofollow"
 	"github.com/argon-cluster/argon/internal/workload/programs"
 )
 
@@ -131,7 +132,7 @@ func openTo(path string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Chmod(path, 0o666); err != nil {
+	if err := nofollow.ChmodSocket(path, 0o666); err != nil {
 		return nil, errors.Join(err, socket.Close())
 	}
 	return socket, nil

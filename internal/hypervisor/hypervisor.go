@@ -73,6 +73,10 @@ type Container struct {
 	Environment        []string
 	User, WorkDir      string
 	ReadOnly, Terminal bool
+	// LayerBytes is the size of the writable layer, and PidsLimit the maximum number of processes
+	// and threads. Zero selects the default.
+	LayerBytes int64
+	PidsLimit  uint32
 	// Health is how it is asked how it is; nil: it is not.
 	Health *Health
 	// Mounts are where its disks are, in their order.

@@ -53,7 +53,7 @@ type need struct{ program, debian string }
 var (
 	needed = []need{{"ip", "iproute2"}}
 	// forWork is what machines and programs run with.
-	forWork = []need{{"qemu-system-x86_64", "qemu-system-x86"}, {"qemu-img", "qemu-utils"}, {"runc", "runc"}}
+	forWork = []need{{"qemu-system-x86_64", "qemu-system-x86"}, {"qemu-img", "qemu-utils"}, {"runc", "runc"}, {"mkfs.ext4", "e2fsprogs"}}
 )
 
 // Options say what to install.

@@ -49,7 +49,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	if d.Program != "" {
 		must = append(must, condition{
 			func(c *candidate) bool { return c.programs },
-			errors.New("no server that is alive can run programs: that takes runc, installed and run as root"),
+			errors.New("no server that is alive can run programs: that takes runc, installed and run as root, and mkfs.ext4"),
 		})
 	}
 	if d.Networks {

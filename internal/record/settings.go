@@ -14,6 +14,8 @@ const (
 	DefaultVoterGrace    = time.Minute
 	DefaultScrubInterval = 7 * 24 * time.Hour
 	DefaultCPUOvercommit = 4
+	// DefaultMaxUnpackedImageBytes is the default limit on an unpacked container image.
+	DefaultMaxUnpackedImageBytes = 16 << 30
 	// DefaultParallel is how many machines, and how many replicas, leave a drained server at once.
 	DefaultParallel  = 2
 	DefaultLinkMoves = 8
@@ -24,6 +26,11 @@ const (
 // never promised twice: running out of it kills guests.
 func CPUOvercommit(s *argonv1.Settings) uint32 {
 	return cmp.Or(s.GetCpuOvercommit(), DefaultCPUOvercommit)
+}
+
+// MaxUnpackedImageBytes returns the limit on the size of an unpacked container image.
+func MaxUnpackedImageBytes(s *argonv1.Settings) uint64 {
+	return cmp.Or(s.GetMaxUnpackedImageBytes(), DefaultMaxUnpackedImageBytes)
 }
 
 // Parallel is how many machines, and how many replicas, leave a server at once by the order to drain it.

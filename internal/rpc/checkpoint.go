@@ -244,7 +244,9 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 		if err := idleVolume(st, v, "resuming from checkpoint "+checkpoint); err != nil {
 			return err
 		}
-		txn.Put(proto.CloneOf(v))
+		v = proto.CloneOf(v)
+		v.Trust = untrusted // it may have been detached and trusted since the checkpoint
+		txn.Put(v)
 	}
 	asThen(m, c)
 	m.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId()}

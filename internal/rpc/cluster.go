@@ -110,7 +110,7 @@ func checkSettings(set *argonv1.Settings) error {
 	if n := set.GetCpuOvercommit(); n > maxCPUOvercommit {
 		return invalid("%d virtual CPUs for each CPU: give 1 to %d", n, maxCPUOvercommit)
 	}
-	return nil
+	return checkUnpackedImageLimit(set.GetMaxUnpackedImageBytes())
 }
 
 func (s clusterService) Admit(ctx context.Context, req *connect.Request[argonv1.AdmitRequest]) (*connect.Response[argonv1.AdmitResponse], error) {

@@ -168,6 +168,9 @@ func (i *importing) connected(ctx context.Context, id string, write func(context
 		return failure(reasonInUse, "connecting it: %w", err)
 	}
 	defer c.Close()
+	if err := i.distrust(ctx, id); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	over := make(chan struct{})

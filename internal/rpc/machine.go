@@ -146,6 +146,7 @@ func takeVolume(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume 
 	}
 	// So that no other machine can take it, and nobody remove it.
 	v = proto.CloneOf(v)
+	v.Trust = untrusted
 	if owns {
 		v.MadeFor = m.GetMeta().GetId()
 	}

@@ -55,6 +55,7 @@ func (p *Parts) volumeAt(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine
 		return "", err
 	}
 	want := newVolume{name: v.GetName(), size: cmp.Or(v.GetSizeBytes(), programs.NewVolumeBytes), replicas: v.GetReplicas(), storage: cmp.Or(v.GetStorage(), storage)}
+	want.untrusted = true
 	if v.GetLocal() {
 		want.store = argonv1.VolumeStore_VOLUME_STORE_LOCAL
 	}

@@ -191,7 +191,7 @@ func programVolumes(st *catalog.State, g *argonv1.Program) error {
 			return err
 		}
 	}
-	return nil
+	return checkTrustedVolumes(st, g)
 }
 
 // checkMounted refuses volumes that no program could have mounted, and cleans their paths.
@@ -224,7 +224,7 @@ func checkMounted(is resource, volumes []*argonv1.ProgramVolume) error {
 
 func programContainer(_ *catalog.State, g *argonv1.Program) error {
 	c, is := g.GetSpec().GetCopy().GetContainer(), resource{"program", g.GetMeta().GetName()}
-	if err := checkSurroundings(is, c); err != nil {
+	if err := cmp.Or(checkSurroundings(is, c), checkContainerLimits(is, c)); err != nil {
 		return err
 	}
 	if h := c.GetHealth(); h != nil {

@@ -192,7 +192,7 @@ func setDisks(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 		}
 		if v.GetMadeFor() == m.GetMeta().GetId() { // it does not go with the machine any more
 			v = proto.CloneOf(v)
-			v.MadeFor = ""
+			v.MadeFor, v.Trust = "", untrusted
 			txn.Put(v)
 		}
 	}
@@ -218,7 +218,9 @@ func setDisks(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 			return failure(reasonUnsuitable, "%s runs on server %s, and volume %s is local to server %s: migrate the machine there first",
 				resource{"machine", name}, serverName(st, at), volume, serverName(st, home))
 		}
-		txn.Put(proto.CloneOf(v)) // so that no other machine can take it, and nobody remove it
+		v = proto.CloneOf(v)
+		v.Trust = untrusted
+		txn.Put(v) // so that no other machine can take it, and nobody remove it
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
 	}
 	if volume := req.GetBoot(); volume != "" {

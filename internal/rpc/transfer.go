@@ -229,7 +229,7 @@ func (p *Parts) makeVolumes(ctx context.Context, req *argonv1.CreateMachineReque
 				if n := len(names); n > 0 {
 					name = fmt.Sprintf("%.60s-%d", name, n+1)
 				}
-				want := newVolume{name: name, size: wholeMiB(uint64(size)), replicas: req.GetReplicas(), storage: req.GetStorage()}
+				want := newVolume{name: name, size: wholeMiB(uint64(size)), replicas: req.GetReplicas(), storage: req.GetStorage(), untrusted: true}
 				if _, err := p.planVolume(st, txn, want); err != nil {
 					return err
 				}

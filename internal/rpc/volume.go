@@ -39,7 +39,7 @@ func (s volumeService) CreateVolume(ctx context.Context, req *connect.Request[ar
 	err = p.change(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		_, err := p.planVolume(st, txn, newVolume{
 			name: m.GetName(), size: m.GetSizeBytes(), replicas: m.GetReplicas(),
-			image: m.GetImage(), parent: m.GetSnapshotVolume(), snapshot: m.GetSnapshot(),
+			image: m.GetImage(), parent: m.GetSnapshotVolume(), snapshot: m.GetSnapshot(), trust: m.GetTrust(),
 			store: m.GetStore(), on: m.GetOn(), labels: meta.GetLabels(), storage: m.GetStorage(),
 		})
 		return err
@@ -72,6 +72,9 @@ type newVolume struct {
 	image            string
 	parent, snapshot string
 	labels           map[string]string
+	// trust is the operator's consent to mount the clone for containers. untrusted means that an
+	// import or a machine is about to write to the volume.
+	trust, untrusted bool
 	// machine is the id of the one that it is made with, and goes with.
 	machine string
 	store   argonv1.VolumeStore
@@ -115,6 +118,9 @@ func (p *Parts) planVolume(st *catalog.State, txn *catalog.Txn, want newVolume) 
 		MadeFor:        want.machine,
 		Store:          want.store,
 		Medium:         want.medium,
+	}
+	if v.Trust, err = initialTrust(st, want); err != nil {
+		return nil, err
 	}
 	if want.medium == floppy {
 		v.FloppyBytes = from.size
@@ -452,6 +458,9 @@ func (s volumeService) ConnectVolume(ctx context.Context, req *connect.Request[a
 		return failure(reasonInUse, "connecting %s: %w", resource{"volume", req.Msg.GetName()}, err)
 	}
 	defer c.Close()
+	if err := p.distrust(ctx, v.GetMeta().GetId()); err != nil {
+		return err
+	}
 	if err := stream.Send(&argonv1.ConnectVolumeResponse{Uri: c.URI()}); err != nil {
 		return err
 	}

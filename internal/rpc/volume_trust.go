@@ -2,12 +2,17 @@ package rpc
 
 import (
 	"context"
+	"fmt"
 
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/workload/programs"
 )
+
+const untrusted = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
 
 // TrustVolume records an operator's consent that servers mount the volume for containers.
 func (s volumeService) TrustVolume(ctx context.Context, req *connect.Request[argonv1.TrustVolumeRequest]) (*connect.Response[argonv1.TrustVolumeResponse], error) {
@@ -31,5 +36,47 @@ func planTrust(st *catalog.State, v *argonv1.Volume) error {
 		return err
 	}
 	v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED
+	return nil
+}
+
+// initialTrust returns the trust of a new volume. A clone of a snapshot inherits it from the parent.
+func initialTrust(st *catalog.State, want newVolume) (argonv1.VolumeTrust, error) {
+	parent, isClone := byName(&st.Volumes, want.parent)
+	switch {
+	case want.trust && want.image == "" && !isClone:
+		return 0, invalid("volume %s: trust applies only to a clone of an image or a snapshot; an empty volume is trusted already", want.name)
+	case want.trust:
+		return argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED, nil
+	case want.image != "", want.machine != "", want.untrusted, isClone && !record.Trusted(parent):
+		return untrusted, nil
+	}
+	return argonv1.VolumeTrust_VOLUME_TRUST_UNSPECIFIED, nil
+}
+
+// distrust marks a volume as untrusted before an import or a client writes to it. The caller must
+// have the volume connected, so that TrustVolume fails until the writer is done.
+func (p *Parts) distrust(ctx context.Context, id string) error {
+	ctx, cancel := context.WithTimeout(ctx, catalogTimeout)
+	defer cancel()
+	_, err := p.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+		v.Trust = untrusted
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("mark volume %s as untrusted: %w", id, err)
+	}
+	return nil
+}
+
+// checkTrustedVolumes rejects a program whose copies would mount an untrusted volume. The agent
+// checks again at each start.
+func checkTrustedVolumes(st *catalog.State, g *argonv1.Program) error {
+	for _, place := range programs.Places(st, g) {
+		for _, mount := range g.GetSpec().GetVolumes() {
+			if v, ok := byName(&st.Volumes, programs.VolumeName(mount, place.Number)); ok && !record.Trusted(v) {
+				return failure(reasonUnsuitable, "%s: %w", resource{"program", g.GetMeta().GetName()}, record.UntrustedError(v))
+			}
+		}
+	}
 	return nil
 }

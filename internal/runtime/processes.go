@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/cgroup"
+	"github.com/argon-cluster/argon/internal/nofollow"
 )
 
 // Options are what Processes are made with.
@@ -114,7 +115,7 @@ func (s *Processes) start(p Process, one *process) (pid int, err error) {
 
 // spawn starts a process in a control group of its own.
 func (s *Processes) spawn(p Process, one *process) (_ *exec.Cmd, err error) {
-	log, err := os.OpenFile(p.LogPath, os.O_WRONLY|os.O_CREATE|os.O_APPEND|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
+	log, err := nofollow.OpenFile(p.LogPath, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("opening its log: %w", err)
 	}

@@ -26,6 +26,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network"
+	"github.com/argon-cluster/argon/internal/nofollow"
 )
 
 // ALPN names a connection that carries a guest's state.
@@ -176,7 +177,7 @@ func (t *Transport) accept(ctx context.Context, conn net.Conn, serverID string) 
 	if err := t.awaits(ctx, serverID, guestID); err != nil {
 		return refuse(err)
 	}
-	guest, err := new(net.Dialer).DialContext(ctx, "unix", hypervisor.IncomingSocket(t.Dir(guestID)))
+	guest, err := nofollow.Dial(ctx, hypervisor.IncomingSocket(t.Dir(guestID)))
 	if err != nil {
 		return refuse(err)
 	}

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -17,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/nofollow"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -130,5 +132,31 @@ func TestStateIsAccepted(t *testing.T) {
 			_ = guest.Close()
 		}
 		_, _ = here.Close(), there.Close()
+	}
+}
+
+// A compromised QEMU must not redirect the migration stream to another socket of the host.
+func TestIncomingSocketIsNotFollowed(t *testing.T) {
+	c, follow := receiver(t)
+	follow()
+	socket, admin := hypervisor.IncomingSocket(c.Dir("m-4")), c.Dir("admin.sock")
+	if err := errors.Join(os.MkdirAll(filepath.Dir(socket), 0o700), os.Symlink(admin, socket)); err != nil {
+		t.Fatal(err)
+	}
+	ln, err := net.Listen("unix", admin)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	here, there := net.Pipe()
+	var source sync.WaitGroup
+	defer source.Wait()
+	defer here.Close()
+	source.Go(func() {
+		_, _ = there.Write([]byte("\x03m-4"))
+		_, _ = io.Copy(io.Discard, there)
+	})
+	if _, err := c.accept(t.Context(), here, "a"); !errors.Is(err, nofollow.ErrUnsafe) {
+		t.Errorf("got %v, want ErrUnsafe", err)
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -24,20 +23,18 @@ type fileSystem struct {
 	options string
 	// size is its own, in bytes, as the device's beginning has it.
 	size func(head []byte) int64
-	// make makes one in so many KiB of its device. check repairs what a crash left, and grow
-	// makes it as large as its device.
-	make        func(device, kib string) (program string, args []string)
-	check, grow func(device, dir string) (program string, args []string)
+	// make makes one in so many KiB of its device, and grow makes it as large as its device.
+	make func(device, kib string) (program string, args []string)
+	grow func(device, dir string) (program string, args []string)
 }
 
 var (
 	ext4 = fileSystem{
-		name: "ext4", magic: "\x53\xef", at: 1080, options: "discard", size: ext4Size,
+		name: "ext4", magic: "\x53\xef", at: 1080, options: ext4Options, size: ext4Size,
 		make: func(device, kib string) (string, []string) {
 			return "mkfs.ext4", []string{"-q", "-F", "-m", "0", "-E", "nodiscard", device, kib + "k"}
 		},
-		check: func(device, _ string) (string, []string) { return "e2fsck", []string{"-p", device} },
-		grow:  func(device, _ string) (string, []string) { return "resize2fs", []string{device} },
+		grow: func(device, _ string) (string, []string) { return "resize2fs", []string{device} },
 	}
 	xfs = fileSystem{
 		name: "xfs", magic: "XFSB", at: 0, options: "discard,nouuid", size: xfsSize,
@@ -77,7 +74,7 @@ func (d *Disk) grow() error {
 	if err != nil || b.size-d.kind.size(b.head) < minSize {
 		return err
 	}
-	return d.run(d.kind.grow(d.device, d.opts.At))
+	return run(d.kind.grow(d.device, d.opts.At))
 }
 
 // mark is on a device whose file system is being made: what a crash left half-made is not
@@ -150,17 +147,13 @@ func (d *Disk) bounds() (b bounds, err error) {
 // minSize is the least that a volume with files has, in bytes.
 const minSize = 1 << 20
 
-// check repairs a file system that was not unmounted.
+// check prepares an existing file system for mounting. XFS needs nothing: the kernel replays its
+// log, and its superblock stores no mount options.
 func (d *Disk) check(kind fileSystem) error {
-	if kind.check == nil {
+	if kind.name != ext4.name {
 		return nil
 	}
-	err := d.run(kind.check(d.device, d.opts.At))
-	// 1: it has repaired something.
-	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) && exit.ExitCode() == 1 {
-		return nil
-	}
-	return err
+	return d.checkExt4()
 }
 
 // make makes a file system. It counts from the moment that the mark is gone.
@@ -169,7 +162,7 @@ func (d *Disk) make(kind fileSystem) error {
 	if err != nil {
 		return err
 	}
-	if err := d.run(kind.make(d.device, strconv.FormatInt((size-tail)/1024, 10))); err != nil {
+	if err := run(kind.make(d.device, strconv.FormatInt((size-tail)/1024, 10))); err != nil {
 		return err
 	}
 	if err := d.first(kind); err != nil {

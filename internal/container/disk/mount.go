@@ -143,8 +143,8 @@ func (d *Disk) mount(kind fileSystem) error {
 	return nil
 }
 
-// run runs a program on the device.
-func (d *Disk) run(program string, args []string) error {
+// run runs a file system tool and includes its output in the error.
+func run(program string, args []string) error {
 	out, err := exec.Command(program, args...).CombinedOutput()
 	if errors.Is(err, exec.ErrNotFound) {
 		return fmt.Errorf("%s was not found: install it (Debian: e2fsprogs, xfsprogs)", program)

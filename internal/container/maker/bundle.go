@@ -24,15 +24,20 @@ var (
 	readOnly = []string{"/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"}
 )
 
-// bundle is what runc is told. The container's root and all of its mounts are in their places.
-func bundle(s *container.Spec, u runc.Users, who specs.User, mounts []container.Mount) (*specs.Spec, error) {
+// bundle returns the configuration for runc. The directory root and the sources of the mounts must
+// be mounted already.
+func bundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts []container.Mount) (*specs.Spec, error) {
+	all, err := resolveTargets(root, systemMounts(), append(tmpMounts(s), ownMounts(mounts)...))
+	if err != nil {
+		return nil, err
+	}
 	ids := []specs.LinuxIDMapping{{HostID: u.First, Size: runc.UsersEach}}
 	b := &specs.Spec{
 		Version:  "1.0.2",
-		Root:     &specs.Root{Path: runc.Root, Readonly: s.ReadOnly},
+		Root:     &specs.Root{Path: root, Readonly: s.ReadOnly},
 		Hostname: s.Hostname,
 		Process:  runc.Process(runc.Program{Args: s.Args, Env: s.Env, WorkDir: s.WorkDir, Terminal: s.Terminal}, who),
-		Mounts:   append(systemMounts(s), ownMounts(mounts)...),
+		Mounts:   all,
 		Linux: &specs.Linux{
 			UIDMappings: ids, GIDMappings: ids, MaskedPaths: masked, ReadonlyPaths: readOnly,
 			// It has its keeper's network, and with the keeper's control group its limits.
@@ -49,17 +54,13 @@ func bundle(s *container.Spec, u runc.Users, who specs.User, mounts []container.
 	if b.Hostname == "" {
 		b.Hostname = s.ID
 	}
-	var err error
 	b.Linux.Seccomp, err = seccomp.GetDefaultProfile(b)
 	return b, err
 }
 
 // systemMounts are what every container finds.
-func systemMounts(s *container.Spec) []specs.Mount {
-	mount := func(at, kind, source, options string) specs.Mount {
-		return specs.Mount{Destination: at, Type: kind, Source: source, Options: strings.Split(options, ",")}
-	}
-	list := []specs.Mount{
+func systemMounts() []specs.Mount {
+	return []specs.Mount{
 		mount("/proc", "proc", "proc", "nosuid,noexec,nodev"),
 		mount("/dev", "tmpfs", "tmpfs", "nosuid,strictatime,mode=755,size=65536k"),
 		mount("/dev/pts", "devpts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5"),
@@ -68,10 +69,18 @@ func systemMounts(s *container.Spec) []specs.Mount {
 		mount("/sys", "bind", sysfsDir, "bind,nosuid,noexec,nodev,ro"),
 		mount("/sys/fs/cgroup", "cgroup", "cgroup", "nosuid,noexec,nodev,relatime,ro"),
 	}
-	if s.ReadOnly {
-		list = append(list, mount("/tmp", "tmpfs", "tmpfs", "nosuid,nodev,mode=1777,size=65536k"))
+}
+
+// tmpMounts returns a tmpfs for /tmp if the container's root is read-only.
+func tmpMounts(s *container.Spec) []specs.Mount {
+	if !s.ReadOnly {
+		return nil
 	}
-	return list
+	return []specs.Mount{mount("/tmp", "tmpfs", "tmpfs", "nosuid,nodev,mode=1777,size=65536k")}
+}
+
+func mount(at, kind, source, options string) specs.Mount {
+	return specs.Mount{Destination: at, Type: kind, Source: source, Options: strings.Split(options, ",")}
 }
 
 // ownMounts are what this one finds, a path before what lies below it.

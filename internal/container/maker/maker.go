@@ -117,7 +117,10 @@ func (k *maker) make(dir string, stdout, stderr *os.File) (_ *made, _ *mounts, e
 		return nil, nil, err
 	}
 	defer ns.Close()
-	if err := mountRoot(k.users, k.spec.Root, container.Layer(dir), ns); err != nil {
+	if err := mountLayer(k.users, dir, k.spec.LayerBytes); err != nil {
+		return nil, nil, fmt.Errorf("create the writable layer: %w", err)
+	}
+	if err := mountRoot(k.spec.Root, ns); err != nil {
 		return nil, nil, err
 	}
 	if k.user, err = runc.FindUser(runc.Root, k.spec.User); err != nil {
@@ -142,9 +145,9 @@ func (k *maker) begin(placed []container.Mount, stdout, stderr *os.File) (*made,
 		return nil, err
 	}
 	m := &made{filesDir: dir}
-	b, err := bundle(&k.spec, k.users, k.user, append(placed, files...))
+	b, err := bundle(&k.spec, runc.Root, k.users, k.user, append(placed, files...))
 	if err == nil {
-		b.Process.Rlimits, err = runc.Rlimits()
+		b.Process.Rlimits, err = runc.Rlimits(k.spec.PidsLimit)
 	}
 	if err == nil {
 		err = k.users.Give(k.user, stdout, stderr)

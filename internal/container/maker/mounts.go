@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strconv"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/container/disk"
 	"github.com/argon-cluster/argon/internal/container/runc"
 )
 
@@ -65,26 +65,28 @@ func bind(source, target string, flags uint64, ns *os.File) error {
 	return nil
 }
 
-// mountRoot mounts the image with a layer above it that is written to. What is in the layer
-// belongs to the container's users on the disk, too: nobody else ever has it.
-func mountRoot(u runc.Users, image, layer string, ns *os.File) error {
-	if err := os.Chown(filepath.Join(layer, "upper"), int(u.First), int(u.First)); err != nil {
-		return fmt.Errorf("giving the container its root: %w", err)
+// mountLayer mounts an empty writable layer of size bytes at layerDir, and stores it in dir. The
+// layer is not ID-mapped: its files belong to the container's host users.
+func mountLayer(u runc.Users, dir string, size int64) error {
+	if err := os.Mkdir(layerDir, 0o755); err != nil {
+		return err
 	}
-	below, above := runc.Place+"/image", runc.Place+"/layer"
-	for _, m := range []struct {
-		source, target string
-		ns             *os.File
-	}{{image, below, ns}, {layer, above, nil}} {
-		if err := os.Mkdir(m.target, 0o755); err != nil {
-			return err
-		}
-		if err := bind(m.source, m.target, 0, m.ns); err != nil {
-			return err
-		}
+	if err := disk.MountScratch(dir, layerDir, size); err != nil {
+		return err
+	}
+	return errors.Join(os.Mkdir(upperDir, 0o755), os.Mkdir(workDir, 0o755), os.Chown(upperDir, int(u.First), int(u.First)))
+}
+
+// mountRoot mounts an overlay of the image and the writable layer at runc.Root.
+func mountRoot(image string, ns *os.File) error {
+	if err := os.Mkdir(imageDir, 0o755); err != nil {
+		return err
+	}
+	if err := bind(image, imageDir, 0, ns); err != nil {
+		return err
 	}
 	// The layer is gone when the container is: it need not reach the disk.
-	options := "volatile,lowerdir=" + below + ",upperdir=" + above + "/upper,workdir=" + above + "/work"
+	const options = "volatile,lowerdir=" + imageDir + ",upperdir=" + upperDir + ",workdir=" + workDir
 	if err := unix.Mount("overlay", runc.Root, "overlay", unix.MS_NODEV, options); err != nil {
 		return fmt.Errorf("mounting the image: %w", err)
 	}

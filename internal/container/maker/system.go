@@ -19,6 +19,10 @@ const (
 	sysfsDir  = runc.Place + "/sys"
 	mountsDir = runc.Place + "/mounts"
 	filesDir  = runc.Place + "/files"
+	imageDir  = runc.Place + "/image"
+	layerDir  = runc.Place + "/layer"
+	upperDir  = layerDir + "/upper"
+	workDir   = layerDir + "/work"
 )
 
 // groupsDir is where every program looks for control groups.

@@ -26,6 +26,10 @@ type unpacker struct {
 	root *os.Root
 	// left is how many bytes more it may take.
 	left int64
+	// unread is how many more bytes of decompressed layers may be read.
+	unread int64
+	// pathBytes is the memory that the paths of the current layer use.
+	pathBytes int
 	// made are the paths of this layer: what it hides is of the layers below.
 	made map[string]bool
 	// dirs are where directories really are, as long as no link changes.
@@ -52,21 +56,18 @@ func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 	}
 	defer r.Close()
 	sum := sha256.New()
-	c := checked{io.TeeReader(r, sum), func() []byte { return sum.Sum(nil) }}
-	u.made, u.dirs = map[string]bool{}, map[string]string{}
+	c := checked{io.TeeReader(limitedReader{u.ctx, r, &u.unread}, sum), func() []byte { return sum.Sum(nil) }}
+	u.made, u.dirs, u.pathBytes = map[string]bool{}, map[string]string{}, 0
 	for t := tar.NewReader(c); ; {
 		h, err := t.Next()
 		if errors.Is(err, io.EOF) {
 			return c.done(want)
 		}
 		if err != nil {
-			return fmt.Errorf("it is damaged: %w", err)
-		}
-		if err := u.ctx.Err(); err != nil {
-			return err
+			return readError(err)
 		}
 		if err := u.entry(h, t); err != nil {
-			return fmt.Errorf("%s: %w", h.Name, err)
+			return fmt.Errorf("%.200s: %w", h.Name, err)
 		}
 	}
 }
@@ -80,8 +81,8 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 	if name == "." {
 		return u.about(name, h)
 	}
-	if u.left -= perFile + max(0, h.Size); u.left < 0 {
-		return errors.New("the image is too large for this server")
+	if err := u.reserve(h.Size); err != nil {
+		return err
 	}
 	dir, err := u.dir(path.Dir(name))
 	if err != nil {
@@ -101,6 +102,9 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 		return nil
 	}
 	at := path.Join(dir, base)
+	if err := u.remember(at); err != nil {
+		return err
+	}
 	for p := at; !u.made[p]; p = path.Dir(p) {
 		u.made[p] = true // with what it is in
 	}
@@ -243,7 +247,9 @@ func (u *unpacker) dir(name string) (string, error) {
 		about, err := u.root.Lstat(next)
 		switch {
 		case errors.Is(err, os.ErrNotExist):
-			err = u.root.Mkdir(next, 0o755)
+			if err = u.reserve(0); err == nil {
+				err = u.root.Mkdir(next, 0o755)
+			}
 		case err == nil && about.Mode()&fs.ModeSymlink != 0:
 			if links++; links > maxLinks {
 				return "", errors.New("its path leads in circles")
@@ -264,6 +270,6 @@ func (u *unpacker) dir(name string) (string, error) {
 		}
 		at = next
 	}
-	u.dirs[name] = at
-	return at, nil
+	u.dirs[strings.Clone(name)] = at
+	return at, u.remember(name + at)
 }

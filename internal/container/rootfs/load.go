@@ -4,9 +4,11 @@ import (
 	"archive/tar"
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"path"
 	"path/filepath"
@@ -28,6 +30,8 @@ type LoadOptions struct {
 	// Spool is where a compressed file is unpacked to while the image is used; empty: the
 	// system's directory for such files.
 	Spool string
+	// MaxSpoolBytes limits the size of that file. Zero means no limit.
+	MaxSpoolBytes int64
 }
 
 // Image is one that was loaded. Close it.
@@ -94,7 +98,7 @@ func load(path string, o LoadOptions) (*Image, error) {
 		img, err := program(path, cmp.Or(o.Name, filepath.Base(path)), o.Architecture)
 		return &Image{Image: img}, err
 	}
-	spool, err := spooled(path, o.Spool)
+	spool, err := spooled(path, o.Spool, cmp.Or(o.MaxSpoolBytes, math.MaxInt64))
 	if err != nil {
 		return nil, err
 	}
@@ -122,7 +126,7 @@ func headOf(path string) ([]byte, error) {
 }
 
 // spooled unpacks what is compressed as a whole, to a file without a name; nil if it isn't.
-func spooled(path, dir string) (_ *os.File, err error) {
+func spooled(path, dir string, limit int64) (_ *os.File, err error) {
 	from, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -145,7 +149,7 @@ func spooled(path, dir string) (_ *os.File, err error) {
 	if err := os.Remove(to.Name()); err != nil {
 		return nil, err
 	}
-	if _, err := io.Copy(to, r); err != nil {
+	if _, err := io.Copy(to, limitedReader{context.Background(), r, &limit}); err != nil {
 		return nil, err
 	}
 	return to, nil

@@ -116,7 +116,7 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, most int64) error {
 		return err
 	}
 	defer root.Close()
-	u := &unpacker{ctx: ctx, root: root, left: most}
+	u := &unpacker{ctx: ctx, root: root, left: most, unread: most}
 	for i, l := range layers {
 		if err := u.layer(l, about.RootFS.DiffIDs[i]); err != nil {
 			return fmt.Errorf("layer %d of %d: %w", i+1, len(layers), err)
@@ -147,7 +147,7 @@ type checked struct {
 // done reads the rest and compares.
 func (c checked) done(want v1.Hash) error {
 	if _, err := io.Copy(io.Discard, c.Reader); err != nil {
-		return fmt.Errorf("it is damaged: %w", err)
+		return readError(err)
 	}
 	if got := fmt.Sprintf("%x", c.hash()); want.Algorithm != "sha256" || got != want.Hex {
 		return errors.New("it is damaged: it has another checksum than the image says")

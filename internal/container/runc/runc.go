@@ -186,23 +186,18 @@ func (r *Runner) run(stdio [3]*os.File, args ...string) (*os.Process, error) {
 	return os.FindProcess(pid)
 }
 
-// What a program may have of what control groups don't count here.
-const (
-	// maxProcesses bounds how many processes a container's user has: the host has room for
-	// some millions.
-	maxProcesses = 32768
-	// maxOpen is how many files a program may have open unless it asks for more.
-	maxOpen = 65536
-)
+// maxOpen is the soft limit on a program's open files.
+const maxOpen = 65536
 
-// Rlimits are those, as far as the server's own allow it.
-func Rlimits() ([]specs.POSIXRlimit, error) {
+// Rlimits returns the resource limits for a program whose user may have the given number of
+// processes and threads. No limit exceeds the server's own.
+func Rlimits(processes uint32) ([]specs.POSIXRlimit, error) {
 	var list []specs.POSIXRlimit
 	for _, l := range []struct {
 		name       string
 		which      int
 		soft, hard uint64
-	}{{"RLIMIT_NPROC", unix.RLIMIT_NPROC, maxProcesses, maxProcesses}, {"RLIMIT_NOFILE", unix.RLIMIT_NOFILE, maxOpen, math.MaxUint64}} {
+	}{{"RLIMIT_NPROC", unix.RLIMIT_NPROC, uint64(processes), uint64(processes)}, {"RLIMIT_NOFILE", unix.RLIMIT_NOFILE, maxOpen, math.MaxUint64}} {
 		var own unix.Rlimit
 		if err := unix.Getrlimit(l.which, &own); err != nil {
 			return nil, fmt.Errorf("finding out about limits: %w", err)

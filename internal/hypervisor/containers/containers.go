@@ -35,7 +35,7 @@ type Options struct {
 
 // Service is what the cluster gives to a guest.
 type Service struct {
-	// Dir is mounted at Path.
+	// Dir is mounted read-only at Path, because the daemon and the keeper use it as root.
 	Dir, Path string
 	// Mounts are what it has beside that.
 	Mounts      []container.Mount
@@ -121,8 +121,9 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 		Env:     slices.Concat(image.Config.Env, service.Environment, s.Container.Environment),
 		WorkDir: cmp.Or(s.Container.WorkDir, image.Config.WorkingDir), User: cmp.Or(s.Container.User, image.Config.User),
 		Hostname: s.Name, ReadOnly: s.Container.ReadOnly, Terminal: s.Container.Terminal, StopSignal: image.Config.StopSignal,
+		LayerBytes: s.Container.LayerBytes, PidsLimit: s.Container.PidsLimit,
 		Limits: cgroup.Limits{CPUPercent: s.Limits.CPUPercent, CPUWeight: s.Limits.CPUWeight, MemoryBytes: uint64(s.MemoryBytes)},
-		Mounts: slices.Concat([]container.Mount{{Source: service.Dir, Target: service.Path}}, service.Mounts),
+		Mounts: slices.Concat([]container.Mount{{Source: service.Dir, Target: service.Path, ReadOnly: true}}, service.Mounts),
 	}
 	if h := s.Container.Health; h != nil {
 		is.Health = &container.Health{HTTP: h.HTTPPath, Port: h.Port, Args: h.Command, Every: h.Every}

@@ -21,7 +21,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"golang.org/x/sys/unix"
+	"github.com/argon-cluster/argon/internal/nofollow"
 )
 
 func monitorSocket(dir string) string { return filepath.Join(dir, "qmp.sock") }
@@ -41,7 +41,7 @@ func ownLog(dir string) string        { return filepath.Join(dir, "qemu.log") }
 // openOwn opens a file in a guest's directory, which the guest may have tampered
 // with: not what a link leads to, and without waiting for a pipe's other end.
 func openOwn(path string, flags int) (*os.File, error) {
-	return os.OpenFile(path, flags|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	return nofollow.OpenFile(path, flags, 0)
 }
 
 // mostRead bounds what is read of a file in a guest's directory, in bytes.

@@ -7,6 +7,8 @@ import (
 	"net"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/nofollow"
 )
 
 // errForeign: what answers on a guest's socket is not the guest's QEMU.
@@ -16,8 +18,10 @@ var errForeign = errors.New("another process answers there")
 // have put a link there that leads to another guest's monitor, or to this server's
 // own socket: what answers must be the process that was started.
 func dial(ctx context.Context, path string, pid int) (net.Conn, error) {
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, "unix", path)
+	conn, err := nofollow.Dial(ctx, path)
+	if errors.Is(err, nofollow.ErrUnsafe) {
+		return nil, fmt.Errorf("%w: %w", errForeign, err)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -7,15 +7,16 @@ package confine
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"hash/fnv"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"syscall"
 
 	"github.com/argon-cluster/argon/internal/cgroup"
 	"github.com/argon-cluster/argon/internal/cgroup/loopback"
+	"github.com/argon-cluster/argon/internal/nofollow"
 	"github.com/argon-cluster/argon/internal/runtime"
 )
 
@@ -119,21 +120,26 @@ func (u Users) Credential() *syscall.Credential {
 	return &syscall.Credential{Uid: id, Gid: id, Groups: u.groups}
 }
 
-// give makes a guest's directory, with all that was put into it, its user's own.
-// A link is given, not what it leads to: the guest may have made it.
+// give makes user the owner of a guest's directory and of the regular files in it. An earlier
+// guest may have left links or subdirectories there, so give skips everything else.
 func (u Users) give(dir string, user uint32) error {
 	if user == 0 {
 		return nil
 	}
-	return filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
-		if err != nil {
-			return err
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return fmt.Errorf("list guest directory: %w", err)
+	}
+	for _, e := range entries {
+		err := nofollow.Chown(filepath.Join(dir, e.Name()), int(user), int(user))
+		if err != nil && !errors.Is(err, nofollow.ErrUnsafe) {
+			return fmt.Errorf("change owner of guest file: %w", err)
 		}
-		if err := os.Lchown(path, int(user), int(user)); err != nil {
-			return fmt.Errorf("give a guest its directory: %w", err)
-		}
-		return nil
-	})
+	}
+	if err := os.Lchown(dir, int(user), int(user)); err != nil {
+		return fmt.Errorf("change owner of guest directory: %w", err)
+	}
+	return nil
 }
 
 // Runner has processes run as their machines' users. machineOf is the machine that a

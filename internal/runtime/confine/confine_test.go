@@ -62,6 +62,7 @@ func TestGive(t *testing.T) {
 	for _, err := range []error{
 		os.WriteFile(secret, []byte("x"), 0o600), os.Mkdir(guest, 0o700),
 		os.WriteFile(filepath.Join(guest, "seed.iso"), nil, 0o600), os.Symlink(secret, filepath.Join(guest, "link")),
+		os.Link(secret, filepath.Join(guest, "hard link")),
 	} {
 		if err != nil {
 			t.Fatal(err)

@@ -1,0 +1,61 @@
+package disk
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os/exec"
+)
+
+// ext4Options override the defaults in the superblock that affect the host or durability. A
+// superblock can ask for errors=panic, for example.
+const ext4Options = "errors=remount-ro,barrier,block_validity,discard"
+
+// ext4Superblock is an ext4 superblock. See https://docs.kernel.org/filesystems/ext4/super.html.
+type ext4Superblock []byte
+
+// mountOptions returns s_mount_opts, which the kernel parses like the options of mount(2).
+func (s ext4Superblock) mountOptions() string {
+	options, _, _ := bytes.Cut(s[0x200:0x240], []byte{0})
+	return string(options)
+}
+
+// hasExternalJournal reports whether s_journal_uuid or s_journal_dev refers to another device.
+func (s ext4Superblock) hasExternalJournal() bool {
+	return [16]byte(s[0xd0:0xe0]) != [16]byte{} || binary.LittleEndian.Uint32(s[0xe4:]) != 0
+}
+
+// readExt4Superblock reads the superblock. It rejects an external journal, because e2fsck and the
+// kernel would open a device of the host that the file system has chosen.
+func (d *Disk) readExt4Superblock() (ext4Superblock, error) {
+	b, err := d.bounds()
+	if err != nil {
+		return nil, err
+	}
+	s := ext4Superblock(b.head[1024:2048])
+	if s.hasExternalJournal() {
+		return nil, errors.New("ext4 with an external journal is not supported; remove the journal with `tune2fs -O ^has_journal` in a machine")
+	}
+	return s, nil
+}
+
+// checkExt4 repairs the file system after a crash, and removes the mount options that its
+// superblock stores. Some of those, such as journal_path, cannot be overridden.
+func (d *Disk) checkExt4() error {
+	if _, err := d.readExt4Superblock(); err != nil {
+		return err
+	}
+	const repaired = 1 // exit status of e2fsck
+	err := run("e2fsck", []string{"-p", d.device})
+	if exit := (*exec.ExitError)(nil); err != nil && (!errors.As(err, &exit) || exit.ExitCode() != repaired) {
+		return err
+	}
+	// Replaying the journal can replace the superblock.
+	s, err := d.readExt4Superblock()
+	if err != nil || s.mountOptions() == "" {
+		return err
+	}
+	fmt.Fprintf(d.opts.Log, "removing mount options %q from the superblock of %s\n", s.mountOptions(), d.opts.Source)
+	return run("tune2fs", []string{"-E", "mount_opts=", d.device})
+}

@@ -1,0 +1,64 @@
+package rootfs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+)
+
+// ErrTooLarge means that an image exceeds a limit on unpacking.
+var ErrTooLarge = errors.New("the image is too large for this server")
+
+// errTooManyFiles means that the paths of one layer exceed maxPathBytes.
+var errTooManyFiles = errors.New("the layer has too many files or too long paths; split it into several layers")
+
+const (
+	// maxPathBytes limits the memory for the paths of one layer. Each costs its length plus
+	// pathOverhead, so a layer can have about a million files.
+	maxPathBytes = 256 << 20
+	pathOverhead = 128
+)
+
+// reserve accounts for size bytes on disk and for the inode that holds them.
+func (u *unpacker) reserve(size int64) error {
+	if size > u.left-perFile {
+		return ErrTooLarge
+	}
+	u.left -= perFile + max(0, size)
+	return nil
+}
+
+// remember accounts for a path that stays in memory until the layer is unpacked.
+func (u *unpacker) remember(path string) error {
+	if u.pathBytes += len(path) + pathOverhead; u.pathBytes > maxPathBytes {
+		return errTooManyFiles
+	}
+	return nil
+}
+
+// limitedReader stops a decompression bomb: it fails after *left bytes, or when ctx ends.
+type limitedReader struct {
+	ctx  context.Context
+	r    io.Reader
+	left *int64
+}
+
+func (l limitedReader) Read(p []byte) (int, error) {
+	if err := l.ctx.Err(); err != nil {
+		return 0, err
+	}
+	n, err := l.r.Read(p)
+	if *l.left -= int64(n); *l.left < 0 {
+		return 0, ErrTooLarge
+	}
+	return n, err
+}
+
+// readError describes a failure to read a layer.
+func readError(err error) error {
+	if errors.Is(err, ErrTooLarge) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	return fmt.Errorf("it is damaged: %w", err)
+}

@@ -1,0 +1,22 @@
+package record
+
+import (
+	"fmt"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// Trusted reports whether a server's kernel may mount the volume for a container: either Argon
+// alone has written its blocks, or an operator has accepted them. See docs/decisions/0068.
+func Trusted(v *argonv1.Volume) bool {
+	if v.GetTrust() == argonv1.VolumeTrust_VOLUME_TRUST_UNSPECIFIED {
+		return v.GetImageId() == "" && v.GetMadeFor() == "" && v.GetCheckpointId() == ""
+	}
+	return v.GetTrust() == argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED
+}
+
+// UntrustedError explains why a container cannot mount v.
+func UntrustedError(v *argonv1.Volume) error {
+	return fmt.Errorf("volume %[1]s is untrusted: an image, an import, a machine or a client has written its file system; "+
+		"run `argon volume trust %[1]s` to let servers mount it", v.GetMeta().GetName())
+}

@@ -1,0 +1,84 @@
+package rpc
+
+import (
+	"context"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/record"
+)
+
+func (w *world) wantTrusted(name string, want bool) {
+	w.t.Helper()
+	v, err := w.store.Volumes.ByName(w.t.Context(), name)
+	w.must(err)
+	if got := record.Trusted(v); got != want {
+		w.t.Errorf("volume %s: trusted is %t, want %t", name, got, want)
+	}
+}
+
+func (w *world) trust(name string) error {
+	return second(call(w.t, w.volumes.TrustVolume, &argonv1.TrustVolumeRequest{Name: name}))
+}
+
+func TestWritersEndTrust(t *testing.T) {
+	w, fake, monday, _ := store(t)
+	create := func(req *argonv1.CreateVolumeRequest) { w.must(second(call(t, w.volumes.CreateVolume, req))) }
+
+	stream, err := w.export(&argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "monday", Format: "stream"})
+	w.must(err)
+	create(&argonv1.CreateVolumeRequest{Name: "early-clone", SnapshotVolume: "db", Snapshot: "monday"})
+
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	client, err := w.volumes.ConnectVolume(ctx, connect.NewRequest(&argonv1.ConnectVolumeRequest{Name: "db"}))
+	w.must(err)
+	if !client.Receive() {
+		t.Fatal(client.Err())
+	}
+	create(&argonv1.CreateVolumeRequest{Name: "late-clone", SnapshotVolume: "db", Snapshot: "monday"})
+	create(&argonv1.CreateVolumeRequest{Name: "accepted-clone", SnapshotVolume: "db", Snapshot: "monday", Trust: true})
+
+	w.diskFor(fake, "imported", make([]byte, len(monday)))
+	w.must(second(w.importVolume("imported", stream)))
+
+	w.must(w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "D", Name: "disk"}, SourceFormat: "raw", SizeBytes: mib}))
+	create(&argonv1.CreateVolumeRequest{Name: "from-image", Image: "disk"})
+
+	for _, name := range []string{"empty", "root", "attached"} {
+		create(&argonv1.CreateVolumeRequest{Name: name, SizeBytes: mib})
+	}
+	w.must(second(call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "vm", Stopped: true, Spec: &argonv1.MachineSpec{VolumeIds: []string{"root"}}})))
+	w.must(second(call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "vm", Attach: []string{"attached"}})))
+
+	for name, want := range map[string]bool{
+		"empty": true, "early-clone": true, "accepted-clone": true,
+		"db": false, "late-clone": false, "imported": false, "from-image": false, "root": false, "attached": false,
+	} {
+		w.wantTrusted(name, want)
+	}
+	wantError(t, w.trust("attached"), connect.CodeFailedPrecondition, "machine vm can write to it")
+	w.record("db", func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "A", Connected: true} })
+	wantError(t, w.trust("db"), connect.CodeFailedPrecondition, "a client is connected")
+}
+
+func TestResumeFromCheckpointEndsTrust(t *testing.T) {
+	w := checkpointed(t)
+	w.must(second(call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", Detach: []string{"data"}})))
+	w.must(w.trust("data"))
+	w.must(w.resumeFrom("then", ""))
+	w.wantTrusted("data", false)
+}
+
+func TestProgramNeedsTrustedVolumes(t *testing.T) {
+	w := withVolume(t, "data-2")
+	withKeys(w)
+	w.record("data-2", func(v *argonv1.Volume) { v.Trust = untrusted })
+	req := &argonv1.CreateProgramRequest{Name: "app", Spec: using()}
+	req.Spec.Copies, req.Spec.Volumes = 2, []*argonv1.ProgramVolume{{Name: "data-{copy}", Path: "/data"}}
+	wantError(t, second(call(t, w.programs.CreateProgram, req)), connect.CodeFailedPrecondition, "argon volume trust data-2")
+	w.must(w.trust("data-2"))
+	w.must(second(call(t, w.programs.CreateProgram, req)))
+}
