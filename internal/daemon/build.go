@@ -268,7 +268,9 @@ func anyIncarnation() uint64 { return rand.Uint64N(1<<63-1) + 1 }
 // newDataPort leads what other servers send to the replicas and to the guests.
 func (s *server) newDataPort(m *memberParts, clusterID string) *dataPort {
 	replicas := func(ctx context.Context, conn *tls.Conn, serverID string) {
-		if err := replica.Serve(ctx, conn, m.replicas); err != nil {
+		server := m.view.State().Servers.Get(serverID)
+		peer := mirror.Peer{ServerID: serverID, MayInspect: server != nil && !record.Confined(server)}
+		if err := m.volumes.mirror.Serve(ctx, conn, peer); err != nil {
 			s.Log.Debug("a holder's connection ended", "server", serverID, "err", err)
 		}
 	}

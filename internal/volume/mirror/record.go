@@ -198,6 +198,9 @@ func Promote(v *argonv1.Volume, m Member, sealed uint64, now time.Time) error {
 	if !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetId() == m.ID }) {
 		return fmt.Errorf("volume %s has no replica %d", v.GetMeta().GetName(), m.ID)
 	}
+	if sealed >= maxEpoch {
+		return fmt.Errorf("replica %d of volume %s reports the invalid epoch %d: promote another replica", m.ID, v.GetMeta().GetName(), sealed)
+	}
 	for _, r := range v.GetReplicas() {
 		if r.GetId() == m.ID && r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC {
 			// What it missed, it has not stamped: the others go back to when

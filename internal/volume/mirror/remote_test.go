@@ -69,7 +69,7 @@ func newReplicaServer(t *testing.T) *replicaServer {
 			s.mu.Lock()
 			s.conns = append(s.conns, nc)
 			s.mu.Unlock()
-			wg.Go(func() { s.ends <- replica.Serve(ctx, nc, store) })
+			wg.Go(func() { s.ends <- replica.Serve(ctx, nc, store, allowAll) })
 		}
 	})
 	t.Cleanup(func() {
@@ -359,7 +359,7 @@ func FuzzServe(f *testing.F) {
 	f.Fuzz(func(t *testing.T, first []byte, typ uint8, off, n int64, payload uint32) {
 		here, there := net.Pipe()
 		var wg sync.WaitGroup
-		wg.Go(func() { _ = replica.Serve(t.Context(), there, store) })
+		wg.Go(func() { _ = replica.Serve(t.Context(), there, store, allowAll) })
 		wg.Go(func() { _, _ = io.Copy(io.Discard, here) })
 		_ = here.SetWriteDeadline(time.Now().Add(testWait))
 		_, _ = here.Write(first)

@@ -146,7 +146,7 @@ func converse(t *testing.T, store *replica.Store, session []byte, requests int) 
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer here.Close()
-	wg.Go(func() { _ = replica.Serve(ctx, there, store) })
+	wg.Go(func() { _ = replica.Serve(ctx, there, store, allowAll) })
 	wg.Go(func() { _, _ = here.Write(session) })
 	head := make([]byte, wire.HeaderSize)
 	for ; answers < requests; answers++ {

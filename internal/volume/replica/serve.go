@@ -31,9 +31,9 @@ const (
 )
 
 // Serve serves one holder's connection, which begins a session or joins one, until it ends or
-// ctx does. The peer has been authenticated as a server of this cluster. It
-// closes the connection. Garbage ends it with an error.
-func Serve(ctx context.Context, nc net.Conn, store Keeper) error {
+// ctx does. It closes the connection. Garbage ends it with an error, and so does a peer
+// that authorize rejects.
+func Serve(ctx context.Context, nc net.Conn, store Keeper, authorize Authorizer) error {
 	defer nc.Close()
 	stop := context.AfterFunc(ctx, func() { _ = nc.Close() })
 	defer stop()
@@ -53,7 +53,7 @@ func Serve(ctx context.Context, nc net.Conn, store Keeper) error {
 			}
 		})
 	}
-	if err := c.hello(store); err != nil {
+	if err := c.hello(ctx, store, authorize); err != nil || c.session == nil {
 		return err
 	}
 	c.turn = turn.New(c.giveTurn)
@@ -142,8 +142,10 @@ func (j *job) release() {
 	j.pool, j.buf, j.data = nil, nil, nil
 }
 
-// hello seals the replica for the holder that the connection is from.
-func (c *serverConn) hello(store Keeper) error {
+// hello seals the replica for the peer. It sets c.session only if the peer may read and write.
+func (c *serverConn) hello(ctx context.Context, store Keeper, authorize Authorizer) error {
+	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
+	defer cancel()
 	if err := c.nc.SetReadDeadline(time.Now().Add(helloTimeout)); err != nil {
 		return err
 	}
@@ -164,10 +166,17 @@ func (c *serverConn) hello(store Keeper) error {
 		return err
 	}
 	answer := &job{head: wire.Header{Verb: wire.Hello, ID: h.ID}}
-	info, err := c.seal(store, g, h.Base)
+	var info wire.Info
+	access, err := authorize(ctx, g)
+	if err == nil {
+		info, err = c.seal(store, g, h.Base, access)
+	}
 	answer.judge(err)
 	if err == nil {
-		answer.data, answer.head.Base = info.Marshal(), c.session.number
+		answer.data = info.Marshal()
+	}
+	if c.session != nil {
+		answer.head.Base = c.session.number
 	}
 	if werr := errors.Join(c.nc.SetReadDeadline(time.Time{}), c.put(answer), c.send()); werr != nil {
 		return werr
@@ -175,7 +184,7 @@ func (c *serverConn) hello(store Keeper) error {
 	return err
 }
 
-func (c *serverConn) seal(store Keeper, g wire.Greeting, join uint64) (info wire.Info, err error) {
+func (c *serverConn) seal(store Keeper, g wire.Greeting, join uint64, access Access) (info wire.Info, err error) {
 	r, err := store.Get(g.VolumeID, g.ReplicaID)
 	if err != nil {
 		return info, err
@@ -183,12 +192,21 @@ func (c *serverConn) seal(store Keeper, g wire.Greeting, join uint64) (info wire
 	if g.ClusterID != r.opts.ClusterID {
 		return info, fmt.Errorf("a holder of cluster %s: %w", g.ClusterID, ErrForeign)
 	}
-	c.found(r)
-	if join != 0 {
-		c.session, err = r.join(join)
-		return r.Info().Info, err
+	// The seal is above the catalog's epoch after the catalog was restored from a backup.
+	if limit := max(access.Epoch, r.Info().SealedEpoch); g.Epoch > limit {
+		return info, fmt.Errorf("epoch %d is above the volume's epoch %d: %w", g.Epoch, limit, ErrDenied)
 	}
-	c.session, info, err = r.Seal(g.Epoch)
+	c.found(r)
+	var session *Session
+	if join != 0 {
+		session, err = r.join(join)
+		info = r.Info().Info
+	} else {
+		session, info, err = r.Seal(g.Epoch)
+	}
+	if access.ReadWrite {
+		c.session = session
+	}
 	return info, err
 }
 
@@ -205,7 +223,7 @@ func (j *job) judge(err error) {
 	case errors.Is(err, ErrNotFound):
 		j.head.Status = wire.NotFound
 	case errors.Is(err, volume.ErrRange), errors.Is(err, volume.ErrTooManySnapshots),
-		errors.Is(err, ErrForeign), errors.Is(err, ErrInUse):
+		errors.Is(err, ErrForeign), errors.Is(err, ErrInUse), errors.Is(err, ErrDenied):
 		j.head.Status = wire.Refused
 	}
 	j.release()

@@ -2,6 +2,7 @@ package replica_test
 
 import (
 	"bytes"
+	"context"
 	"io"
 	"net"
 	"sync"
@@ -50,7 +51,7 @@ func TestServeSnapshots(t *testing.T) {
 	d := newDisk(t)
 	ours, theirs := net.Pipe()
 	var wg sync.WaitGroup
-	wg.Go(func() { _ = replica.Serve(t.Context(), theirs, d.store) })
+	wg.Go(func() { _ = replica.Serve(t.Context(), theirs, d.store, allowAll) })
 	defer wg.Wait()
 	defer ours.Close()
 	h := holder{t, ours}
@@ -113,4 +114,9 @@ func TestServeSnapshots(t *testing.T) {
 	h.must(wire.Header{Verb: wire.Zero, Off: 2 * region, Len: region, Generation: 10}, nil)
 	h.must(wire.Header{Verb: wire.EndSync}, nil)
 	h.must(wire.Header{Verb: wire.Close}, nil)
+}
+
+// allowAll is the replica.Authorizer of tests that have no catalog.
+func allowAll(_ context.Context, g wire.Greeting) (replica.Access, error) {
+	return replica.Access{Epoch: g.Epoch, ReadWrite: true}, nil
 }

@@ -122,7 +122,7 @@ func serveStoreOn(t *testing.T, fs *stuckFS) (*pipelined, *replica.Store) {
 	}
 	near, far := net.Pipe()
 	served := make(chan error, 1)
-	go func() { served <- replica.Serve(t.Context(), far, store) }()
+	go func() { served <- replica.Serve(t.Context(), far, store, allowAll) }()
 	t.Cleanup(func() {
 		fs.goesOn()
 		_ = near.Close()

@@ -224,7 +224,7 @@ func (d dialer) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica,
 	}
 	near, far := net.Pipe()
 	h.conns = append(h.conns, far)
-	h.serving.Go(func() { _ = replica.Serve(context.Background(), far, store) })
+	h.serving.Go(func() { _ = replica.Serve(context.Background(), far, store, allowAll) })
 	h.mu.Unlock()
 	remote := &mirror.Remote{Connect: func(context.Context) (net.Conn, error) { return near, nil }}
 	return remote.Link(ctx, wire.Greeting{ClusterID: clusterID, VolumeID: volumeID, ReplicaID: r.GetId(), Epoch: epoch})
@@ -366,4 +366,9 @@ func (w *realWorld) untilWhole() {
 		time.Sleep(100 * time.Millisecond)
 	}
 	w.Fatalf("a replica does not come back: %v", w.records.Volume(volumeID))
+}
+
+// allowAll is the replica.Authorizer of tests that have no catalog.
+func allowAll(_ context.Context, g wire.Greeting) (replica.Access, error) {
+	return replica.Access{Epoch: g.Epoch, ReadWrite: true}, nil
 }

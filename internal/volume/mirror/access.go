@@ -1,0 +1,126 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/volume/replica"
+	"github.com/argon-cluster/argon/internal/volume/wire"
+)
+
+// This file decides which server may use a replica (docs/decisions/0067). The decision is made once
+// per connection, so it costs nothing per request.
+
+const (
+	// maxEpoch is far above any epoch that attachments reach, and far below overflow.
+	maxEpoch = 1 << 48
+	// releaseGrace is how long a former primary keeps its connections. A primary releases the volume
+	// in the catalog first, and then tells the replicas that its session ended cleanly.
+	releaseGrace = 5 * time.Second
+)
+
+// Peer is the authenticated server at the other end of a replica connection.
+type Peer struct {
+	ServerID string
+	// MayInspect allows the server to seal and inspect a replica of a volume that it has not
+	// attached, as `volume promote` does. It never allows reading or writing.
+	MayInspect bool
+}
+
+// Serve serves a peer's connection to a replica on this server, and closes it. The connection ends
+// shortly after the volume is released or attached elsewhere.
+func (s *Store) Serve(ctx context.Context, nc net.Conn, peer Peer) error {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	ctx, hangUp := context.WithCancel(ctx)
+	defer hangUp()
+	return replica.Serve(ctx, nc, s.Replicas, func(hello context.Context, g wire.Greeting) (replica.Access, error) {
+		v, err := s.recordSince(hello, g.VolumeID, g.Epoch)
+		if err != nil {
+			return replica.Access{}, fmt.Errorf("look up the attachment of volume %s: %w: %w", g.VolumeID, replica.ErrDenied, err)
+		}
+		access, err := accessTo(v, peer, g.Epoch)
+		if access.ReadWrite {
+			watching.Go(func() {
+				if s.awaitDetach(ctx, g.VolumeID, g.Epoch) && backoff.Sleep(ctx, releaseGrace) == nil {
+					hangUp()
+				}
+			})
+		}
+		return access, err
+	})
+}
+
+// accessTo returns what a peer that claims an epoch may do with the volume's replicas.
+func accessTo(v *argonv1.Volume, peer Peer, epoch uint64) (replica.Access, error) {
+	switch {
+	case epoch > maxEpoch:
+		return replica.Access{}, fmt.Errorf("epoch %d is out of range: %w", epoch, replica.ErrDenied)
+	case epoch < v.GetEpoch():
+		return replica.Access{}, &wire.SealedError{Epoch: v.GetEpoch()}
+	case epoch == v.GetEpoch() && v.GetAttachment() != nil && v.GetAttachment().GetServerId() == peer.ServerID:
+		return replica.Access{Epoch: epoch, ReadWrite: true}, nil
+	case peer.MayInspect:
+		return replica.Access{Epoch: v.GetEpoch()}, nil
+	}
+	return replica.Access{}, fmt.Errorf("volume %s is not attached to server %s in epoch %d: %w", v.GetMeta().GetId(), peer.ServerID, epoch, replica.ErrDenied)
+}
+
+// recordSince returns a record of the volume that is recent enough to judge a claim to an epoch.
+// A new primary often connects before the view shows its attachment. The view and a quorum read then
+// race, because either may be stalled by the same failure that caused the failover.
+func (s *Store) recordSince(ctx context.Context, volumeID string, epoch uint64) (*argonv1.Volume, error) {
+	fromView := func() *argonv1.Volume {
+		if v := s.View.Volume(volumeID); v.GetEpoch() >= epoch {
+			return v
+		}
+		return nil
+	}
+	if v := fromView(); v != nil {
+		return v, nil
+	}
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	watching.Go(func() {
+		if s.awaitView(ctx, volumeID, func(v *argonv1.Volume) bool { return v != nil && v.GetEpoch() >= epoch }) {
+			cancel()
+		}
+	})
+	v, err := s.Catalog.GetVolume(ctx, volumeID)
+	if err != nil {
+		if v := fromView(); v != nil {
+			return v, nil
+		}
+	}
+	return v, err
+}
+
+// awaitDetach waits until the attachment of an epoch has ended, and reports whether that happened
+// before ctx ended. A view that has not reached the epoch yet proves nothing.
+func (s *Store) awaitDetach(ctx context.Context, volumeID string, epoch uint64) bool {
+	return s.awaitView(ctx, volumeID, func(v *argonv1.Volume) bool {
+		return v != nil && (v.GetEpoch() > epoch || v.GetEpoch() == epoch && v.GetAttachment() == nil)
+	})
+}
+
+// awaitView reports whether the view's record, which may be nil, met a condition before ctx ended.
+func (s *Store) awaitView(ctx context.Context, volumeID string, met func(*argonv1.Volume) bool) bool {
+	for {
+		changed := s.View.VolumeChanged(volumeID)
+		if met(s.View.Volume(volumeID)) {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}

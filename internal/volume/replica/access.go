@@ -1,0 +1,23 @@
+package replica
+
+import (
+	"context"
+	"errors"
+
+	"github.com/argon-cluster/argon/internal/volume/wire"
+)
+
+// ErrDenied means that the peer has no right to the replica.
+var ErrDenied = errors.New("access to the replica denied")
+
+// Access is what the peer of a connection may do.
+type Access struct {
+	// Epoch is the highest epoch that the peer may raise the replica's seal to.
+	Epoch uint64
+	// ReadWrite allows all requests. Without it, the connection ends after the reply to Hello.
+	ReadWrite bool
+}
+
+// Authorizer returns the access of a connection's peer, given its greeting. It is called once,
+// before the replica is touched.
+type Authorizer func(context.Context, wire.Greeting) (Access, error)
