@@ -23,9 +23,10 @@ func (a *app) secretCommand() *cobra.Command {
       --env-secret POSTGRES_PASSWORD=db-password
   argon secret ls`,
 		a.secretSetCommand(), a.secretListCommand(), a.secretRemoveCommand(), a.secretRotateCommand())
-	cmd.Long = `Secrets are sealed in the cluster's records. The key is on every server, in
-secret-keys of its data directory, and in no copy of the records: keep one
-beside those. Only the programs that use a secret get to see what it says.`
+	cmd.Long = `Secrets are sealed in the cluster's records. The key is on every server that
+may vote, in secret-keys of its data directory, and in no copy of the records:
+keep one beside those. Only the programs that use a secret get to see what it
+says.`
 	return cmd
 }
 

@@ -17,11 +17,13 @@ import (
 	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/container"
+	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/rpc"
 	"github.com/argon-cluster/argon/internal/secret"
 )
 
-// This file: the keys that secrets are sealed with are on all servers, and copies of programs get
-// what is sealed.
+// This file distributes the secret encryption keys to the servers that may vote, and gives workloads
+// their secrets. A confined server has no key: it asks a voter for each value (docs/decisions/0067).
 
 const (
 	// keyAskTime is how long another server may take to answer with a key.
@@ -32,23 +34,40 @@ const (
 
 var keyPauses = backoff.Pauses{First: time.Second, Longest: time.Minute}
 
-// keepSecretKey sees to it that this server has the keys that secrets are sealed with, and no other.
-// The first server of a cluster makes one.
+// keyGoal is the part of the catalog that decides which encryption keys a server has.
+type keyGoal struct {
+	cluster  *argonv1.Cluster
+	confined bool
+	// onVoter is set on a confined server once a voter has the keys, so that no last copy is deleted.
+	onVoter bool
+}
+
+func keyGoalOf(st *catalog.State, serverID string) keyGoal {
+	goal := keyGoal{cluster: st.Cluster, confined: record.Confined(st.Servers.Get(serverID))}
+	goal.onVoter = goal.confined && slices.ContainsFunc(st.Voters(), func(s *argonv1.Server) bool {
+		return s.GetSecretKeyId() == secret.Newest(st.Cluster)
+	})
+	return goal
+}
+
+// keepSecretKey keeps this server's encryption keys in line with the cluster's record, and deletes
+// them if the server is confined. The first server of a cluster generates the first key.
 func (m *memberParts) keepSecretKey(ctx context.Context, log *slog.Logger) error {
-	var followed *argonv1.Cluster
+	var followed keyGoal
 	for failures := 0; ; {
 		changed := m.view.Changed()
-		if c := m.view.State().Cluster; c.GetSecretKeyId() == "" || c != followed {
-			if err := m.followSecretKey(ctx, c); err != nil {
+		goal := keyGoalOf(m.view.State(), m.serverID)
+		if c := goal.cluster; c.GetSecretKeyId() == "" || goal != followed {
+			if err := m.followSecretKey(ctx, goal); err != nil {
 				if failures++; failures == 1 {
-					log.Warn("this server has not the keys of secrets that it is to have; trying again", "key", c.GetSecretKeyId(), "next", c.GetNextSecretKeyId(), "err", err)
+					log.Warn("cannot update the secret encryption keys; retrying", "key", c.GetSecretKeyId(), "next", c.GetNextSecretKeyId(), "err", err)
 				}
 				if err := keyPauses.Wait(ctx, failures); err != nil {
 					return err
 				}
 				continue
 			}
-			followed, failures = c, 0
+			followed, failures = goal, 0
 		}
 		select {
 		case <-changed:
@@ -58,9 +77,16 @@ func (m *memberParts) keepSecretKey(ctx context.Context, log *slog.Logger) error
 	}
 }
 
-// followSecretKey has the keys here that the cluster's record names, and says so of the next one.
-func (m *memberParts) followSecretKey(ctx context.Context, c *argonv1.Cluster) error {
-	if c.GetSecretKeyId() == "" {
+// followSecretKey fetches and deletes keys to meet the goal, and records the newest key that this
+// server has.
+func (m *memberParts) followSecretKey(ctx context.Context, goal keyGoal) error {
+	c := goal.cluster
+	switch {
+	case goal.onVoter:
+		return m.secrets.ForgetAll()
+	case goal.confined:
+		return nil
+	case c.GetSecretKeyId() == "":
 		return m.makeSecretKey(ctx)
 	}
 	needed, forgotten := secret.Needed(c)
@@ -72,15 +98,15 @@ func (m *memberParts) followSecretKey(ctx context.Context, c *argonv1.Cluster) e
 	for _, id := range forgotten {
 		err = errors.Join(err, m.secrets.Forget(id))
 	}
-	next := c.GetNextSecretKeyId()
-	if err != nil || next == "" {
+	newest := secret.Newest(c)
+	if err != nil || m.view.State().Servers.Get(m.serverID).GetSecretKeyId() == newest {
 		return err
 	}
 	_, err = m.store.Servers.Update(ctx, m.serverID, func(s *argonv1.Server) error {
-		if s.GetSecretKeyId() == next {
+		if s.GetSecretKeyId() == newest {
 			return catalog.ErrUnchanged
 		}
-		s.SecretKeyId = next
+		s.SecretKeyId = newest
 		return nil
 	})
 	return err
@@ -150,13 +176,8 @@ type found struct {
 
 // secretsOf opens those that a copy of a program, or a machine of one, uses.
 func (m *memberParts) secretsOf(ctx context.Context, of *argonv1.Machine) (f found, err error) {
-	st := m.view.State()
 	for _, use := range of.GetSpec().GetContainer().GetSecrets() {
-		s := catalog.Named(&st.Secrets, use.GetName())
-		if s == nil {
-			return f, fmt.Errorf("secret %s does not exist", use.GetName())
-		}
-		value, err := m.secrets.Open(ctx, s, cmp.Or(use.GetVersion(), secret.Latest(s)))
+		value, err := m.secretValue(ctx, of, use)
 		switch {
 		case err != nil:
 			return f, err
@@ -169,4 +190,33 @@ func (m *memberParts) secretsOf(ctx context.Context, of *argonv1.Machine) (f fou
 		}
 	}
 	return f, nil
+}
+
+// secretValue decrypts a secret that a machine uses. A confined server asks a voter to.
+func (m *memberParts) secretValue(ctx context.Context, of *argonv1.Machine, use *argonv1.SecretUse) ([]byte, error) {
+	st := m.view.State()
+	if record.Confined(st.Servers.Get(m.serverID)) {
+		return m.fetchSecretValue(ctx, st, &argonv1.FetchSecretValueRequest{MachineId: of.GetMeta().GetId(), Name: use.GetName(), Version: use.GetVersion()})
+	}
+	s := catalog.Named(&st.Secrets, use.GetName())
+	if s == nil {
+		return nil, fmt.Errorf("secret %s does not exist", use.GetName())
+	}
+	return m.secrets.Open(ctx, s, cmp.Or(use.GetVersion(), secret.Latest(s)))
+}
+
+// fetchSecretValue asks each live voter in turn, starting with the one that serves this server's view.
+func (m *memberParts) fetchSecretValue(ctx context.Context, st *catalog.State, req *argonv1.FetchSecretValueRequest) ([]byte, error) {
+	err := errors.New("no voter is alive")
+	for _, voter := range rpc.VotersFor(st, m.view.ToldBy()) {
+		at := m.peers.apiOf(voter)
+		bounded, cancel := context.WithTimeout(ctx, keyAskTime)
+		res, failed := argonv1connect.NewSecretServiceClient(at.http, at.url).FetchSecretValue(bounded, connect.NewRequest(req))
+		cancel()
+		if failed == nil {
+			return res.Msg.GetValue(), nil
+		}
+		err = fmt.Errorf("server %s: %w", voter.GetMeta().GetName(), failed)
+	}
+	return nil, fmt.Errorf("fetch secret %s from a voter: %w", req.GetName(), err)
 }

@@ -128,7 +128,7 @@ type anyVoter struct{ p *Parts }
 // whatever became of it.
 func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 	err := errors.New("none is known")
-	for _, s := range votersFor(v.p.View.State(), v.p.View.ToldBy()) {
+	for _, s := range VotersFor(v.p.View.State(), v.p.View.ToldBy()) {
 		var base *url.URL
 		var there http.RoundTripper
 		if base, there, err = v.p.Peers.API(s.GetMeta().GetId()); err != nil {
@@ -156,10 +156,10 @@ func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 	return nil, err
 }
 
-// votersFor are those that live, in the order in which a server asks them. First comes
+// VotersFor returns the live voters, in the order in which a server asks them. First comes
 // the one that tells it the catalog: it answers now, and each server has chosen its own.
 // A witness, which keeps no data, comes last.
-func votersFor(st *catalog.State, toldBy string) []*argonv1.Server {
+func VotersFor(st *catalog.State, toldBy string) []*argonv1.Server {
 	voters := slices.DeleteFunc(st.Voters(), func(s *argonv1.Server) bool { return !st.Leases.Has(s.GetMeta().GetId()) })
 	rank := func(s *argonv1.Server) int {
 		switch {

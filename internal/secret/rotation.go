@@ -1,10 +1,12 @@
 package secret
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // This file says how another key takes the place of the one that secrets are sealed with:
@@ -31,7 +33,7 @@ const (
 // Rotation is where a change of the key stands.
 type Rotation struct {
 	Step Step
-	// Lack are the servers that do not have the next key yet.
+	// Lack are the servers that do not have the next key yet. Confined servers never get it.
 	Lack []*argonv1.Server
 	// Old are the secrets that are still sealed with the former one.
 	Old []*argonv1.Secret
@@ -44,7 +46,7 @@ func RotationOf(c *argonv1.Cluster, servers iter.Seq[*argonv1.Server], secrets i
 		return r // as nearly always: nobody need go through all records
 	}
 	for s := range servers {
-		if next != "" && s.GetSecretKeyId() != next {
+		if next != "" && s.GetSecretKeyId() != next && !record.Confined(s) {
 			r.Lack = append(r.Lack, s)
 		}
 	}
@@ -110,3 +112,6 @@ func Needed(c *argonv1.Cluster) (needed, forgotten []string) {
 	}
 	return needed, forgotten
 }
+
+// Newest returns the ID of the cluster's newest key: the next one during a rotation.
+func Newest(c *argonv1.Cluster) string { return cmp.Or(c.GetNextSecretKeyId(), c.GetSecretKeyId()) }

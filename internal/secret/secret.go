@@ -3,8 +3,8 @@
 // What lives here: the keys that a server has in its directory, and what is sealed with them.
 // What must not: who may set a secret (rpc/), and who gets to see one (daemon/).
 //
-// Every server has the key that new secrets are sealed with; the catalog has its id only. So who
-// reads a copy of the catalog reads no secret. What was sealed with an earlier key is opened with
+// Every server that may vote has the key that new secrets are sealed with; the catalog has its id only.
+// So who reads a copy of the catalog reads no secret. What was sealed with an earlier key is opened with
 // that, as long as a server has it.
 package secret
 
@@ -64,6 +64,14 @@ func (k *Keys) Make() (id string, err error) {
 func (k *Keys) Forget(id string) error {
 	if err := os.Remove(filepath.Join(k.Dir, filepath.Base(id))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove a key of secrets: %w", err)
+	}
+	return nil
+}
+
+// ForgetAll deletes every key from this server.
+func (k *Keys) ForgetAll() error {
+	if err := os.RemoveAll(k.Dir); err != nil {
+		return fmt.Errorf("delete the secret encryption keys: %w", err)
 	}
 	return nil
 }

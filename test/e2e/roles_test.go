@@ -2,10 +2,12 @@ package e2e_test
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/secret"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -50,12 +52,19 @@ func TestServerThatNeverVotes(t *testing.T) {
 
 	c.Argon(s, "machine", "checkpoint", machine, "--name", "then")
 	counts(c, w, 3)
-	c.Argon(s, "program", "run", "web", harness.Program(t), "--copies", "all", "--publish", "8081:80", "--memory", "64MiB", "--health", "http:80/", "--", "one")
+	word := filepath.Join(t.TempDir(), "word")
+	must(t, os.WriteFile(word, []byte("the-word"), 0o600))
+	c.Argon(s, "secret", "set", "word", "--file", word)
+	c.Argon(s, "secret", "rotate-key")
+	c.Argon(s, "program", "run", "web", harness.Program(t), "--env-secret", "WORD=word", "--copies", "all", "--publish", "8081:80", "--memory", "64MiB", "--health", "http:80/", "--", "one")
 	c.Eventually("a copy runs on each server", func() bool {
 		v, err := c.ProgramView(s, "web")
 		return err == nil && v.GetWell() == 4
 	})
 	c.Argon(s, "program", "exec", "web", "--copy", "4", "--", "/web", "ask", "PUT", "/kv/color", "red")
+	if keys, _ := os.ReadDir(secret.Dir(worker.Dir)); len(keys) > 0 {
+		t.Errorf("the confined server has secret encryption keys: %v", keys)
+	}
 	c.Argon(s, "program", "rm", "web", "--force")
 
 	must(t, worker.Kill(t.Context()))
