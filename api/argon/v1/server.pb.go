@@ -323,7 +323,7 @@ type Server struct {
 	HostAddresses []string `protobuf:"bytes,37,rep,name=host_addresses,json=hostAddresses,proto3" json:"host_addresses,omitempty"`
 	// It can run copies of programs.
 	Programs bool `protobuf:"varint,38,opt,name=programs,proto3" json:"programs,omitempty"`
-	// The last key of secrets that it has got because that is to take another one's place.
+	// The newest secret encryption key that it has fetched. A confined server fetches none.
 	SecretKeyId string `protobuf:"bytes,50,opt,name=secret_key_id,json=secretKeyId,proto3" json:"secret_key_id,omitempty"`
 	// What it is not for, though it could: running machines and programs, keeping volumes and
 	// images, and voting.
