@@ -126,7 +126,7 @@ func (a *app) networkShowCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return showOne(a, *f, res, overNetworks(a.networkColumns()), networkDetails)
+		return showOne(a, *f, res, overNetworks(a.networkColumns()), networkDetails, networkWarnings(res.GetNetwork()))
 	})
 	return cmd
 }
@@ -198,6 +198,17 @@ func overNetworks(columns []column[*argonv1.NetworkView]) []column[*argonv1.GetN
 		list = append(list, column[*argonv1.GetNetworkResponse]{c.name, func(r *argonv1.GetNetworkResponse) cell { return c.value(r.GetNetwork()) }})
 	}
 	return list
+}
+
+// networkWarnings returns a field for each warning about a network.
+func networkWarnings(v *argonv1.NetworkView) (fields []column[*argonv1.GetNetworkResponse]) {
+	for _, warning := range v.GetWarnings() {
+		if o := v.GetNetwork().GetSpec().GetOverlay(); o != nil && !o.GetEncrypted() {
+			warning += "; to prevent that, use a network made with `argon network create --encrypt`"
+		}
+		fields = append(fields, column[*argonv1.GetNetworkResponse]{"warning", func(*argonv1.GetNetworkResponse) cell { return plain(warning) }})
+	}
+	return fields
 }
 
 // networkDetails are shown of a single network only.

@@ -110,6 +110,7 @@ func (o *Options) serversPorts() loopback.Ports {
 		TCP: []uint16{
 			uint16(cmp.Or(o.APIPort, DefaultAPIPort)), uint16(cmp.Or(o.DataPort, DefaultDataPort)),
 			uint16(cmp.Or(o.PeerPort, DefaultPeerPort)), uint16(cmp.Or(o.EtcdPort, DefaultEtcdPort)),
+			DefaultAPIPort, DefaultDataPort, DefaultPeerPort, DefaultEtcdPort, // other servers may use these
 			cluster.KeysPeerPort, cluster.KeysPort, bus.Port,
 		},
 		UDP: []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},

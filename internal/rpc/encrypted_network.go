@@ -7,6 +7,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
+// unencryptedWarning is shown for every overlay network without encryption.
+const unencryptedWarning = "not encrypted: a host on the servers' network can read this network's traffic and inject packets"
+
 // planEncryption decides whether servers encrypt what they send each other for a network. It
 // costs little where kernels do it: they do then, unless somebody has said that they shall not.
 func planEncryption(st *catalog.State, name string, overlay *argonv1.Overlay) error {

@@ -25,7 +25,11 @@ func TestEncryptedNetworks(t *testing.T) {
 		n++
 		spec := &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Encrypted: asked}}}
 		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "n" + strings.Repeat("n", n), Spec: spec})
-		return res.GetNetwork().GetNetwork().GetSpec().GetOverlay().GetEncrypted(), err
+		encrypted := res.GetNetwork().GetNetwork().GetSpec().GetOverlay().GetEncrypted()
+		if warnings := res.GetNetwork().GetWarnings(); err == nil && encrypted != (len(warnings) == 0) {
+			t.Errorf("encrypted=%v with warnings %q", encrypted, warnings)
+		}
+		return encrypted, err
 	}
 	for s := range w.view.State().Servers.Values() {
 		encrypt(s.GetMeta().GetId(), &argonv1.Encryption{PublicKey: "k", InKernel: true})

@@ -177,6 +177,9 @@ func freeNumber(st *catalog.State) (uint32, error) {
 
 func networkView(st *catalog.State, n *argonv1.Network) *argonv1.NetworkView {
 	v := &argonv1.NetworkView{Network: n, Interfaces: uint32(len(members(st, n)))}
+	if o := n.GetSpec().GetOverlay(); o != nil && !o.GetEncrypted() {
+		v.Warnings = []string{unencryptedWarning}
+	}
 	if lan := n.GetSpec().GetLan(); lan != nil {
 		if lan.GetBgpPeer().GetPassword() != "" {
 			v.Network = proto.CloneOf(n)

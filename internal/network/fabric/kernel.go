@@ -140,6 +140,9 @@ func (k *kernel) network(links map[string]netlink.Link, n layout.Network) error 
 	if links[n.Tunnel()], err = k.tunnel(links, bridge, n); err != nil {
 		return fmt.Errorf("tunnel %s: %w", n.Tunnel(), err)
 	}
+	if err := setLocked(links[n.Tunnel()], !routedThroughTunnel(n)); err != nil {
+		return err
+	}
 	if err := k.plugAll(links, bridge, n, n.MTU(), func(tap netlink.Link) error {
 		return errors.Join(k.handle.LinkSetLearning(tap, false), k.handle.LinkSetFlood(tap, false))
 	}); err != nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/address"
 	"github.com/argon-cluster/argon/internal/network/layout"
@@ -56,11 +57,13 @@ func Apply(networks []layout.Network) error {
 	if len(networks) > 0 {
 		err := errors.Join(
 			ownAddresses(c, table[nftables.TableFamilyBridge], networks),
-			intoTunnels(c, table[nftables.TableFamilyINet], networks[0].Servers), // all have the same
+			closeClusterPorts(c, table[nftables.TableFamilyBridge], networks[0].Underlay), // all have the same
+			intoTunnels(c, table[nftables.TableFamilyINet], networks[0].Servers, networks[0].Underlay.Local),
 			ways(c, table[nftables.TableFamilyIPv4], networks))
 		if err != nil {
 			return fmt.Errorf("filter: %w", err)
 		}
+		dropForgedFrames(c, table[nftables.TableFamilyBridge])
 		onlyEncrypted(c, table[nftables.TableFamilyINet])
 		hostOnly(c, table[nftables.TableFamilyIPv4], networks)
 		if slices.ContainsFunc(networks, layout.Network.HasIPv6) { // this host may do without it
@@ -113,6 +116,13 @@ func afresh(c *nftables.Conn, family nftables.TableFamily, wanted bool) *nftable
 	}
 	return c.AddTable(t)
 }
+
+// The sender fields of a RARP packet (RFC 903), counted from the Ethernet header. nft 1.0.6 aborts
+// when it lists a rule that loads from the network header of a protocol it does not know.
+var (
+	rarpSenderMAC = place{linkHeader, 14 + 8, 6}
+	rarpSenderIP  = place{linkHeader, 14 + 14, 4}
+)
 
 // ownAddresses lets machines speak with their own addresses only, in Ethernet, ARP and IP,
 // and be neither a router nor a DHCP server.
@@ -174,7 +184,7 @@ func ownAddresses(c *nftables.Conn, t *nftables.Table, networks []layout.Network
 		join(protocol(udp), port(546), drop),
 		join(etherType(ip6), six),
 		// So QEMU tells a LAN's switches where a machine is that has moved.
-		join(etherType(0x8035), speaks(own, linkHeader, 6, 14), speaks(own, networkHeader, 8, 14), accept),
+		join(etherType(unix.ETH_P_RARP), together(own, sender6, rarpSenderIP), together(own, rarpSenderMAC, rarpSenderIP), accept),
 		join(etherType(ip4), speaks(own, linkHeader, 6, 12), accept),
 		join(etherType(0x0806), speaks(own, linkHeader, 6, 14), speaks(own, networkHeader, 8, 14), accept),
 		drop,
@@ -217,26 +227,21 @@ func inLANs(networks []layout.Network) (free, managed []nftables.SetElement) {
 }
 
 // intoTunnels lets only the cluster's servers send what comes out of the tunnels here.
-func intoTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr) error {
-	of4 := &nftables.Set{Table: t, Name: "servers4", KeyType: nftables.TypeIPAddr}
-	of6 := &nftables.Set{Table: t, Name: "servers6", KeyType: nftables.TypeIP6Addr}
-	var in4, in6 []nftables.SetElement
-	for _, a := range servers {
-		if key := (nftables.SetElement{Key: a.AsSlice()}); a.Is4() {
-			in4 = append(in4, key)
-		} else {
-			in6 = append(in6, key)
-		}
-	}
-	if err := errors.Join(c.AddSet(of4, in4), c.AddSet(of6, in6)); err != nil {
+func intoTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr, local netip.Addr) error {
+	of4, of6, err := addressSets(c, t, servers)
+	if err != nil {
 		return err
 	}
-	rules{c, t, c.AddChain(&nftables.Chain{
+	input := rules{c, t, c.AddChain(&nftables.Chain{
 		Table: t, Name: "tunnels", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookInput, Priority: nftables.ChainPriorityFilter,
-	})}.add(
+	})}
+	input.add(
 		join(not(protocol(udp)), accept),
 		join(not(port(layout.Port)), accept),
 		join(from(bridges), drop),
+	)
+	input.add(wrongDestination(local)...)
+	input.add(
 		join(family(nftables.TableFamilyIPv4), sender(of4, 12, 4), accept),
 		join(family(nftables.TableFamilyIPv6), sender(of6, 8, 16), accept),
 		drop,

@@ -46,8 +46,8 @@ func lead(c *nftables.Conn, t *nftables.Table, v version, networks []layout.Netw
 		chain("tells", filter, nftables.ChainHookOutput, nftables.ChainPriorityFilter).add(goneWithGuest(m.ours))
 	}
 	arrives.add(
-		join(receiver, find(m.in, keyAddress, keyAddress), comesBy, find(m.out, keyDevice, told), untrack, v.write(keyAddress, v.destination), accept),
-		join(receiver, v.transport(2), find(m.inPort, keyAddress, keyAddress), comesBy, find(m.outPort, keyDevice, told), untrack, v.write(keyAddress, v.destination), accept),
+		join(comesBy, receiver, find(m.arriving, keyDevice, told), untrack, v.write(told, v.destination), accept),
+		join(comesBy, receiver, v.transport(2), find(m.arrivingPort, keyDevice, told), untrack, v.write(told, v.destination), accept),
 		join(willLeaveBy, speaks, find(m.out, keyDevice, told), untrack, accept),
 		join(willLeaveBy, speaks, v.transport(0), find(m.outPort, keyDevice, told), untrack, accept),
 	)
@@ -146,7 +146,10 @@ func setOf(c *nftables.Conn, t *nftables.Table, v version, name string, list []l
 // maps say what an address leads to, and what a machine's own address is called outside, by the
 // bridge that leads there. Of both there is one for all ports, and one for those that are named.
 // Ours are all the addresses.
-type maps struct{ in, inPort, out, outPort, ours *nftables.Set }
+//
+// arriving and arrivingPort are in and inPort with the bridge in the key. Feeding the result of one
+// lookup into another would do the same, but nft 1.0.6 aborts when it lists such a rule.
+type maps struct{ in, inPort, arriving, arrivingPort, out, outPort, ours *nftables.Set }
 
 func newMaps(c *nftables.Conn, t *nftables.Table, v version, list []layout.Address) (maps, error) {
 	ours, err := setOf(c, t, v, "addresses", list, outside)
@@ -154,11 +157,13 @@ func newMaps(c *nftables.Conn, t *nftables.Table, v version, list []layout.Addre
 		return &nftables.Set{Table: t, Name: name, IsMap: true, Concatenation: len(key) > 1, KeyType: nftables.MustConcatSetType(key...), DataType: v.address}
 	}
 	m := maps{
-		ours:    ours,
-		in:      of("in", v.address),
-		inPort:  of("in_port", v.address, nftables.TypeInetProto, nftables.TypeInetService),
-		out:     of("out", nftables.TypeIFName, v.address),
-		outPort: of("out_port", nftables.TypeIFName, v.address, nftables.TypeInetProto, nftables.TypeInetService),
+		ours:         ours,
+		in:           of("in", v.address),
+		inPort:       of("in_port", v.address, nftables.TypeInetProto, nftables.TypeInetService),
+		arriving:     of("arriving", nftables.TypeIFName, v.address),
+		arrivingPort: of("arriving_port", nftables.TypeIFName, v.address, nftables.TypeInetProto, nftables.TypeInetService),
+		out:          of("out", nftables.TypeIFName, v.address),
+		outPort:      of("out_port", nftables.TypeIFName, v.address, nftables.TypeInetProto, nftables.TypeInetService),
 	}
 	has := map[*nftables.Set][]nftables.SetElement{}
 	put := func(s *nftables.Set, leadsTo netip.Addr, key ...[]byte) {
@@ -169,15 +174,17 @@ func newMaps(c *nftables.Conn, t *nftables.Table, v version, list []layout.Addre
 		copy(bridge, a.Bridge)
 		if len(a.Ports) == 0 {
 			put(m.in, a.To, a.IP.AsSlice())
+			put(m.arriving, a.To, bridge, a.IP.AsSlice())
 			put(m.out, a.IP, bridge, a.To.AsSlice())
 		}
 		for _, p := range a.Ports {
 			put(m.inPort, a.To, a.IP.AsSlice(), portKey(p))
+			put(m.arrivingPort, a.To, bridge, a.IP.AsSlice(), portKey(p))
 			put(m.outPort, a.IP, bridge, a.To.AsSlice(), portKey(p))
 		}
 	}
 	failed := []error{err}
-	for _, s := range []*nftables.Set{m.in, m.inPort, m.out, m.outPort} {
+	for _, s := range []*nftables.Set{m.in, m.inPort, m.arriving, m.arrivingPort, m.out, m.outPort} {
 		failed = append(failed, c.AddSet(s, has[s]))
 	}
 	return m, errors.Join(failed...)

@@ -28,7 +28,8 @@ func ChangedBy(list []Network, serverID string, was, is *argonv1.Machine) bool {
 
 // ChangedByServer is ChangedBy for the record of a server: others know where it is, and its key.
 func ChangedByServer(was, is *argonv1.Server) bool {
-	return was.GetAddress() != is.GetAddress() || was.GetEncryption().GetPublicKey() != is.GetEncryption().GetPublicKey()
+	return was.GetAddress() != is.GetAddress() || was.GetDataAddress() != is.GetDataAddress() ||
+		configuredPorts(was) != configuredPorts(is) || was.GetEncryption().GetPublicKey() != is.GetEncryption().GetPublicKey()
 }
 
 // onServer reports whether a machine is on a server, or on its way there.

@@ -62,6 +62,8 @@ type Network struct {
 	Rules []Rule
 	// Servers are the addresses of all others, which may send what is for it.
 	Servers []netip.Addr
+	// Underlay is the same for all networks of a server.
+	Underlay Underlay
 	// Addresses are those outside that lead to machines which are in it, and here.
 	Addresses []Address
 }
@@ -165,12 +167,12 @@ func complete(st *catalog.State, serverID string, list []Network) []Network {
 		return nil
 	}
 	lead(st, serverID, list)
-	servers := list[0].Servers
+	servers, underlay := list[0].Servers, list[0].Underlay
 	if servers == nil {
-		servers = others(st, serverID)
+		servers, underlay = others(st, serverID), UnderlayOf(st, serverID)
 	}
 	for i := range list {
-		list[i].Servers = servers
+		list[i].Servers, list[i].Underlay = servers, underlay
 	}
 	return list
 }

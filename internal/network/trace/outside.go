@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/record"
 )
@@ -28,6 +29,9 @@ func (w *walk) outside() bool {
 	}
 	if !w.leave(on, at) {
 		return false
+	}
+	if !w.UDP && layout.UnderlayOf(w.st, "").IsClusterPort(netip.AddrPortFrom(w.To.Address, w.Port)) {
+		return w.stop("TCP %d is a cluster port: machines and containers cannot connect to it", w.Port)
 	}
 	if at == nil {
 		return w.hop("%s, outside: Argon knows no more", w.To)

@@ -148,6 +148,7 @@ func TestTrace(t *testing.T) {
 		{"web", "203.0.113.1", 22, web + "STOPPED of its own server a machine reaches the gateway's DHCP and DNS, and ping, only"},
 		{"web", "192.0.2.1", 0, web + "server s1"},
 		{"web", "192.0.2.1", 8080, web + "STOPPED of its own server a machine reaches the gateway's DHCP and DNS, and ping, only"},
+		{"web", "192.0.2.2", 7440, web + "out of s1, with its address 192.0.2.1; STOPPED TCP 7440 is a cluster port: machines and containers cannot connect to it"},
 		{"web", "192.0.2.2", 22, web + "out of s1, with its address 192.0.2.1; server s2"},
 		{"web", "192.0.2.2", 8080, web + "out of s1, with its address 192.0.2.1; server s2; published port 8080, which leads to port 80 of alone; alone on s1"},
 		{"web", "192.0.2.3", 8080, web + "out of s1, with its address 192.0.2.1; STOPPED server s3 is lost"},

@@ -1,0 +1,39 @@
+package fabric
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/network/layout"
+)
+
+// routedThroughTunnel reports whether other servers may route outside traffic into the network's
+// tunnel: for a firewall rule that admits it, or for a floating IP during a live migration. Such
+// frames have the gateway's source MAC address, which a locked port drops.
+func routedThroughTunnel(n layout.Network) bool {
+	return len(n.Addresses) > 0 || slices.ContainsFunc(n.Rules, func(r layout.Rule) bool { return r.Allow && !r.Out })
+}
+
+// setLocked sets the "locked" flag of a bridge port (bridge(8)). A locked port drops frames whose
+// source MAC address has no FDB entry on that port. Kernels before 5.18 ignore the flag.
+func setLocked(port netlink.Link, locked bool) error {
+	msg := nl.NewIfInfomsg(unix.AF_BRIDGE)
+	msg.Index = int32(port.Attrs().Index)
+	value := []byte{0}
+	if locked {
+		value[0] = 1
+	}
+	info := nl.NewRtAttr(unix.IFLA_PROTINFO|unix.NLA_F_NESTED, nil)
+	info.AddRtAttr(unix.IFLA_BRPORT_LOCKED, value)
+	req := nl.NewNetlinkRequest(unix.RTM_SETLINK, unix.NLM_F_ACK)
+	req.AddData(msg)
+	req.AddData(info)
+	if _, err := req.Execute(unix.NETLINK_ROUTE, 0); err != nil {
+		return fmt.Errorf("set the locked flag of bridge port %s: %w", port.Attrs().Name, err)
+	}
+	return nil
+}

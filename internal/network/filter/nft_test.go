@@ -1,0 +1,121 @@
+package filter
+
+import (
+	"bytes"
+	"encoding/json"
+	"net"
+	"net/netip"
+	"os/exec"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/network/networktest"
+)
+
+// nft runs the installed nft(8) on a host and returns its standard output.
+func nft(t *testing.T, h *networktest.Host, args ...string) []byte {
+	t.Helper()
+	var stdout, stderr bytes.Buffer
+	cmd := exec.CommandContext(t.Context(), "nft", args...)
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	if err := h.Try(cmd.Run); err != nil || stderr.Len() > 0 {
+		t.Errorf("nft %v: %v: %s", args, err, &stderr)
+	}
+	return stdout.Bytes()
+}
+
+// everyFeature returns networks that need every kind of rule in this package.
+func everyFeature() []layout.Network {
+	addr := netip.MustParseAddr
+	tap, tap2 := layout.TapName("web", mac), layout.TapName("db", mac)
+	inside := []netip.Addr{addr(own), addr("fd07::2")}
+	servers := []netip.Addr{addr("192.0.2.2"), addr("2001:db8::2")}
+	overlay := layout.Network{
+		Number: 1, NAT: true, Subnets: prefixes("10.7.0.0/24", "fd07::/64"), Servers: servers,
+		Underlay: layout.Underlay{Local: addr("192.0.2.1"), Addresses: servers, Ports: []uint16{7440, 7441}},
+		Members:  []layout.Member{{MAC: mac, Addresses: inside, Tap: tap, Here: true, Rate: 1 << 20}},
+		Addresses: []layout.Address{
+			{IP: addr("192.0.2.50"), Bridge: "br0", To: inside[0], Tap: tap},
+			{IP: addr("192.0.2.51"), Bridge: "br0", To: inside[0], Tap: tap, Ports: []layout.AddressPort{{Number: 80}}},
+			{IP: addr("2001:db8::50"), Bridge: "br0", To: inside[1], Tap: tap},
+			{IP: addr("2001:db8::51"), Bridge: "br0", To: inside[1], Tap: tap, Ports: []layout.AddressPort{{Number: 53, UDP: true}}},
+		},
+	}
+	for _, out := range []bool{false, true} {
+		overlay.Rules = append(overlay.Rules,
+			layout.Rule{
+				Out: out, Allow: true, Taps: []string{tap}, Addresses: inside,
+				Peers: prefixes("192.0.2.0/24", "2001:db8::/64"), Protocols: []byte{tcp, udp}, Ports: only(80),
+			},
+			layout.Rule{Out: out, Anyone: true, Taps: []string{tap}, Addresses: inside})
+	}
+	return []layout.Network{
+		overlay,
+		{Number: 2, Isolated: true, Subnets: prefixes("10.8.0.0/24")},
+		{Number: 3, LAN: "br0", Members: []layout.Member{{MAC: mac, Tap: tap2, Here: true}}},
+	}
+}
+
+// TestNftListsRules checks that nft(8) can decode every rule. Other firewall tools on the host
+// list the whole ruleset, and fail if nft does.
+func TestNftListsRules(t *testing.T) {
+	h := networktest.NewHost(t)
+	addresses := NewAddresses(func() time.Duration { return 0 })
+	h.Do(func() error { return Apply(everyFeature()) })
+	h.Do(func() error { return addresses.Apply(everyFeature()) })
+	h.Do(func() error { return addresses.Extend(time.Hour) })
+
+	text := nft(t, h, "list", "ruleset")
+	for _, table := range []string{tableName, firewallTable, addressTable} {
+		if !bytes.Contains(text, []byte("table bridge "+table)) {
+			t.Errorf("table %s is not listed", table)
+		}
+	}
+	if !json.Valid(nft(t, h, "--json", "list", "ruleset")) {
+		t.Error("the JSON listing is invalid")
+	}
+}
+
+// QEMU announces a migrated machine with RARP. The rule must admit only the machine's own addresses.
+func TestRARP(t *testing.T) {
+	w := newWorld(t)
+	w.apply()
+	const ownMAC, otherMAC = "\x52\x54\x00\x00\x00\x02", "\x52\x54\x00\x00\x00\x03"
+	announce := func(source, sender, ip, tag string) (heard func() bool) {
+		heard = w.db.Hears("eth0", []byte(tag))
+		frame := "\xff\xff\xff\xff\xff\xff" + source + "\x80\x35\x00\x01\x08\x00\x06\x04\x00\x03" + sender + ip + sender + ip + tag
+		w.machine.Do(func() error {
+			eth0, err := net.InterfaceByName("eth0")
+			if err != nil {
+				return err
+			}
+			fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
+			if err != nil {
+				return err
+			}
+			defer unix.Close(fd)
+			return unix.Sendto(fd, []byte(frame), 0, &unix.SockaddrLinklayer{Ifindex: eth0.Index})
+		})
+		return heard
+	}
+	const noIP = "\x00\x00\x00\x00"
+	forged := map[string]func() bool{
+		"source":     announce(otherMAC, ownMAC, noIP, "forged source"),
+		"sender MAC": announce(ownMAC, otherMAC, noIP, "forged sender"),
+		"sender IP":  announce(ownMAC, ownMAC, "\x0a\x07\x00\x03", "forged IP"),
+	}
+	valid := announce(ownMAC, ownMAC, noIP, "valid announcement")
+	for deadline := time.Now().Add(patience); !valid(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the valid announcement was dropped")
+		}
+	}
+	for field, heard := range forged {
+		if heard() {
+			t.Errorf("an announcement with a forged %s was forwarded", field)
+		}
+	}
+}

@@ -1,0 +1,75 @@
+package filter
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/network/networktest"
+)
+
+func TestClusterPortsAreClosed(t *testing.T) {
+	const server4, server6, stranger = "10.7.0.3", "fd07::3", "10.7.0.33"
+	// A large cluster, so that the address set needs several netlink messages.
+	underlay := layout.Underlay{Ports: []uint16{7440}}
+	for i := range 5000 {
+		underlay.Addresses = append(underlay.Addresses, netip.AddrFrom4([4]byte{10, 99, byte(i >> 8), byte(i)}))
+	}
+	for _, a := range []string{beyond, server4, server6} {
+		underlay.Addresses = append(underlay.Addresses, netip.MustParseAddr(a))
+	}
+	check := func(t *testing.T, w *world, open, closed []string) {
+		w.network.Underlay = underlay
+		w.apply()
+		for _, to := range open {
+			if !reaches(t, w.machine, "", to) {
+				t.Errorf("cannot connect to %s", to)
+			}
+		}
+		for _, to := range closed {
+			if !barred(t, w.machine, "", to) {
+				t.Errorf("connected to cluster port %s", to)
+			}
+		}
+	}
+	addAddress := func(h *networktest.Host, prefix string) { h.Do(networktest.End{Name: "eth0", Address: prefix}.Up) }
+
+	t.Run("overlay", func(t *testing.T) {
+		w := newWorld(t)
+		addAddress(w.outside, "192.0.2.33/24")
+		listen(t, w.outside, ":80")
+		listen(t, w.outside, ":7440")
+		check(t, w, []string{beyond + ":80", "192.0.2.33:7440"}, []string{beyond + ":7440"})
+	})
+	t.Run("bridged", func(t *testing.T) {
+		w := newWorld(t) // db plays a server on the same LAN
+		w.network.LAN, w.network.Subnets = w.network.Bridge(), nil
+		addAddress(w.db, stranger+"/24")
+		addAddress(w.db, server6+"/64")
+		addAddress(w.machine, "fd07::2/64")
+		for _, at := range []string{"0.0.0.0:80", "0.0.0.0:7440"} { // dual stack
+			listen(t, w.db, at)
+		}
+		check(t, w,
+			[]string{server4 + ":80", "[" + server6 + "]:80", stranger + ":7440"},
+			[]string{server4 + ":7440", "[" + server6 + "]:7440"})
+	})
+}
+
+func TestVXLANOnlyToClusterAddress(t *testing.T) {
+	const local, second = "192.0.2.1", "192.0.2.101"
+	w := newWorld(t)
+	w.server.Do(networktest.End{Name: "eth0", Address: second + "/24"}.Up)
+	w.network.Servers = []netip.Addr{netip.MustParseAddr(beyond)}
+	w.network.Underlay.Local = netip.MustParseAddr(local)
+	w.apply()
+	atLocal, atSecond := receive(t, w.server, local), receive(t, w.server, second)
+	send(w.outside, second)
+	send(w.outside, local)
+	if !atLocal(patience) {
+		t.Error("a packet to the cluster address was dropped")
+	}
+	if atSecond(soon) {
+		t.Error("a packet to another address of the host was accepted")
+	}
+}

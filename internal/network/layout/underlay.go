@@ -1,0 +1,56 @@
+package layout
+
+import (
+	"net/netip"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// The default range of TCP ports that servers listen on for each other and for administrators.
+const firstClusterPort, lastClusterPort = 7440, 7446
+
+// Underlay describes the servers' own endpoints, which workloads must not connect to.
+type Underlay struct {
+	// Local is the address that other servers send VXLAN packets to.
+	Local netip.Addr
+	// Addresses are the addresses that any server listens on, sorted.
+	Addresses []netip.Addr
+	// Ports are the cluster TCP ports of all servers, sorted.
+	Ports []uint16
+}
+
+// UnderlayOf returns the underlay as seen from a server. The cost is linear in the number of servers.
+func UnderlayOf(st *catalog.State, serverID string) Underlay {
+	var u Underlay
+	for port := uint16(firstClusterPort); port <= lastClusterPort; port++ {
+		u.Ports = append(u.Ports, port)
+	}
+	for s := range st.Servers.Values() {
+		for _, text := range []string{s.GetAddress(), s.GetDataAddress()} {
+			if a, err := netip.ParseAddr(text); err == nil {
+				u.Addresses = append(u.Addresses, a.Unmap().WithZone(""))
+			}
+		}
+		for _, port := range configuredPorts(s) {
+			if port != 0 {
+				u.Ports = append(u.Ports, port)
+			}
+		}
+	}
+	local, _ := netip.ParseAddr(st.Servers.Get(serverID).GetAddress()) // zero for a host name
+	slices.SortFunc(u.Addresses, netip.Addr.Compare)
+	slices.Sort(u.Ports)
+	return Underlay{Local: local.Unmap().WithZone(""), Addresses: slices.Compact(u.Addresses), Ports: slices.Compact(u.Ports)}
+}
+
+// IsClusterPort reports whether a TCP endpoint is a cluster port of a server.
+func (u Underlay) IsClusterPort(to netip.AddrPort) bool {
+	return slices.Contains(u.Ports, to.Port()) && slices.Contains(u.Addresses, to.Addr().Unmap())
+}
+
+// configuredPorts returns the ports that flags of `argon server` can change.
+func configuredPorts(s *argonv1.Server) [4]uint16 {
+	return [4]uint16{uint16(s.GetApiPort()), uint16(s.GetDataPort()), uint16(s.GetPeerPort()), uint16(s.GetEtcdPort())}
+}

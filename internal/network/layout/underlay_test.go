@@ -1,0 +1,31 @@
+package layout
+
+import (
+	"fmt"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+func TestUnderlay(t *testing.T) {
+	b := &argonv1.Server{Address: "192.0.2.2", DataAddress: "2001:db8::2", ApiPort: 8443, DataPort: 7441}
+	st := &catalog.State{}
+	st.Servers.Put("a", &argonv1.Server{Address: "192.0.2.1"})
+	st.Servers.Put("b", b)
+	const want = "{192.0.2.1 [192.0.2.1 192.0.2.2 2001:db8::2] [7440 7441 7442 7443 7444 7445 7446 8443]}"
+	for _, n := range complete(st, "a", make([]Network, 2)) {
+		if got := fmt.Sprint(n.Underlay); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+	for _, change := range []*argonv1.Server{{DataAddress: "2001:db8::3"}, {EtcdPort: 9000}} {
+		changed := proto.CloneOf(b)
+		proto.Merge(changed, change)
+		if !ChangedByServer(b, changed) {
+			t.Errorf("%v does not update the rules", change)
+		}
+	}
+}
