@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/argon-cluster/argon/internal/sandbox/diskfs"
 )
 
 // guest makes a disk with /boot and / in partitions. Its initramfs has microcode before it.
@@ -37,7 +39,7 @@ func needFUSE(t *testing.T) {
 // A look ends, though another mount namespace was made during it.
 func TestHideBesideAContainer(t *testing.T) {
 	needFUSE(t)
-	_, hide, err := show(nil)
+	_, hide, err := diskfs.Mount(0, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

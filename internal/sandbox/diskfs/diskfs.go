@@ -1,0 +1,79 @@
+// Package diskfs shows disks to a sandboxed program as read-only files in a FUSE file system.
+// The program needs no permission for the files, devices or volumes behind them.
+package diskfs
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"syscall"
+
+	"github.com/hanwen/go-fuse/v2/fs"
+	"github.com/hanwen/go-fuse/v2/fuse"
+)
+
+// Mount returns a path for each disk, and a function that unmounts them. Only the caller and, if
+// the caller is root, members of the group can reach the paths.
+func Mount(group uint32, disks []*io.SectionReader) (paths []string, hide func(), err error) {
+	closed, err := os.MkdirTemp("/tmp", "argon-disks-") // TMPDIR may be closed to the sandbox
+	if err != nil {
+		return nil, nil, err
+	}
+	at, root, top := filepath.Join(closed, "disks"), os.Geteuid() == 0, &fs.Inode{}
+	remove := func() { _, _ = os.Remove(at), os.Remove(closed) }
+	if err = os.Mkdir(at, 0o700); err == nil && root {
+		err = errors.Join(os.Chown(closed, 0, int(group)), os.Chmod(closed, 0o710))
+	}
+	var server *fuse.Server
+	if err == nil {
+		server, err = fs.Mount(at, top, &fs.Options{MountOptions: fuse.MountOptions{DirectMountStrict: root, AllowOther: root}})
+	}
+	if err != nil {
+		remove()
+		return nil, nil, err
+	}
+	for i, d := range disks {
+		top.AddChild(strconv.Itoa(i), top.NewPersistentInode(context.Background(), &file{disk: d}, fs.StableAttr{}), false)
+		paths = append(paths, filepath.Join(at, strconv.Itoa(i)))
+	}
+	return paths, func() { unmount(server, at); remove() }, nil
+}
+
+// unmount uses force where it may: a container that has started meanwhile has a copy of the mount, which would
+// else be waited for.
+func unmount(server *fuse.Server, at string) {
+	if syscall.Unmount(at, syscall.MNT_FORCE|syscall.MNT_DETACH) == nil {
+		server.Wait()
+		return
+	}
+	_ = server.Unmount()
+}
+
+// file is a disk. Nothing can write to it.
+type file struct {
+	fs.Inode
+	disk *io.SectionReader
+}
+
+// Getattr implements fs.NodeGetattrer.
+func (f *file) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) syscall.Errno {
+	out.Mode, out.Size = 0o444, uint64(f.disk.Size())
+	return 0
+}
+
+// Open implements fs.NodeOpener.
+func (f *file) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.Errno) {
+	return nil, fuse.FOPEN_KEEP_CACHE, 0
+}
+
+// Read implements fs.NodeReader.
+func (f *file) Read(_ context.Context, _ fs.FileHandle, to []byte, off int64) (fuse.ReadResult, syscall.Errno) {
+	n, err := f.disk.ReadAt(to, off)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, syscall.EIO
+	}
+	return fuse.ReadResultData(to[:n]), 0
+}

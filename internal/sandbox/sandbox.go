@@ -1,0 +1,109 @@
+// Package sandbox runs programs that parse untrusted input, such as qemu-img, without privileges.
+//
+// When the caller is root, the program runs as a user of its own, with an empty environment and
+// in new network, PID and IPC namespaces. It can use the files it is given and world-readable
+// files. When the caller is not root, the program runs as the caller.
+package sandbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// The range of sandbox users starts directly above that of guests (package confine).
+const (
+	firstUser = 0x7100_0000
+	userCount = 1 << 24
+)
+
+// Sandbox is a user ID and the files granted to it. It is not safe for concurrent use.
+type Sandbox struct {
+	// id is the user and group ID; 0 if the caller is not root.
+	id     uint32
+	files  []*os.File
+	revoke []func() error
+}
+
+// New returns a Sandbox with a random user, so that concurrent sandboxes cannot trace each
+// other. The caller must call Close.
+func New() *Sandbox {
+	if os.Geteuid() != 0 {
+		return &Sandbox{}
+	}
+	return &Sandbox{id: firstUser + rand.Uint32N(userCount)}
+}
+
+// Group returns the sandbox's group ID, or 0 if programs run as the caller.
+func (s *Sandbox) Group() uint32 { return s.id }
+
+// Input lets the program read a file until Close, and returns the path that the program must
+// use. Input changes the file's group and mode, so the file must be the caller's own.
+func (s *Sandbox) Input(path string) (string, error) { return s.grant(path, os.O_RDONLY, 0o640) }
+
+// Output is like Input, but the program may also write to the file.
+func (s *Sandbox) Output(path string) (string, error) { return s.grant(path, os.O_RDWR, 0o660) }
+
+// grant passes a descriptor, so the program needs no access to the file's directory. Programs
+// reopen /dev/fd/N, and the kernel then checks the file's own permissions.
+func (s *Sandbox) grant(path string, flag int, mode os.FileMode) (string, error) {
+	f, err := os.OpenFile(path, flag, 0)
+	if err != nil {
+		return "", err
+	}
+	inside := fmt.Sprintf("/dev/fd/%d", s.Pass(f))
+	if s.id == 0 {
+		return inside, nil
+	}
+	s.revoke = append(s.revoke, func() error { return errors.Join(f.Chmod(0o600), f.Chown(-1, os.Getegid())) })
+	if err := errors.Join(f.Chown(-1, int(s.id)), f.Chmod(mode)); err != nil {
+		return "", fmt.Errorf("grant the sandbox access to a file: %w", err)
+	}
+	return inside, nil
+}
+
+// Pass makes the program inherit f, and returns the descriptor's number there. Close closes f.
+func (s *Sandbox) Pass(f *os.File) int {
+	s.files = append(s.files, f)
+	return 2 + len(s.files)
+}
+
+// Command is like exec.CommandContext. The program gets all files that were granted so far.
+func (s *Sandbox) Command(ctx context.Context, name string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.ExtraFiles = s.files
+	if s.id == 0 {
+		return cmd
+	}
+	cmd.Env, cmd.Dir = []string{}, "/"
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: s.id, Gid: s.id}}
+	if canCreateNamespaces() {
+		// The PID namespace also ends every process that the program leaves behind.
+		cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWNET | unix.CLONE_NEWPID | unix.CLONE_NEWIPC
+	}
+	return cmd
+}
+
+// canCreateNamespaces reports whether this process has CAP_SYS_ADMIN. Root in a container may not.
+func canCreateNamespaces() bool {
+	var caps [2]unix.CapUserData
+	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &caps[0])
+	return err == nil && caps[0].Effective&(1<<unix.CAP_SYS_ADMIN) != 0
+}
+
+// Close makes the granted files private again and closes them.
+func (s *Sandbox) Close() (err error) {
+	for _, revoke := range s.revoke {
+		err = errors.Join(err, revoke())
+	}
+	for _, f := range s.files {
+		err = errors.Join(err, f.Close())
+	}
+	return err
+}
