@@ -14,6 +14,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/argon-cluster/argon/internal/fetch"
 )
 
 // This file: what a document says is compared with what there is, field by field, and put into it.
@@ -140,7 +142,7 @@ func word(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 	case f.Kind() == protoreflect.Uint64Kind && strings.Contains(string(f.Name()), "bytes"):
 		return humanize.IBytes(v.Uint())
 	case f.Message() == nil:
-		return v.String()
+		return fetch.Redact(v.String()) // it may be an image's URL
 	}
 	if d, ok := v.Message().Interface().(*durationpb.Duration); ok {
 		return d.AsDuration().String()

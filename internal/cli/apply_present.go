@@ -15,6 +15,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/fetch"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -59,7 +60,7 @@ func readPresent(ctx context.Context, c *client.Client) (*present, error) {
 
 // nameOf is what a thing is called that is referred to; what is not there is called as it is.
 func (p *present) nameOf(r apply.Reference) string {
-	return cmp.Or(p.names[r.Kind+" "+r.Name], r.Name)
+	return cmp.Or(p.names[r.Kind+" "+fetch.Redact(r.Name)], r.Name) // an image's source has no credentials
 }
 
 func (p *present) readImages(ctx context.Context, c *client.Client) error {
@@ -262,6 +263,7 @@ func isFile(image string) bool { return strings.HasPrefix(image, ".") || strings
 // checkReferences finds what a document needs, and neither the cluster nor a document has.
 func (p *present) checkReferences(d *apply.Document, wanted []*apply.Document) (err error) {
 	for _, r := range apply.References(d.Request) {
+		r.Name = fetch.Redact(r.Name)
 		has := func(kind, name string) bool {
 			return slices.ContainsFunc(wanted, func(d *apply.Document) bool { return d.Kind == kind && d.Name == name })
 		}

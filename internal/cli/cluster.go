@@ -156,6 +156,7 @@ count at once, on every server. A longer lease tolerates slower voters, and
 makes each failover slower by as much.`,
 		Example: `  argon cluster set --scrub-interval 24h
   argon cluster set --cpu-overcommit 8
+  argon cluster set --import-allow registry.lan:5000,10.1.0.0/16
   argon cluster set --replica-grace 30m --voter-grace 5m`,
 		Args: noArgs,
 	}
@@ -187,6 +188,7 @@ type settingFlags struct {
 	rate, maxImage                 byteSize
 	overcommit, linkMoves          uint32
 	balance, hours, cpu            string
+	importAllow                    []string
 }
 
 // add gives a command the flags; usual is what holds without them, if anything.
@@ -200,6 +202,7 @@ func (s *settingFlags) add(flags *pflag.FlagSet, usual settingFlags) {
 	flags.StringVar(&s.cpu, "cpu", "auto", "what machines on KVM find as `PROCESSOR`: auto (what all servers have), v1 to v4 (levels of x86-64), a model such as EPYC-Rome, or host (all of their server's: they move only to the same)")
 	flags.StringVar(&s.balance, "balance", usual.balance, "`WHAT` moves so that servers are evenly full: replicas, auto (machines, too), propose or off")
 	flags.StringVar(&s.hours, "balance-hours", "", "`HOURS` of the day in which that begins, by UTC, such as 22-6; empty: always")
+	flags.StringSliceVar(&s.importAllow, "import-allow", nil, "replace the list of non-public `HOSTS` that images may be downloaded from: addresses, CIDR prefixes or names, each with an optional port")
 	flags.Var(&s.rate, "balance-rate", "how much is moved to one server for that in a second, on average; 0: as much as it takes")
 	flags.Uint32Var(&s.linkMoves, "balance-link-moves", 0, fmt.Sprintf("how many things may be on their way into or out of a zone at once; 0: %d", record.DefaultLinkMoves))
 }
@@ -229,6 +232,10 @@ func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*ar
 			set.ProcessorModel = s.cpu
 		}
 		mask.Paths = append(mask.Paths, "processor", "processor_model")
+	}
+	if has("import-allow") {
+		set.ImportAllow = s.importAllow
+		mask.Paths = append(mask.Paths, "import_allow")
 	}
 	if has("balance-hours") {
 		set.BalanceHours = s.hours
@@ -295,6 +302,7 @@ var clusterFields = []column[*argonv1.Cluster]{
 		return plain(cmp.Or(c.GetSettings().GetProcessorModel(), record.Word(c.GetSettings().GetProcessor()), "auto"))
 	}},
 	{"balance", func(c *argonv1.Cluster) cell { return plain(balanceSettings(c.GetSettings())) }},
+	{"import allow", func(c *argonv1.Cluster) cell { return plain(strings.Join(c.GetSettings().GetImportAllow(), ",")) }},
 	{"incarnation", func(c *argonv1.Cluster) cell { return number(c.GetIncarnation()) }},
 	{"created", func(c *argonv1.Cluster) cell { return plain(formatTime(c.GetCreated())) }},
 	{"id", func(c *argonv1.Cluster) cell { return plain(c.GetId()) }},

@@ -14,6 +14,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/fetch"
 	"github.com/argon-cluster/argon/internal/record"
 )
 
@@ -79,14 +80,17 @@ func checkImageFormat(cmd *cobra.Command, format string) error {
 // openImage opens what an image is made of, and fills in where it comes from. A
 // URL has no data here: the server downloads it.
 func (a *app) openImage(path string, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
-	if u, err := url.Parse(path); err == nil && strings.Contains(path, "://") {
-		switch {
+	if strings.Contains(path, "://") {
+		redacted := fetch.Redact(path)
+		switch u, err := url.Parse(path); {
+		case err != nil:
+			return nil, fmt.Errorf("%s: invalid URL: percent-encode special characters", redacted)
 		case u.Scheme == "http" && header.GetSha256() == "":
-			return nil, fmt.Errorf("%s: anybody on the way could change what comes over http: give --sha256, or an https URL", path)
+			return nil, fmt.Errorf("%s: anybody on the way could change what comes over http: give --sha256, or an https URL", redacted)
 		case u.Scheme != "https" && u.Scheme != "http":
-			return nil, fmt.Errorf("%s: only https and http URLs and files can be imported", path)
+			return nil, fmt.Errorf("%s: only https and http URLs and files can be imported", redacted)
 		}
-		header.Url, header.Source = path, path
+		header.Url, header.Source = path, redacted
 		return io.NopCloser(strings.NewReader("")), nil
 	}
 	data, err := a.openSource(path)

@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/fetch"
 )
 
 // This file: `machine create --image` with a file or a URL in the place of a name.
@@ -22,7 +23,7 @@ var imageSuffixes = []string{".gz", ".xz", ".zst", ".bz2", ".qcow2", ".raw", ".i
 
 // imageNameOf makes a record's name of that of a file.
 func imageNameOf(source string) string {
-	source, _, _ = strings.Cut(source, "?")
+	source, _, _ = strings.Cut(fetch.Redact(source), "?")
 	name := strings.ToLower(path.Base(source))
 	for _, suffix := range imageSuffixes {
 		name = strings.TrimSuffix(name, suffix)
@@ -50,7 +51,7 @@ func (a *app) namedImage(ctx context.Context, c *client.Client, image string) (s
 	name, isURL := imageNameOf(image), strings.Contains(image, "://")
 	for _, i := range list {
 		has := i.GetMeta().GetName()
-		if isURL && i.GetSource() == image {
+		if isURL && i.GetSource() == fetch.Redact(image) {
 			return has, nil
 		}
 		if has == name {

@@ -13,6 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/fetch"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -49,7 +50,7 @@ func (a *app) imageIn(ctx context.Context, c *client.Client, format image.Format
 	}
 	defer data.Close()
 	if header.GetUrl() != "" {
-		header.Name = imageNameOf(source)
+		header.Name = imageNameOf(strings.TrimPrefix(header.GetSource(), image.Registry))
 	}
 	taken := func(i *argonv1.Image) bool { return i.GetMeta().GetName() == header.GetName() }
 	for n, name := 2, header.GetName(); slices.ContainsFunc(list, taken); n++ {
@@ -95,7 +96,7 @@ func (a *app) forgetImage(ctx context.Context, c *client.Client, name string) {
 func (a *app) openProgram(source string, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
 	nothing := io.NopCloser(strings.NewReader(""))
 	if strings.HasPrefix(source, "https://") || strings.HasPrefix(source, image.Kept) {
-		header.Url, header.Source = source, source
+		header.Url, header.Source = source, fetch.Redact(source)
 		return nothing, nil
 	}
 	isPath := strings.HasPrefix(source, "./") || strings.HasPrefix(source, "../") || filepath.IsAbs(source)
@@ -115,6 +116,9 @@ func (a *app) openProgram(source string, header *argonv1.ImportImageRequest_Head
 	case isPath:
 		return nil, err
 	}
-	header.Url, header.Source = image.Registry+source, image.Registry+source
+	if strings.Contains(source, "://") {
+		return nil, fmt.Errorf("%s: give an https URL, a file, or an image reference without a scheme", fetch.Redact(source))
+	}
+	header.Url, header.Source = image.Registry+source, fetch.Redact(image.Registry+source)
 	return nothing, nil
 }

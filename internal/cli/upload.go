@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
+
+	"github.com/argon-cluster/argon/internal/fetch"
 )
 
 // This file is what all imports share: sending data while the server says how
@@ -91,7 +93,7 @@ func (a *app) openSource(path string) (*source, error) {
 	case path == "-":
 		return &source{ReadCloser: io.NopCloser(a.in), name: "standard input"}, nil
 	case strings.Contains(path, "://"):
-		return nil, fmt.Errorf("%s: only `argon image import` takes URLs: download it first", path)
+		return nil, fmt.Errorf("%s: only `argon image import` takes URLs: download it first", fetch.Redact(path))
 	}
 	file, err := os.Open(path)
 	if err != nil {

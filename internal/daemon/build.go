@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"time"
@@ -27,6 +28,7 @@ import (
 	"github.com/argon-cluster/argon/internal/container"
 	"github.com/argon-cluster/argon/internal/contract"
 	"github.com/argon-cluster/argon/internal/controller"
+	"github.com/argon-cluster/argon/internal/fetch"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
@@ -107,7 +109,9 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), Free: host.FreeIn, Programs: programs, Log: s.Log}); err != nil {
+	programs.transport = fetch.NewTransport(func() fetch.Policy { return importPolicy(m.view.State()) })
+	downloads := &http.Client{Transport: programs.transport}
+	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), HTTP: downloads, Free: host.FreeIn, Programs: programs, Log: s.Log}); err != nil {
 		return nil, err
 	}
 	if m.disks, err = s.openDisks(clusterID, m.images); err != nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net/http"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -111,6 +112,8 @@ type programImages struct {
 	kernels []string
 	// settings returns the cluster's current settings.
 	settings func() *argonv1.Settings
+	// transport makes all requests to registries.
+	transport http.RoundTripper
 }
 
 // Pack implements image.Programs.
@@ -129,7 +132,7 @@ func (p programImages) Pack(path, name string, w io.Writer) error {
 
 // Pull implements image.Programs.
 func (p programImages) Pull(ctx context.Context, reference string, w io.Writer) error {
-	img, err := rootfs.Pull(ctx, reference)
+	img, err := rootfs.Pull(ctx, reference, p.transport)
 	if err != nil {
 		return err
 	}

@@ -14,17 +14,6 @@ import (
 	"strings"
 )
 
-// options name a disk to qemu-img: its driver is said, never found by QEMU, and
-// it sees that part of the file only. Only of qcow2 it may end within a sector;
-// the rest of that is empty.
-func (g *Given) options(d disk) string {
-	if d.format == QCOW2 {
-		d.size = wholeSectors(d.size)
-	}
-	return fmt.Sprintf("driver=%s,file.driver=raw,file.offset=%d,file.size=%d,file.file.driver=file,file.file.filename=%s",
-		d.format, d.off, d.size, strings.ReplaceAll(g.file.Name(), ",", ",,"))
-}
-
 // measure checks a disk, and finds its size. What would make QEMU open other
 // files of this server is refused before QEMU gets to see it.
 func (s *Store) measure(ctx context.Context, g *Given, d *disk) error {
@@ -43,7 +32,7 @@ func (s *Store) measure(ctx context.Context, g *Given, d *disk) error {
 	if err := s.fitsDisk(int64(virtual)); err != nil { // 0: not known yet
 		return err
 	}
-	if out, err := s.run(ctx, "check", "-q", "--image-opts", g.options(*d)); err != nil && !onlyLeaks(err) {
+	if out, err := s.run(ctx, g.input(*d), "check", "-q", "--image-opts"); err != nil && !onlyLeaks(err) {
 		return explainTool(fmt.Sprintf("the %s file is damaged or truncated", d.format), out, err)
 	}
 	if d.virtual, err = s.virtualSize(ctx, g, *d); err != nil {
@@ -61,7 +50,7 @@ func (s *Store) measure(ctx context.Context, g *Given, d *disk) error {
 // fitsData refuses a disk whose data has no room here. What a qcow2 file would
 // need is what is not zeros; a raw one is measured with its holes.
 func (s *Store) fitsData(ctx context.Context, g *Given, d disk) error {
-	out, err := s.run(ctx, "measure", "--output=json", "--image-opts", "-O", "qcow2", g.options(d))
+	out, err := s.run(ctx, g.input(d), "measure", "--output=json", "--image-opts", "-O", "qcow2")
 	if err != nil {
 		return explainTool(fmt.Sprintf("the %s file is damaged or truncated", d.format), out, err)
 	}
@@ -80,12 +69,17 @@ func inspect(content *io.SectionReader, d *disk, trusted bool) (uint64, error) {
 	case Raw:
 		return uint64(d.size), checkRaw(content, d.size, trusted)
 	case QCOW2:
-		head := make([]byte, min(d.size, peekSize))
-		if err := readAt(content, head, 0); err != nil {
-			return 0, fmt.Errorf("reading the image's first bytes: %w", err)
+		head, err := readHead(content, d.size)
+		if err != nil {
+			return 0, err
 		}
 		h, err := parseQCOW2(head)
-		return h.size, err
+		if err != nil {
+			return 0, err
+		}
+		return h.size, checkQCOW2Tables(content, d.size, h)
+	case VHDX:
+		return 0, CheckVHDX(content, d.size)
 	case VMDK:
 		return checkVMDK(content, d.size)
 	case VDI:
@@ -104,7 +98,7 @@ func onlyLeaks(err error) bool {
 // virtualSize asks QEMU for a disk's size, and looks once more whether it is a
 // disk of its own.
 func (s *Store) virtualSize(ctx context.Context, g *Given, d disk) (int64, error) {
-	out, err := s.run(ctx, "info", "--output=json", "--image-opts", g.options(d))
+	out, err := s.run(ctx, g.input(d), "info", "--output=json", "--image-opts")
 	if err != nil {
 		return 0, explainTool(fmt.Sprintf("the %s file is damaged or truncated", d.format), out, err)
 	}
@@ -130,54 +124,47 @@ func (s *Store) virtualSize(ctx context.Context, g *Given, d disk) (int64, error
 
 // convertTo writes a disk to a file, or, of the format "nbd", to a volume that
 // has only zeros.
-func (s *Store) convertTo(ctx context.Context, g *Given, d disk, format, to string, progress func(Progress)) error {
+func (s *Store) convertTo(ctx context.Context, g *Given, d disk, format string, to operand, progress func(Progress)) error {
 	args := []string{"convert", "-p", "--image-opts", "-O", "raw", "-S", "4k"}
 	if format == "nbd" {
 		args = append(args, "-n", "--target-is-zero", "-t", "writeback")
 	}
-	return s.convert(ctx, append(args, g.options(d), to), d.virtual, progress)
+	return s.convert(ctx, args, g.input(d), to, d.virtual, progress)
 }
 
 // convert runs qemu-img convert.
-func (s *Store) convert(ctx context.Context, args []string, size int64, progress func(Progress)) error {
-	cmd := exec.CommandContext(ctx, s.tool, args...)
-	stderr := &firstWords{}
-	cmd.Stderr = stderr
+func (s *Store) convert(ctx context.Context, args []string, from, to operand, size int64, progress func(Progress)) error {
+	stderr, err := s.qemuImg(ctx, args, []operand{from, to}, func(percent float64) {
+		progress(Progress{"converting", int64(float64(size) * percent / 100), size})
+	})
+	if err != nil && bytes.Contains(stderr, []byte("No space left")) {
+		return s.noSpace()
+	}
+	return explainTool("the disk could not be converted", stderr, err)
+}
+
+// runWithProgress runs a command and reports the percentages on its standard output.
+func runWithProgress(cmd *exec.Cmd, onPercent func(float64)) error {
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
-		return fmt.Errorf("converting the image: %w", err)
+		return err
 	}
 	if err := cmd.Start(); err != nil {
-		return s.noTool(err)
+		return err
 	}
 	lines := bufio.NewScanner(stdout)
 	lines.Split(scanProgress)
 	for lines.Scan() {
 		if percent, ok := parsePercent(lines.Text()); ok {
-			progress(Progress{"converting", int64(float64(size) * percent / 100), size})
+			onPercent(percent)
 		}
 	}
-	if err := cmd.Wait(); err != nil {
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if bytes.Contains(stderr.said, []byte("No space left")) {
-			return fmt.Errorf("%w in %s: free some, or import on another server", ErrNoSpace, s.dir)
-		}
-		return explainTool("the disk could not be converted", stderr.said, err)
-	}
-	return nil
+	return cmd.Wait()
 }
 
-func (s *Store) run(ctx context.Context, args ...string) ([]byte, error) {
-	cmd := exec.CommandContext(ctx, s.tool, args...)
-	out := &firstWords{}
-	cmd.Stdout, cmd.Stderr = out, out
-	err := cmd.Run()
-	if ctx.Err() != nil {
-		return out.said, ctx.Err()
-	}
-	return out.said, s.noTool(err)
+// run runs a qemu-img command that takes one disk, and returns its output.
+func (s *Store) run(ctx context.Context, disk operand, args ...string) ([]byte, error) {
+	return s.qemuImg(ctx, args, []operand{disk}, nil)
 }
 
 // mostSaid bounds what is kept of what qemu-img prints, in bytes. It has a line for

@@ -301,12 +301,8 @@ func manyGrains(t *testing.T, vmdk []byte, grains bool) []byte {
 
 // What qemu-img says of a file that is wrong throughout is not kept in memory.
 func TestToolThatSaysMuch(t *testing.T) {
-	tool := filepath.Join(t.TempDir(), "tool")
-	if err := os.WriteFile(tool, []byte("#!/bin/sh\nyes 'qemu-img: wrong' | head -c 20000000 >&2\nexit 1\n"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	s := newStore(t, func(o *Options) { o.Tool = tool })
-	out, err := s.run(t.Context(), "check")
+	s := newStore(t, func(o *Options) { o.Tool = "sh" })
+	out, err := s.qemuImg(t.Context(), []string{"-c", "yes 'qemu-img: wrong' | head -c 20000000 >&2; exit 1"}, nil, nil)
 	if err == nil || len(out) != mostSaid {
 		t.Errorf("%d bytes are kept: %v", len(out), err)
 	}

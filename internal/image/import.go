@@ -17,6 +17,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/fetch"
 )
 
 // Request says what to import. Exactly one of Data and URL is given.
@@ -191,7 +192,7 @@ func (g *Given) raw(ctx context.Context, progress func(Progress)) (*os.File, int
 	if err != nil {
 		return nil, 0, err
 	}
-	err = g.store.convertTo(ctx, g, d, "raw", raw.Name(), progress)
+	err = g.store.convertTo(ctx, g, d, "raw", outputFile(raw), progress)
 	if err == nil {
 		err = hasSize(raw, d.virtual)
 	}
@@ -232,8 +233,12 @@ func (s *Store) take(ctx context.Context, g *Given, r Request, progress func(Pro
 	}
 	g.trusted = r.Format == Raw
 	if g.Format == QCOW2 || g.trusted {
-		if size, err = padded(g.file, size); err != nil {
+		whole, err := padded(g.file, size)
+		if err != nil {
 			return err
+		}
+		if g.trusted { // a qcow2 file is checked for truncation against its real length
+			size = whole
 		}
 	}
 	g.disks = []disk{{format: g.Format, section: section{0, size}}}
@@ -421,6 +426,7 @@ func (s *Store) fitsDisk(virtual int64) error {
 func (s *Store) download(ctx context.Context, address string, checked bool) (io.ReadCloser, int64, error) {
 	may := func(u *url.URL) bool { return u.Scheme == "https" || u.Scheme == "http" && checked }
 	u, err := url.Parse(address)
+	address = fetch.Redact(address) // from here on it is used in messages only
 	switch {
 	case err == nil && u.Scheme == "http" && u.Host != "" && !checked:
 		return nil, 0, refuse("%q is not https: anybody on the way could change the image: give its --sha256, or an https URL", address)
@@ -434,7 +440,7 @@ func (s *Store) download(ctx context.Context, address string, checked bool) (io.
 	client := *s.http
 	client.CheckRedirect = func(req *http.Request, via []*http.Request) error {
 		if !may(req.URL) {
-			return fmt.Errorf("%s leads to %s, which is not https", address, req.URL.Redacted())
+			return fmt.Errorf("%s leads to %s, which is not https", address, fetch.Redact(req.URL.String()))
 		}
 		if len(via) >= 10 {
 			return fmt.Errorf("%s leads to more than 10 other addresses", address)
@@ -443,11 +449,15 @@ func (s *Store) download(ctx context.Context, address string, checked bool) (io.
 	}
 	res, err := client.Do(req)
 	if err != nil {
+		var failed *url.Error
+		if errors.As(err, &failed) {
+			failed.URL = fetch.Redact(failed.URL)
+		}
 		return nil, 0, fmt.Errorf("downloading the image: %w", err)
 	}
 	if res.StatusCode != http.StatusOK {
 		_ = res.Body.Close()
-		return nil, 0, refuse("downloading %s: the server answered %s", u.Redacted(), res.Status)
+		return nil, 0, refuse("downloading %s: the server answered %s", address, res.Status)
 	}
 	// What the transport unpacked by itself has no length.
 	return res.Body, max(res.ContentLength, 0), nil

@@ -183,15 +183,33 @@ func checkRaw(r io.ReaderAt, size int64, trusted bool) error {
 	if err := checkSize(uint64(size)); err != nil || trusted {
 		return err
 	}
-	head := make([]byte, min(size, peekSize))
-	if _, err := r.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
-		return fmt.Errorf("reading the image's first bytes: %w", err)
+	err := CheckRawLength(r, size)
+	if errors.Is(err, ErrNotImage) {
+		return fmt.Errorf("%w; if it is whole all the same, say that the format is raw", err)
 	}
-	end := partitionsEnd(head)
-	if end > uint64(size) {
-		return refuse("the raw disk is truncated: its partition table speaks of %s, the file has %s; if it is whole all the same, say that the format is raw", humanize.IBytes(end), humanize.IBytes(uint64(size)))
+	return err
+}
+
+// CheckRawLength returns ErrNotImage if a raw disk is shorter than its partition table or file
+// system says.
+func CheckRawLength(r io.ReaderAt, size int64) error {
+	head, err := readHead(r, size)
+	if err != nil {
+		return err
+	}
+	if declared, what := declaredSize(head); declared > uint64(size) {
+		return refuse("the raw disk is truncated: its %s declares %d bytes, the file has %d", what, declared, size)
 	}
 	return nil
+}
+
+// readHead returns the first peekSize bytes of a file, or all of a shorter file.
+func readHead(r io.ReaderAt, size int64) ([]byte, error) {
+	head := make([]byte, min(size, peekSize))
+	if err := readAt(r, head, 0); err != nil {
+		return nil, fmt.Errorf("reading the image's first bytes: %w", err)
+	}
+	return head, nil
 }
 
 // partitionsEnd returns how many bytes a disk must have by its partition

@@ -78,7 +78,7 @@ func (s *Store) Pack(ctx context.Context, format Format, about Description, disk
 
 // packDisk converts one disk into a temporary file.
 func (s *Store) packDisk(ctx context.Context, d Source, options []string, progress func(Progress)) (*os.File, error) {
-	out, err := s.run(ctx, "measure", "--output=json", "-f", "raw", "-O", "qcow2", d.URI)
+	out, err := s.run(ctx, nbdExport(d.URI), "measure", "--output=json", "-f", "raw", "-O", "qcow2")
 	if err != nil {
 		return nil, explainTool("the volume can't be read", out, err)
 	}
@@ -96,7 +96,7 @@ func (s *Store) packDisk(ctx context.Context, d Source, options []string, progre
 		return nil, err
 	}
 	args := append([]string{"convert", "-p", "-f", "raw"}, options...)
-	if err := s.convert(ctx, append(args, d.URI, f.Name()), d.Size, progress); err != nil {
+	if err := s.convert(ctx, args, nbdExport(d.URI), outputFile(f), d.Size, progress); err != nil {
 		discard(f)
 		return nil, err
 	}
@@ -202,7 +202,7 @@ func (g *Given) WriteDisk(ctx context.Context, i int, uri string, progress func(
 	if g.disks[i].empty {
 		return nil
 	}
-	return g.store.convertTo(ctx, g, g.disks[i], "nbd", uri, progress)
+	return g.store.convertTo(ctx, g, g.disks[i], "nbd", nbdExport(uri), progress)
 }
 
 // writeOVF describes a machine as VMware's and VirtualBox's tools do.

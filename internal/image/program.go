@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/argon-cluster/argon/internal/fetch"
 )
 
 // This file keeps images of programs beside those of disks: as archives, in files like theirs.
@@ -82,11 +84,14 @@ func (s *Store) importProgram(ctx context.Context, id string, r Request, progres
 
 // archive is a temporary file with the archive of what is asked for.
 func (s *Store) archive(ctx context.Context, r Request, progress func(Progress)) (*os.File, error) {
+	reference, pulled := strings.CutPrefix(r.URL, Registry)
+	if redacted := fetch.Redact(r.URL); pulled && redacted != r.URL {
+		return nil, refuse("invalid image reference %s: a reference cannot contain credentials", redacted)
+	}
 	archive, err := s.temp()
 	if err != nil {
 		return nil, err
 	}
-	reference, pulled := strings.CutPrefix(r.URL, Registry)
 	phase := "unpacking"
 	if pulled {
 		phase = "downloading"

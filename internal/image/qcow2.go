@@ -8,6 +8,10 @@ type qcow2Header struct {
 	version     uint32
 	size        uint64
 	clusterBits uint32
+	l1Entries   uint32
+	l1Offset    uint64
+	// subclusters is set for extended L2 entries, and zstd if compressed clusters do not use deflate.
+	subclusters, zstd bool
 }
 
 // The header's incompatible features.
@@ -22,6 +26,15 @@ const (
 // parseQCOW2 reads a header before QEMU gets to see the file. What would make
 // QEMU open other files of this server is refused here.
 func parseQCOW2(head []byte) (qcow2Header, error) {
+	h, err := parseQCOW2Layer(head)
+	if err == nil && (binary.BigEndian.Uint64(head[8:]) != 0 || binary.BigEndian.Uint32(head[16:]) != 0) {
+		err = refuse("the qcow2 file needs a backing file: flatten it first with `qemu-img convert -O qcow2`")
+	}
+	return h, err
+}
+
+// parseQCOW2Layer is like parseQCOW2, but allows a backing file.
+func parseQCOW2Layer(head []byte) (qcow2Header, error) {
 	var h qcow2Header
 	if len(head) < 72 {
 		return h, refuse("the qcow2 file is truncated: it ends inside its header")
@@ -30,11 +43,9 @@ func parseQCOW2(head []byte) (qcow2Header, error) {
 	h.version = be.Uint32(head[4:])
 	h.clusterBits = be.Uint32(head[20:])
 	h.size = be.Uint64(head[24:])
+	h.l1Entries, h.l1Offset = be.Uint32(head[36:]), be.Uint64(head[40:])
 	if h.version != 2 && h.version != 3 {
 		return h, refuse("qcow2 version %d is not known", h.version)
-	}
-	if be.Uint64(head[8:]) != 0 || be.Uint32(head[16:]) != 0 {
-		return h, refuse("the qcow2 file needs a backing file: flatten it first with `qemu-img convert -O qcow2`")
 	}
 	if be.Uint32(head[32:]) != 0 {
 		return h, refuse("the qcow2 file is encrypted: decrypt it first")
@@ -43,7 +54,9 @@ func parseQCOW2(head []byte) (qcow2Header, error) {
 		if len(head) < 104 {
 			return h, refuse("the qcow2 file is truncated: it ends inside its header")
 		}
-		if err := checkFeatures(be.Uint64(head[72:])); err != nil {
+		features := be.Uint64(head[72:])
+		h.subclusters, h.zstd = features&featureSubclusters != 0, features&featureCompression != 0
+		if err := checkFeatures(features); err != nil {
 			return h, err
 		}
 	}

@@ -14,9 +14,10 @@ import (
 	"strings"
 	"sync"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/fetch"
 )
 
 const (
@@ -37,7 +38,7 @@ type Options struct {
 	Log *slog.Logger
 	// Tool is the qemu-img program; empty: "qemu-img" from PATH.
 	Tool string
-	// HTTP downloads URLs; nil: a client with sane time limits.
+	// HTTP downloads URLs; nil: a client that connects to public addresses only.
 	HTTP *http.Client
 	// Free says how many bytes of Dir's file system are free, and how many it
 	// has; nil: ask the kernel.
@@ -70,7 +71,7 @@ func NewStore(o Options) (*Store, error) {
 		s.tool = "qemu-img"
 	}
 	if s.http == nil {
-		s.http = httpClient()
+		s.http = &http.Client{Transport: fetch.NewTransport(func() fetch.Policy { return fetch.Policy{} })}
 	}
 	if s.free == nil {
 		s.free = diskFree
@@ -90,12 +91,6 @@ func NewStore(o Options) (*Store, error) {
 		}
 	}
 	return s, nil
-}
-
-func httpClient() *http.Client {
-	t := http.DefaultTransport.(*http.Transport).Clone()
-	t.ResponseHeaderTimeout = 30 * time.Second
-	return &http.Client{Transport: t}
 }
 
 func diskFree(dir string) (free, total uint64, err error) {

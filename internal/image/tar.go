@@ -74,7 +74,7 @@ func (s *Store) takeOut(ctx context.Context, g *Given, size int64) error {
 	}
 	n, err := s.copyOut(ctx, file, content, most)
 	if err == nil && format == QCOW2 {
-		n, err = padded(file, n)
+		_, err = padded(file, n)
 	}
 	if err != nil {
 		discard(file)

@@ -14,6 +14,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/fetch"
 	"github.com/argon-cluster/argon/internal/placement/balance"
 	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/workload/machines"
@@ -97,6 +98,9 @@ func checkSettings(set *argonv1.Settings) error {
 	}
 	if _, _, err := balance.ParseHours(set.GetBalanceHours()); err != nil {
 		return invalid("when things move so that servers are evenly full: %w", err)
+	}
+	if err := fetch.CheckAllowList(set.GetImportAllow()); err != nil {
+		return invalid("import allow list: %w", err)
 	}
 	if rate := set.GetBalanceBytesPerSecond(); rate > 0 && rate < leastBalanceRate {
 		return invalid("servers filled by %d bytes a second: give 1 MiB at least, or 0 for no limit", rate)

@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/fetch"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/bootdisk"
@@ -111,6 +112,7 @@ var sentinels = []struct {
 	{catalog.ErrConflict, reasonConflict},
 	{catalog.ErrFull, reasonCatalogFull},
 	{image.ErrNotImage, reasonInvalid},
+	{fetch.ErrNotAllowed, reasonInvalid},
 	{image.ErrChecksum, reasonInvalid},
 	{image.ErrNoSpace, reasonNoRoom},
 	{bootdisk.ErrNoKernel, reasonUnsuitable},

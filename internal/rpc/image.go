@@ -17,6 +17,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/fetch"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/record"
@@ -87,7 +88,7 @@ func (s imageService) ImportImage(ctx context.Context, stream *importStream) err
 	if record == nil {
 		return notFound("image", header.GetName()) // somebody was quick to remove it
 	}
-	p.tell(ctx, argonv1.Severity_SEVERITY_INFO, "image", id, header.GetName(), "image-imported", "imported from "+header.GetSource())
+	p.tell(ctx, argonv1.Severity_SEVERITY_INFO, "image", id, header.GetName(), "image-imported", "imported from "+record.GetSource())
 	return stream.Send(&argonv1.ImportImageResponse{
 		Phase: "done", DoneBytes: record.GetSizeBytes(), TotalBytes: record.GetSizeBytes(), Image: record,
 	})
@@ -133,7 +134,7 @@ func (p *Parts) recordImage(ctx context.Context, id string, header *argonv1.Impo
 			SizeBytes:    uint64(staged.Size),
 			Sha256:       staged.SHA256,
 			SourceFormat: string(staged.Format),
-			Source:       cmp.Or(header.GetSource(), header.GetUrl()),
+			Source:       fetch.Redact(cmp.Or(header.GetSource(), header.GetUrl())),
 			Copies:       []*argonv1.ImageCopy{{ServerId: p.ServerID, Ready: true}},
 			Hints:        hints(staged.Hints),
 		})
@@ -168,6 +169,9 @@ func (s imageService) ListImages(ctx context.Context, req *connect.Request[argon
 	list, next, err := page(req.Msg, byNames(&st.Images, req.Msg.GetNamePrefix()), func(i *argonv1.Image) bool {
 		return server == "" || slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == server })
 	})
+	for n, i := range list {
+		list[n] = redactSource(i)
+	}
 	return answer(&argonv1.ListImagesResponse{Images: list, NextPageToken: next}, err)
 }
 
@@ -180,7 +184,16 @@ func (s imageService) GetImage(ctx context.Context, req *connect.Request[argonv1
 	if !ok {
 		return nil, notFound("image", req.Msg.GetName())
 	}
-	return answer(&argonv1.GetImageResponse{Image: i}, nil)
+	return answer(&argonv1.GetImageResponse{Image: redactSource(i)}, nil)
+}
+
+// redactSource hides the credentials that earlier versions stored in an image's source URL.
+func redactSource(i *argonv1.Image) *argonv1.Image {
+	if source := fetch.Redact(i.GetSource()); source != i.GetSource() {
+		i = proto.CloneOf(i)
+		i.Source = source
+	}
+	return i
 }
 
 // RemoveImage forgets the image; servers delete their copies. It is refused

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/fetch"
 	"github.com/argon-cluster/argon/internal/hardware"
 	"github.com/argon-cluster/argon/internal/record"
 )
@@ -115,7 +116,9 @@ func checkHardware(s *argonv1.MachineSpec) error {
 	u, err := url.Parse(s.GetBootUrl())
 	switch most := s.GetMaxMemoryBytes(); {
 	case s.GetBootUrl() != "" && (err != nil || u.Scheme != "http" && u.Scheme != "tftp" || u.Host == "" || len(s.GetBootUrl()) > maxBootURL):
-		return fmt.Errorf("%.60q is nothing to boot: give an http or tftp URL of %d bytes at most", s.GetBootUrl(), maxBootURL)
+		return fmt.Errorf("%.60q is nothing to boot: give an http or tftp URL of %d bytes at most", fetch.Redact(s.GetBootUrl()), maxBootURL)
+	case err == nil && u.User != nil:
+		return errors.New("a boot URL cannot contain credentials, because DHCP and listings expose it: give --boot-url without them")
 	case hardware.SecureBoot(s.GetModel()) && s.GetFirmware() != argonv1.Firmware_FIRMWARE_UEFI:
 		return errors.New("a BIOS has no Secure Boot: give --firmware uefi, too")
 	case s.GetMaxCpus() != 0 && (s.GetMaxCpus() < s.GetCpus() || s.GetMaxCpus() > maxCPUs):

@@ -199,10 +199,11 @@ func scan(file string) (tarFiles, error) {
 		return t, err
 	}
 	defer f.Close()
+	var dataEnd int64 // of the last entry
 	for r := tar.NewReader(f); ; {
 		h, err := r.Next()
 		if errors.Is(err, io.EOF) && len(t.parts) > 0 {
-			return t, hasEnd(f)
+			return t, hasEnd(f, dataEnd)
 		}
 		if len(t.parts) == 0 && err != nil {
 			return t, errors.New("it is none that is known: give an archive as `docker save` writes it, an OCI layout, a program, or a tarball or directory of files")
@@ -217,20 +218,23 @@ func scan(file string) (tarFiles, error) {
 		if err != nil {
 			return t, err
 		}
+		if dataEnd = at; h.Typeflag == tar.TypeReg && h.PAXRecords["GNU.sparse.size"]+h.PAXRecords["GNU.sparse.realsize"] == "" {
+			dataEnd += h.Size // the size of a sparse file is not its length in the archive
+		}
 		if len(t.parts) < maxParts {
 			t.parts[path.Clean(h.Name)] = [2]int64{at, h.Size}
 		}
 	}
 }
 
-// hasEnd refuses a tar file that was cut between two parts: it ends in zeros.
-func hasEnd(f *os.File) error {
+// hasEnd refuses a tar file that was cut between two parts: a block of zeros must follow dataEnd.
+func hasEnd(f *os.File, dataEnd int64) error {
 	end := make([]byte, 512)
 	about, err := f.Stat()
 	if err == nil {
 		_, err = f.ReadAt(end, about.Size()-int64(len(end)))
 	}
-	if err == nil && !bytes.Equal(end, make([]byte, len(end))) {
+	if err == nil && (about.Size()-dataEnd < int64(len(end)) || !bytes.Equal(end, make([]byte, len(end)))) {
 		err = errors.New("it is damaged: its end is missing")
 	}
 	return err

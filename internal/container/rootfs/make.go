@@ -55,6 +55,11 @@ func checkProgram(path, architecture string) error {
 		return fmt.Errorf("it is a program for %s, not for %s", made, architecture)
 	}
 	for _, p := range f.Progs {
+		if p.Filesz > 0 {
+			if _, err := p.ReadAt(make([]byte, 1), int64(p.Filesz)-1); err != nil {
+				return fmt.Errorf("the program is truncated: read the end of a segment: %w", err)
+			}
+		}
 		if p.Type == elf.PT_INTERP {
 			return errors.New("the program needs libraries: link it statically (Go: CGO_ENABLED=0), or make an image that has them")
 		}

@@ -3,6 +3,7 @@ package rootfs
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"runtime"
 
 	"github.com/google/go-containerregistry/pkg/name"
@@ -11,13 +12,13 @@ import (
 )
 
 // Pull finds an image in a registry, by a reference such as nginx:1.27. What it holds is fetched
-// as it is read, for as long as ctx lasts.
-func Pull(ctx context.Context, reference string) (*Image, error) {
+// as it is read, for as long as ctx lasts. All requests, including those for tokens, use transport.
+func Pull(ctx context.Context, reference string, transport http.RoundTripper) (*Image, error) {
 	ref, err := name.ParseReference(reference)
 	if err != nil {
 		return nil, fmt.Errorf("%q names no image of a registry: %w", reference, err)
 	}
-	img, err := remote.Image(ref, remote.WithContext(ctx), remote.WithPlatform(v1.Platform{OS: "linux", Architecture: runtime.GOARCH}))
+	img, err := remote.Image(ref, remote.WithContext(ctx), remote.WithTransport(transport), remote.WithPlatform(v1.Platform{OS: "linux", Architecture: runtime.GOARCH}))
 	if err != nil {
 		return nil, fmt.Errorf("image %s: %w", reference, err)
 	}

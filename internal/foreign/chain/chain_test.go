@@ -75,6 +75,8 @@ func TestFlatten(t *testing.T) {
 		"qcow2, not the file it names": {qcow2s + "mkdir a,b; mv raw a,b; echo secret >raw", "top mid a,b/raw", ""},
 		"qcow2, not given":             {qcow2s, "top mid", "give that file"},
 		"qcow2, cut":                   {qcow2s + "truncate -s 512k mid", "top mid raw", "mid can't"},
+		"qcow2, last cluster cut":      {qcow2s + "truncate -s -4k mid", "top mid raw", "truncated"},
+		"qcow2, raw base cut":          {qcow2s + "rm raw; mkfs.ext4 -q raw 3M; truncate -s 2M raw", "top mid raw", "truncated"},
 		"qcow2, a circle":              {qcow2s + "qemu-img rebase -u -b top -F qcow2 mid", "top mid", "based on itself"},
 		"qcow2, a data file":           {qcow2s + "qemu-img create -f qcow2 -o data_file=raw mid 3M", "top mid", "another file"},
 		"vmdk in pieces":               {split, "d-s002.vmdk d-s001.vmdk d.vmdk", ""},
@@ -146,4 +148,20 @@ qemu-img create -f vmdk -o subformat=monolithicFlat d.vmdk 4k; qemu-img create -
 			}
 		}
 	})
+}
+
+func TestFlattenRefusesDiskInUse(t *testing.T) {
+	dir := sh(t, t.TempDir(), qcow2s)
+	qemu := exec.CommandContext(t.Context(), "qemu-io", filepath.Join(dir, "top"))
+	stdin, err := qemu.StdinPipe()
+	must(t, err)
+	stdout, err := qemu.StdoutPipe()
+	must(t, err)
+	must(t, qemu.Start())
+	defer func() { _, _ = stdin.Close(), qemu.Wait() }()
+	_, err = stdout.Read(make([]byte, 1)) // the prompt follows the lock
+	must(t, err)
+	if err := flatten(t, dir, "top mid raw"); err == nil || !strings.Contains(err.Error(), "in use") {
+		t.Errorf("got %v", err)
+	}
 }

@@ -102,19 +102,19 @@ func (p piece) check() error {
 	return nil
 }
 
-// described is the file that QEMU may open for a VMDK. A description is written anew, below dir, so that
+// described is the file that QEMU may open for a VMDK. A description is written anew, below c.dir, so that
 // it names nothing but what was given.
-func (d *Disk) described(dir string) (string, error) {
+func (c *converter) described(d *Disk) (string, error) {
 	if d.pieces == nil {
-		return d.Path, piece{file: d.File}.check()
+		return c.paths[d.File], piece{file: d.File}.check()
 	}
-	dir, err := os.MkdirTemp(dir, "")
+	dir, err := publicDir(c.dir)
 	if err != nil {
 		return "", err
 	}
 	text := fmt.Appendf(nil, "%s\nversion=1\n%screateType=\"twoGbMaxExtentSparse\"\n", describedMark, d.ids)
 	for i, p := range d.pieces {
-		if err := cmp.Or(p.check(), os.Symlink(p.file.Path, filepath.Join(dir, strconv.Itoa(i)))); err != nil {
+		if err := cmp.Or(p.check(), os.Symlink(c.paths[p.file], filepath.Join(dir, strconv.Itoa(i)))); err != nil {
 			return "", err
 		}
 		if p.flat() {
@@ -124,5 +124,5 @@ func (d *Disk) described(dir string) (string, error) {
 		}
 	}
 	path := filepath.Join(dir, "disk.vmdk")
-	return path, os.WriteFile(path, text, 0o600)
+	return path, cmp.Or(os.WriteFile(path, text, 0o600), os.Chmod(path, 0o644)) // whatever the umask
 }

@@ -1,0 +1,32 @@
+package rootfs_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/container/rootfs"
+)
+
+func TestLoadRefusesTruncatedFiles(t *testing.T) {
+	self, err := os.ReadFile("/proc/self/exe")
+	if err != nil {
+		t.Fatal(err)
+	}
+	clear(self[40:48]) // e_shoff, e_shnum and e_shstrndx: no section headers, as after sstrip or UPX
+	clear(self[60:64])
+	archive := tarOf(t, entry{"zeros", strings.Repeat("\x00", 1024)}, entry{"lost", "data"})
+	for want, data := range map[string][]byte{
+		"truncated":          self[:1<<20],
+		"its end is missing": archive[:512+1024],
+	} {
+		path := filepath.Join(t.TempDir(), "image")
+		if err := os.WriteFile(path, data, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := rootfs.Load(path, rootfs.LoadOptions{}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}

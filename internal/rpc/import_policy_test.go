@@ -1,0 +1,63 @@
+package rpc
+
+import (
+	"strings"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func TestImportAllowListIsValidated(t *testing.T) {
+	wantError(t, checkSettings(&argonv1.Settings{ImportAllow: []string{"10.0.0.0/8", "registry.lan:5000"}}), 0, "")
+	if err := checkSettings(&argonv1.Settings{ImportAllow: []string{"https://registry.lan"}}); err == nil {
+		t.Error("a URL was accepted as an entry")
+	}
+}
+
+func TestImageSourceHidesCredentials(t *testing.T) {
+	const source, want = "https://user:secret@example.org/a.img", "https://xxxxx@example.org/a.img"
+	w := newWorld(t)
+	upload := func(header *argonv1.ImportImageRequest_Header) (image *argonv1.Image, err error) {
+		stream := w.images.ImportImage(t.Context())
+		defer stream.CloseResponse()
+		_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}})
+		_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Data{Data: disk(mib)}})
+		_ = stream.CloseRequest()
+		for image == nil && err == nil {
+			var res *argonv1.ImportImageResponse
+			res, err = stream.Receive()
+			image = res.GetImage()
+		}
+		return image, err
+	}
+	image, err := upload(&argonv1.ImportImageRequest_Header{Name: "new", Source: source})
+	if err != nil || image.GetSource() != want {
+		t.Fatalf("the record's source is %q: %v", image.GetSource(), err)
+	}
+	_, err = upload(&argonv1.ImportImageRequest_Header{Name: "local", Url: "https://127.0.0.1:1/a.img"})
+	wantError(t, err, connect.CodeInvalidArgument, "--import-allow")
+
+	// Earlier versions stored the password.
+	_, err = w.store.Images.Update(t.Context(), image.GetMeta().GetId(), func(i *argonv1.Image) error {
+		i.Source = source
+		return nil
+	})
+	w.must(err)
+	list, err := call(t, w.images.ListImages, &argonv1.ListImagesRequest{})
+	w.must(err)
+	one, err := call(t, w.images.GetImage, &argonv1.GetImageRequest{Name: "new"})
+	w.must(err)
+	if got := list.String() + one.String(); strings.Count(got, want) != 2 {
+		t.Errorf("got %s", got)
+	}
+}
+
+func TestBootURLWithCredentials(t *testing.T) {
+	for _, address := range []string{"http://user:secret@example.org/boot", "ftp://user:secret@example.org/boot"} {
+		if err := checkHardware(&argonv1.MachineSpec{BootUrl: address}); err == nil || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%s: %v", address, err)
+		}
+	}
+}
