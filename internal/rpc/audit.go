@@ -39,8 +39,8 @@ func (a *API) audit(ctx context.Context, procedure string, request any, failed e
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditWithin)
 	defer cancel()
-	// A confined server could write over what others have recorded, so it may not.
-	recorded := !record.Confined(p.View.State().Servers.Get(p.ServerID)) && p.Store.Audit.Append(ctx, e) == nil
+	// A confined server could displace other entries, with its own calls or with calls that it forwards.
+	recorded := !record.Confined(p.View.State().Servers.Get(p.askedAt(ctx))) && p.Store.Audit.Append(ctx, e) == nil
 	a.log.Info("audit", "call", e.GetReason(), "name", e.GetSubjectName(), "by", who, "failed", failed != nil, "recorded", recorded)
 }
 

@@ -97,7 +97,7 @@ func (a *API) stillClient(ctx context.Context, c Caller) error {
 	if rec.GetRevoked() != nil {
 		return errRevoked(c)
 	}
-	if rec == nil {
+	if rec == nil && c.By == nil { // a forwarding server could invent any number of clients
 		a.noteClient(ctx, p, c)
 	}
 	return nil

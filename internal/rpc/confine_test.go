@@ -3,6 +3,8 @@ package rpc
 import (
 	"context"
 	"log/slog"
+	"net"
+	"net/http"
 	"net/http/httptest"
 	"net/url"
 	"path"
@@ -214,5 +216,42 @@ func TestStreamsEndWithTheServersRights(t *testing.T) {
 				t.Error("the stream stayed open")
 			}
 		})
+	}
+}
+
+func TestRemovedServerIsDisconnected(t *testing.T) {
+	w := newWorld(t)
+	s := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), Caller{Kind: Server, ID: "REMOVED", Serial: "1"}))
+	closed := make(chan struct{}, 1)
+	s.Config.ConnState = func(_ net.Conn, state http.ConnState) {
+		if state == http.StateClosed {
+			closed <- struct{}{}
+		}
+	}
+	s.EnableHTTP2 = true
+	s.StartTLS()
+	defer s.Close()
+	_, err := call(t, argonv1connect.NewClusterServiceClient(s.Client(), s.URL).Status, &argonv1.StatusRequest{})
+	wantError(t, err, connect.CodePermissionDenied, "not part of this cluster")
+	select {
+	case <-closed:
+	case <-time.After(20 * time.Second): // only to fail instead of hanging
+		t.Error("the connection stayed open")
+	}
+}
+
+// The identity in a forwarded call is the confined server's own claim, and must not reach the catalog.
+func TestConfinedServerCannotForgeRecordsByForwarding(t *testing.T) {
+	w := confinedWorld(t)
+	before := w.view.State().Revision
+	forged := w.as(Caller{Kind: Client, ID: "eve", Serial: "invented", By: &serverB})
+	_, err := call(t, forged.cluster.Admit, &argonv1.AdmitRequest{Server: &argonv1.Server{Meta: &argonv1.Meta{Name: "c"}}})
+	w.must(err)
+	w.must(w.view.Sync(t.Context()))
+	if w.view.State().Clients.Has("invented") {
+		t.Error("the invented client was recorded")
+	}
+	if after := w.view.State().Revision; after != before {
+		t.Errorf("the call changed the catalog from revision %d to %d", before, after)
 	}
 }

@@ -11,10 +11,15 @@ import (
 )
 
 // whileAuthorized aborts a call in progress when its client certificate is revoked, or when the
-// server that made or forwarded it is removed or loses the right to make it.
+// server that made or forwarded it is removed or loses the right to make it. It closes a
+// removed server's connection at its next request; an idle connection times out.
 func (a *API) whileAuthorized(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p, authorized := a.local.Parts(), revocable(callerOf(r.Context()), r.URL.Path)
+		c, p := callerOf(r.Context()), a.local.Parts()
+		if from := c.server(); p != nil && from != nil && !stillKnown(p.View.State(), *from) {
+			w.Header().Set("Connection", "close") // net/http honours this for HTTP/2 as well
+		}
+		authorized := revocable(c, r.URL.Path)
 		if p == nil || authorized == nil {
 			h.ServeHTTP(w, r)
 			return
