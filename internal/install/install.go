@@ -66,6 +66,9 @@ type Options struct {
 	Say func(line string)
 	// Output gets what package managers print.
 	Output io.Writer
+
+	// root is put before every path of the host. Only tests set it.
+	root string
 }
 
 // Run installs the program that runs, as root, and starts it as a service. What is
@@ -122,7 +125,7 @@ func (o Options) addPrograms(ctx context.Context) error {
 // putFiles writes program and unit, unless a package has brought them.
 func (o Options) putFiles(ctx context.Context) (changed bool, err error) {
 	for _, unit := range packaged {
-		if _, err := os.Stat(unit); err == nil {
+		if _, err := os.Stat(o.root + unit); err == nil {
 			o.Say("argon is installed as a package: its program and unit stay")
 			return false, nil
 		}
@@ -141,7 +144,7 @@ func (o Options) putFiles(ctx context.Context) (changed bool, err error) {
 		{sysctlFile, []byte(Sysctl), 0o644},
 		{completionFile, []byte(o.Completion), 0o644},
 	} {
-		wrote, err := put(f.path, f.content, f.mode)
+		wrote, err := put(o.root+f.path, f.content, f.mode)
 		if err != nil {
 			return false, fmt.Errorf("install: %w", err)
 		}
@@ -176,7 +179,7 @@ func put(path string, content []byte, mode os.FileMode) (wrote bool, err error) 
 // start has systemd start the server now and with the host. One that runs gives
 // way to the new program, while its machines run on.
 func (o Options) start(ctx context.Context, changed bool) (started bool, err error) {
-	if _, err := os.Stat("/run/systemd/system"); err != nil {
+	if _, err := os.Stat(o.root + "/run/systemd/system"); err != nil {
 		if err := o.systemctl(ctx, "enable", "argon"); err != nil {
 			return false, err
 		}

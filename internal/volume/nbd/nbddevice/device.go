@@ -165,7 +165,7 @@ func (m *module) disconnect(number uint32) error {
 // Release disconnects all devices of an owner that is being killed: processes that wait for them
 // could not end.
 func Release(owner string) error {
-	numbers, err := owned(owner)
+	numbers, err := owned("/sys/block", owner)
 	if err != nil || len(numbers) == 0 {
 		return err
 	}
@@ -179,9 +179,9 @@ func Release(owner string) error {
 	return errors.Join(err, m.close())
 }
 
-// owned are the numbers of an owner's devices.
-func owned(owner string) (numbers []uint32, err error) {
-	files, err := filepath.Glob("/sys/block/nbd*/backend")
+// owned are the numbers of an owner's devices, as the directory of block devices lists them.
+func owned(dir, owner string) (numbers []uint32, err error) {
+	files, err := filepath.Glob(filepath.Join(dir, "nbd*", "backend"))
 	if err != nil {
 		return nil, err
 	}

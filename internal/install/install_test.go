@@ -1,0 +1,101 @@
+package install
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// host is an empty root directory whose PATH has only programs that record their calls.
+type host struct {
+	t       *testing.T
+	root    string
+	printed strings.Builder
+}
+
+func newHost(t *testing.T, programs ...string) *host {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	h := &host{t: t, root: t.TempDir()}
+	t.Setenv("PATH", h.root+"/bin")
+	for _, name := range programs {
+		h.write("/bin/"+name, "#!/bin/sh\necho "+name+` "$@" >>`+h.root+"/calls\n")
+	}
+	return h
+}
+
+func (h *host) write(path, content string) {
+	h.t.Helper()
+	if err := errors.Join(os.MkdirAll(filepath.Dir(h.root+path), 0o755), os.WriteFile(h.root+path, []byte(content), 0o755)); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// install runs the installer and returns the calls that it made, one a line.
+func (h *host) install(witness bool) (started bool, calls string, err error) {
+	h.write("/calls", "")
+	started, err = Run(h.t.Context(), Options{Witness: witness, Completion: "complete", Say: func(string) {}, Output: &h.printed, root: h.root})
+	text, readErr := os.ReadFile(h.root + "/calls")
+	return started, string(text), errors.Join(err, readErr)
+}
+
+// A second run changes nothing and leaves the daemon alone; a changed file reloads it.
+func TestRunIsIdempotent(t *testing.T) {
+	h := newHost(t, "systemctl", "sysctl", "ip")
+	h.write("/run/systemd/system/booted", "")
+	const reload = "systemctl daemon-reload\nsysctl --quiet --load " + sysctlFile + "\nsystemctl enable argon\nsystemctl reload-or-restart argon\n"
+	for i, want := range []string{reload, "systemctl enable argon\nsystemctl start argon\n", reload} {
+		if i == 2 {
+			h.write(unitFile, "an older unit")
+		}
+		if started, calls, err := h.install(true); err != nil || !started || calls != want {
+			t.Fatalf("run %d: started %v, %v, called:\n%s", i+1, started, err, calls)
+		}
+	}
+	for path, want := range map[string]os.FileMode{Program: 0o755, unitFile: 0o644, sysctlFile: 0o644, completionFile: 0o644} {
+		entries, _ := os.ReadDir(filepath.Dir(h.root + path))
+		if info, err := os.Stat(h.root + path); err != nil || info.Mode() != want || len(entries) != 1 {
+			t.Errorf("%s: %v, want mode %v and no other file among %v", path, err, want, entries)
+		}
+	}
+	if unit, _ := os.ReadFile(h.root + unitFile); string(unit) != Unit || !strings.Contains(Unit, "ExecStart="+Program) {
+		t.Errorf("the unit does not start the installed program:\n%s", unit)
+	}
+}
+
+func TestRunInstallsMissingPackages(t *testing.T) {
+	const apt, enable = "apt-get update\napt-get install --yes --no-install-recommends ", "systemctl enable argon\n"
+	for _, c := range []struct {
+		name, has  string
+		witness    bool
+		calls, err string
+	}{
+		{"server", "systemctl apt-get ip qemu-img", false, apt + "qemu-system-x86 runc\n" + enable, ""},
+		{"witness", "systemctl apt-get", true, apt + "iproute2\n" + enable, ""},
+		{"no apt-get", "systemctl", true, "", "iproute2"},
+		{"no systemd", "apt-get", true, "", "no systemd"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			h := newHost(t, strings.Fields(c.has)...)
+			h.write(packaged[0], "the package's unit")
+			started, calls, err := h.install(c.witness)
+			if started || calls != c.calls || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
+				t.Errorf("started %v, %v, called:\n%s", started, err, calls)
+			}
+			if _, err := os.Stat(h.root + Program); err == nil {
+				t.Error("a second binary was installed beside the package's")
+			}
+		})
+	}
+}
+
+func TestRunShowsWhyAptFailed(t *testing.T) {
+	h := newHost(t, "systemctl")
+	h.write("/bin/apt-get", "#!/bin/sh\necho no network; exit 100\n")
+	if _, calls, err := h.install(true); err == nil || calls != "" || h.printed.String() != "no network\n" {
+		t.Errorf("%v, printed %q, called:\n%s", err, &h.printed, calls)
+	}
+}
