@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -24,24 +25,33 @@ func (e etcd) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*
 }
 
 func (e etcd) Put(ctx context.Context, key, value string, opts ...clientv3.OpOption) error {
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
-	defer cancel()
-	_, err := e.Client.Put(ctx, key, value, opts...)
+	_, err := retryStopped(ctx, func(ctx context.Context) error {
+		_, err := e.Client.Put(ctx, key, value, opts...)
+		return err
+	})
 	return err
 }
 
 func (e etcd) Delete(ctx context.Context, key string, opts ...clientv3.OpOption) error {
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
-	defer cancel()
-	_, err := e.Client.Delete(ctx, key, opts...)
+	_, err := retryStopped(ctx, func(ctx context.Context) error {
+		_, err := e.Client.Delete(ctx, key, opts...)
+		return err
+	})
 	return err
 }
 
-// Txn does what follows if the guards hold, and otherwise reads.
-func (e etcd) Txn(ctx context.Context, guards []clientv3.Cmp, then, otherwise []clientv3.Op) (*clientv3.TxnResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
-	defer cancel()
-	return e.Client.Txn(ctx).If(guards...).Then(then...).Else(otherwise...).Commit()
+// Txn does what follows if the guards hold, and otherwise reads. If a voter stopped during an
+// earlier attempt, that attempt may be the reason why the guards do not hold: the error is then
+// ErrIndeterminate, and the response has the reads.
+func (e etcd) Txn(ctx context.Context, guards []clientv3.Cmp, then, otherwise []clientv3.Op) (res *clientv3.TxnResponse, err error) {
+	interrupted, err := retryStopped(ctx, func(ctx context.Context) (err error) {
+		res, err = e.Client.Txn(ctx).If(guards...).Then(then...).Else(otherwise...).Commit()
+		return err
+	})
+	if err == nil && interrupted != nil && !res.Succeeded {
+		err = fmt.Errorf("%w: %w", ErrIndeterminate, interrupted)
+	}
+	return res, err
 }
 
 // absent is the guard that there is no such key.

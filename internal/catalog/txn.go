@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -244,23 +245,33 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 	if errors.Is(err, rpctypes.ErrNoSpace) {
 		return 0, fmt.Errorf("%s: %w", changes[0].what, errFull())
 	}
+	if errors.Is(err, ErrIndeterminate) {
+		if revision, ok := committedBefore(all, readResults(res)); ok {
+			return cmp.Or(revision, res.Header.Revision), nil
+		}
+	}
 	if err != nil {
 		return 0, fmt.Errorf("catalog: write %s: %w", changes[0].what, err)
 	}
 	if !res.Succeeded {
-		found := make([]*mvccpb.KeyValue, len(res.Responses))
-		for i, r := range res.Responses {
-			if kvs := r.GetResponseRange().GetKvs(); len(kvs) > 0 {
-				found[i] = kvs[0]
-			}
-		}
-		return 0, blame(all, found)
+		return 0, blame(all, readResults(res))
 	}
 	for _, id := range apart.left {
 		// What can't be deleted now is swept later.
 		_ = dropContent(ctx, e, id)
 	}
 	return res.Header.Revision, nil
+}
+
+// readResults returns what a failed transaction read at the key of each guard, or nil.
+func readResults(res *clientv3.TxnResponse) []*mvccpb.KeyValue {
+	found := make([]*mvccpb.KeyValue, len(res.Responses))
+	for i, r := range res.Responses {
+		if kvs := r.GetResponseRange().GetKvs(); len(kvs) > 0 {
+			found[i] = kvs[0]
+		}
+	}
+	return found
 }
 
 // blame finds the guard that did not hold. found is what the transaction read

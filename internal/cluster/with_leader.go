@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/raft/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -23,11 +24,19 @@ const (
 	leaderPause = 50 * time.Millisecond
 )
 
-// lost gives the answer of a member that is being stopped the code of a lost connection: it
-// is empty, which gRPC takes for somebody who speaks another protocol, and gives up.
+// lost turns the errors of an etcd member that is stopping into ErrGRPCStopped. The client then
+// repeats a read at the next voter, and the catalog repeats a write that is safe to repeat.
 func lost(err error) error {
-	if s, ok := status.FromError(err); ok && s.Code() == codes.Unknown && strings.Contains(s.Message(), "missing HTTP content-type") {
-		return status.Error(codes.Unavailable, "the voter is being stopped")
+	s, ok := status.FromError(err)
+	if !ok || s.Code() != codes.Unknown {
+		return err
+	}
+	// A member that was removed stops its raft node first, and passes these errors on as they are.
+	// Later its replies are empty, which gRPC takes for another protocol.
+	for _, text := range []string{raft.ErrStopped.Error(), raft.ErrProposalDropped.Error(), "missing HTTP content-type"} {
+		if strings.Contains(s.Message(), text) {
+			return rpctypes.ErrGRPCStopped
+		}
 	}
 	return err
 }

@@ -7,7 +7,9 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 )
 
 // A call that comes to members without a leader is made again, and no other.
@@ -23,6 +25,8 @@ func TestWithLeader(t *testing.T) {
 		"the third one has":            {"/etcdserverpb.KV/Range", []error{rpctypes.ErrGRPCNoLeader, rpctypes.ErrGRPCNoLeader, nil}, nil, 3},
 		"none has":                     {"/etcdserverpb.KV/Range", nil, rpctypes.ErrGRPCNoLeader, leaderTries},
 		"it may have been carried out": {"/etcdserverpb.KV/Txn", []error{rpctypes.ErrGRPCTimeoutDueToLeaderFail}, rpctypes.ErrGRPCTimeoutDueToLeaderFail, 1},
+		"its raft node has stopped":    {"/etcdserverpb.KV/Range", []error{status.Error(codes.Unknown, "raft: stopped")}, rpctypes.ErrGRPCStopped, 1},
+		"it was removed":               {"/etcdserverpb.KV/Txn", []error{status.Error(codes.Unknown, "raft proposal dropped")}, rpctypes.ErrGRPCStopped, 1},
 		"something else is wrong":      {"/etcdserverpb.KV/Txn", []error{other}, other, 1},
 		"it asks the member itself":    {"/etcdserverpb.Maintenance/Status", []error{rpctypes.ErrGRPCNoLeader}, rpctypes.ErrGRPCNoLeader, 1},
 	} {

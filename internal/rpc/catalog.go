@@ -32,6 +32,9 @@ func noMajority(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
+	if errors.Is(err, catalog.ErrIndeterminate) {
+		return failure(reasonInterrupted, "%w: check the result before you try again", catalog.ErrIndeterminate)
+	}
 	if !errors.Is(err, context.DeadlineExceeded) && !catalog.Unavailable(err) {
 		return err
 	}

@@ -1,0 +1,65 @@
+package catalog
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/argon-cluster/argon/internal/backoff"
+)
+
+// This file repeats writes that reached a voter while its etcd member was stopping, as it does
+// after a change of voters. The etcd client repeats reads by itself, but never writes: the member
+// may have proposed the write before it stopped.
+
+// stoppedPause is the pause before a write is sent to the next voter.
+const stoppedPause = 25 * time.Millisecond
+
+// ErrIndeterminate reports that a change may or may not have been committed.
+var ErrIndeterminate = errors.New("a voter stopped while the change was being committed, and its outcome is unknown")
+
+// retryStopped calls write again while it fails because a voter is stopping, for at most
+// answerTimeout. write must be safe to repeat. interrupted is the error of the first such attempt.
+func retryStopped(ctx context.Context, write func(context.Context) error) (interrupted, err error) {
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	for {
+		if err = write(ctx); !errors.Is(err, rpctypes.ErrStopped) {
+			return interrupted, err
+		}
+		if interrupted == nil {
+			interrupted = err
+		}
+		if backoff.Sleep(ctx, stoppedPause) != nil {
+			return interrupted, err
+		}
+	}
+}
+
+// committedBefore reports whether an earlier attempt has committed a transaction whose guards no
+// longer hold, and at which revision; 0 if it only deletes. found is as for blame.
+func committedBefore(changes []change, found []*mvccpb.KeyValue) (revision int64, ok bool) {
+	for _, c := range changes {
+		guarded := found[:len(c.guards)]
+		found = found[len(c.guards):]
+		if c.key == "" || len(c.ops) == 0 {
+			continue
+		}
+		// The first guard and the first operation of a change are about its own key.
+		now, op := guarded[0], c.ops[0]
+		switch {
+		case op.IsDelete() && now == nil:
+		case op.IsDelete(), now == nil, now.ModRevision == c.guards[0].revision, string(now.Value) != string(op.ValueBytes()):
+			return 0, false
+		case revision != 0 && revision != now.ModRevision:
+			return 0, false
+		default:
+			revision = now.ModRevision
+		}
+		ok = true
+	}
+	return revision, ok
+}

@@ -1,0 +1,75 @@
+package catalog_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// stoppingVoter fails one transaction as a stopping etcd member does.
+type stoppingVoter struct {
+	pb.KVClient
+	// next runs in place of the next transaction, which it can still commit by calling propose.
+	next func(propose func())
+}
+
+func (v *stoppingVoter) Txn(ctx context.Context, r *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
+	next := v.next
+	if v.next = nil; next == nil {
+		return v.KVClient.Txn(ctx, r, opts...)
+	}
+	next(func() { _, _ = v.KVClient.Txn(ctx, r, opts...) })
+	return nil, rpctypes.ErrGRPCStopped
+}
+
+func TestWriteSurvivesStoppingVoter(t *testing.T) {
+	s, cli := newStore(t)
+	voter := &stoppingVoter{KVClient: pb.NewKVClient(cli.ActiveConnection())}
+	cli.KV = clientv3.NewKVFromKVClient(voter, cli)
+	addCPU := func(id string) (*argonv1.Machine, error) {
+		return s.Machines.Update(t.Context(), id, func(m *argonv1.Machine) error {
+			m.Spec.Cpus++
+			return nil
+		})
+	}
+	for name, fault := range map[string]func(func()){"lost": func(func()) {}, "committed": func(propose func()) { propose() }} {
+		t.Run(name, func(t *testing.T) {
+			voter.next = fault
+			m := made(t, s, name)
+			voter.next = fault
+			updated, err := addCPU(m.GetMeta().GetId())
+			if err != nil {
+				t.Fatal(err)
+			}
+			now, err := s.Machines.ByName(t.Context(), name)
+			if err != nil || now.GetSpec().GetCpus() != 2 || now.GetMeta().GetRevision() != updated.GetMeta().GetRevision() {
+				t.Fatalf("stored %v, returned %v: %v", now, updated, err)
+			}
+			voter.next = fault
+			if err := s.Machines.Delete(t.Context(), now); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	t.Run("committed and overwritten", func(t *testing.T) {
+		id := made(t, s, "busy").GetMeta().GetId()
+		voter.next = func(propose func()) {
+			propose()
+			_, _ = addCPU(id)
+		}
+		if _, err := addCPU(id); !errors.Is(err, catalog.ErrIndeterminate) {
+			t.Errorf("got %v", err)
+		}
+		if now, err := s.Machines.Get(t.Context(), id); err != nil || now.GetSpec().GetCpus() != 3 {
+			t.Errorf("two increments made %v: %v", now, err)
+		}
+	})
+}
