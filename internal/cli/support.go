@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/daemon"
 	"github.com/argon-cluster/argon/internal/logfile"
+	"github.com/argon-cluster/argon/internal/redact"
 )
 
 // supportSilence is how long a server may send nothing before it is passed over.
@@ -36,10 +37,11 @@ answers its log, version, metrics, and what its daemon does and keeps in memory;
 and the cluster's records and last events. What is missing, and why, is in its
 README.
 
-It holds no passwords, keys, tokens, first-boot data or contents of disks and of
-machines' memory. It does hold the names and addresses of servers, machines and
-volumes: look into it before you give it away. If the local server does not
-answer, its log is read from its directory.`,
+It contains no secrets, keys, tokens, environment values, command arguments,
+cloud-init data, URL passwords, or contents of disks and memory. It does contain
+the names, labels and addresses of servers, machines and volumes: review it
+before you share it. If the local server does not answer, its log is read from
+its directory.`,
 		Example: "  argon support\n  argon support -o fault.tar.gz\n  argon --server 10.0.0.2 support",
 		Args:    noArgs,
 	}
@@ -83,7 +85,7 @@ func (a *app) gather(ctx context.Context, c *client.Client, s *supportFile) erro
 		s.miss("the cluster's state", err)
 		return a.gatherStopped(ctx, err, s)
 	}
-	text, err := protojson.MarshalOptions{Multiline: true}.Marshal(status)
+	text, err := protojson.MarshalOptions{Multiline: true}.Marshal(redact.Message(status))
 	if err != nil {
 		return err
 	}
@@ -138,7 +140,7 @@ type supportFile struct {
 }
 
 func (s *supportFile) miss(what string, why error) {
-	s.missing = append(s.missing, what+": "+describe(why))
+	s.missing = append(s.missing, what+": "+string(logfile.WithoutKeys([]byte(describe(why)))))
 }
 
 func (s *supportFile) add(name string, data []byte) error {

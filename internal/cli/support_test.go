@@ -71,7 +71,7 @@ func unpack(t *testing.T, path string) map[string]string {
 }
 
 func TestSupport(t *testing.T) {
-	dir := serveFake(t, &fakeAPI{more: []*argonv1.ServerView{{Server: &argonv1.Server{Meta: &argonv1.Meta{Name: "s2"}}}}})
+	dir := serveFake(t, &fakeAPI{more: []*argonv1.ServerView{{Server: &argonv1.Server{Meta: &argonv1.Meta{Name: "s2", Labels: map[string]string{"bmc": "https://root:S3CRET@bmc"}}}}}})
 	path := filepath.Join(t.TempDir(), "fault.tar.gz")
 	r := runArgon(dir, "", "support", "-o", path)
 	if r.code != 0 || !strings.Contains(r.err, path+": ") {
@@ -85,6 +85,9 @@ func TestSupport(t *testing.T) {
 		if !strings.Contains(files[name], want) {
 			t.Errorf("%s lacks %q: %q", name, want, files[name])
 		}
+	}
+	if strings.Contains(files["status.json"], "S3CRET") {
+		t.Error("status.json has the password of a URL")
 	}
 	if !strings.Contains(r.err, "missing: server s2: connection refused\n") {
 		t.Errorf("it does not say what is missing: %s", r.err)

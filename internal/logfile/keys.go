@@ -5,15 +5,19 @@ import (
 	"regexp"
 )
 
-// keys finds what an address has for who may use it: a user with a password, and all
-// that follows the path.
-var keys = regexp.MustCompile(`(\w+://)(?:[^\s/?#"]*@)?([^\s?#"]*)(?:[?#](?:[^\s"\\]|\\[^"])*)?`)
+// urlKeys finds the credentials of a URL, and its query and fragment. The second form of
+// credentials has a password with an unescaped "/", "?" or "#", as an error about a mistyped URL
+// quotes it; a port followed by a path does not match it.
+var urlKeys = regexp.MustCompile(`(\w+://)(?:[^\s/?#"]*@|[^\s/:"\[]+:\d*[^\d\s/"][^\s"]*@)?([^\s?#"]*)(?:[?#](?:[^\s"\\]|\\[^"])*)?`)
 
-// WithoutKeys is a text in which addresses only say where something is: for who is to
-// read what was logged, and is not to get what it leads to.
+// joinToken finds a join token.
+var joinToken = regexp.MustCompile(`argon1\.[\w.-]+`)
+
+// WithoutKeys removes join tokens from a text, and credentials, queries and fragments from its URLs.
 func WithoutKeys(text []byte) []byte {
+	text = joinToken.ReplaceAll(text, []byte("REDACTED"))
 	if !bytes.Contains(text, []byte("://")) {
 		return text
 	}
-	return keys.ReplaceAll(text, []byte("$1$2"))
+	return urlKeys.ReplaceAll(text, []byte("$1$2"))
 }

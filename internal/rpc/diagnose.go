@@ -17,12 +17,11 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/types/descriptorpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/logfile"
+	"github.com/argon-cluster/argon/internal/redact"
 )
 
 // This file: what `argon support` gathers of a server.
@@ -141,9 +140,12 @@ func (s serverService) writeAbout(_ context.Context, w io.Writer) error {
 	}
 	state, detail := s.local.Condition()
 	a.State, a.Detail = state.String(), detail
-	out := json.NewEncoder(w)
-	out.SetIndent("", "  ")
-	return out.Encode(a)
+	text, err := json.MarshalIndent(a, "", "  ")
+	if err != nil {
+		return err
+	}
+	_, err = w.Write(append(logfile.WithoutKeys(text), '\n'))
+	return err
 }
 
 func (s serverService) writeLog(ctx context.Context, w io.Writer) error {
@@ -220,41 +222,10 @@ func writeEvents(ctx context.Context, p *Parts, w io.Writer) error {
 
 // writeRecord writes one line.
 func writeRecord(w io.Writer, m proto.Message) error {
-	text, err := protojson.Marshal(redacted(m))
+	text, err := protojson.Marshal(redact.Message(m))
 	if err != nil {
 		return fmt.Errorf("writing a record: %w", err)
 	}
-	_, err = w.Write(append(logfile.WithoutKeys(text), '\n'))
+	_, err = w.Write(append(text, '\n'))
 	return err
-}
-
-// redacted is a copy of a record without the fields that are marked debug_redact
-// in the API's description.
-func redacted(m proto.Message) proto.Message {
-	m = proto.Clone(m)
-	redact(m.ProtoReflect())
-	return m
-}
-
-func redact(m protoreflect.Message) {
-	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-		options, _ := f.Options().(*descriptorpb.FieldOptions)
-		switch {
-		case options.GetDebugRedact():
-			m.Clear(f)
-		case f.Message() == nil || f.IsMap() && f.MapValue().Message() == nil:
-		case f.IsMap():
-			v.Map().Range(func(_ protoreflect.MapKey, one protoreflect.Value) bool {
-				redact(one.Message())
-				return true
-			})
-		case f.IsList():
-			for i := range v.List().Len() {
-				redact(v.List().Get(i).Message())
-			}
-		default:
-			redact(v.Message())
-		}
-		return true
-	})
 }

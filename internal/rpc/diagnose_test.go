@@ -38,6 +38,9 @@ func (w *world) plant() {
 	w.t.Helper()
 	w.must(w.store.Machines.Create(w.t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{FirstBoot: &argonv1.FirstBoot{
 		User: "alice", SshKeys: []string{"ssh-ed25519 S3CRET"}, PasswordHash: "$6$S3CRET", UserData: []byte("S3CRET"), NetworkConfig: []byte("S3CRET"),
+	}, BootUrl: "http://u:S3/CRET@x/boot?key=S3CRET", Container: &argonv1.Container{
+		Environment: []string{"DB_PASSWORD=S3CRET"}, Command: []string{"redis", "S3CRET"}, Arguments: []string{"--password=S3CRET"},
+		Health: &argonv1.Health{HttpPath: "/ok?key=S3CRET", Command: []string{"check S3CRET"}},
 	}}}))
 	w.must(w.store.Checkpoints.Create(w.t.Context(), &argonv1.Checkpoint{
 		Meta: &argonv1.Meta{Id: "C", Name: "c"}, Machine: &argonv1.Machine{Spec: &argonv1.MachineSpec{FirstBoot: &argonv1.FirstBoot{PasswordHash: "S3CRET"}}},
@@ -64,9 +67,12 @@ func TestDiagnose(t *testing.T) {
 		if !bytes.Contains(files[file], []byte(want)) {
 			t.Errorf("%s lacks %q: %.300s", file, want, files[file])
 		}
-		if bytes.Contains(files[file], []byte("S3CRET")) {
+		if bytes.Contains(files[file], []byte("CRET")) {
 			t.Errorf("%s has a secret: %.300s", file, files[file])
 		}
+	}
+	if !bytes.Contains(files["records/machines.json"], []byte("DB_PASSWORD=REDACTED")) {
+		t.Errorf("the names of variables are missing: %s", files["records/machines.json"])
 	}
 	if len(files["argon.log"]) < 400_000 {
 		t.Errorf("the log has %d bytes", len(files["argon.log"]))
