@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -152,14 +151,18 @@ func (e *Events) trim(ctx context.Context, most int64) error {
 // most limit (0: MaxEvents) of those that the filter chooses.
 func (e *Events) List(ctx context.Context, limit int, of EventFilter) ([]*argonv1.Event, error) {
 	list, _, err := e.list(ctx, limit, of)
-	return list, err
+	var events []*argonv1.Event
+	for _, ev := range list {
+		events = append(events, ev.Event)
+	}
+	return events, err
 }
 
 // list also returns the revision that the list is of.
 //
 // It reads backwards in steps, so that a short list out of a long history is
 // cheap: etcd itself reads a whole range to turn it round.
-func (e *Events) list(ctx context.Context, limit int, of EventFilter) (list []*argonv1.Event, revision int64, err error) {
+func (e *Events) list(ctx context.Context, limit int, of EventFilter) (list []storedEvent, revision int64, err error) {
 	if limit <= 0 {
 		limit = MaxEvents
 	}
@@ -190,11 +193,19 @@ func (e *Events) list(ctx context.Context, limit int, of EventFilter) (list []*a
 	return list[max(0, len(list)-limit):], revision, nil
 }
 
+// storedEvent is an event with its position.
+type storedEvent struct {
+	*argonv1.Event
+	at EventCursor
+}
+
+func inCommitOrder(a, b storedEvent) int { return a.at.compare(b.at) }
+
 // decodeEvents takes those up to a revision that the filter chooses.
-func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) ([]*argonv1.Event, error) {
-	var list []*argonv1.Event
+func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) ([]storedEvent, error) {
+	var list []storedEvent
 	for _, kv := range kvs {
-		if kv.ModRevision > revision {
+		if kv.CreateRevision > revision {
 			continue
 		}
 		ev := &argonv1.Event{}
@@ -202,7 +213,7 @@ func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) ([]*ar
 			return nil, fmt.Errorf("catalog: event %s is damaged: %w", kv.Key, err)
 		}
 		if of.has(ev) {
-			list = append(list, ev)
+			list = append(list, storedEvent{ev, EventCursor{kv.CreateRevision, ev.GetId()}})
 		}
 	}
 	return list, nil
@@ -213,28 +224,67 @@ func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) ([]*ar
 // etcd is away, it waits. begun, if it is not nil, is called as soon as it is
 // settled which events are old; an error of it ends the watch, too.
 func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, begun func() error, tell func(*argonv1.Event) error) error {
-	list, seen, err := e.list(ctx, max(backlog, 1), of)
-	if err == nil && begun != nil {
-		err = begun()
+	start := func(EventCursor) error {
+		if begun == nil {
+			return nil
+		}
+		return begun()
 	}
+	return e.Follow(ctx, backlog, of, start, func(ev *argonv1.Event, _ EventCursor) error { return tell(ev) })
+}
+
+// Follow is like Watch, and also passes cursors for Resume: to begun the position before the first
+// event, and to tell the position behind each event.
+func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, begun func(EventCursor) error, tell func(*argonv1.Event, EventCursor) error) error {
+	list, seen, err := e.list(ctx, max(backlog, 1), of)
 	if err != nil {
 		return err
 	}
-	for _, ev := range list[max(0, len(list)-backlog):] {
-		if err := tell(ev); err != nil {
+	list = list[max(0, len(list)-backlog):]
+	slices.SortFunc(list, inCommitOrder)
+	from := EventCursor{revision: seen + 1}
+	if len(list) > 0 { // just before the first event, which may not be the first of its transaction
+		from = list[0].at.before()
+	}
+	if err := begun(from); err != nil {
+		return err
+	}
+	for _, ev := range list {
+		if err := tell(ev.Event, ev.at); err != nil {
 			return err
 		}
 	}
-	f := follower{etcd: e.etcd, prefix: e.prefix, seen: seen, tell: func(kvs []*mvccpb.KeyValue, revision int64) error {
+	return e.follower(EventCursor{revision: seen + 1}, of, tell).run(ctx)
+}
+
+// Resume continues a Follow behind a cursor, on any server. It returns ErrCursor if the catalog
+// never reached that position, as after a restore.
+func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, begun func(EventCursor) error, tell func(*argonv1.Event, EventCursor) error) error {
+	res, err := e.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
+	if err != nil {
+		return fmt.Errorf("catalog: resume events: %w", err)
+	}
+	if from.revision > res.Header.Revision+1 {
+		return fmt.Errorf("%w %s: the catalog is older, perhaps because it was restored", ErrCursor, from)
+	}
+	if err := begun(from); err != nil {
+		return err
+	}
+	return e.follower(from, of, tell).run(ctx)
+}
+
+// follower passes each event behind a cursor to tell, once.
+func (e *Events) follower(from EventCursor, of EventFilter, tell func(*argonv1.Event, EventCursor) error) *follower {
+	return &follower{etcd: e.etcd, prefix: e.prefix, seen: from.revision - 1, tell: func(kvs []*mvccpb.KeyValue, revision int64) error {
 		list, err := decodeEvents(kvs, revision, of)
+		slices.SortFunc(list, inCommitOrder)
 		for _, ev := range list {
-			if err == nil {
-				err = tell(ev)
+			if err == nil && ev.at.compare(from) > 0 {
+				from, err = ev.at, tell(ev.Event, ev.at)
 			}
 		}
 		return err
 	}}
-	return f.run(ctx)
 }
 
 // follower tells of the events that were written after a revision.
@@ -293,7 +343,6 @@ func (f *follower) catchUp(ctx context.Context) error {
 	if err != nil {
 		return nil // the next round tries again
 	}
-	slices.SortFunc(res.Kvs, func(a, b *mvccpb.KeyValue) int { return cmp.Compare(a.ModRevision, b.ModRevision) })
 	if err := f.tell(res.Kvs, res.Header.Revision); err != nil {
 		return err
 	}

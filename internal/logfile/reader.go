@@ -9,6 +9,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
+	"syscall"
 	"time"
 )
 
@@ -26,12 +28,20 @@ type Query struct {
 	Since time.Time
 	// Follow goes on with what is logged from now on, until the context ends.
 	Follow bool
+	// After leaves out the lines up to this position.
+	After Cursor
 }
 
 // Read hands over the lines of the files in a directory, the oldest first, without
 // their newlines. No file is no line. A context that ends while it follows is no
 // error.
 func Read(ctx context.Context, dir string, q Query, send func(line string) error) error {
+	return ReadWithCursors(ctx, dir, q, func(Cursor) error { return nil }, func(text string, _ Cursor) error { return send(text) })
+}
+
+// ReadWithCursors is like Read, and also passes cursors for Query.After: to begun the position
+// before the first line, and to send the position behind each line.
+func ReadWithCursors(ctx context.Context, dir string, q Query, begun func(Cursor) error, send func(string, Cursor) error) error {
 	old, err := readLines(filepath.Join(dir, previous))
 	if err != nil {
 		return err
@@ -42,13 +52,21 @@ func Read(ctx context.Context, dir string, q Query, send func(line string) error
 	if err != nil {
 		return err
 	}
-	lines := since(append(old, now...), q.Since)
+	all := append(old, now...)
+	lines := since(after(all, q.After), q.Since)
 	if q.Lines > 0 {
 		lines = lines[max(0, len(lines)-q.Lines):]
 	}
+	var start Cursor
+	if skipped := len(all) - len(lines); skipped > 0 {
+		start = all[skipped-1].end
+	}
+	if err := begun(start); err != nil {
+		return err
+	}
 	for {
 		for _, l := range lines {
-			if err := send(l); err != nil {
+			if err := send(l.text, l.end); err != nil {
 				return err
 			}
 		}
@@ -68,30 +86,30 @@ func Read(ctx context.Context, dir string, q Query, send func(line string) error
 
 // since leaves out what was logged before a time. A line without one, as a crash
 // writes them, belongs to the line before it.
-func since(lines []string, from time.Time) []string {
-	for i, l := range lines {
-		if at, ok := timeOf(l); ok && !at.Before(from) {
-			return lines[i:]
-		}
-	}
+func since(lines []line, from time.Time) []line {
 	if from.IsZero() {
 		return lines
+	}
+	for i, l := range lines {
+		if at, ok := timeOf(l.text); ok && !at.Before(from) {
+			return lines[i:]
+		}
 	}
 	return nil
 }
 
 // timeOf is the time that a line begins with, as slog's text has it.
-func timeOf(line string) (time.Time, bool) {
-	const begin = "time="
-	if len(line) < len(begin) || line[:len(begin)] != begin {
+func timeOf(text string) (time.Time, bool) {
+	rest, ok := strings.CutPrefix(text, "time=")
+	if !ok {
 		return time.Time{}, false
 	}
-	word, _, _ := bytes.Cut([]byte(line[len(begin):]), []byte(" "))
-	at, err := time.Parse(time.RFC3339Nano, string(word))
+	word, _, _ := strings.Cut(rest, " ")
+	at, err := time.Parse(time.RFC3339Nano, word)
 	return at, err == nil
 }
 
-func readLines(path string) ([]string, error) {
+func readLines(path string) ([]line, error) {
 	t := &tail{path: path}
 	defer t.close()
 	return t.read()
@@ -102,6 +120,8 @@ type tail struct {
 	path string
 	f    *os.File
 	rest []byte // a line that has not ended yet
+	// end is the position behind the last byte that was read.
+	end Cursor
 }
 
 func (t *tail) close() {
@@ -112,8 +132,8 @@ func (t *tail) close() {
 }
 
 // read is what has come since the last time.
-func (t *tail) read() ([]string, error) {
-	var lines []string
+func (t *tail) read() ([]line, error) {
+	var lines []line
 	for {
 		if t.f == nil {
 			f, err := os.Open(t.path)
@@ -124,6 +144,11 @@ func (t *tail) read() ([]string, error) {
 				return nil, fmt.Errorf("read the log: %w", err)
 			}
 			t.f = f
+			var about syscall.Stat_t
+			if err := syscall.Fstat(int(f.Fd()), &about); err != nil {
+				return nil, fmt.Errorf("read the log: %w", err)
+			}
+			t.end = Cursor{inode: about.Ino}
 		}
 		over := t.isOver() // before it is read: what is written meanwhile is read, too
 		data, err := io.ReadAll(t.f)
@@ -148,17 +173,18 @@ func (t *tail) isOver() bool {
 	return errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(ours, now)
 }
 
-func (t *tail) split(data []byte) []string {
-	var lines []string
+func (t *tail) split(data []byte) []line {
+	var lines []line
 	t.rest = append(t.rest, data...)
+	t.end.offset += int64(len(data))
 	for {
-		line, rest, ends := bytes.Cut(t.rest, []byte("\n"))
+		text, rest, ends := bytes.Cut(t.rest, []byte("\n"))
 		if !ends && len(t.rest) < maxLine {
 			return lines
 		}
-		if len(line) > maxLine {
-			line, rest = t.rest[:maxLine], t.rest[maxLine:]
+		if len(text) > maxLine {
+			text, rest = t.rest[:maxLine], t.rest[maxLine:]
 		}
-		lines, t.rest = append(lines, string(line)), rest
+		lines, t.rest = append(lines, line{string(text), Cursor{t.end.inode, t.end.offset - int64(len(rest))}}), rest
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/bootdisk"
+	"github.com/argon-cluster/argon/internal/logfile"
 )
 
 // This file makes the API's errors. Each has a reason, and each reason has a code.
@@ -37,6 +38,7 @@ const (
 	reasonServerDown    = argonv1.ErrorReason_ERROR_REASON_SERVER_DOWN
 	reasonWouldLoseData = argonv1.ErrorReason_ERROR_REASON_WOULD_LOSE_DATA
 	reasonUnsuitable    = argonv1.ErrorReason_ERROR_REASON_UNSUITABLE
+	reasonProtected     = argonv1.ErrorReason_ERROR_REASON_PROTECTED
 	reasonNoRoom        = argonv1.ErrorReason_ERROR_REASON_NO_ROOM
 	reasonTooMany       = argonv1.ErrorReason_ERROR_REASON_TOO_MANY
 	reasonCatalogFull   = argonv1.ErrorReason_ERROR_REASON_CATALOG_FULL
@@ -71,6 +73,7 @@ var reasons = []struct {
 	{reasonSuspended, connect.CodeFailedPrecondition},
 	{reasonServerDown, connect.CodeFailedPrecondition},
 	{reasonWouldLoseData, connect.CodeFailedPrecondition},
+	{reasonProtected, connect.CodeFailedPrecondition},
 	{reasonTooMany, connect.CodeResourceExhausted},
 	{reasonNoRoom, connect.CodeResourceExhausted},
 	{reasonCatalogFull, connect.CodeResourceExhausted},
@@ -111,6 +114,8 @@ var sentinels = []struct {
 	{catalog.ErrExists, reasonExists},
 	{catalog.ErrConflict, reasonConflict},
 	{catalog.ErrFull, reasonCatalogFull},
+	{catalog.ErrCursor, reasonInvalid},
+	{logfile.ErrCursor, reasonInvalid},
 	{image.ErrNotImage, reasonInvalid},
 	{fetch.ErrNotAllowed, reasonInvalid},
 	{image.ErrChecksum, reasonInvalid},

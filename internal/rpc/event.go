@@ -64,12 +64,27 @@ func (s eventService) WatchEvents(ctx context.Context, req *connect.Request[argo
 	if err != nil {
 		return err
 	}
-	backlog := int(min(m.GetBacklog(), catalog.MaxEvents))
 	// So that the caller knows that what happens from now on is new.
-	begun := func() error { return stream.Send(nil) }
-	return p.events(of).Watch(ctx, backlog, of, begun, func(e *argonv1.Event) error {
-		return stream.Send(&argonv1.WatchEventsResponse{Event: e})
-	})
+	begun := func(at catalog.EventCursor) error {
+		if m.GetBookmark() {
+			return stream.Send(&argonv1.WatchEventsResponse{Cursor: at.String()})
+		}
+		return stream.Send(nil)
+	}
+	send := func(e *argonv1.Event, at catalog.EventCursor) error {
+		return stream.Send(&argonv1.WatchEventsResponse{Event: e, Cursor: at.String()})
+	}
+	if m.GetCursor() == "" {
+		return p.events(of).Follow(ctx, int(min(m.GetBacklog(), catalog.MaxEvents)), of, begun, send)
+	}
+	if m.GetBacklog() != 0 {
+		return invalid("watch events: give either a cursor or a backlog")
+	}
+	from, err := catalog.ParseEventCursor(m.GetCursor())
+	if err != nil {
+		return err
+	}
+	return p.events(of).Resume(ctx, from, of, begun, send)
 }
 
 // events is where those are kept that a filter chooses.

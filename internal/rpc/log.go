@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 
 	"connectrpc.com/connect"
 
@@ -25,8 +26,23 @@ func (s serverService) ReadLog(ctx context.Context, req *connect.Request[argonv1
 	if m.GetSince() != nil {
 		q.Since = m.GetSince().AsTime()
 	}
-	return logfile.Read(ctx, s.local.LogDir(), q, func(line string) error {
-		return stream.Send(&argonv1.ReadLogResponse{Lines: []string{line}})
+	if m.GetCursor() != "" {
+		if q.Lines != 0 || m.GetSince() != nil {
+			return invalid("read log: give either a cursor, or lines and since")
+		}
+		if q.After, err = logfile.ParseCursor(m.GetCursor()); err != nil {
+			return err
+		}
+	}
+	begun := func(at logfile.Cursor) error {
+		if !q.Follow {
+			return nil
+		}
+		return stream.Send(&argonv1.ReadLogResponse{Cursor: at.String()})
+	}
+	return logfile.ReadWithCursors(ctx, s.local.LogDir(), q, begun, func(line string, at logfile.Cursor) error {
+		// A protobuf string must be UTF-8, and a long line may be cut inside a character.
+		return stream.Send(&argonv1.ReadLogResponse{Lines: []string{strings.ToValidUTF8(line, "\uFFFD")}, Cursor: at.String()})
 	})
 }
 
@@ -66,7 +82,7 @@ func (s serverService) readThere(ctx context.Context, there *argonv1.Server, m *
 		err = pass(lines, opening, send)
 	}
 	var gone *connect.Error
-	if errors.As(err, &gone) && gone.Code() == connect.CodeUnavailable {
+	if errors.As(err, &gone) && (gone.Code() == connect.CodeUnavailable || !connect.IsWireError(err)) {
 		return failure(reasonUnavailable, "%s does not answer (%s): read its log there, in log/argon.log of its data directory", resource{"server", m.GetServer()}, gone.Message())
 	}
 	return err

@@ -48,7 +48,7 @@ func (p *Parts) followCopies(ctx context.Context, req *argonv1.ReadProgramLogReq
 		changed := p.View.Changed()
 		for _, m := range copies {
 			if at := logPlace(m); f.begin(m, at) {
-				one := proto.CloneOf(f.req)
+				one := forCopy(f.req, m)
 				reading.Go(func() {
 					if err := f.read(ctx, m, at, one); err != nil {
 						cancel(err)
@@ -56,7 +56,7 @@ func (p *Parts) followCopies(ctx context.Context, req *argonv1.ReadProgramLogReq
 				})
 			}
 		}
-		f.req.Lines, f.req.Since = 0, begun // of those that come later, all
+		f.req.Lines, f.req.Since, f.req.CopySince = 0, begun, nil // of those that come later, all
 		select {
 		case <-changed:
 			_ = backoff.Sleep(ctx, followPause)

@@ -40,6 +40,11 @@ func (s programService) ReadProgramLog(ctx context.Context, req *connect.Request
 		return nil
 	}
 	if req.Msg.GetFollow() {
+		if req.Msg.GetBookmark() {
+			if err := stream.Send(&argonv1.ReadProgramLogResponse{}); err != nil {
+				return err
+			}
+		}
 		return p.followCopies(ctx, req.Msg, copies, stream.Send)
 	}
 	all := &printed{}
@@ -48,7 +53,7 @@ func (s programService) ReadProgramLog(ctx context.Context, req *connect.Request
 	defer cancel(nil)
 	for _, m := range copies {
 		reading.Go(func() {
-			err := p.copyLog(ctx, m, logPlace(m), req.Msg, all.take)
+			err := p.copyLog(ctx, m, logPlace(m), forCopy(req.Msg, m), all.take)
 			if missing := noLog(""); errors.As(err, &missing) {
 				err = all.take(missing.of(m))
 			}
@@ -94,6 +99,16 @@ func copiesIn(st *catalog.State, program string, number uint32) ([]*argonv1.Mach
 		}
 	}
 	return copies, nil
+}
+
+// forCopy returns the request for the log of one copy, with that copy's own starting time.
+func forCopy(req *argonv1.ReadProgramLogRequest, m *argonv1.Machine) *argonv1.ReadProgramLogRequest {
+	one := proto.CloneOf(req)
+	if since := one.GetCopySince()[m.GetCopyOf().GetNumber()]; since != nil {
+		one.Since = since
+	}
+	one.CopySince, one.Bookmark = nil, false
+	return one
 }
 
 // logPlace is the server that has the end of a copy's log; empty: it never ran.

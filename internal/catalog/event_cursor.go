@@ -1,0 +1,46 @@
+package catalog
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+// ErrCursor reports a cursor that is malformed or belongs to another history of the catalog.
+var ErrCursor = errors.New("invalid event cursor")
+
+// EventCursor is a position in the order in which events were committed. Event IDs alone are no
+// such position: an ID is chosen before its event is written.
+type EventCursor struct {
+	revision int64
+	// id is that of the last event passed at that revision; empty: none.
+	id string
+}
+
+// ParseEventCursor is the inverse of [EventCursor.String].
+func ParseEventCursor(text string) (EventCursor, error) {
+	number, id, ok := strings.Cut(text, ":")
+	revision, err := strconv.ParseInt(number, 10, 64)
+	if !ok || err != nil || revision < 1 {
+		return EventCursor{}, fmt.Errorf("%w %.60q", ErrCursor, text)
+	}
+	return EventCursor{revision, id}, nil
+}
+
+// String encodes the cursor.
+func (c EventCursor) String() string { return fmt.Sprintf("%d:%s", c.revision, c.id) }
+
+func (c EventCursor) compare(o EventCursor) int {
+	return cmp.Or(cmp.Compare(c.revision, o.revision), cmp.Compare(c.id, o.id))
+}
+
+// before returns a position just before the event at c, behind the earlier events of the same
+// transaction.
+func (c EventCursor) before() EventCursor {
+	if last := len(c.id) - 1; last >= 0 {
+		c.id = c.id[:last] + string(rune(c.id[last]-1)) + "~" // "~" sorts behind all characters of IDs
+	}
+	return c
+}

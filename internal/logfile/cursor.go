@@ -1,0 +1,43 @@
+package logfile
+
+import (
+	"errors"
+	"fmt"
+)
+
+// ErrCursor reports a malformed cursor.
+var ErrCursor = errors.New("invalid log cursor")
+
+// Cursor is a position in a log. It stays valid when the file is rotated and when the reader or
+// the writer is restarted. The zero Cursor is the beginning.
+type Cursor struct {
+	inode  uint64
+	offset int64
+}
+
+// ParseCursor is the inverse of [Cursor.String].
+func ParseCursor(text string) (c Cursor, err error) {
+	if _, err := fmt.Sscanf(text, "%d:%d", &c.inode, &c.offset); err != nil || c.String() != text {
+		return Cursor{}, fmt.Errorf("%w %.60q", ErrCursor, text)
+	}
+	return c, nil
+}
+
+// String encodes the cursor.
+func (c Cursor) String() string { return fmt.Sprintf("%d:%d", c.inode, c.offset) }
+
+// line is a line of a log, without its newline, and the position behind it.
+type line struct {
+	text string
+	end  Cursor
+}
+
+// after returns the lines behind a cursor, or all of them if its file has been rotated away.
+func after(lines []line, c Cursor) []line {
+	for i, l := range lines {
+		if l.end == c {
+			return lines[i+1:]
+		}
+	}
+	return lines
+}

@@ -1,0 +1,116 @@
+package rpc
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/container"
+	"github.com/argon-cluster/argon/internal/logfile"
+)
+
+// firstOf returns the first n responses of a stream, and breaks it.
+func firstOf[Req, Res any](t *testing.T, n int, open func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req) (list []*Res, err error) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	stream, err := open(ctx, connect.NewRequest(req))
+	if err != nil {
+		return nil, err
+	}
+	for len(list) < n && stream.Receive() {
+		list = append(list, stream.Msg())
+	}
+	err = stream.Err()
+	cancel()
+	_ = stream.Close()
+	return list, err
+}
+
+// The stream is resumed from every position, also inside a transaction of several events.
+func TestWatchEventsResumes(t *testing.T) {
+	w := newWorld(t)
+	write := func(reasons ...string) {
+		var events []*argonv1.Event
+		for _, r := range reasons {
+			events = append(events, &argonv1.Event{Reason: r})
+		}
+		w.must(w.store.Events.Append(t.Context(), events...))
+	}
+	write("too old", "too old", "a", "b")
+	write("c")
+	seen, err := firstOf(t, 4, w.events.WatchEvents, &argonv1.WatchEventsRequest{Backlog: 3, Bookmark: true})
+	w.must(err)
+	fromNow, err := firstOf(t, 1, w.events.WatchEvents, &argonv1.WatchEventsRequest{Bookmark: true})
+	w.must(err)
+	write("d", "e") // while nobody is connected
+	all := []string{"a", "b", "c", "d", "e"}
+	for i, at := range append(seen, fromNow...) {
+		want := all[min(i, 3):]
+		rest, err := firstOf(t, len(want), w.events.WatchEvents, &argonv1.WatchEventsRequest{Cursor: at.GetCursor()})
+		w.must(err)
+		if !slices.EqualFunc(rest, want, func(r *argonv1.WatchEventsResponse, reason string) bool { return r.GetEvent().GetReason() == reason }) {
+			t.Errorf("behind response %d: got %v, want %q", i, rest, want)
+		}
+	}
+	for _, cursor := range []string{"nonsense", "99999999:"} {
+		_, err = firstOf(t, 1, w.events.WatchEvents, &argonv1.WatchEventsRequest{Cursor: cursor, Bookmark: true})
+		wantError(t, err, connect.CodeInvalidArgument, "cursor")
+	}
+}
+
+// Lines without a time, and equal lines, are resumed exactly, also across a rotation.
+func TestReadLogResumes(t *testing.T) {
+	w := newWorld(t)
+	w.local.logs = t.TempDir()
+	files := &logfile.Files{Dir: w.local.logs, Max: int64(len("old\nsame\nsame\n"))}
+	defer files.Close()
+	fmt.Fprint(files, "old\nsame\nsame\n")
+	seen, err := firstOf(t, 3, w.servers.ReadLog, &argonv1.ReadLogRequest{Lines: 2, Follow: true})
+	w.must(err)
+	fmt.Fprint(files, "new\n")
+	for i, at := range seen {
+		got, err := w.log(&argonv1.ReadLogRequest{Cursor: at.GetCursor()})
+		if want := []string{"same", "same", "new"}[i:]; err != nil || !slices.Equal(got, want) {
+			t.Errorf("behind response %d: got %q, %v, want %q", i, got, err, want)
+		}
+	}
+	_, err = w.log(&argonv1.ReadLogRequest{Cursor: "1:2:3"})
+	wantError(t, err, connect.CodeInvalidArgument, "cursor")
+}
+
+// sinceEcho are copies whose only line is the time from which their log was asked for.
+type sinceEcho struct{ Copies }
+
+func (sinceEcho) ReadLog(ctx context.Context, _ string, q logfile.Query, send func(container.Line) error) error {
+	defer func() { <-ctx.Done() }()
+	return send(container.Line{Text: fmt.Sprint(q.Since.Unix())})
+}
+
+func TestReadProgramLogResumesEachCopy(t *testing.T) {
+	w := newWorld(t)
+	w.parts.Copies = sinceEcho{}
+	w.must(w.store.Programs.Create(t.Context(), &argonv1.Program{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.ProgramSpec{Copies: 2}}))
+	for number := uint32(1); number <= 2; number++ {
+		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
+			Meta: &argonv1.Meta{Name: fmt.Sprint("web-", number)}, Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 1},
+			CopyOf: &argonv1.CopyOf{ProgramId: "G", Program: "web", Number: number},
+		}))
+	}
+	list, err := firstOf(t, 3, w.programs.ReadProgramLog, &argonv1.ReadProgramLogRequest{
+		Name: "web", Follow: true, Bookmark: true, Since: &timestamppb.Timestamp{Seconds: 10}, CopySince: map[uint32]*timestamppb.Timestamp{2: {Seconds: 20}},
+	})
+	w.must(err)
+	got := map[uint32]string{}
+	for _, l := range list {
+		got[l.GetCopy()] = string(l.GetLine())
+	}
+	if want := map[uint32]string{0: "", 1: "10", 2: "20"}; !maps.Equal(got, want) {
+		t.Errorf("read since %v, want %v", got, want)
+	}
+}
