@@ -378,6 +378,7 @@ func addSnapshot(v *argonv1.Volume, c *argonv1.Checkpoint, size int, now time.Ti
 		Id: v.GetNextSnapshotId(), Name: "checkpoint-" + strings.ToLower(c.GetMeta().GetId()),
 		State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING, SizeBytes: v.GetSizeBytes(), Created: timestamppb.New(now),
 		Group: c.GetMeta().GetId(), GroupSize: uint32(size), Labels: map[string]string{"checkpoint": c.GetMeta().GetName()},
+		Consistency: argonv1.SnapshotConsistency_SNAPSHOT_CONSISTENCY_CRASH,
 	}
 	v.NextSnapshotId++
 	v.Snapshots = append(v.Snapshots, s)

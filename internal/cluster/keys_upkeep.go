@@ -86,3 +86,15 @@ func (m *Member) accountWhile(ctx context.Context, e *etcdServer) error {
 	}
 	return err
 }
+
+// HasKeys reports whether a program has stored any key. It does not start the programs' etcd.
+func (m *Member) HasKeys(ctx context.Context, view *catalog.View, programID string) (bool, error) {
+	if view.State().Cluster.GetKeys() == nil {
+		return false, nil
+	}
+	etcd, err := m.Keys(ctx, view)
+	if err != nil {
+		return false, err
+	}
+	return keys.Exist(ctx, etcd, programID)
+}

@@ -183,6 +183,9 @@ func (m *Member) HoldLease(ctx context.Context, d time.Duration, onRenewed func(
 	return err
 }
 
+// RunID identifies this run of the daemon in the server's lease.
+func (m *Member) RunID() string { return m.runID }
+
 // holdTime bounds how long a restart waits for its lease.
 const holdTime = time.Second
 
@@ -211,7 +214,7 @@ func (m *Member) keeper(p *parts, times leaseTimes, onRenewed func(until time.Du
 	return &leaseKeeper{
 		client: p.client, leases: etcdserverpb.NewLeaseClient(p.client.ActiveConnection()),
 		store: p.store, lease: &m.lease, boottime: m.opts.Boottime, now: m.opts.Now, log: m.opts.Log,
-		times: times, onRenewed: onRenewed, record: &argonv1.Lease{ServerId: p.id.ServerID, RunId: catalog.NewID()},
+		times: times, onRenewed: onRenewed, record: &argonv1.Lease{ServerId: p.id.ServerID, RunId: m.runID},
 		trouble: logLimiter{log: m.opts.Log, about: "the server's lease is not held; trying again"},
 	}
 }

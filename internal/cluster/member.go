@@ -85,6 +85,7 @@ type Options struct {
 // Member is this server as a part of its cluster, or as one that may become
 // one. Safe for concurrent use.
 type Member struct {
+	runID string
 	opts  Options
 	dir   directory
 	lease leaseState
@@ -152,7 +153,7 @@ func Open(opts Options) (*Member, error) {
 	if opts.Boottime == nil {
 		opts.Boottime = boottime.Now
 	}
-	m := &Member{opts: opts, dir: directory(opts.Dir), admitting: make(chan struct{}, 1)}
+	m := &Member{runID: catalog.NewID(), opts: opts, dir: directory(opts.Dir), admitting: make(chan struct{}, 1)}
 	m.seat.log, m.seat.data, m.keys.log, m.confinement.log = opts.Log, m.dir.etcd(), opts.Log, opts.Log
 	if err := errors.Join(m.dir.settleStaged(), m.dir.clearCopying()); err != nil {
 		return nil, err

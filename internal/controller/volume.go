@@ -39,6 +39,7 @@ func (p *Planner) volume(v *argonv1.Volume) {
 		p.callOff(next)
 		events = p.replace(next)
 		p.dropSurplus(next)
+		events = append(events, p.dropAbandoned(next)...)
 		events = append(events, p.snapshots(next)...)
 		p.base(next)
 		p.scrub(next)
@@ -58,7 +59,7 @@ func (p *Planner) volume(v *argonv1.Volume) {
 // a server that was just lost, and to copy and compare them would be half of that plan.
 func (p *Planner) asWanted(v *argonv1.Volume) bool {
 	leaves := func(r *argonv1.Replica) bool { return record.BeingRemoved(r) || r.GetRetiring() || p.givenUp(v, r) }
-	return !v.GetRemoving() && len(v.GetSnapshots()) == 0 && len(v.GetReplicas()) == int(v.GetReplicasWanted()) &&
+	return !v.GetRemoving() && v.GetTemporaryFor() == nil && len(v.GetSnapshots()) == 0 && len(v.GetReplicas()) == int(v.GetReplicasWanted()) &&
 		!slices.ContainsFunc(v.GetReplicas(), leaves) && !baseUnused(v) && !p.scrubDue(v)
 }
 

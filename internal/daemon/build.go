@@ -334,6 +334,7 @@ func (s *server) rpcParts(m *memberParts) *rpc.Parts {
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
 		Members: s.member, Images: m.images, Disks: m.disks, Volumes: m.volumes,
 		Consoles: consoles{m.agent, s.paths}, Guests: guests{m.agent}, Copies: copies{m.containers, m.agent, func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, m.view) }, m.view}, Peers: m.peers, Route: fabric.Route, Secrets: m.secrets,
+		RunID: s.member.RunID(), HasKeys: func(ctx context.Context, id string) (bool, error) { return s.member.HasKeys(ctx, m.view, id) },
 		Now: time.Now, Log: s.Log,
 	}
 }

@@ -112,3 +112,12 @@ func Remove(ctx context.Context, etcd *clientv3.Client, programID string) error 
 	}
 	return nil
 }
+
+// Exist reports whether a program has stored any key.
+func Exist(ctx context.Context, etcd *clientv3.Client, programID string) (bool, error) {
+	res, err := etcd.Get(ctx, dataPrefix+programID+"/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+	if err != nil {
+		return false, fmt.Errorf("count the keys of program %s: %w", programID, err)
+	}
+	return res.Count > 0, nil
+}

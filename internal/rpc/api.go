@@ -21,10 +21,14 @@ const vncPath = "/vnc"
 type API struct {
 	local Local
 	log   *slog.Logger
+
+	freezes *freezes
 }
 
 // New makes the API of a server.
-func New(local Local, log *slog.Logger) *API { return &API{local: local, log: log} }
+func New(local Local, log *slog.Logger) *API {
+	return &API{local: local, log: log, freezes: &freezes{limit: freezeLimit, held: map[string]chan struct{}{}}}
+}
 
 // Handler is the API for [ForSocket] or [ForTLS].
 func (a *API) Handler() http.Handler {

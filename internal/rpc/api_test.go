@@ -141,7 +141,8 @@ func newWorld(t *testing.T) *world {
 	w.parts = &Parts{
 		ServerID: "A", Store: w.store, View: w.view, Ledgers: placement.NewLedgers(w.view), Images: images,
 		Members: fakeMembers{}, Volumes: &fakeVolumes{}, Consoles: fakeConsoles{}, Guests: &fakeGuests{}, Now: time.Now, Log: log,
-		Lost: func() map[string]time.Time { return nil },
+		Lost:    func() map[string]time.Time { return nil },
+		HasKeys: func(context.Context, string) (bool, error) { return false, nil },
 	}
 	for _, name := range []string{"a", "b"} {
 		w.addServer(name)

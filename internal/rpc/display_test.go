@@ -203,18 +203,18 @@ func TestQuiesced(t *testing.T) {
 	}{
 		"rests":          {nil, nil, "A", true, "freeze do thaw"},
 		"do fails":       {nil, boom, "A", true, "freeze do thaw"},
-		"freeze fails":   {boom, nil, "A", false, "freeze do thaw"},
+		"freeze fails":   {boom, nil, "A", false, "freeze thaw do"},
 		"no agent":       {hypervisor.ErrNoAgent, nil, "A", false, "freeze do"},
 		"does not run":   {nil, nil, "", false, "do"},
 		"no guest there": {fs.ErrNotExist, nil, "A", false, "freeze do"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			guests.calls, guests.freeze = nil, c.freeze
-			quiet, err := w.parts.quiesced(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Assignment: &argonv1.Assignment{ServerId: c.server}}, func() error {
+			notQuiet, err := New(w.local, w.parts.Log).quiesced(t.Context(), w.parts, &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Assignment: &argonv1.Assignment{ServerId: c.server}}, func() error {
 				guests.called("do")
 				return c.do
 			})
-			if quiet != c.quiet || !errors.Is(err, c.do) || strings.Join(guests.calls, " ") != c.calls {
+			if quiet := notQuiet == nil; quiet != c.quiet || !errors.Is(err, c.do) || strings.Join(guests.calls, " ") != c.calls {
 				t.Errorf("quiet %v, %v, %v", quiet, err, guests.calls)
 			}
 		})

@@ -14,7 +14,6 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/record"
@@ -48,7 +47,7 @@ func (s volumeService) ExportVolume(ctx context.Context, req *connect.Request[ar
 		return invalid("volume %s: only a stream can hold what differs from a snapshot", m.GetVolume())
 	}
 	if m.GetSnapshot() == "" {
-		name, remove, err := p.passingSnapshot(ctx, m.GetVolume(), "export")
+		name, remove, err := s.temporarySnapshot(ctx, p, m.GetVolume(), "", "export")
 		if err != nil {
 			return err
 		}
@@ -68,39 +67,6 @@ func (s volumeService) ExportVolume(ctx context.Context, req *connect.Request[ar
 		return failure(reasonDamaged, "%w: run `argon volume scrub %s`, which repairs it if another server has a good copy", err, m.GetVolume())
 	}
 	return err
-}
-
-// passingSnapshot takes a snapshot that is needed for a moment only.
-func (p *Parts) passingSnapshot(ctx context.Context, volume, why string) (name string, remove func(), err error) {
-	name = why + "-" + strings.ToLower(catalog.NewID())
-	ids, err := p.askForSnapshots(ctx, &argonv1.CreateSnapshotRequest{Volume: volume, Name: name})
-	if err != nil {
-		return "", nil, err
-	}
-	remove = func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*catalogTimeout)
-		defer cancel()
-		err := p.change(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-			d := drafts{}
-			for id := range ids {
-				if v := st.Volumes.Get(id); snapshotOf(v, name) != nil {
-					if _, err := planSnapshotRemoval(st, d, v, name, false); err != nil {
-						return err
-					}
-				}
-			}
-			d.put(txn)
-			return nil
-		})
-		if err != nil {
-			p.Log.Warn("a snapshot that was needed for a moment is left", "volume", volume, "snapshot", name, "err", err)
-		}
-	}
-	if _, err := p.awaitSnapshots(ctx, ids, name); err != nil {
-		remove()
-		return "", nil, err
-	}
-	return name, remove, nil
 }
 
 // toExport is what an export reads.

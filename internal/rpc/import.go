@@ -53,7 +53,7 @@ func (s volumeService) ImportVolume(ctx context.Context, from *importVolumeStrea
 	if st.Servers.Get(p.ServerID).GetWitness() {
 		return failure(reasonUnsuitable, "%s is a witness and keeps no data: import on another", resource{"server", serverName(st, p.ServerID)})
 	}
-	i := &importing{Parts: p, header: header, tell: throttled(func(g image.Progress) error {
+	i := &importing{Parts: p, api: s.API, header: header, tell: throttled(func(g image.Progress) error {
 		return from.Send(&argonv1.ImportVolumeResponse{Progress: &argonv1.Progress{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)}})
 	})}
 	data := bufio.NewReaderSize(&uploadReader[argonv1.ImportVolumeRequest_Header, *argonv1.ImportVolumeRequest]{receive: from.Receive}, 64<<10)
@@ -93,6 +93,7 @@ func about(what string, err error) error {
 // importing is one import under way.
 type importing struct {
 	*Parts
+	api    *API
 	header *argonv1.ImportVolumeRequest_Header
 	tell   func(image.Progress)
 	// said is what was imported, for the event.
@@ -134,10 +135,15 @@ func (i *importing) nameIsFree(ctx context.Context) error {
 // fill makes a new volume and has it written to. Until that is done nobody
 // else can use it, and if it fails the volume goes.
 func (i *importing) fill(ctx context.Context, size uint64, write func(context.Context, Connection) error) (*argonv1.Volume, error) {
+	run, err := i.daemonRun(ctx)
+	if err != nil {
+		return nil, err
+	}
 	var v *argonv1.Volume
-	err := i.change(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+	err = i.change(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		v, err = i.planVolume(st, txn, newVolume{
 			name: i.header.GetName(), size: size, replicas: i.header.GetReplicas(), labels: map[string]string{labelImporting: i.ServerID},
+			temporaryFor: run,
 		})
 		return err
 	})
@@ -151,7 +157,11 @@ func (i *importing) fill(ctx context.Context, size uint64, write func(context.Co
 	}
 	if err == nil {
 		v, err = i.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+			if v.GetRemoving() {
+				return failure(reasonBeingRemoved, "the volume was removed during the import")
+			}
 			delete(v.GetMeta().GetLabels(), labelImporting)
+			v.TemporaryFor = nil
 			return nil
 		})
 	}
@@ -243,7 +253,7 @@ func (i *importing) stream(ctx context.Context, data io.Reader) (*argonv1.Volume
 func (i *importing) mark(ctx context.Context, h stream.Header) error {
 	ids, err := i.askForSnapshots(ctx, &argonv1.CreateSnapshotRequest{
 		Volume: i.header.GetName(), Name: h.Snapshot.Name, Labels: map[string]string{labelOrigin: originLabel(h.VolumeID, h.Snapshot)},
-	})
+	}, nil)
 	if err == nil {
 		_, err = i.awaitSnapshots(ctx, ids, h.Snapshot.Name)
 	}
@@ -334,7 +344,7 @@ func advanceable(st *catalog.State, v *argonv1.Volume, h stream.Header) (*argonv
 
 // filled refuses a volume that an import fills, or should have filled.
 func filled(v *argonv1.Volume) error {
-	if v.GetMeta().GetLabels()[labelImporting] != "" {
+	if v.GetMeta().GetLabels()[labelImporting] != "" || v.GetTemporaryFor() != nil {
 		return failure(reasonBusy, "%s is being imported, or its import was cut short: then remove it", resource{"volume", v.GetMeta().GetName()})
 	}
 	return nil
@@ -357,7 +367,7 @@ func (i *importing) grow(ctx context.Context, v *argonv1.Volume, size uint64) er
 // unwritten refuses a volume that has more than its newest snapshot.
 func (i *importing) unwritten(ctx context.Context, base *argonv1.Snapshot) error {
 	name := i.header.GetName()
-	now, remove, err := i.passingSnapshot(ctx, name, "import")
+	now, remove, err := i.api.temporarySnapshot(ctx, i.Parts, name, "", "import")
 	if err != nil {
 		return err
 	}

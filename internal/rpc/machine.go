@@ -76,7 +76,7 @@ func (p *Parts) planMachine(st *catalog.State, txn *catalog.Txn, req *argonv1.Cr
 		return nil, nil, err
 	}
 	m = &argonv1.Machine{
-		Meta:       &argonv1.Meta{Id: catalog.NewID(), Name: name},
+		Meta:       &argonv1.Meta{Id: catalog.NewID(), Name: name, DeletionProtection: req.GetDeletionProtection()},
 		Spec:       proto.CloneOf(req.GetSpec()),
 		Run:        &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING, GenerationId: catalog.NewGeneration()},
 		Assignment: &argonv1.Assignment{},
@@ -141,15 +141,15 @@ func takeVolume(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume 
 	if !ok {
 		return "", notFound("volume", volume)
 	}
+	// The volume is written so that no other machine can take it, and nobody remove it.
+	v = proto.CloneOf(v)
+	if owns { // its import is complete
+		v.MadeFor, v.TemporaryFor = m.GetMeta().GetId(), nil
+	}
 	if err := cmp.Or(freeVolume(st, v, "making machine "+m.GetMeta().GetName()), filled(v)); err != nil {
 		return "", err
 	}
-	// So that no other machine can take it, and nobody remove it.
-	v = proto.CloneOf(v)
 	v.Trust = untrusted
-	if owns {
-		v.MadeFor = m.GetMeta().GetId()
-	}
 	txn.Put(v)
 	return v.GetMeta().GetId(), nil
 }
@@ -313,7 +313,7 @@ func (s machineService) RemoveMachine(ctx context.Context, req *connect.Request[
 		if err := unchanged("machine", m.GetMeta(), req.Msg); err != nil {
 			return err
 		}
-		if err := removable(m, req.Msg.GetForce()); err != nil {
+		if err := cmp.Or(checkUnprotected("machine", m.GetMeta()), removable(m, req.Msg.GetForce())); err != nil {
 			return err
 		}
 		if err := keptBy(resource{"machine", req.Msg.GetName()}, slices.Collect(st.AddressesTo(m.GetMeta().GetId()))); err != nil {
@@ -323,6 +323,7 @@ func (s machineService) RemoveMachine(ctx context.Context, req *connect.Request[
 		p.sign(ctx, st, m.GetMeta())
 		m.Run.Wanted, m.Run.ForceStop = argonv1.Wanted_WANTED_REMOVED, true
 		txn.Put(m)
+		losses := machineLosses(st, m)
 		for _, id := range m.GetSpec().GetVolumeIds() {
 			v := st.Volumes.Get(id)
 			switch {
@@ -330,13 +331,13 @@ func (s machineService) RemoveMachine(ctx context.Context, req *connect.Request[
 			case v.GetMadeFor() != machineID:
 				kept = append(kept, v.GetMeta().GetName())
 			default:
-				volumeIDs = append(volumeIDs, id)
+				volumeIDs, losses = append(volumeIDs, id), append(losses, volumeLosses(st, v)...)
 				if err := p.planRemoval(st, txn, v); err != nil {
 					return err
 				}
 			}
 		}
-		return nil
+		return checkLosses(resource{"machine", req.Msg.GetName()}, req.Msg, losses)
 	})
 	if err != nil {
 		return nil, err

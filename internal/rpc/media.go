@@ -84,6 +84,9 @@ func (p *Parts) setDrive(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine
 		return failure(reasonUnsuitable, "%s: its %s drive is empty", resource{"machine", m.GetMeta().GetName()}, record.Word(drive))
 	}
 	if old != nil {
+		if err := checkUnprotected("volume", old.GetMeta()); err != nil {
+			return err
+		}
 		id := old.GetMeta().GetId()
 		if m.GetAssignment().GetServerId() != "" {
 			m.Run.Detaching = append(m.GetRun().GetDetaching(), id)

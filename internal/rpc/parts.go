@@ -62,6 +62,10 @@ type Parts struct {
 	Guests   Guests
 	Copies   Copies
 	Peers    Peers
+	// RunID identifies this run of the daemon, as the server's lease does.
+	RunID string
+	// HasKeys reports whether a program has stored keys or queues.
+	HasKeys func(ctx context.Context, programID string) (bool, error)
 	// Ledgers tell what servers have left.
 	Ledgers *placement.Ledgers
 	// Lost tells which servers are, and since when this one knows.

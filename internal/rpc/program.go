@@ -34,7 +34,7 @@ func (s programService) CreateProgram(ctx context.Context, req *connect.Request[
 			return exists("machine", name)
 		}
 		g := &argonv1.Program{
-			Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name},
+			Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, DeletionProtection: req.Msg.GetDeletionProtection()},
 			Spec: proto.CloneOf(req.Msg.GetSpec()), Wanted: argonv1.Wanted_WANTED_RUNNING, Revision: 1,
 		}
 		if s := g.GetSpec(); s.GetJob() != nil {
@@ -56,6 +56,7 @@ func (s programService) CreateProgram(ctx context.Context, req *connect.Request[
 // SetProgram answers once the change is recorded.
 func (s programService) SetProgram(ctx context.Context, req *connect.Request[argonv1.SetProgramRequest]) (*connect.Response[argonv1.SetProgramResponse], error) {
 	view, err := s.change(ctx, req.Msg, func(st *catalog.State, g *argonv1.Program) error {
+		setProtection(g.GetMeta(), req.Msg.DeletionProtection)
 		if err := setLabels("program", g.GetMeta(), req.Msg.GetLabels(), req.Msg.GetRemoveLabels()); err != nil || req.Msg.GetSpec() == nil {
 			return err
 		}
@@ -257,12 +258,15 @@ func (s programService) RemoveProgram(ctx context.Context, req *connect.Request[
 		if g.GetWanted() == argonv1.Wanted_WANTED_REMOVED {
 			return nil // somebody else has begun; wait with them
 		}
-		if err := unchanged("program", g.GetMeta(), req.Msg); err != nil {
+		if err := cmp.Or(unchanged("program", g.GetMeta(), req.Msg), checkUnprotected("program", g.GetMeta())); err != nil {
 			return err
 		}
 		over := g.GetRunEnded() != nil && g.GetSpec().GetJob().GetAt() == ""
 		if g.GetWanted() == argonv1.Wanted_WANTED_RUNNING && !over && !req.Msg.GetForce() {
 			return failure(reasonRunning, "%s runs: stop it first, or remove it with --force", resource{"program", req.Msg.GetName()})
+		}
+		if err := checkLosses(resource{"program", req.Msg.GetName()}, req.Msg, p.programLosses(ctx, st, g)); err != nil {
+			return err
 		}
 		g = proto.CloneOf(g)
 		p.sign(ctx, st, g.GetMeta())

@@ -54,6 +54,7 @@ func (p *Parts) alter(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, r
 	if err := setLabels("machine", m.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil {
 		return nil, err
 	}
+	setProtection(m.GetMeta(), req.DeletionProtection)
 	if to := req.GetNewName(); to != "" && to != name {
 		if err := checkName("machine", to); err != nil {
 			return nil, err

@@ -114,18 +114,12 @@ func (s snapshotService) CreateSnapshot(ctx context.Context, req *connect.Reques
 	if err := checkSnapshot(m); err != nil {
 		return nil, err
 	}
-	var ids map[string]uint32
-	var st *catalog.State
-	err = p.whileResting(ctx, m.GetMachine(), func() (err error) {
-		if ids, err = p.askForSnapshots(ctx, m); err == nil {
-			st, err = p.awaitSnapshots(ctx, ids, m.GetName())
-		}
-		return err
-	})
+	set, err := s.takeSnapshots(ctx, p, m, nil)
 	if err != nil {
 		return nil, err
 	}
-	res := &argonv1.CreateSnapshotResponse{}
+	ids, st := set.ids, set.state
+	res := &argonv1.CreateSnapshotResponse{Warnings: set.warnings}
 	for _, id := range slices.Sorted(maps.Keys(ids)) {
 		v := st.Volumes.Get(id)
 		if found := record.Snapshot(v, ids[id]); found != nil {
@@ -154,8 +148,8 @@ func checkSnapshot(m *argonv1.CreateSnapshotRequest) error {
 }
 
 // askForSnapshots records snapshots as being taken, of all the volumes or of
-// none. It returns their ids by those of the volumes.
-func (p *Parts) askForSnapshots(ctx context.Context, m *argonv1.CreateSnapshotRequest) (map[string]uint32, error) {
+// none. It returns their ids by those of the volumes. They are temporary unless run is nil.
+func (p *Parts) askForSnapshots(ctx context.Context, m *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (map[string]uint32, error) {
 	ids := map[string]uint32{}
 	err := p.change(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		clear(ids)
@@ -176,6 +170,7 @@ func (p *Parts) askForSnapshots(ctx context.Context, m *argonv1.CreateSnapshotRe
 			snapshot := &argonv1.Snapshot{
 				Id: v.GetNextSnapshotId(), Name: m.GetName(), State: beingTaken, SizeBytes: v.GetSizeBytes(),
 				Created: timestamppb.New(p.Now()), Labels: m.GetLabels(),
+				Consistency: argonv1.SnapshotConsistency_SNAPSHOT_CONSISTENCY_CRASH, TemporaryFor: run,
 			}
 			if group != "" {
 				snapshot.Group, snapshot.GroupSize = group, uint32(len(volumes))
@@ -332,7 +327,9 @@ func (s snapshotService) RemoveSnapshot(ctx context.Context, req *connect.Reques
 			return err
 		}
 		d := drafts{}
+		var losses []string
 		for _, v := range volumes {
+			losses = append(losses, snapshotLosses(st, v, snapshotOf(v, m.GetName()))...)
 			waits, err := planSnapshotRemoval(st, d, v, m.GetName(), m.GetFlatten())
 			if err != nil {
 				return err
@@ -340,7 +337,7 @@ func (s snapshotService) RemoveSnapshot(ctx context.Context, req *connect.Reques
 			res.WaitsFor = append(res.WaitsFor, waits...)
 		}
 		d.put(txn)
-		return nil
+		return checkLosses(resource{"snapshot", m.GetName()}, m, losses)
 	})
 	return answer(res, err)
 }

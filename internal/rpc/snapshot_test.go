@@ -176,7 +176,7 @@ func TestRollbackIsRefused(t *testing.T) {
 	}
 	w.record("db", func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "B", Connected: true} })
 	wantError(t, roll(), connect.CodeFailedPrecondition, "in use by `argon volume connect`")
-	_, err := call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "db"})
+	_, err := call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "db", AcceptLoss: true})
 	wantError(t, err, connect.CodeFailedPrecondition, "in use by `argon volume connect`")
 	w.record("db", func(v *argonv1.Volume) { v.Attachment = nil })
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"db"}}})

@@ -25,6 +25,10 @@ func (s volumeService) SetVolume(ctx context.Context, req *connect.Request[argon
 		return nil, err
 	}
 	id, err := p.changeVolumes(ctx, req.Msg, func(st *catalog.State, v *argonv1.Volume, others drafts) error {
+		setProtection(v.GetMeta(), req.Msg.DeletionProtection)
+		if req.Msg.GetStorage() == nil && req.Msg.DeletionProtection != nil {
+			return nil
+		}
 		return planStorage(st, v, req.Msg.GetStorage(), others)
 	})
 	if err != nil {

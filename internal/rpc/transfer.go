@@ -220,8 +220,12 @@ func (p *Parts) machineOf(ctx context.Context, s machineService, req *argonv1.Cr
 
 // makeVolumes makes one for each disk, called like the machine.
 func (p *Parts) makeVolumes(ctx context.Context, req *argonv1.CreateMachineRequest, given []*image.Given) ([]string, error) {
+	run, err := p.daemonRun(ctx)
+	if err != nil {
+		return nil, err
+	}
 	var names []string
-	err := p.change(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+	err = p.change(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		names = nil
 		for _, g := range given {
 			for _, size := range g.Disks() {
@@ -229,7 +233,7 @@ func (p *Parts) makeVolumes(ctx context.Context, req *argonv1.CreateMachineReque
 				if n := len(names); n > 0 {
 					name = fmt.Sprintf("%.60s-%d", name, n+1)
 				}
-				want := newVolume{name: name, size: wholeMiB(uint64(size)), replicas: req.GetReplicas(), storage: req.GetStorage(), untrusted: true}
+				want := newVolume{name: name, size: wholeMiB(uint64(size)), replicas: req.GetReplicas(), storage: req.GetStorage(), untrusted: true, temporaryFor: run}
 				if _, err := p.planVolume(st, txn, want); err != nil {
 					return err
 				}

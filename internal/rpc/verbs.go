@@ -3,7 +3,6 @@ package rpc
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -94,24 +93,16 @@ func (s machineService) CopyMachine(ctx context.Context, req *connect.Request[ar
 	if _, ok := byName(&st.Machines, name); ok {
 		return nil, exists("machine", name)
 	}
-	snapshot := "copy-" + strings.ToLower(catalog.NewID())
-	snapshots := snapshotService(s)
-	if _, err := snapshots.CreateSnapshot(ctx, connect.NewRequest(&argonv1.CreateSnapshotRequest{Machine: source, Name: snapshot})); err != nil {
+	snapshot, remove, err := s.temporarySnapshot(ctx, p, "", source, "copy")
+	if err != nil {
 		return nil, err
 	}
+	defer remove()
 	var made *argonv1.Machine
 	err = p.change(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		made, err = p.planCopy(st, txn, req.Msg, snapshot)
 		return err
 	})
-	if err != nil || !req.Msg.GetLinked() {
-		// With clones of it, it goes once they need it no more.
-		remove := &argonv1.RemoveSnapshotRequest{Machine: source, Name: snapshot, Flatten: true}
-		_, rerr := snapshots.RemoveSnapshot(context.WithoutCancel(ctx), connect.NewRequest(remove))
-		if rerr != nil {
-			p.Log.Warn("the snapshot that a machine was copied from stays", "machine", source, "snapshot", snapshot, "err", rerr)
-		}
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -163,9 +154,13 @@ func (p *Parts) planCopy(st *catalog.State, txn *catalog.Txn, req *argonv1.CopyM
 		if i > 0 {
 			called = fmt.Sprintf("%.60s-%d", name, i)
 		}
-		v, err := p.planVolume(st, txn, newVolume{
+		from := st
+		if req.GetLinked() {
+			from = withSnapshotKept(st, parent, snapshot)
+		}
+		v, err := p.planVolume(from, txn, newVolume{
 			name: called, replicas: parent.GetReplicasWanted(), machine: m.GetMeta().GetId(),
-			parent: parent.GetMeta().GetName(), snapshot: snapshot,
+			parent: parent.GetMeta().GetName(), snapshot: snapshot, flatten: !req.GetLinked(),
 		})
 		if err != nil {
 			return nil, err

@@ -41,6 +41,7 @@ func (s volumeService) CreateVolume(ctx context.Context, req *connect.Request[ar
 			name: m.GetName(), size: m.GetSizeBytes(), replicas: m.GetReplicas(),
 			image: m.GetImage(), parent: m.GetSnapshotVolume(), snapshot: m.GetSnapshot(), trust: m.GetTrust(),
 			store: m.GetStore(), on: m.GetOn(), labels: meta.GetLabels(), storage: m.GetStorage(),
+			protected: m.GetDeletionProtection(),
 		})
 		return err
 	})
@@ -75,6 +76,11 @@ type newVolume struct {
 	// trust is the operator's consent to mount the clone for containers. untrusted means that an
 	// import or a machine is about to write to the volume.
 	trust, untrusted bool
+	protected        bool
+	// flatten has a clone copy its base in the background.
+	flatten bool
+	// temporaryFor is set for a volume that an import fills.
+	temporaryFor *argonv1.DaemonRun
 	// machine is the id of the one that it is made with, and goes with.
 	machine string
 	store   argonv1.VolumeStore
@@ -109,7 +115,7 @@ func (p *Parts) planVolume(st *catalog.State, txn *catalog.Txn, want newVolume) 
 		return nil, err
 	}
 	v := &argonv1.Volume{
-		Meta:           &argonv1.Meta{Id: catalog.NewID(), Name: want.name, Labels: want.labels},
+		Meta:           &argonv1.Meta{Id: catalog.NewID(), Name: want.name, Labels: want.labels, DeletionProtection: want.protected},
 		SizeBytes:      size,
 		ReplicasWanted: replicas,
 		ImageId:        from.base.GetImageId(),
@@ -118,6 +124,10 @@ func (p *Parts) planVolume(st *catalog.State, txn *catalog.Txn, want newVolume) 
 		MadeFor:        want.machine,
 		Store:          want.store,
 		Medium:         want.medium,
+		TemporaryFor:   want.temporaryFor,
+	}
+	if want.flatten {
+		v.Base.Flattening = true
 	}
 	if v.Trust, err = initialTrust(st, want); err != nil {
 		return nil, err
@@ -372,7 +382,10 @@ func (s volumeService) RemoveVolume(ctx context.Context, req *connect.Request[ar
 		if err := unusedVolume(st, v, "it can't be removed"); err != nil {
 			return err
 		}
-		return p.planRemoval(st, txn, v)
+		if err := p.planRemoval(st, txn, v); err != nil {
+			return err
+		}
+		return checkLosses(resource{"volume", name}, req.Msg, volumeLosses(st, v))
 	})
 	if err != nil {
 		return nil, err
@@ -381,8 +394,11 @@ func (s volumeService) RemoveVolume(ctx context.Context, req *connect.Request[ar
 	return answer(&argonv1.RemoveVolumeResponse{}, err)
 }
 
-// planRemoval refuses to remove what other volumes are based on.
+// planRemoval refuses to remove a volume that is protected or has clones.
 func (p *Parts) planRemoval(st *catalog.State, txn *catalog.Txn, v *argonv1.Volume) error {
+	if err := checkUnprotected("volume", v.GetMeta()); err != nil {
+		return err
+	}
 	if clones := placement.Clones(st, v.GetMeta().GetId(), 0); len(clones) > 0 {
 		return failure(reasonInUse, "%s based on snapshots of %s: remove them first, or `argon volume flatten` them", areBased(clones), resource{"volume", v.GetMeta().GetName()})
 	}

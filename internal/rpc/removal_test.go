@@ -1,0 +1,119 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+)
+
+func wantLosses(t *testing.T, err error, want ...string) {
+	t.Helper()
+	if d := client.DetailOf(err); d.GetReason() != reasonWouldLoseData || !slices.Equal(d.GetLosses(), want) {
+		t.Fatalf("got %v with losses %q, want a refusal with %q", err, d.GetLosses(), want)
+	}
+}
+
+func TestRemoveVolumeNeedsConsent(t *testing.T) {
+	w := withVolume(t, "db")
+	remove := func(accepted ...string) error {
+		_, err := call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "db", AcceptedLosses: accepted})
+		return err
+	}
+	w.must(w.snapshot("db", "monday"))
+	wantLosses(t, remove(), "snapshot db/monday")
+	w.must(w.snapshot("db", "tuesday")) // while the operator reads the prompt
+	wantLosses(t, remove("snapshot db/monday"), "snapshot db/monday", "snapshot db/tuesday")
+	w.must(remove("snapshot db/monday", "snapshot db/tuesday"))
+}
+
+func TestRemoveMachineNeedsConsent(t *testing.T) {
+	w := withRunning(t)
+	w.saves()
+	made, err := call(t, w.machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: "web", Checkpoint: "then"})
+	w.must(err)
+	c := made.GetCheckpoint().GetCheckpoint()
+	w.record("root", func(v *argonv1.Volume) { v.MadeFor = c.GetMachineId() })
+	w.must(errors.Join(w.snapshot("root", "monday"), w.snapshot("data", "stays")))
+
+	_, err = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Volume: "data", Name: "checkpoint-" + c.GetMeta().GetId()})
+	wantLosses(t, err, "checkpoint then")
+	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true, KeepVolumes: true})
+	wantLosses(t, err, "checkpoint then")
+	_, err = call(t, w.machines.SuspendMachine, &argonv1.SuspendMachineRequest{Name: "web"})
+	w.must(err)
+	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true})
+	wantLosses(t, err, "checkpoint then", "snapshot root/monday", "the saved memory of the suspended machine")
+	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true, AcceptLoss: true})
+	w.must(err)
+}
+
+func TestRemoveProgramIsGuarded(t *testing.T) {
+	w := newWorld(t)
+	withKeys(w)
+	var has bool
+	var unknown error
+	w.parts.HasKeys = func(context.Context, string) (bool, error) { return has, unknown }
+	_, err := call(t, w.programs.CreateProgram, &argonv1.CreateProgramRequest{Name: "app", Spec: busSpec(nil), DeletionProtection: true})
+	w.must(err)
+	_, err = call(t, w.programs.RemoveProgram, &argonv1.RemoveProgramRequest{Name: "app"})
+	if client.DetailOf(err).GetReason() != reasonProtected {
+		t.Fatalf("removing a protected program: %v", err)
+	}
+	set, err := call(t, w.programs.SetProgram, &argonv1.SetProgramRequest{Name: "app", DeletionProtection: proto.Bool(false)})
+	w.must(err)
+	if n := set.GetProgram().GetProgram().GetRevision(); n != 1 {
+		t.Errorf("changing the protection made revision %d", n)
+	}
+	for _, has = range []bool{true, false} {
+		if !has {
+			unknown = context.DeadlineExceeded
+		}
+		_, err = call(t, w.programs.RemoveProgram, &argonv1.RemoveProgramRequest{Name: "app", Force: true})
+		wantLosses(t, err, "the keys and queues of program app")
+	}
+}
+
+func TestDeletionProtection(t *testing.T) {
+	w := newWorld(t)
+	w.agents()
+	wantProtected := func(kind string, err error) {
+		t.Helper()
+		if d := client.DetailOf(err); d.GetReason() != reasonProtected || d.GetKind() != kind {
+			t.Fatalf("got %v, want a refusal for a protected %s", err, kind)
+		}
+	}
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "root", SizeBytes: mib, DeletionProtection: true})
+	w.must(err)
+	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "root", AcceptLoss: true})
+	wantProtected("volume", err)
+
+	made, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{
+		Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root"}}, Stopped: true, DeletionProtection: true,
+	})
+	w.must(err)
+	w.record("root", func(v *argonv1.Volume) {
+		v.MadeFor, v.Storage = made.GetMachine().GetMachine().GetMeta().GetId(), &argonv1.Storage{Class: "ssd"}
+	})
+	remove := func() error {
+		_, err := call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true, AcceptLoss: true})
+		return err
+	}
+	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", Labels: map[string]string{"other": "change"}})
+	w.must(err)
+	wantProtected("machine", remove())
+	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", DeletionProtection: proto.Bool(false)})
+	w.must(err)
+	wantProtected("volume", remove())
+	set, err := call(t, w.volumes.SetVolume, &argonv1.SetVolumeRequest{Name: "root", DeletionProtection: proto.Bool(false)})
+	w.must(err)
+	if set.GetVolume().GetVolume().GetStorage().GetClass() != "ssd" {
+		t.Error("changing the protection cleared the volume's placement")
+	}
+	w.must(remove())
+}

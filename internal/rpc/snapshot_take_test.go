@@ -1,0 +1,148 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// withSlowSnapshots is a world with the running machine "web", whose disk "root" takes snapshots
+// only when the test calls agentsPass. The returned API is the one that the world's clients call.
+func withSlowSnapshots(t *testing.T) (*world, *API) {
+	t.Helper()
+	w := newWorld(t)
+	api := New(w.local, w.parts.Log)
+	w.serve(ForSocket(api.Handler()))
+	w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{
+		Meta: &argonv1.Meta{Id: "V", Name: "root"}, SizeBytes: mib, ReplicasWanted: 1, Epoch: 1,
+		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "A", State: inSync}},
+	}))
+	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"V"}},
+		Assignment: &argonv1.Assignment{ServerId: "A"}, Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING},
+	}))
+	return w, api
+}
+
+// requestedSnapshot waits until a snapshot of "root" is being taken.
+func (w *world) requestedSnapshot() (*catalog.State, *argonv1.Snapshot) {
+	w.t.Helper()
+	var found *argonv1.Snapshot
+	st, err := w.parts.await(w.t.Context(), func(st *catalog.State) bool {
+		for _, found = range st.Volumes.Get("V").GetSnapshots() {
+			if found.GetState() == beingTaken {
+				return true
+			}
+		}
+		return false
+	})
+	w.must(err)
+	return st, found
+}
+
+func TestSnapshotConsistency(t *testing.T) {
+	const (
+		crash    = argonv1.SnapshotConsistency_SNAPSHOT_CONSISTENCY_CRASH
+		quiesced = argonv1.SnapshotConsistency_SNAPSHOT_CONSISTENCY_QUIESCED
+	)
+	w, api := withSlowSnapshots(t)
+	guests := w.parts.Guests.(*fakeGuests)
+	there := *w.parts
+	there.ServerID = "B"
+	b := &world{t: t, local: &fakeLocal{parts: &there}}
+	remote := New(b.local, w.parts.Log)
+	b.serve(ForSocket(remote.Handler()))
+	w.parts.Peers = onePeer{machines: b.machines}
+	for _, c := range []struct {
+		name, server string
+		freeze       error
+		expires      bool
+		want         argonv1.SnapshotConsistency
+	}{
+		{"frozen", "A", nil, false, quiesced},
+		{"no-agent", "A", hypervisor.ErrNoAgent, false, crash},
+		{"expired", "A", nil, true, crash},
+		{"frozen-elsewhere", "B", nil, false, quiesced},
+		{"expired-elsewhere", "B", nil, true, crash},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			w.machine(func(m *argonv1.Machine) { m.Assignment.ServerId = c.server })
+			limit, thawed := time.Hour, make(chan struct{})
+			if c.expires {
+				limit = time.Nanosecond
+			}
+			api.freezes.limit, remote.freezes.limit = limit, limit
+			guests.mu.Lock()
+			guests.freeze, guests.thawed = c.freeze, thawed
+			guests.mu.Unlock()
+			var res *argonv1.CreateSnapshotResponse
+			done := make(chan error)
+			go func() {
+				var err error
+				res, err = call(t, w.snaps.CreateSnapshot, &argonv1.CreateSnapshotRequest{Machine: "web", Name: c.name})
+				done <- err
+			}()
+			st, _ := w.requestedSnapshot()
+			if c.expires {
+				<-thawed
+			}
+			w.agentsPass(t.Context(), st)
+			if err := <-done; err != nil {
+				t.Fatal(err)
+			}
+			if c.freeze == nil {
+				<-thawed
+			}
+			if got := res.GetSnapshots()[0].GetSnapshot().GetConsistency(); got != c.want || (len(res.GetWarnings()) > 0) != c.expires {
+				t.Errorf("got %v with warnings %q, want %v", got, res.GetWarnings(), c.want)
+			}
+		})
+	}
+}
+
+// A second freeze of one guest would fail, and its cleanup would thaw the first.
+func TestFreezesDoNotOverlap(t *testing.T) {
+	w, api := withSlowSnapshots(t)
+	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}}
+	first, err := api.freezeLocal(t.Context(), w.parts, m)
+	w.must(err)
+	impatient, cancel := context.WithCancel(t.Context())
+	cancel()
+	if second, err := api.freezeLocal(impatient, w.parts, m); !errors.Is(err, context.Canceled) {
+		t.Errorf("the second freeze did not wait: %v", err)
+		second.release()
+	}
+	if calls := w.parts.Guests.(*fakeGuests).calls; !slices.Equal(calls, []string{"freeze"}) || !first.release() {
+		t.Errorf("the guest got %v", calls)
+	}
+}
+
+// The snapshot of a copy names its daemon from the start, and goes when the caller does.
+func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
+	w, api := withSlowSnapshots(t)
+	w.parts.RunID = "run"
+	w.must(w.store.PutLease(t.Context(), 0, &argonv1.Lease{ServerId: "A", RunId: "run"}))
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan error)
+	go func() {
+		_, err := client.Call(ctx, machineService{api}.CopyMachine, &argonv1.CopyMachineRequest{Name: "web", Copy: "twin"})
+		done <- err
+	}()
+	if _, s := w.requestedSnapshot(); s.GetTemporaryFor().GetRunId() != "run" || s.GetTemporaryFor().GetServerId() != "A" {
+		t.Errorf("the controller could not remove %v after a crash", s)
+	}
+	cancel()
+	<-done
+	st, err := w.parts.fresh(t.Context())
+	w.must(err)
+	if left := st.Volumes.Get("V").GetSnapshots(); len(left) > 0 {
+		t.Errorf("left behind: %v", left)
+	}
+}
