@@ -126,13 +126,18 @@ func (a *app) take(ctx context.Context, c *client.Client, s step) (err error) {
 				return err
 			}
 		}
+		if protect := s.protection(); protect != nil {
+			if _, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, DeletionProtection: protect}); err != nil {
+				return err
+			}
+		}
 		_, err = client.Call(ctx, c.Volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: s.Name, SizeBytes: as.GetSizeBytes()})
 	case *argonv1.CreateProgramRequest:
 		if isNew {
 			_, err = client.Call(ctx, c.Programs.CreateProgram, as)
 			return err
 		}
-		_, err = client.Call(ctx, c.Programs.SetProgram, &argonv1.SetProgramRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.unlabel, Revision: s.revision})
+		_, err = client.Call(ctx, c.Programs.SetProgram, &argonv1.SetProgramRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.unlabel, DeletionProtection: s.protection(), Revision: s.revision})
 	case *argonv1.CreateMachineRequest:
 		if isNew {
 			res, err := client.Call(ctx, c.Machines.CreateMachine, as)
@@ -156,6 +161,16 @@ func (a *app) take(ctx context.Context, c *client.Client, s step) (err error) {
 	return err
 }
 
+// protection returns the new deletion protection, or nil if the step does not change it.
+func (s step) protection() *bool {
+	as, ok := s.as.(interface{ GetDeletionProtection() bool })
+	if !ok || !slices.ContainsFunc(s.changes, func(c apply.Change) bool { return c.Mask == "deletion_protection" }) {
+		return nil
+	}
+	protect := as.GetDeletionProtection()
+	return &protect
+}
+
 // mask names the fields of its spec that change.
 func (s step) mask() *fieldmaskpb.FieldMask {
 	m := &fieldmaskpb.FieldMask{}
@@ -173,7 +188,7 @@ func (a *app) changeMachine(ctx context.Context, c *client.Client, s step, as *a
 	if err != nil {
 		return err
 	}
-	req := &argonv1.SetMachineRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: as.GetLabels(), RemoveLabels: s.unlabel, Revision: s.revision}
+	req := &argonv1.SetMachineRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: as.GetLabels(), RemoveLabels: s.unlabel, DeletionProtection: s.protection(), Revision: s.revision}
 	req.UpdateMask.Paths = slices.DeleteFunc(req.GetUpdateMask().GetPaths(), func(path string) bool { return path == "ports" }) // see below
 	had, want := now.GetMachine().GetMachine().GetSpec().GetPorts(), as.GetSpec().GetPorts()
 	lacks := func(list []*argonv1.PublishedPort, p *argonv1.PublishedPort) bool {

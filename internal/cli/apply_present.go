@@ -96,6 +96,7 @@ func (p *present) readVolumes(ctx context.Context, c *client.Client) error {
 		p.add("volume", v.GetMeta(), &argonv1.CreateVolumeRequest{
 			Name: v.GetMeta().GetName(), SizeBytes: v.GetSizeBytes(), Replicas: v.GetReplicasWanted(),
 			Store: cmp.Or(v.GetStore(), argonv1.VolumeStore_VOLUME_STORE_MIRROR), Storage: v.GetStorage(),
+			DeletionProtection: v.GetMeta().GetDeletionProtection(),
 		})
 	}
 	return err
@@ -111,6 +112,7 @@ func (p *present) readMachines(ctx context.Context, c *client.Client) error {
 		}
 		p.add("machine", m.GetMeta(), &argonv1.CreateMachineRequest{
 			Volumes: volumes, Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels(), Spec: m.GetSpec(), Stopped: m.GetRun().GetWanted() != argonv1.Wanted_WANTED_RUNNING,
+			DeletionProtection: m.GetMeta().GetDeletionProtection(),
 		})
 	}
 	return err
@@ -120,7 +122,7 @@ func (p *present) readPrograms(ctx context.Context, c *client.Client) error {
 	list, err := every(client.All(ctx, c.Programs.ListPrograms, &argonv1.ListProgramsRequest{}, (*argonv1.ListProgramsResponse).GetPrograms))
 	for _, v := range list {
 		g := v.GetProgram()
-		p.add("program", g.GetMeta(), &argonv1.CreateProgramRequest{Name: g.GetMeta().GetName(), Spec: g.GetSpec(), Labels: g.GetMeta().GetLabels()})
+		p.add("program", g.GetMeta(), &argonv1.CreateProgramRequest{Name: g.GetMeta().GetName(), Spec: g.GetSpec(), Labels: g.GetMeta().GetLabels(), DeletionProtection: g.GetMeta().GetDeletionProtection()})
 		for _, m := range v.GetCopies() { // rules and addresses name them as machines
 			p.refer("machine", m.GetMachine().GetMeta(), m.GetMachine().GetMeta().GetName())
 		}
@@ -176,12 +178,12 @@ func (s step) String() string {
 // changeable are the fields that can be changed of what is there, with all below them.
 var changeable = map[string][]string{
 	"network": {"spec.lan.range", "spec.lan.gateway", "spec.lan.bgp_peer"},
-	"volume":  {"size_bytes", "storage"},
+	"volume":  {"deletion_protection", "size_bytes", "storage"},
 	"machine": {
-		"stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_loss", "spec.checkpoint_every", "spec.checkpoints_kept",
+		"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_loss", "spec.checkpoint_every", "spec.checkpoints_kept",
 		"spec.stop_timeout", "spec.ports", "spec.moves", "spec.priority", "spec.apart", "spec.together", "spec.container",
 	},
-	"program":  {"labels", "spec"},
+	"program":  {"deletion_protection", "labels", "spec"},
 	"firewall": {"spec.priority", "spec.action", "spec.out", "spec.from", "spec.to", "spec.protocol", "spec.ports"},
 	"address":  {"spec.to"},
 }

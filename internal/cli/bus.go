@@ -108,6 +108,7 @@ func (a *app) busShowCommand() *cobra.Command {
 
 func (a *app) busRemoveCommand() *cobra.Command {
 	var force bool
+	var confirm confirmFlag
 	cmd := &cobra.Command{
 		Use: "rm NAME...", Short: "Remove buses; their volumes stay",
 		Long: `Removes buses. Each leaves its volume, with all messages: a bus that is made
@@ -116,12 +117,13 @@ with the same name has them again.`,
 		Args:    takesSome("NAME"), ValidArgsFunction: a.completeEach(busNames),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "also when it runs")
+	confirm.add(cmd)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return a.forEach(args, "bus %s removed", func(name string) error {
 			if _, err := busOf(ctx, c, name); err != nil {
 				return err
 			}
-			return a.removeProgram(ctx, c, name, force)
+			return a.removeProgram(ctx, c, name, force, confirm)
 		})
 	})
 	return cmd

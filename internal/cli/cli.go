@@ -49,6 +49,7 @@ func Main(args []string, version string, in io.Reader, out, errs io.Writer) int 
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	out, errs = escaper{out}, escaper{errs}
 	a := &app{in: in, out: out, err: errs, version: buildVersion(version), now: time.Now}
 	root := a.root()
 	root.SetArgs(args)

@@ -45,7 +45,7 @@ func (a *app) backupCluster(ctx context.Context, c *client.Client, name string, 
 		if isTerminal(a.out) {
 			return errors.New("cluster backup: standard output is a terminal: name a file, or send it on")
 		}
-		_, err := receiveBackup(ctx, c, a.out)
+		_, err := receiveBackup(ctx, c, raw(a.out))
 		return err
 	}
 	if err := mayOverwrite(name, force); err != nil {

@@ -46,7 +46,7 @@ until interrupted.`,
 func (a *app) console(ctx context.Context, c *client.Client, name string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	k := &consoleLink{client: c, name: name, out: a.out}
+	k := &consoleLink{client: c, name: name, out: raw(a.out)}
 	why, waits := k.waits(ctx)
 	if waits {
 		fmt.Fprintf(a.err, "machine %s does not run yet (%s): its console opens when it does; ctrl-] leaves\n", name, why)
@@ -82,7 +82,7 @@ func (a *app) lastWords(ctx context.Context, c *client.Client, name string) bool
 	if err != nil {
 		return false // that it does not run says more
 	}
-	_, err = a.out.Write(log.GetData())
+	_, err = a.out.Write(bytes.ReplaceAll(log.GetData(), []byte("\r"), nil))
 	fmt.Fprintf(a.err, "\nmachine %s does not run; this is what it printed last\n", name)
 	return err == nil
 }

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -120,27 +119,27 @@ var eventKinds = []string{"server", "volume", "machine", "image", "catalog", rec
 
 // followEvents prints until interrupted, which is its normal end.
 func (a *app) followEvents(ctx context.Context, c *client.Client, flags eventFlags, f format) error {
-	stream, err := c.Events.WatchEvents(ctx, connect.NewRequest(&argonv1.WatchEventsRequest{
-		Backlog: flags.limit, Kind: flags.kind, Name: flags.name, Server: flags.server,
-	}))
-	if err != nil {
-		return err
-	}
-	defer stream.Close()
-	for first := true; stream.Receive(); first = false {
-		if first && f == formatTable {
-			if err := a.printEventLine(nil); err != nil {
-				return err
+	req := &argonv1.WatchEventsRequest{Backlog: flags.limit, Kind: flags.kind, Name: flags.name, Server: flags.server, Bookmark: true}
+	needsHead := f == formatTable
+	return resumable[argonv1.WatchEventsRequest, argonv1.WatchEventsResponse]{
+		open: c.Events.WatchEvents, req: req,
+		show: func(res *argonv1.WatchEventsResponse) error {
+			if res.GetEvent() == nil {
+				return nil
 			}
-		}
-		if err := a.printEvent(stream.Msg().GetEvent(), f); err != nil {
-			return err
-		}
-	}
-	if ctx.Err() != nil {
-		return nil
-	}
-	return stream.Err()
+			if needsHead {
+				needsHead = false
+				if err := a.printEventLine(nil); err != nil {
+					return err
+				}
+			}
+			return a.printEvent(res.GetEvent(), f)
+		},
+		advance: func(res *argonv1.WatchEventsResponse) bool {
+			req.Backlog, req.Cursor = 0, res.GetCursor()
+			return req.GetCursor() != ""
+		},
+	}.run(ctx)
 }
 
 func (a *app) printEvent(e *argonv1.Event, f format) error {

@@ -1,9 +1,8 @@
 package cli
 
 import (
+	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -16,20 +15,17 @@ func follow[Req, Res any](
 	ctx context.Context, watch func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req,
 	look func(*Res) (done bool, err error),
 ) error {
-	for {
-		heard := false
-		err := followOne(ctx, watch, req, func(res *Res) (bool, error) {
+	return reconnecting(ctx, watchOutage, func() (heard bool, err error) {
+		err = followOne(ctx, watch, req, func(res *Res) (bool, error) {
 			heard = true
 			return look(res)
 		})
-		if !heard || !errors.Is(err, errServerWent) || ctx.Err() != nil {
-			return err
-		}
-	}
+		return heard, err
+	})
 }
 
-// errServerWent: a stream broke off, and no server has said why.
-var errServerWent = errors.New("the server that was asked went away")
+// watchOutage is how long a command that waits for a change tries to reconnect.
+const watchOutage = 15 * time.Second
 
 func followOne[Req, Res any](
 	ctx context.Context, watch func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req,
@@ -41,7 +37,7 @@ func followOne[Req, Res any](
 	defer cancel()
 	stream, err := watch(ctx, connect.NewRequest(req))
 	if err != nil {
-		return err
+		return streamError(ctx, err)
 	}
 	news, ended := make(chan *Res), make(chan error, 1)
 	receiving.Go(func() {
@@ -54,14 +50,7 @@ func followOne[Req, Res any](
 				return
 			}
 		}
-		switch err := stream.Err(); {
-		case err == nil:
-			ended <- errServerWent
-		case ctx.Err() == nil && (!connect.IsWireError(err) || connect.CodeOf(err) == connect.CodeCanceled):
-			ended <- fmt.Errorf("%w: %w", errServerWent, err)
-		default:
-			ended <- err
-		}
+		ended <- cmp.Or(streamError(ctx, stream.Err()), errServerWent)
 	})
 	again := time.NewTicker(pollEvery) // it may take too long
 	defer again.Stop()

@@ -143,8 +143,8 @@ func (b *phaseBar) show(phase string, done, total uint64) {
 		b.finish()
 		b.phase = phase
 		b.bar = progressbar.NewOptions64(size,
-			progressbar.OptionSetWriter(b.app.err),
-			progressbar.OptionSetDescription(phase),
+			progressbar.OptionSetWriter(raw(b.app.err)),
+			progressbar.OptionSetDescription(escapeLine(phase)),
 			progressbar.OptionShowBytes(true),
 			progressbar.OptionFullWidth(),
 			progressbar.OptionClearOnFinish())

@@ -14,7 +14,7 @@ func (a *app) keeperCommand() *cobra.Command {
 		Short:   "Run the container whose directory this is",
 		Example: "  argon keeper /var/lib/argon/containers/web-1",
 		Hidden:  true,
-		RunE:    func(_ *cobra.Command, args []string) error { return container.Keep(args, a.err) },
+		RunE:    func(_ *cobra.Command, args []string) error { return container.Keep(args, raw(a.err)) },
 	}
 }
 
@@ -25,6 +25,6 @@ func (a *app) makerCommand() *cobra.Command {
 		Short:   "Make the container that a keeper asks for",
 		Example: "  argon maker",
 		Hidden:  true,
-		RunE:    func(cmd *cobra.Command, args []string) error { return maker.Run(cmd.Context(), args, a.err) },
+		RunE:    func(cmd *cobra.Command, args []string) error { return maker.Run(cmd.Context(), args, raw(a.err)) },
 	}
 }

@@ -2,9 +2,9 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
-	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -40,22 +40,19 @@ ended the daemon. What happened to machines and volumes is in "argon events".`,
 		if req.Since != nil && !cmd.Flags().Changed("lines") {
 			req.Lines = 0 // the time says how much
 		}
-		stream, err := c.Servers.ReadLog(ctx, connect.NewRequest(req))
-		if err != nil {
-			return err
-		}
-		defer stream.Close()
-		for stream.Receive() {
-			for _, line := range stream.Msg().GetLines() {
-				if err := a.printLogLine(*f, line); err != nil {
-					return err
+		return resumable[argonv1.ReadLogRequest, argonv1.ReadLogResponse]{
+			open: c.Servers.ReadLog, req: req,
+			show: func(res *argonv1.ReadLogResponse) (err error) {
+				for _, line := range res.GetLines() {
+					err = errors.Join(err, a.printLogLine(*f, line))
 				}
-			}
-		}
-		if ctx.Err() != nil {
-			return nil // interrupted, which is the normal end
-		}
-		return stream.Err()
+				return err
+			},
+			advance: func(res *argonv1.ReadLogResponse) bool {
+				req.Lines, req.Since, req.Cursor = 0, nil, res.GetCursor()
+				return req.GetFollow() && req.GetCursor() != ""
+			},
+		}.run(ctx)
 	})
 	return cmd
 }

@@ -122,6 +122,7 @@ var machineDetails = []column[*argonv1.MachineView]{
 	}},
 	{"closed ports", func(v *argonv1.MachineView) cell { return cell{strings.Join(v.GetClosedPorts(), "; "), yellow} }},
 	{"labels", func(v *argonv1.MachineView) cell { return plain(formatLabels(v.GetMachine().GetMeta().GetLabels())) }},
+	{"protected", func(v *argonv1.MachineView) cell { return protectionCell(v.GetMachine().GetMeta()) }},
 	{"volumes", func(v *argonv1.MachineView) cell { return plain(strings.Join(v.GetVolumeNames(), ", ")) }},
 	{"acceleration", func(v *argonv1.MachineView) cell {
 		return plain(record.Word(v.GetMachine().GetStatus().GetAcceleration()))
@@ -278,12 +279,16 @@ stop timeout, or at once with --force, it is ended without asking.`,
 
 func (a *app) machineRemoveCommand() *cobra.Command {
 	req := argonv1.RemoveMachineRequest{}
+	var confirm confirmFlag
 	cmd := &cobra.Command{
 		Use:   "rm NAME...",
 		Short: "Remove machines with the disks that were made with them",
 		Long: `Removes machines, with the disks that were made with them: from an image, by
 an import, a clone or a copy. Volumes that were made apart and given with
---volume or attached later stay, and are named.`,
+--volume or attached later stay, and are named.
+
+If snapshots or checkpoints would be lost, it lists them and asks for
+confirmation. Without a terminal it needs --yes.`,
 		Example: `  argon machine rm web
   argon machine rm web --force          # although it runs
   argon machine rm web --keep-volumes   # its disks stay`,
@@ -292,15 +297,18 @@ an import, a clone or a copy. Volumes that were made apart and given with
 	}
 	cmd.Flags().BoolVar(&req.Force, "force", false, "also when it runs: end it at once")
 	cmd.Flags().BoolVar(&req.KeepVolumes, "keep-volumes", false, "keep its disks")
+	confirm.add(cmd)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return a.forEach(args, "machine %s removed", func(name string) error {
-			res, err := waiting(ctx, a, "removing machine "+name, c.Machines.RemoveMachine, &argonv1.RemoveMachineRequest{
-				Name: name, Force: req.GetForce(), KeepVolumes: req.GetKeepVolumes(),
+			return a.removeConfirmed(ctx, confirm, "machine", name, func(accepted []string) error {
+				res, err := waiting(ctx, a, "removing machine "+name, c.Machines.RemoveMachine, &argonv1.RemoveMachineRequest{
+					Name: name, Force: req.GetForce(), KeepVolumes: req.GetKeepVolumes(), AcceptedLosses: accepted,
+				})
+				if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {
+					fmt.Fprintf(a.err, "made apart, and kept: volume %s (argon volume rm)\n", strings.Join(kept, ", "))
+				}
+				return err
 			})
-			if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {
-				fmt.Fprintf(a.err, "made apart, and kept: volume %s (argon volume rm)\n", strings.Join(kept, ", "))
-			}
-			return err
 		})
 	})
 	return cmd

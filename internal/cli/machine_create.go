@@ -110,6 +110,7 @@ func (c *createFlags) addAny(a *app, cmd *cobra.Command) {
 	addStorage(cmd, &c.req.Storage)
 	a.addNetworks(cmd, &c.networks)
 	addNewLabels(cmd, &c.req.Labels)
+	addProtection(cmd, &c.req.DeletionProtection)
 	flags.StringVar(&c.req.On, "on", "", "start it on this server first (default: the cluster chooses)")
 	a.completeFlag(cmd, "on", serverNames)
 	flags.BoolVar(&c.req.Stopped, "stopped", false, "do not start it")

@@ -18,7 +18,7 @@ type partFlags struct {
 }
 
 // partFlagNames are the flags of partFlags.
-var partFlagNames = []string{"publish", "unpublish", "attach", "detach", "boot", "label"}
+var partFlagNames = []string{"publish", "unpublish", "attach", "detach", "boot", "label", protectionFlag}
 
 func (p *partFlags) add(a *app, cmd *cobra.Command, req *argonv1.SetMachineRequest) {
 	flags := cmd.Flags()
@@ -28,6 +28,7 @@ func (p *partFlags) add(a *app, cmd *cobra.Command, req *argonv1.SetMachineReque
 	flags.StringArrayVar(&req.Detach, "detach", nil, "let go of the disk with this volume, which stays; repeated")
 	flags.StringVar(&req.Boot, "boot", "", "boot from the disk with this volume; stopped only")
 	p.labels.add(cmd)
+	addProtectionChange(cmd)
 	for _, name := range []string{"attach", "detach", "boot"} {
 		a.completeFlag(cmd, name, volumeNames)
 	}
@@ -49,6 +50,7 @@ func (p *partFlags) read(cmd *cobra.Command, req *argonv1.SetMachineRequest) (er
 			req.Unpublish = append(req.Unpublish, ports[0].GetClusterPort())
 		}
 	}
+	req.DeletionProtection = protectionChange(cmd)
 	req.Labels, req.RemoveLabels, err = p.labels.read(cmd)
 	return err
 }

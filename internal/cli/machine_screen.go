@@ -198,7 +198,7 @@ servers' systems show nothing there once they have started: see their console.`,
 				return err
 			}
 			if args[1] == "-" {
-				_, err = a.out.Write(picture)
+				_, err = raw(a.out).Write(picture)
 				return err
 			}
 			size, err := png.DecodeConfig(bytes.NewReader(picture))

@@ -54,6 +54,9 @@ type cell struct {
 	color color
 }
 
+// display is the text that a table shows for the cell.
+func (c cell) display() string { return orDash(escapeLine(c.text)) }
+
 func plain(s string) cell { return cell{text: s} }
 
 func number[N int | uint32 | uint64](n N) cell { return cell{text: fmt.Sprint(n)} }
@@ -115,7 +118,8 @@ func writeData(w io.Writer, f format, v any) error {
 		return err
 	}
 	if f == formatYAML {
-		if data, err = yaml.JSONToYAML(data); err != nil {
+		// The YAML parser rejects the control characters that JSON leaves unescaped.
+		if data, err = yaml.JSONToYAML([]byte(escapeLine(string(data)))); err != nil {
 			return err
 		}
 		_, err = w.Write(data)

@@ -197,26 +197,32 @@ func (a *app) programRestartCommand() *cobra.Command {
 
 func (a *app) programRemoveCommand() *cobra.Command {
 	var force bool
+	var confirm confirmFlag
 	cmd := &cobra.Command{
 		Use: "rm NAME...", Short: "Remove programs; their volumes stay",
+		Long: `Removes programs. Their volumes stay. If a program has stored keys or queues,
+it asks for confirmation. Without a terminal it then needs --yes.`,
 		Example: "  argon program rm web\n  argon program rm web --force    # although it runs",
 		Args:    takesSome("NAME"), ValidArgsFunction: a.completeEach(programNames),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "also when it runs")
+	confirm.add(cmd)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return a.forEach(args, "program %s removed", func(name string) error {
-			return a.removeProgram(ctx, c, name, force)
+			return a.removeProgram(ctx, c, name, force, confirm)
 		})
 	})
 	return cmd
 }
 
-func (a *app) removeProgram(ctx context.Context, c *client.Client, name string, force bool) error {
-	res, err := waiting(ctx, a, "removing program "+name, c.Programs.RemoveProgram, &argonv1.RemoveProgramRequest{Name: name, Force: force})
-	if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {
-		fmt.Fprintf(a.err, "kept: volume %s (argon volume rm)\n", strings.Join(kept, ", "))
-	}
-	return err
+func (a *app) removeProgram(ctx context.Context, c *client.Client, name string, force bool, confirm confirmFlag) error {
+	return a.removeConfirmed(ctx, confirm, "program", name, func(accepted []string) error {
+		res, err := waiting(ctx, a, "removing program "+name, c.Programs.RemoveProgram, &argonv1.RemoveProgramRequest{Name: name, Force: force, AcceptedLosses: accepted})
+		if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {
+			fmt.Fprintf(a.err, "kept: volume %s (argon volume rm)\n", strings.Join(kept, ", "))
+		}
+		return err
+	})
 }
 
 // awaitProgram shows a program once all its copies are as wanted.
@@ -413,6 +419,7 @@ var programDetails = []column[*argonv1.ProgramView]{
 		return plain(strings.Join(list, ", "))
 	}},
 	{"labels", func(v *argonv1.ProgramView) cell { return plain(formatLabels(v.GetProgram().GetMeta().GetLabels())) }},
+	{"protected", func(v *argonv1.ProgramView) cell { return protectionCell(v.GetProgram().GetMeta()) }},
 	{"changed", func(v *argonv1.ProgramView) cell {
 		return plain(formatChange(v.GetProgram().GetMeta().GetLastChange()))
 	}},

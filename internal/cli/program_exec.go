@@ -10,10 +10,12 @@ import (
 	"os/signal"
 	"sync"
 	"syscall"
+	"time"
 
-	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
@@ -41,22 +43,30 @@ server keeps the last 8 to 16 MiB; those of a lost server are gone.`,
 		if req.Since != nil && !cmd.Flags().Changed("lines") {
 			req.Lines = 0 // the time says how much
 		}
-		stream, err := c.Programs.ReadProgramLog(ctx, connect.NewRequest(req))
-		if err != nil {
-			return err
-		}
-		defer stream.Close()
-		for stream.Receive() {
-			if err := a.printProgramLine(*f, stream.Msg()); err != nil {
-				return err
-			}
-		}
-		if ctx.Err() != nil {
-			return nil // interrupted, which is the normal end
-		}
-		return stream.Err()
+		return a.programLog(ctx, c, req, *f)
 	})
 	return cmd
+}
+
+// programLog prints a program's log. When following, it resumes behind the last line of each copy.
+func (a *app) programLog(ctx context.Context, c *client.Client, req *argonv1.ReadProgramLogRequest, f format) error {
+	req.Bookmark, req.CopySince = req.GetFollow(), map[uint32]*timestamppb.Timestamp{}
+	return resumable[argonv1.ReadProgramLogRequest, argonv1.ReadProgramLogResponse]{
+		open: c.Programs.ReadProgramLog, req: req, finite: true,
+		show: func(l *argonv1.ReadProgramLogResponse) error {
+			if proto.Size(l) == 0 { // the bookmark
+				return nil
+			}
+			return a.printProgramLine(f, l)
+		},
+		advance: func(l *argonv1.ReadProgramLogResponse) bool {
+			req.Lines = 0
+			if l.GetTime() != nil {
+				req.CopySince[l.GetCopy()] = timestamppb.New(l.GetTime().AsTime().Add(time.Nanosecond))
+			}
+			return proto.Size(l) == 0 // a server that sends no bookmark ignores CopySince
+		},
+	}.run(ctx)
 }
 
 func (a *app) printProgramLine(f format, l *argonv1.ReadProgramLogResponse) error {
@@ -185,10 +195,10 @@ func (a *app) execInProgram(ctx context.Context, c *client.Client, start *argonv
 		if err != nil {
 			return 0, err
 		}
-		if _, err := a.out.Write(m.GetOutput()); err != nil {
+		if _, err := raw(a.out).Write(m.GetOutput()); err != nil {
 			return 0, err
 		}
-		if _, err := a.err.Write(m.GetErrorOutput()); err != nil {
+		if _, err := raw(a.err).Write(m.GetErrorOutput()); err != nil {
 			return 0, err
 		}
 		if m.GetEnded() {

@@ -61,6 +61,7 @@ number, also in arguments and in the values of --env.`,
 	flags.add(a, cmd)
 	wait.add(cmd)
 	addNewLabels(cmd, &req.Labels)
+	addProtection(cmd, &req.DeletionProtection)
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
 		if flags.source(cmd, args) == "" {
 			return usage(cmd, "say what it runs: --image IMAGE, or a FILE")
@@ -105,6 +106,7 @@ change, or where they run.
 	f := addFormat(cmd)
 	flags.add(a, cmd)
 	labels.add(cmd)
+	addProtectionChange(cmd)
 	wait.add(cmd)
 	req := &argonv1.SetProgramRequest{}
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) (err error) {
@@ -120,7 +122,7 @@ change, or where they run.
 				return err
 			}
 		}
-		req.Name = args[0]
+		req.Name, req.DeletionProtection = args[0], protectionChange(cmd)
 		revision, err := setProgram(ctx, c, req, func(s *argonv1.ProgramSpec) {
 			if image != "" {
 				s.Copy.Container.ImageId = image

@@ -88,7 +88,7 @@ func widthsOf(lines [][]cell, least ...int) []int {
 			if i == len(widths) {
 				widths = append(widths, 0)
 			}
-			widths[i] = max(widths[i], utf8.RuneCountInString(orDash(c.text)))
+			widths[i] = max(widths[i], utf8.RuneCountInString(c.display()))
 		}
 	}
 	return widths
@@ -132,7 +132,7 @@ func writeAligned(s sheet, lines [][]cell, least ...int) error {
 		parts := make([][]string, len(line))
 		height := 0
 		for i, c := range line {
-			parts[i] = fold(orDash(c.text), widths[i])
+			parts[i] = fold(c.display(), widths[i])
 			if s.height > 0 && len(parts[i]) > s.height {
 				parts[i] = append(parts[i][:s.height-1], "…")
 				cut = true
@@ -143,7 +143,7 @@ func writeAligned(s sheet, lines [][]cell, least ...int) error {
 			s.writeRow(&b, line, parts, widths, row)
 		}
 	}
-	if _, err := io.WriteString(s.w, b.String()); err != nil || !cut {
+	if _, err := io.WriteString(raw(s.w), b.String()); err != nil || !cut {
 		return err
 	}
 	return s.explain("no room here for what … stands for")

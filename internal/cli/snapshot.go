@@ -117,6 +117,7 @@ func (a *app) takeSnapshot(ctx context.Context, c *client.Client, f format, req 
 	if err != nil {
 		return err
 	}
+	a.warn(res.GetWarnings())
 	return printList(a, f, res.GetSnapshots(), a.snapshotColumns())
 }
 
@@ -126,8 +127,9 @@ func (a *app) machineSnapshotCommand() *cobra.Command {
 		Use:   "snapshot NAME SNAPSHOT",
 		Short: "Take a snapshot of all volumes of a machine, at the same instant",
 		Long: `Takes a snapshot of all volumes of a machine at the same instant, also while it
-runs. Its disks are then as after a power cut at that instant. See, remove and
-roll back to it with argon snapshot ls|rm|rollback --machine NAME.`,
+runs. If the guest agent keeps the file systems frozen until then, the snapshot
+is recorded as quiesced; otherwise it is crash-consistent. List, remove and roll
+back to it with argon snapshot ls|rm|rollback --machine NAME.`,
 		Example:           "  argon machine snapshot web before-upgrade",
 		Args:              takes("NAME", "SNAPSHOT"),
 		ValidArgsFunction: a.complete(machineNames),
@@ -184,6 +186,7 @@ func (a *app) snapshotColumns() []column[*argonv1.SnapshotView] {
 		{"servers", func(v view) cell { return plain(strings.Join(v.GetServers(), ",")) }},
 		{"clones", func(v view) cell { return plain(strings.Join(v.GetClones(), ",")) }},
 		{"age", func(v view) cell { return plain(formatAge(a.now(), v.GetSnapshot().GetCreated())) }},
+		{"consistency", func(v view) cell { return plain(record.Word(v.GetSnapshot().GetConsistency())) }},
 	}
 }
 
@@ -240,12 +243,16 @@ var snapshotDetails = []column[*argonv1.SnapshotView]{
 func (a *app) snapshotRemoveCommand() *cobra.Command {
 	var m ofMachine
 	var flatten, noWait bool
+	var confirm confirmFlag
 	cmd := &cobra.Command{
 		Use:   "rm VOLUME NAME...",
 		Short: "Remove snapshots; their space comes back",
 		Long: `Removes snapshots. What only they need is given back in the background. Refused
 while volumes are based on one, unless --flatten has them copy what they need of
-it first: that goes on in the background if this command is interrupted.`,
+it first: that goes on in the background if this command is interrupted.
+
+Removing a snapshot of a checkpoint destroys the checkpoint, and needs
+confirmation or --yes.`,
 		Example: `  argon snapshot rm db monday tuesday
   argon snapshot rm db/monday --flatten
   argon snapshot rm --machine web before-upgrade`,
@@ -255,11 +262,16 @@ it first: that goes on in the background if this command is interrupted.`,
 	m.add(a, cmd)
 	cmd.Flags().BoolVar(&flatten, "flatten", false, "first have its clones copy what they need of it")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait for the clones")
+	confirm.add(cmd)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
 		for _, p := range m.paths(args) {
 			err := a.removeBase(ctx, c, m.title(p), noWait, func() ([]string, error) {
-				res, err := client.Call(ctx, c.Snapshots.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{
-					Volume: p.volume, Machine: m.name, Name: p.name, Flatten: flatten,
+				var res *argonv1.RemoveSnapshotResponse
+				err := a.removeConfirmed(ctx, confirm, "snapshot", p.name, func(accepted []string) (err error) {
+					res, err = client.Call(ctx, c.Snapshots.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{
+						Volume: p.volume, Machine: m.name, Name: p.name, Flatten: flatten, AcceptedLosses: accepted,
+					})
+					return err
 				})
 				return res.GetWaitsFor(), err
 			}, func() (bool, error) { return snapshotGone(ctx, c, m.name, p) })

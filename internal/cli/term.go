@@ -23,6 +23,9 @@ const (
 
 // isTerminal reports whether a person is at the other end of a file.
 func isTerminal(f any) bool {
+	if w, ok := f.(io.Writer); ok {
+		f = raw(w)
+	}
 	file, ok := f.(*os.File)
 	return ok && term.IsTerminal(int(file.Fd()))
 }
@@ -52,7 +55,7 @@ const (
 
 // startProgress shows text until Stop.
 func (a *app) startProgress(text string) *progress {
-	p := &progress{w: a.err, stop: make(chan struct{}), text: text}
+	p := &progress{w: raw(a.err), stop: make(chan struct{}), text: text}
 	if redraws(a.err) {
 		p.done.Go(p.spin)
 	}
@@ -83,7 +86,7 @@ func (p *progress) spin() {
 			return
 		case <-tick.C:
 			p.mu.Lock()
-			text := p.text
+			text := escapeLine(p.text)
 			p.mu.Unlock()
 			fmt.Fprintf(p.w, "%s%c %s", eraseLine, frames[i%len(frames)], clip(text, widthOf(p.w)-2))
 		}
@@ -92,7 +95,7 @@ func (p *progress) spin() {
 
 // widthOf is how wide a terminal is.
 func widthOf(w io.Writer) int {
-	if f, ok := w.(*os.File); ok {
+	if f, ok := raw(w).(*os.File); ok {
 		if width, _, err := term.GetSize(int(f.Fd())); err == nil && width > 0 {
 			return width
 		}

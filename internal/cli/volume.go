@@ -56,6 +56,7 @@ snapshots, and ties the machine that has it to the server.`,
 	cmd.Flags().StringVar(&store, "store", "mirror", "what keeps it: mirror (replicas on several servers) or local")
 	cmd.Flags().StringVar(&req.On, "on", "", "the `SERVER` that keeps a local volume (default: the cluster chooses)")
 	addStorage(cmd, &req.Storage)
+	addProtection(cmd, &req.DeletionProtection)
 	a.completeFlag(cmd, "image", imageNames)
 	a.completeFlag(cmd, "snapshot", snapshotPaths)
 	a.completeFlag(cmd, "on", serverNames)
@@ -173,19 +174,26 @@ func volumeHealth(v *argonv1.VolumeView) cell {
 }
 
 func (a *app) volumeRemoveCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:               "rm NAME...",
-		Short:             "Remove volumes with all their data",
-		Example:           "  argon volume rm db",
+	var confirm confirmFlag
+	cmd := &cobra.Command{
+		Use:   "rm NAME...",
+		Short: "Remove volumes with all their data",
+		Long: `Removes volumes with all their data. If snapshots or checkpoints would be lost,
+it lists them and asks for confirmation. Without a terminal it needs --yes.`,
+		Example:           "  argon volume rm db\n  argon volume rm db --yes    # with its snapshots, without asking",
 		Args:              takesSome("NAME"),
 		ValidArgsFunction: a.completeEach(volumeNames),
-		RunE: a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
-			return a.forEach(args, "volume %s removed", func(name string) error {
-				_, err := waiting(ctx, a, "removing volume "+name, c.Volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: name})
+	}
+	confirm.add(cmd)
+	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return a.forEach(args, "volume %s removed", func(name string) error {
+			return a.removeConfirmed(ctx, confirm, "volume", name, func(accepted []string) error {
+				_, err := waiting(ctx, a, "removing volume "+name, c.Volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: name, AcceptedLosses: accepted})
 				return err
 			})
-		}),
-	}
+		})
+	})
+	return cmd
 }
 
 func (a *app) volumeConnectCommand() *cobra.Command {

@@ -48,7 +48,8 @@ them when it loses them.`,
 	}
 	f := addFormat(cmd)
 	addStorage(cmd, &said)
-	cmd.MarkFlagsOneRequired("class", "only-on")
+	addProtectionChange(cmd)
+	cmd.MarkFlagsOneRequired("class", "only-on", protectionFlag)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
 		now, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: args[0]})
 		if err != nil {
@@ -62,7 +63,7 @@ them when it loses them.`,
 		if cmd.Flags().Changed("only-on") {
 			want.ServerLabels = said.GetServerLabels()
 		}
-		res, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: args[0], Storage: want, Revision: v.GetMeta().GetRevision()})
+		res, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: args[0], Storage: want, DeletionProtection: protectionChange(cmd), Revision: v.GetMeta().GetRevision()})
 		if err != nil {
 			return err
 		}

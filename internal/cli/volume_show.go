@@ -125,6 +125,7 @@ func (a *app) volumeDetails(servers map[string]string) []column[*argonv1.VolumeV
 		{"base", func(v view) cell { return plain(v.GetBase()) }},
 		{"clones", func(v view) cell { return plain(strings.Join(v.GetClones(), ", ")) }},
 		{"scrub", func(v view) cell { return a.scrubState(v.GetVolume().GetScrub()) }},
+		{"protected", func(v view) cell { return protectionCell(v.GetVolume().GetMeta()) }},
 		{"advice", func(v view) cell { return plain(v.GetAdvice()) }},
 		{"id", func(v view) cell { return plain(v.GetVolume().GetMeta().GetId()) }},
 	}

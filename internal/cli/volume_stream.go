@@ -131,7 +131,7 @@ func (a *app) openExport(name string, force bool) (*exportFile, error) {
 		if isTerminal(a.out) {
 			return nil, errors.New("volume export: standard output is a terminal: name a file, or send it on")
 		}
-		return &exportFile{Writer: a.out}, nil
+		return &exportFile{Writer: raw(a.out)}, nil
 	}
 	if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
 		f, err := os.OpenFile(name, os.O_WRONLY, 0) // a device or a pipe

@@ -26,7 +26,7 @@ func TestApply(t *testing.T) {
 		return path
 	}
 	c.Argon(s, "program", "run", "app", harness.Program(t), "--memory", "64MiB") // for its image
-	c.Argon(s, "program", "rm", "app", "--force")
+	c.Argon(s, "program", "rm", "app", "--force", "--yes")
 	example, err := os.ReadFile(filepath.Join(harness.Root(t), "docs", "examples", "shop.yaml"))
 	must(t, err)
 	text := strings.NewReplacer("postgres:16", "app", "nginx:1.27", "app", "port: 5432", "port: 80", "512MiB", "64MiB").Replace(string(example))

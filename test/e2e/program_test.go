@@ -65,7 +65,7 @@ func TestProgram(t *testing.T) {
 		return err == nil && v.GetWell() == 3 && !slices.ContainsFunc(v.GetCopies(), func(m *argonv1.MachineView) bool { return m.GetServerName() == c.S(3).Name })
 	})
 	c.Argon(s, "program", "scale", "web", "1")
-	c.Argon(s, "program", "rm", "web", "--force")
+	c.Argon(s, "program", "rm", "web", "--force", "--yes")
 	if got := page(1); got != "" {
 		t.Errorf("a program that was removed answers %q", got)
 	}

@@ -65,7 +65,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 	if keys, _ := os.ReadDir(secret.Dir(worker.Dir)); len(keys) > 0 {
 		t.Errorf("the confined server has secret encryption keys: %v", keys)
 	}
-	c.Argon(s, "program", "rm", "web", "--force")
+	c.Argon(s, "program", "rm", "web", "--force", "--yes")
 
 	must(t, worker.Kill(t.Context()))
 	c.Running(s, machine, worker.Name)

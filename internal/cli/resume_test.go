@@ -1,0 +1,79 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+)
+
+// reloading is a daemon that breaks its first stream after the responses in before, is unavailable
+// once, and then answers with what resume makes of the request. A final error ends the command.
+func reloading[Req, Res any](before []*Res, resume func(*Req) *Res) http.Handler {
+	var calls atomic.Int32
+	return connect.NewServerStreamHandler("", func(_ context.Context, r *connect.Request[Req], s *connect.ServerStream[Res]) error {
+		switch calls.Add(1) {
+		case 1:
+			for _, res := range before {
+				_ = s.Send(res)
+			}
+			return connect.NewError(connect.CodeCanceled, context.Canceled)
+		case 2:
+			return connect.NewError(connect.CodeUnavailable, errors.New("still starting"))
+		}
+		_ = s.Send(resume(r.Msg))
+		return connect.NewError(connect.CodePermissionDenied, errors.New("the end"))
+	})
+}
+
+func TestFollowingResumes(t *testing.T) {
+	printed := timestamppb.New(time.Unix(100, 0))
+	second := func(resumed bool) string { return map[bool]string{true: "second", false: "wrong position"}[resumed] }
+	dir := serveHandlers(t, map[string]http.Handler{
+		argonv1connect.EventServiceWatchEventsProcedure: reloading(
+			[]*argonv1.WatchEventsResponse{{Cursor: "0"}, {Cursor: "1", Event: &argonv1.Event{Message: "first"}}},
+			func(r *argonv1.WatchEventsRequest) *argonv1.WatchEventsResponse {
+				return &argonv1.WatchEventsResponse{Cursor: "2", Event: &argonv1.Event{Message: second(r.GetCursor() == "1" && r.GetBacklog() == 0)}}
+			}),
+		argonv1connect.ServerServiceReadLogProcedure: reloading(
+			[]*argonv1.ReadLogResponse{{Cursor: "0"}, {Cursor: "1", Lines: []string{"first"}}},
+			func(r *argonv1.ReadLogRequest) *argonv1.ReadLogResponse {
+				return &argonv1.ReadLogResponse{Cursor: "2", Lines: []string{second(r.GetCursor() == "1" && r.GetLines() == 0)}}
+			}),
+		argonv1connect.ProgramServiceReadProgramLogProcedure: reloading(
+			[]*argonv1.ReadProgramLogResponse{{}, {Copy: 2, Time: printed, Line: []byte("first")}},
+			func(r *argonv1.ReadProgramLogRequest) *argonv1.ReadProgramLogResponse {
+				resumed := r.GetCopySince()[2].AsTime().Equal(time.Unix(100, 1)) && r.GetLines() == 0
+				return &argonv1.ReadProgramLogResponse{Copy: 2, Line: []byte(second(resumed))}
+			}),
+	})
+	for command, lines := range map[string]int{"events -f": 3, "logs -f": 2, "program logs web -f": 2} {
+		r := runArgon(dir, "", strings.Fields(command)...)
+		if strings.Count(r.out, "first") != 1 || !strings.HasSuffix(r.out, "second\n") || strings.Count(r.out, "\n") != lines || r.err != "argon: the end\n" {
+			t.Errorf("%s: %+v", command, r)
+		}
+	}
+}
+
+func TestReconnectingGivesUp(t *testing.T) {
+	down := connect.NewError(connect.CodeUnavailable, errors.New("down"))
+	for _, everConnected := range []bool{false, true} {
+		attempts := 0
+		err := reconnecting(t.Context(), reconnectFirst/2, func() (bool, error) {
+			attempts++
+			return everConnected && attempts == 1, down
+		})
+		if errors.Is(err, errServerWent) != everConnected || !everConnected && attempts != 1 {
+			t.Errorf("connected %v: %v after %d attempts", everConnected, err, attempts)
+		}
+	}
+}
