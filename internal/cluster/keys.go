@@ -175,7 +175,8 @@ func (m *Member) keysConfig(st *catalog.State) etcdConfig {
 	id, keys := m.about(), st.Cluster.GetKeys().GetId()
 	c := m.etcdConfig(&id)
 	c.clusterID, c.data, c.quota = keys, m.dir.keys(keys), keysQuota
-	c.guards, c.started = m.confinement.membersOnly(id.ServerID), nil
+	guard := &keysGuard{confinement: &m.confinement}
+	c.guards, c.started = guard.options(id.ServerID), &guard.etcd
 	c.ports.Peer, c.ports.Etcd = KeysPeerPort, KeysPort
 	c.peers = id.ServerID + "=" + urlString(id.Address, KeysPeerPort)
 	return c

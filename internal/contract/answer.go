@@ -13,6 +13,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/argon-cluster/argon/internal/keys"
 )
 
 const (
@@ -65,6 +67,10 @@ func explain(err error) problem {
 		return problem{http.StatusInsufficientStorage, "the program keeps as much as it may: delete something first"}
 	case errors.Is(rpctypes.Error(err), rpctypes.ErrRequestTooLarge):
 		return problem{http.StatusRequestEntityTooLarge, "too large"}
+	case errors.Is(err, keys.ErrResponseTooLarge):
+		return problem{http.StatusRequestEntityTooLarge, status.Convert(err).Message()}
+	case status.Code(err) == codes.ResourceExhausted:
+		return problem{http.StatusTooManyRequests, status.Convert(err).Message()}
 	case errors.Is(rpctypes.Error(err), rpctypes.ErrCompacted):
 		return problem{http.StatusGone, "that revision is too old: begin anew without it"}
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), unavailable(err):
@@ -125,7 +131,7 @@ func (l *lines) end(err error) error {
 
 func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBody))
-	if large := (*http.MaxBytesError)(nil); err != nil && !errors.As(err, &large) {
+	if large := (*http.MaxBytesError)(nil); err != nil && !errors.As(err, &large) && !errors.Is(err, errTooMuchInput) {
 		return nil, badRequest("read the request: %v", err)
 	}
 	return body, err

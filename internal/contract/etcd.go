@@ -20,7 +20,7 @@ import (
 // newEtcd is etcd's API for one program: all that clients use. What changes the members,
 // the users or the upkeep of an etcd is not there.
 func newEtcd(space *keys.Space, client *clientv3.Client) http.Handler {
-	s := grpc.NewServer()
+	s := grpc.NewServer(grpc.MaxRecvMsgSize(MaxMessageBytes), grpc.StreamInterceptor(releaseMessages))
 	services := space.Services()
 	etcdserverpb.RegisterKVServer(s, services.KV)
 	etcdserverpb.RegisterLeaseServer(s, services.Lease)

@@ -9,6 +9,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/proto"
 )
 
 // maxListed is how many keys one answer lists, unless fewer are asked for.
@@ -189,6 +190,22 @@ func conditionsOf(r *http.Request, key string) ([]clientv3.Cmp, error) {
 	return all, nil
 }
 
+// writeEntries writes one line for each key. All keys count as unread until the last is written.
+func (d *desk) writeEntries(out *lines, kvs []*mvccpb.KeyValue) error {
+	var size int64
+	for _, kv := range kvs {
+		size += int64(proto.Size(kv))
+	}
+	d.backlog.Add(size)
+	defer d.backlog.Add(-size)
+	for _, kv := range kvs {
+		if err := out.write(entryOf(kv)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // watchKeys tells what there is, and then what changes; with since only what changed after
 // that revision.
 func (d *desk) watchKeys(w http.ResponseWriter, r *http.Request, key string) error {
@@ -205,12 +222,10 @@ func (d *desk) watchKeys(w http.ResponseWriter, r *http.Request, key string) err
 		if err != nil {
 			return err
 		}
-		for _, kv := range res.Kvs {
-			if err := out.write(entryOf(kv)); err != nil {
-				return nil //nolint:nilerr // who asked has gone
-			}
-		}
 		since = res.Header.Revision
+		if d.writeEntries(&out, res.Kvs) != nil {
+			return nil //nolint:nilerr // who asked has gone
+		}
 	case err != nil || since <= 0:
 		return badRequest("since=%s: give the revision of an earlier answer", query.Get("since"))
 	}

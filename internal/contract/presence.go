@@ -83,9 +83,12 @@ func (d *desk) life(ctx context.Context) (*life, error) {
 
 // keepPresence has the copy among the living until it ends.
 func (d *desk) keepPresence() {
-	for d.running.Err() == nil {
+	for logged := false; d.running.Err() == nil; {
 		l, until, err := d.begin(d.running)
-		if err != nil {
+		if err != nil && !logged && d.running.Err() == nil {
+			d.contract.Log.Warn("failed to register a copy as a member; retrying", "program", d.who.Program, "copy", d.who.Index, "err", err)
+		}
+		if logged = err != nil; err != nil {
 			_ = backoff.Sleep(d.running, retryPause)
 			continue
 		}

@@ -20,9 +20,11 @@ const (
 	headerTimeout = 10 * time.Second
 	// closeTimeout bounds how long requests may take to end after the copy has.
 	closeTimeout = 2 * time.Second
-	// maxStreams is how many requests one connection may have at once: a client of etcd
-	// has one connection for all its locks.
-	maxStreams = 10_000
+	// maxStreams is the number of requests on one connection. It is above MaxRequests so that a
+	// client at the limit gets an error and does not wait for a free stream.
+	maxStreams = MaxRequests + maxRejections
+	// minFrameBytes is the smallest frame size that HTTP/2 allows a server to ask for.
+	minFrameBytes = 16 << 10
 )
 
 // Contract serves copies. Nothing of it costs anything until a copy asks for something.
@@ -42,7 +44,8 @@ func (c *Contract) Serve(ctx context.Context, ln net.Listener, who Copy) error {
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
 	server := &http.Server{
-		Handler: s, Protocols: &protocols, HTTP2: &http.HTTP2Config{MaxConcurrentStreams: maxStreams},
+		Handler: &limiter{next: s}, Protocols: &protocols, MaxHeaderBytes: maxHeaderBytes,
+		HTTP2: &http.HTTP2Config{MaxConcurrentStreams: maxStreams, MaxReadFrameSize: minFrameBytes, MaxReceiveBufferPerConnection: receiveWindow},
 		ReadHeaderTimeout: headerTimeout,
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		ErrorLog:          log.New(quiet{c.Log}, "", 0),
@@ -56,7 +59,7 @@ func (c *Contract) Serve(ctx context.Context, ln net.Listener, who Copy) error {
 			_ = server.Close()
 		}
 	})
-	err := server.Serve(ln)
+	err := server.Serve(&limitListener{Listener: ln})
 	cancel()
 	closing.Wait()
 	s.close()
@@ -96,6 +99,7 @@ type desk struct {
 	// for the same ones, where they take room: only if the program may keep more.
 	keys, own, larger *clientv3.Client
 	etcd              http.Handler
+	backlog *keys.Gauge
 	presence          presence
 	taken             takenTasks
 }
@@ -122,7 +126,7 @@ func (s *service) open(ctx context.Context) (*desk, error) {
 	space, own := program.Space("keys"), program.Space("own")
 	lasting := context.WithoutCancel(s.running) // what the copy leaves is put in order after its end
 	d := &desk{service: s, keys: space.Client(lasting), own: own.Always().Client(lasting), larger: own.Client(lasting)}
-	d.etcd = newEtcd(space, d.keys)
+	d.etcd, d.backlog = newEtcd(space, d.keys), program.Backlog()
 	d.presence.changed = make(chan struct{})
 	s.tasks.Go(d.keepPresence)
 	s.opened = d
@@ -153,9 +157,6 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "":
 		reply(w, http.StatusOK, s.about())
 		return
-	case "v3":
-		s.serveGateway(w, r)
-		return
 	case "version":
 		serveVersion(w)
 		return
@@ -165,7 +166,12 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fail(w, err)
 		return
 	}
-	if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
+	w = backlogWriter{w, d.backlog}
+	switch {
+	case first == "v3":
+		s.serveGateway(w, r)
+		return
+	case isGRPC(r):
 		d.etcd.ServeHTTP(w, r)
 		return
 	}

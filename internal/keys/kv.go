@@ -32,6 +32,11 @@ func (k *kvServer) RangeStream(r *etcdserverpb.RangeRequest, to grpc.ServerStrea
 	if err := k.translateRange(r); err != nil {
 		return err
 	}
+	release, err := k.budget.acquire(to.Context(), false)
+	if err != nil {
+		return err
+	}
+	defer release()
 	from, err := k.outside.RangeStream(to.Context(), r)
 	if err != nil {
 		return err

@@ -3,6 +3,7 @@ package keys
 import (
 	"context"
 	"errors"
+	"math"
 	"math/rand/v2"
 	"slices"
 
@@ -31,6 +32,9 @@ func (l *leaseServer) LeaseGrant(ctx context.Context, r *etcdserverpb.LeaseGrant
 		if !chosen {
 			id = rand.Int64N(1<<leaseBits-1) + 1
 		}
+		if err := l.reserve(ctx, id); err != nil {
+			return nil, err
+		}
 		res, err := l.outside.LeaseGrant(ctx, &etcdserverpb.LeaseGrantRequest{TTL: r.TTL, ID: l.leases | id})
 		if !chosen && errors.Is(rpctypes.Error(err), rpctypes.ErrLeaseExist) {
 			continue
@@ -40,6 +44,17 @@ func (l *leaseServer) LeaseGrant(ctx context.Context, r *etcdserverpb.LeaseGrant
 		}
 		return res, err
 	}
+}
+
+// reserve charges a new lease to the container.
+func (l *leaseServer) reserve(ctx context.Context, id int64) error {
+	if l.essential {
+		return nil
+	}
+	return l.budget.reserveLease(id, func() ([]*etcdserverpb.LeaseStatus, error) {
+		res, err := l.LeaseLeases(ctx, nil)
+		return res.GetLeases(), err
+	})
 }
 
 func (l *leaseServer) LeaseRevoke(ctx context.Context, r *etcdserverpb.LeaseRevokeRequest) (*etcdserverpb.LeaseRevokeResponse, error) {
@@ -59,6 +74,12 @@ func (l *leaseServer) existing(id int64) (int64, error) {
 }
 
 func (l *leaseServer) LeaseKeepAlive(stream grpc.BidiStreamingServer[etcdserverpb.LeaseKeepAliveRequest, etcdserverpb.LeaseKeepAliveResponse]) error {
+	if !l.essential {
+		if !l.budget.keepAliveStreams.TryAdd(1, maxKeepAliveStreams) {
+			return errKeepAliveStreams
+		}
+		defer l.budget.keepAliveStreams.Add(-1)
+	}
 	ctx, cancel := outgoing(stream.Context())
 	defer cancel()
 	outside, err := l.outside.LeaseKeepAlive(ctx)
@@ -80,6 +101,11 @@ func (l *leaseServer) LeaseTimeToLive(ctx context.Context, r *etcdserverpb.Lease
 	if err != nil {
 		return nil, err
 	}
+	release, err := l.budget.acquire(ctx, !r.Keys)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	res, err := l.outside.LeaseTimeToLive(ctx, &etcdserverpb.LeaseTimeToLiveRequest{ID: id, Keys: r.Keys})
 	if err != nil {
 		return nil, err
@@ -103,7 +129,13 @@ func cut(key, prefix []byte) ([]byte, bool) {
 }
 
 func (l *leaseServer) LeaseLeases(ctx context.Context, _ *etcdserverpb.LeaseLeasesRequest) (*etcdserverpb.LeaseLeasesResponse, error) {
-	res, err := l.outside.LeaseLeases(ctx, &etcdserverpb.LeaseLeasesRequest{})
+	release, err := l.budget.acquire(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	// The list covers all programs. Their leases must not make it fail for this program.
+	res, err := l.outside.LeaseLeases(ctx, &etcdserverpb.LeaseLeasesRequest{}, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 	if err != nil {
 		return nil, err
 	}

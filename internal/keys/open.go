@@ -9,6 +9,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 )
 
 const (
@@ -22,11 +23,13 @@ const (
 	maxNumber = 1<<(63-leaseBits) - 1
 )
 
-// Program is what one program keeps.
+// Program is one container's handle on the data of its program. All spaces of a Program share the
+// limits of that container.
 type Program struct {
 	etcd   *clientv3.Client
 	id     string
 	number int64
+	budget *budget
 }
 
 // Open finds a program in the shared etcd, or makes it known there.
@@ -34,7 +37,7 @@ func Open(ctx context.Context, etcd *clientv3.Client, programID string) (*Progra
 	if programID == "" || strings.Contains(programID, "/") {
 		return nil, fmt.Errorf("program %q: that is no id", programID)
 	}
-	p := &Program{etcd: etcd, id: programID}
+	p := &Program{etcd: etcd, id: programID, budget: newBudget()}
 	for p.number == 0 {
 		if err := p.enter(ctx); err != nil {
 			return nil, fmt.Errorf("find what program %s keeps: %w", programID, err)
@@ -54,22 +57,34 @@ func (p *Program) enter(ctx context.Context) error {
 		p.number, err = parseNumber(kvs[0].Value)
 		return err
 	}
-	next, last := int64(1), int64(0)
+	next := int64(1)
 	if kvs := res.Responses[1].GetResponseRange().GetKvs(); len(kvs) > 0 {
 		if next, err = parseNumber(kvs[0].Value); err != nil {
 			return err
 		}
-		next, last = next+1, kvs[0].ModRevision
+		next++
 	}
 	if next > maxNumber {
 		return errors.New("there have been too many programs: their numbers are used up")
 	}
-	text := strconv.FormatInt(next, 10)
-	_, err = p.etcd.Txn(ctx).
-		If(clientv3.Compare(clientv3.ModRevision(lastNumber), "=", last), clientv3.Compare(clientv3.CreateRevision(own), "=", 0)).
-		Then(clientv3.OpPut(lastNumber, text), clientv3.OpPut(own, text)).
-		Commit()
-	return err // the next round reads what counts
+	_, err = clientv3.RetryKVClient(p.etcd).Txn(ctx, registration(p.id, next), grpc.WaitForReady(true))
+	return clientv3.ContextError(ctx, err) // the next round reads what counts
+}
+
+// registration is the transaction that gives a program a number. It succeeds only if the program
+// has none and the number is the next one, which Scope relies on.
+func registration(programID string, number int64) *etcdserverpb.TxnRequest {
+	isNext := absent(lastNumber)
+	if number > 1 {
+		previous := &etcdserverpb.Compare_Value{Value: strconv.AppendInt(nil, number-1, 10)}
+		isNext = &etcdserverpb.Compare{Key: []byte(lastNumber), Target: etcdserverpb.Compare_VALUE, TargetUnion: previous}
+	}
+	txn := &etcdserverpb.TxnRequest{Compare: []*etcdserverpb.Compare{isNext, absent(numberPrefix + programID)}}
+	for _, key := range []string{numberPrefix + programID, lastNumber} {
+		put := &etcdserverpb.PutRequest{Key: []byte(key), Value: strconv.AppendInt(nil, number, 10)}
+		txn.Success = append(txn.Success, &etcdserverpb.RequestOp{Request: &etcdserverpb.RequestOp_RequestPut{RequestPut: put}})
+	}
+	return txn
 }
 
 func parseNumber(b []byte) (int64, error) {
@@ -80,11 +95,15 @@ func parseNumber(b []byte) (int64, error) {
 	return n, nil
 }
 
+// Backlog returns the bytes that wait for the container to read them. The caller adds what it
+// buffers. Above MaxBacklogBytes, requests fail and watches are canceled.
+func (p *Program) Backlog() *Gauge { return &p.budget.backlog }
+
 // Space is a part of what the program keeps.
 func (p *Program) Space(name string) *Space {
 	prefix := dataPrefix + p.id + "/" + name + "/"
 	return &Space{
-		etcd: p.etcd, prefix: []byte(prefix), end: []byte(clientv3.GetPrefixRangeEnd(prefix)), leases: p.number << leaseBits,
+		etcd: p.etcd, budget: p.budget, prefix: []byte(prefix), end: []byte(clientv3.GetPrefixRangeEnd(prefix)), leases: p.number << leaseBits,
 		room: []*etcdserverpb.Compare{absent(FullKey), absent(fullKeyPrefix + p.id)},
 	}
 }
@@ -93,7 +112,7 @@ func (p *Program) Space(name string) *Space {
 // hardly takes room.
 func (s *Space) Always() *Space {
 	same := *s
-	same.room = nil
+	same.room, same.essential = nil, true
 	return &same
 }
 

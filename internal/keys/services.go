@@ -20,7 +20,7 @@ type Services struct {
 // Services are for clients outside this process.
 func (s *Space) Services() Services {
 	return Services{
-		KV:    &kvServer{Space: s, outside: clientv3.RetryKVClient(s.etcd)},
+		KV:    &kvServer{Space: s, outside: limitedKV{clientv3.RetryKVClient(s.etcd), s.budget}},
 		Lease: &leaseServer{Space: s, outside: clientv3.RetryLeaseClient(s.etcd)},
 		Watch: &watchServer{Space: s, outside: etcdserverpb.NewWatchClient(s.etcd.ActiveConnection())},
 	}
@@ -35,6 +35,6 @@ func (s *Space) Client(ctx context.Context) *clientv3.Client {
 	c := clientv3.NewCtxClient(ctx, clientv3.WithZapLogger(zap.NewNop()))
 	c.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(all.KV), c)
 	c.Lease = clientv3.NewLeaseFromLeaseClient(adapter.LeaseServerToLeaseClient(all.Lease), c, leaseTimeout)
-	c.Watcher = clientv3.NewWatchFromWatchClient(adapter.WatchServerToWatchClient(all.Watch), c)
+	c.Watcher = boundedWatcher{clientv3.NewWatchFromWatchClient(adapter.WatchServerToWatchClient(all.Watch), c), &s.budget.backlog}
 	return c
 }

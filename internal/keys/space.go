@@ -24,6 +24,9 @@ type Space struct {
 	leases int64
 	// room are the conditions under which something may be put.
 	room []*etcdserverpb.Compare
+	budget *budget
+	// essential exempts the space from the limits on leases. It holds the copy's membership.
+	essential bool
 }
 
 func (s *Space) key(inside []byte) []byte { return slices.Concat(s.prefix, inside) }

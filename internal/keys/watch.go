@@ -22,20 +22,28 @@ type watchServer struct {
 }
 
 func (w *watchServer) Watch(stream grpc.BidiStreamingServer[etcdserverpb.WatchRequest, etcdserverpb.WatchResponse]) error {
+	if !w.budget.watchStreams.TryAdd(1, MaxWatchStreams) {
+		return errWatchStreams
+	}
+	defer w.budget.watchStreams.Add(-1)
+	count := &watchCount{budget: w.budget, active: map[int64]bool{}}
+	defer count.close()
 	ctx, cancel := outgoing(stream.Context())
 	defer cancel()
 	outside, err := w.outside.Watch(ctx)
 	if err != nil {
 		return err
 	}
-	return relay(stream, outside, w.translate, func(r *etcdserverpb.WatchResponse) {
+	translate := func(r *etcdserverpb.WatchRequest) error { return w.translate(r, count) }
+	return relay(stream, outside, translate, func(r *etcdserverpb.WatchResponse) {
+		count.response(r)
 		for _, e := range r.Events {
 			w.inside(e.Kv, e.PrevKv)
 		}
 	})
 }
 
-func (w *watchServer) translate(r *etcdserverpb.WatchRequest) (err error) {
+func (w *watchServer) translate(r *etcdserverpb.WatchRequest, count *watchCount) (err error) {
 	c := r.GetCreateRequest()
 	if c == nil {
 		return nil
@@ -43,7 +51,9 @@ func (w *watchServer) translate(r *etcdserverpb.WatchRequest) (err error) {
 	if len(c.Key) == 0 {
 		c.Key = []byte{0} // as etcd has it here, and only here
 	}
-	c.Key, c.RangeEnd, err = w.interval(c.Key, c.RangeEnd)
+	if c.Key, c.RangeEnd, err = w.interval(c.Key, c.RangeEnd); err == nil {
+		count.request(c, w.prefix)
+	}
 	return err
 }
 

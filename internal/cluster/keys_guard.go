@@ -1,0 +1,176 @@
+package cluster
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/etcdserver"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/argon-cluster/argon/internal/keys"
+)
+
+// keysGuard protects one member of the programs' etcd. It limits the cost of every request, and
+// limits a confined server to the programs assigned to it (docs/decisions/0069).
+type keysGuard struct {
+	confinement *confinement
+	// etcd is nil until the member has started.
+	etcd atomic.Pointer[etcdServer]
+	// numbers caches keys.NumberOf by program ID.
+	numbers sync.Map
+}
+
+func (g *keysGuard) options(self string) []grpc.ServerOption {
+	return append(g.confinement.membersOnly(self), grpc.ChainUnaryInterceptor(g.unary), grpc.ChainStreamInterceptor(g.stream))
+}
+
+// server returns the member while it runs. etcd panics if its store is read after it has stopped.
+func (g *keysGuard) server() (*etcdserver.EtcdServer, error) {
+	e := g.etcd.Load()
+	if e == nil || isClosed(e.etcd.Server.StoppingNotify()) {
+		return nil, status.Error(codes.Unavailable, "the programs' etcd is starting or stopping")
+	}
+	return e.etcd.Server, nil
+}
+
+func (g *keysGuard) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	server, err := g.server()
+	if err != nil {
+		return nil, err
+	}
+	var scope keys.Scope
+	serverID, confined := caller(ctx)
+	if confined {
+		if scope, err = g.authorize(ctx, serverID, req); err != nil {
+			return nil, err
+		}
+	}
+	if err := keys.CheckCost(ctx, server.KV(), req); err != nil {
+		return nil, err
+	}
+	res, err := handler(ctx, req)
+	if leases, ok := res.(*etcdserverpb.LeaseLeasesResponse); ok && confined && err == nil {
+		scope.FilterLeases(leases)
+	}
+	return res, err
+}
+
+// authorize checks a message from or to a confined server, and returns the server's scope.
+func (g *keysGuard) authorize(ctx context.Context, serverID string, message any) (keys.Scope, error) {
+	scope, err := g.scope(ctx, serverID)
+	if err != nil || scope.Check(message) == nil {
+		return scope, err
+	}
+	// The assignment, or the program's number, may be newer than what this voter has applied.
+	if err := g.catchUp(ctx); err != nil {
+		return nil, err
+	}
+	if scope, err = g.scope(ctx, serverID); err != nil {
+		return nil, err
+	}
+	if err := scope.Check(message); err != nil {
+		g.confinement.log.Debug("denied a non-voting server access to the programs' etcd", "server", serverID, "err", err)
+		return nil, status.Error(codes.PermissionDenied, err.Error())
+	}
+	return scope, nil
+}
+
+func (g *keysGuard) catchUp(ctx context.Context) error {
+	server, err := g.server()
+	if err != nil {
+		return err
+	}
+	if err := server.LinearizableReadNotify(ctx); err != nil {
+		return status.Errorf(codes.Unavailable, "catch up with the programs' etcd: %v", err)
+	}
+	return g.confinement.catchUp(ctx)
+}
+
+// scope returns the programs that have a copy assigned to the server.
+func (g *keysGuard) scope(ctx context.Context, serverID string) (keys.Scope, error) {
+	st := g.confinement.state()
+	if st == nil {
+		return nil, errJustStarted
+	}
+	scope := keys.Scope{}
+	for m := range st.MachinesOn(serverID) {
+		id := m.GetCopyOf().GetProgramId()
+		if id == "" {
+			continue
+		}
+		number, err := g.number(ctx, id)
+		if err != nil {
+			return nil, err
+		}
+		scope[id] = number
+	}
+	return scope, nil
+}
+
+func (g *keysGuard) number(ctx context.Context, programID string) (int64, error) {
+	if number, ok := g.numbers.Load(programID); ok {
+		return number.(int64), nil
+	}
+	server, err := g.server()
+	if err != nil {
+		return 0, err
+	}
+	number, err := keys.NumberOf(ctx, server.KV(), programID)
+	if number != 0 {
+		g.numbers.Store(programID, number)
+	}
+	return number, err
+}
+
+// stream checks each message of a confined server's stream. The first message of a stream that
+// programs do not need, such as a snapshot, is denied.
+func (g *keysGuard) stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	serverID, confined := caller(ss.Context())
+	if !confined {
+		return handler(srv, ss)
+	}
+	ctx, end := context.WithCancelCause(ss.Context())
+	defer end(nil)
+	err := handler(srv, scopedStream{endingStream{ss, ctx}, end, g, serverID})
+	if ctx.Err() != nil && ss.Context().Err() == nil {
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+// scopedStream ends at the first message outside its server's scope, including an event of a
+// program that has left the server since the watch was created.
+type scopedStream struct {
+	grpc.ServerStream
+	end      context.CancelCauseFunc
+	guard    *keysGuard
+	serverID string
+}
+
+func (s scopedStream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	return s.authorize(m)
+}
+
+func (s scopedStream) SendMsg(m any) error {
+	if _, ok := m.(*etcdserverpb.WatchResponse); ok {
+		if err := s.authorize(m); err != nil {
+			return err
+		}
+	}
+	return s.ServerStream.SendMsg(m)
+}
+
+func (s scopedStream) authorize(m any) error {
+	_, err := s.guard.authorize(s.Context(), s.serverID, m)
+	if err != nil {
+		s.end(err)
+	}
+	return err
+}

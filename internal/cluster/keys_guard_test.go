@@ -1,0 +1,188 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/keys"
+)
+
+func (w *world) joinConfined(voter *testServer) *testServer {
+	w.t.Helper()
+	s := w.server()
+	if err := s.joinWith(voter.token(time.Hour), "confined", argonv1.Role_ROLE_COMPUTE); err != nil {
+		w.t.Fatal(err)
+	}
+	s.up()
+	s.settle()
+	return s
+}
+
+// programClient returns the client that a container of the program has on this server.
+func (s *testServer) programClient(programID string) *clientv3.Client {
+	s.w.t.Helper()
+	p, err := keys.Open(s.w.t.Context(), s.keys(), programID)
+	if err != nil {
+		s.w.t.Fatal(err)
+	}
+	c := p.Space("keys").Client(context.Background())
+	s.w.t.Cleanup(func() { _ = c.Close() })
+	return c
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func TestConfinedServerReachesOnlyItsPrograms(t *testing.T) {
+	t.Parallel()
+	w, ctx := newWorld(t), t.Context()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	voter := w.first()
+	confined := w.joinConfined(voter)
+	store := voter.member.Store()
+	for id, on := range map[string]*testServer{"own": confined, "foreign": voter} {
+		must(store.Programs.Create(ctx, &argonv1.Program{Meta: &argonv1.Meta{Id: id, Name: id}}))
+		must(store.Machines.Create(ctx, &argonv1.Machine{
+			Meta: &argonv1.Meta{Id: id + "-1", Name: id + "-1"}, CopyOf: &argonv1.CopyOf{ProgramId: id, Program: id},
+			Assignment: &argonv1.Assignment{ServerId: on.member.ID()},
+		}))
+	}
+	raw := confined.keys() // the first use starts the programs' etcd
+	foreign := voter.programClient("foreign")
+	must(errorOf(foreign.Put(ctx, "k", "secret")))
+	must(errorOf(foreign.Grant(ctx, 600)))
+	all, err := voter.keys().Leases(ctx)
+	must(err)
+	foreignLease := all.Leases[0].ID
+
+	own := confined.programClient("own")
+	lease, err := own.Grant(ctx, 600)
+	must(err)
+	put, err := own.Put(ctx, "k", "1", clientv3.WithLease(lease.ID))
+	must(err)
+	must(errorOf(own.KeepAliveOnce(ctx, lease.ID)))
+	must(errorOf(own.Get(ctx, "", clientv3.WithPrefix())))
+	if res := <-own.Watch(ctx, "k", clientv3.WithRev(put.Header.Revision)); len(res.Events) != 1 {
+		t.Errorf("watch of an assigned program: %v", res.Err())
+	}
+	if seen, err := raw.Leases(ctx); err != nil || len(seen.Leases) != 1 {
+		t.Errorf("listed leases %v, %v; want only the program's own", seen, err)
+	}
+
+	const ownKey, foreignKey = "data/own/keys/k", "data/foreign/keys/k"
+	watch := func(key string, rev int64) (etcdserverpb.Watch_WatchClient, error) {
+		stream, err := etcdserverpb.NewWatchClient(raw.ActiveConnection()).Watch(ctx)
+		must(err)
+		create := &etcdserverpb.WatchCreateRequest{Key: []byte(key), StartRevision: rev}
+		must(stream.Send(&etcdserverpb.WatchRequest{RequestUnion: &etcdserverpb.WatchRequest_CreateRequest{CreateRequest: create}}))
+		return stream, errorOf(stream.Recv())
+	}
+	txn := func(ops ...clientv3.Op) error { return errorOf(raw.Txn(ctx).Then(ops...).Commit()) }
+	rangeStream, err := etcdserverpb.NewKVClient(raw.ActiveConnection()).RangeStream(ctx, &etcdserverpb.RangeRequest{Key: []byte(foreignKey)})
+	must(err)
+	snapshot, err := etcdserverpb.NewMaintenanceClient(raw.ActiveConnection()).Snapshot(ctx, &etcdserverpb.SnapshotRequest{})
+	must(err)
+	for name, err := range map[string]error{
+		"get":                      errorOf(raw.Get(ctx, foreignKey)),
+		"get from own key on":      errorOf(raw.Get(ctx, ownKey, clientv3.WithFromKey())),
+		"get past own data":        errorOf(raw.Get(ctx, ownKey, clientv3.WithRange("data/z"))),
+		"get a longer ID":          errorOf(raw.Get(ctx, "data/own", clientv3.WithPrefix())),
+		"list programs":            errorOf(raw.Get(ctx, "program/own", clientv3.WithRange("q"))),
+		"stream a range":           errorOf(rangeStream.Recv()),
+		"watch":                    errorOf(watch(foreignKey, 1)),
+		"compare":                  errorOf(raw.Txn(ctx).If(clientv3.Compare(clientv3.Value(foreignKey), ">", "s")).Commit()),
+		"nested else":              txn(clientv3.OpTxn(nil, nil, []clientv3.Op{clientv3.OpGet(foreignKey)})),
+		"put":                      errorOf(raw.Put(ctx, foreignKey, "x")),
+		"delete":                   errorOf(raw.Delete(ctx, foreignKey)),
+		"lift own quota":           errorOf(raw.Delete(ctx, "full/own")),
+		"block all programs":       errorOf(raw.Put(ctx, keys.FullKey, "")),
+		"take a foreign number":    txn(clientv3.OpPut("program/own", "1"), clientv3.OpPut("programs", "1")),
+		"register a program":       errorOf(keys.Open(ctx, raw, "new")),
+		"attach a foreign lease":   errorOf(raw.Put(ctx, ownKey, "x", clientv3.WithLease(foreignLease))),
+		"grant outside own number": errorOf(raw.Grant(ctx, 60)),
+		"inspect a lease":          errorOf(raw.TimeToLive(ctx, foreignLease)),
+		"renew a lease":            errorOf(raw.KeepAliveOnce(ctx, foreignLease)),
+		"revoke a lease":           errorOf(raw.Revoke(ctx, foreignLease)),
+		"list members":             errorOf(raw.MemberList(ctx)),
+		"snapshot":                 errorOf(snapshot.Recv()),
+		"compact":                  errorOf(raw.Compact(ctx, 1)),
+	} {
+		if status.Code(err) != codes.PermissionDenied {
+			t.Errorf("%s: got %v, want PermissionDenied", name, err)
+		}
+	}
+
+	stream, err := watch(ownKey, 0)
+	must(err)
+	must(errorOf(store.Machines.Update(ctx, "own-1", func(m *argonv1.Machine) error { m.Assignment.ServerId = voter.member.ID(); return nil })))
+	must(voter.view.Sync(ctx))
+	must(errorOf(voter.programClient("own").Put(ctx, "k", "2")))
+	if res, err := stream.Recv(); status.Code(err) != codes.PermissionDenied {
+		t.Errorf("watch after the program has left the server: got %v, %v; want PermissionDenied", res, err)
+	}
+}
+
+func TestVoterLimitsRequestCost(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	c := newWorld(t).first().programClient("p")
+	var each []clientv3.Op
+	for i := range 6 {
+		key := fmt.Sprint("big/", i)
+		if _, err := c.Put(ctx, key, strings.Repeat("x", 1<<20)); err != nil {
+			t.Fatal(err)
+		}
+		each = append(each, clientv3.OpGet(key))
+	}
+	repeat := func(n int, op clientv3.Op) (ops []clientv3.Op) {
+		for range n {
+			ops = append(ops, op)
+		}
+		return ops
+	}
+	scan := func(options ...clientv3.OpOption) []clientv3.Op {
+		return []clientv3.Op{clientv3.OpGet("big/", append(options, clientv3.WithPrefix())...)}
+	}
+	compareAll := []clientv3.Cmp{clientv3.Compare(clientv3.Value("big/"), "!=", "").WithPrefix()}
+	tooLarge := status.Convert(keys.ErrResponseTooLarge).Message()
+	for _, tt := range []struct {
+		name    string
+		ops     []clientv3.Op
+		wantErr string
+	}{
+		{"three values", each[:3], ""},
+		{"range with a limit", scan(clientv3.WithLimit(3)), ""},
+		{"keys only", scan(clientv3.WithKeysOnly()), ""},
+		{"count only", scan(clientv3.WithCountOnly()), ""},
+		{"six values", each, tooLarge},
+		{"whole range", scan(), tooLarge},
+		{"sorted range with a limit", scan(clientv3.WithFirstCreate()...), tooLarge},
+		{"nested", []clientv3.Op{clientv3.OpTxn(nil, scan(), nil)}, tooLarge},
+		{"comparison of a range", []clientv3.Op{clientv3.OpTxn(compareAll, nil, nil)}, tooLarge},
+		{"delete with previous values", []clientv3.Op{clientv3.OpDelete("big/", clientv3.WithPrefix(), clientv3.WithPrevKV())}, tooLarge},
+		{"reread own write", append([]clientv3.Op{clientv3.OpPut("new", "x")}, repeat(32, clientv3.OpGet("new"))...), "reads a key more than"},
+		{"many operations", repeat(600, clientv3.OpDelete("none")), "more than 512"},
+	} {
+		_, err := c.Txn(ctx).Then(tt.ops...).Commit()
+		if (err == nil) != (tt.wantErr == "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%s: got error %v, want %q", tt.name, err, tt.wantErr)
+		}
+	}
+	if _, err := c.Get(ctx, "big/", clientv3.WithPrefix()); !errors.Is(err, keys.ErrResponseTooLarge) {
+		t.Errorf("range outside a transaction: got %v", err)
+	}
+}
