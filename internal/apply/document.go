@@ -143,6 +143,18 @@ func Sort(list []*Document) (err error) {
 		}
 		seen[d.String()] = d
 	}
-	slices.SortStableFunc(list, func(a, b *Document) int { return slices.Index(Kinds, a.Kind) - slices.Index(Kinds, b.Kind) })
+	slices.SortStableFunc(list, func(a, b *Document) int { return a.rank() - b.rank() })
 	return err
+}
+
+// rank orders documents by kind. A program that joins a messaging group follows the other programs,
+// one of which has to give its consent first.
+func (d *Document) rank() int {
+	rank := 2 * slices.Index(Kinds, d.Kind)
+	if g, ok := d.Request.(*argonv1.CreateProgramRequest); ok {
+		if group := g.GetSpec().GetCopy().GetContainer().GetShare(); group != "" && group != d.Name {
+			rank++
+		}
+	}
+	return rank
 }

@@ -1,8 +1,10 @@
 package bus
 
 import (
+	"crypto/hmac"
 	"crypto/sha256"
 	"crypto/subtle"
+	"encoding/hex"
 	"errors"
 	"fmt"
 
@@ -21,7 +23,7 @@ type accounts struct {
 	trusted string
 	// describe says what an account may do.
 	describe func(*jwt.AccountClaims)
-	// secret shows that a connection comes from here.
+	// secret is the key from which the password of each account is derived.
 	secret string
 	server *server.Server
 }
@@ -49,10 +51,18 @@ func keyOf(account string) (string, error) {
 	return key.PublicKey()
 }
 
+// password derives the password of one account. It is valid for no other account, so a client
+// that manages to change its user name, for example with a second CONNECT, is disconnected.
+func password(secret, accountKey string) string {
+	mac := hmac.New(sha256.New, []byte(secret))
+	mac.Write([]byte(accountKey))
+	return hex.EncodeToString(mac.Sum(nil))
+}
+
 // Check implements server.Authentication.
 func (a *accounts) Check(c server.ClientAuthentication) bool {
 	o := c.GetOpts()
-	if subtle.ConstantTimeCompare([]byte(o.Password), []byte(a.secret)) != 1 {
+	if subtle.ConstantTimeCompare([]byte(o.Password), []byte(password(a.secret, o.Username))) != 1 {
 		return false
 	}
 	account, err := a.server.LookupAccount(o.Username)

@@ -165,6 +165,7 @@ func (b *bus) hear(ctx context.Context) error {
 			return err
 		}
 		if err := b.link(accounts); err != nil {
+			b.Log.Warn("failed to update the accounts of the bus; retrying", "err", err)
 			return err
 		}
 	}

@@ -39,14 +39,15 @@ func useStandard(c *jwt.AccountClaims) {
 // and closes the listener.
 func (m *Mesh) ServeLinks(ctx context.Context, ln net.Listener) error {
 	return m.serve(ctx, ln, func(ctx context.Context, conn net.Conn) error {
-		if _, err := m.start(ctx); err != nil {
-			return err
+		_, leafs, err := m.start(ctx)
+		if err != nil {
+			return m.unavailable(ctx, err)
 		}
-		leaf, err := new(net.Dialer).DialContext(ctx, "tcp", m.leafs)
+		leaf, err := new(net.Dialer).DialContext(ctx, "tcp", leafs)
 		if err != nil {
 			return fmt.Errorf("connect a bus to the nats-server: %w", err)
 		}
-		return relay(ctx, conn, leaf, credentials{secret: m.secret})
+		return relay(ctx, conn, leaf, m.asLeaf)
 	})
 }
 

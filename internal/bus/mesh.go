@@ -1,19 +1,26 @@
 package bus
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/argon-cluster/argon/internal/backoff"
 )
 
 const (
@@ -25,8 +32,10 @@ const (
 	LocalPort = 14222
 
 	startTimeout = 10 * time.Second
-	// maxControl is how long what a client says first may be.
-	maxControl = 32 << 10
+	// relayBuffer is the read buffer of a connection, and the maximum length of its CONNECT line.
+	relayBuffer = 32 << 10
+	// acceptPause follows a failed Accept. warnInterval limits warnings that clients can provoke.
+	acceptPause, warnInterval = 100 * time.Millisecond, time.Minute
 )
 
 // MeshOptions are what a Mesh is made with.
@@ -36,6 +45,12 @@ type MeshOptions struct {
 	Address string
 	// TLS is for both ends of connections between servers.
 	TLS func() *tls.Config
+	// AllowPeer rejects a peer that TLS has authenticated but that may not have a route. It may be nil.
+	AllowPeer func(tls.ConnectionState) error
+	// Confined reports whether this server must use tunnels instead of routes. Nil means never.
+	Confined func() bool
+	// DialVoter opens a connection that a voter passes to ServeTunnel.
+	DialVoter func(context.Context) (net.Conn, error)
 	// Keys is the client of the etcd that programs share: there servers find each other.
 	Keys func(context.Context) (*clientv3.Client, error)
 	Log  *slog.Logger
@@ -45,23 +60,55 @@ type MeshOptions struct {
 // concurrent use.
 type Mesh struct {
 	MeshOptions
-	// secret shows the nats-server that a connection comes from here.
+	// secret is the key from which the password of each account is derived.
 	secret string
+	usage  usageTable
+	peers  routePeers
+	// warned is the Unix time of the last warning from unavailable.
+	warned atomic.Int64
 
 	mu   sync.Mutex
 	nats *server.Server
-	// leafs is where it takes the connections of buses.
-	leafs string
-	etcd  *clientv3.Client
+	// options are the options that nats was started with.
+	options *server.Options
+	etcd    *clientv3.Client
 }
 
 // NewMesh makes one. Nothing runs yet.
 func NewMesh(o MeshOptions) *Mesh { return &Mesh{MeshOptions: o, secret: rand.Text()} }
 
-// Serve serves a copy of a program until ctx ends, and closes the listener. It hears
-// those of the same account.
-func (m *Mesh) Serve(ctx context.Context, ln net.Listener, account string) error {
-	return m.serve(ctx, ln, func(ctx context.Context, conn net.Conn) error { return m.connect(ctx, conn, account) })
+// Client identifies a container.
+type Client struct {
+	// CopyID is the ID of the copy's record. Limits are counted for each ID.
+	CopyID string
+	// Account is the only account in which the container can publish and subscribe.
+	Account string
+}
+
+// Serve serves a container's socket until ctx ends, and closes the listener.
+func (m *Mesh) Serve(ctx context.Context, ln net.Listener, client Client) error {
+	return m.serve(ctx, ln, func(ctx context.Context, conn net.Conn) error {
+		u, release, err := m.usage.admit(client.CopyID)
+		if err != nil {
+			return refuse(conn, err)
+		}
+		defer release()
+		if m.confined() {
+			return m.forward(ctx, conn, client.CopyID)
+		}
+		return m.connect(ctx, conn, client.Account, u)
+	})
+}
+
+func (m *Mesh) confined() bool { return m.Confined != nil && m.Confined() }
+
+// unavailable logs a failure that is not the client's fault, and returns err.
+func (m *Mesh) unavailable(ctx context.Context, err error) error {
+	now, last := time.Now(), m.warned.Load()
+	if ctx.Err() == nil && now.Sub(time.Unix(last, 0)) >= warnInterval && m.warned.CompareAndSwap(last, now.Unix()) {
+		m.Log.Warn("messaging is unavailable to programs on this server", "err", err)
+	}
+	return err
 }
 
 // serve takes connections until ctx ends.
@@ -80,8 +127,13 @@ func (m *Mesh) serve(ctx context.Context, ln net.Listener, handle func(context.C
 			}
 			return nil
 		}
-		if err != nil {
-			return fmt.Errorf("take a program's connections: %w", err)
+		if errors.Is(err, net.ErrClosed) {
+			return fmt.Errorf("accept NATS connections: %w", err)
+		}
+		if err != nil { // out of file descriptors, for example
+			_ = m.unavailable(ctx, err)
+			_ = backoff.Sleep(ctx, acceptPause)
+			continue
 		}
 		connections.Go(func() {
 			defer conn.Close()
@@ -92,57 +144,85 @@ func (m *Mesh) serve(ctx context.Context, ln net.Listener, handle func(context.C
 	}
 }
 
-// connect leads a connection to the nats-server.
-func (m *Mesh) connect(ctx context.Context, conn net.Conn, account string) error {
+// connect relays a container's connection to the nats-server of this server.
+func (m *Mesh) connect(ctx context.Context, conn net.Conn, account string, u *usage) error {
 	key, err := keyOf(account)
 	if err != nil {
 		return err
 	}
-	s, err := m.start(ctx)
+	s, _, err := m.start(ctx)
 	if err != nil {
-		return err
+		return m.unavailable(ctx, err)
 	}
-	inside, err := s.InProcessConn()
+	pipe, err := s.InProcessConn()
 	if err != nil {
 		return fmt.Errorf("connect to the nats-server: %w", err)
 	}
-	return relay(ctx, conn, inside, credentials{key, m.secret})
+	defer pipe.Close()
+	output := bufio.NewReader(pipe)
+	greeting, err := output.ReadBytes('\n')
+	if err != nil {
+		return fmt.Errorf("read INFO from the nats-server: %w", err)
+	}
+	var info server.Info
+	if err := json.Unmarshal(bytes.TrimPrefix(greeting, []byte("INFO")), &info); err != nil {
+		return fmt.Errorf("parse INFO from the nats-server: %w", err)
+	}
+	u.clients.Store(info.CID, nil)
+	defer u.clients.Delete(info.CID)
+	upstream := struct {
+		io.Reader
+		io.WriteCloser
+	}{io.MultiReader(bytes.NewReader(greeting), output), pipe}
+	return relay(ctx, meteredConn{conn, u, s}, upstream, m.asClient(key))
 }
 
-// start starts the nats-server, if it does not run yet.
-func (m *Mesh) start(ctx context.Context) (*server.Server, error) {
+// start returns the nats-server and the address of its leaf node port. It starts the nats-server
+// at the first call.
+func (m *Mesh) start(ctx context.Context) (s *server.Server, leafs string, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.nats != nil {
-		return m.nats, nil
+	if m.confined() {
+		return nil, "", errors.New("a non-voting server runs no nats-server, and therefore no bus")
 	}
+	if m.nats == nil {
+		if err := m.launch(ctx); err != nil {
+			return nil, "", err
+		}
+	}
+	return m.nats, net.JoinHostPort(m.options.LeafNode.Host, strconv.Itoa(m.options.LeafNode.Port)), nil
+}
+
+// launch starts the nats-server. The caller holds m.mu.
+func (m *Mesh) launch(ctx context.Context) error {
 	etcd, err := m.Keys(ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	routes, err := m.enter(ctx, etcd)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	known, err := newAccounts(m.secret, useStandard)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	o := &server.Options{
 		// It needs a port for clients to connect with others. Nobody there has the secret.
-		ServerName: m.ServerID, Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true, MaxControlLine: maxControl,
+		ServerName: m.ServerID, Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true,
+		MaxPending: maxPendingBytes, MaxSubTokens: maxSubjectTokens,
 		NoSystemAccount: true, TrustedKeys: []string{known.trusted}, AccountResolver: known, CustomClientAuthentication: known,
 		Routes: routes,
 		Cluster: server.ClusterOpts{
 			Name: m.ClusterID, Host: m.Address, Port: Port, NoAdvertise: true, ConnectBackoff: true,
-			TLSConfig: m.TLS(), TLSTimeout: startTimeout.Seconds(),
+			TLSConfig: m.routeTLS(), TLSTimeout: startTimeout.Seconds(),
 		},
 		// For buses on this server. Nobody else has the secret.
 		LeafNode: server.LeafNodeOpts{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoAdvertise: true, Compression: uncompressed},
 	}
 	s, err := server.NewServer(o)
 	if err != nil {
-		return nil, fmt.Errorf("make the nats-server: %w", err)
+		return fmt.Errorf("make the nats-server: %w", err)
 	}
 	known.server = s
 	s.SetLoggerV2(natsLog{m.Log.With("part", "nats")}, false, false, false)
@@ -150,16 +230,21 @@ func (m *Mesh) start(ctx context.Context) (*server.Server, error) {
 	if !s.ReadyForConnections(startTimeout) {
 		s.Shutdown()
 		s.WaitForShutdown()
-		return nil, fmt.Errorf("the nats-server does not start: is port %d of %s in use?", Port, m.Address)
+		return fmt.Errorf("the nats-server does not start: is port %d of %s in use?", Port, m.Address)
 	}
-	m.nats, m.etcd, m.leafs = s, etcd, net.JoinHostPort(o.LeafNode.Host, strconv.Itoa(o.LeafNode.Port))
-	return s, nil
+	m.nats, m.etcd, m.options = s, etcd, o.Clone()
+	return nil
 }
 
 // Close stops it, once nobody is served any more.
 func (m *Mesh) Close() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.stop()
+}
+
+// stop stops the nats-server if it runs. The caller holds m.mu.
+func (m *Mesh) stop() {
 	if m.nats == nil {
 		return
 	}
@@ -178,5 +263,3 @@ func (l natsLog) Errorf(format string, v ...any)  { l.log.Debug(fmt.Sprintf(form
 func (l natsLog) Fatalf(format string, v ...any)  { l.log.Error(fmt.Sprintf(format, v...)) }
 func (l natsLog) Debugf(string, ...any)           {}
 func (l natsLog) Tracef(string, ...any)           {}
-
-var errNoConnect = errors.New("it does not speak the NATS protocol")

@@ -20,6 +20,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/argon-cluster/argon/internal/bus"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
 
@@ -54,7 +55,7 @@ func serve(t *testing.T, b *bus.Mesh, program string) string {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
-	go func() { done <- b.Serve(ctx, ln, program) }()
+	go func() { done <- b.Serve(ctx, ln, bus.Client{CopyID: catalog.NewID(), Account: program}) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {

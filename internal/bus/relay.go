@@ -8,63 +8,82 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 )
 
-// credentials are what the nats-server knows a connection by. Without the key of an account it is
-// the one that is asked for.
-type credentials struct{ key, secret string }
+var errNoConnect = errors.New("the first line is not a NATS CONNECT")
 
-// relay carries what is said between a program and the nats-server, until one of them ends.
-func relay(ctx context.Context, program, nats net.Conn, who credentials) error {
-	closeBoth := func() { _ = program.Close(); _ = nats.Close() }
+// connectOptions are the fields of a CONNECT line.
+type connectOptions map[string]any
+
+// splice copies from upstream to the client while send copies in the other direction. When either
+// direction or ctx ends, splice closes both connections and returns the error of send.
+func splice(ctx context.Context, client, upstream io.ReadWriteCloser, send func() error) error {
+	closeBoth := func() { _ = client.Close(); _ = upstream.Close() }
 	defer context.AfterFunc(ctx, closeBoth)()
-	var answers sync.WaitGroup
-	defer answers.Wait()
+	var receiving sync.WaitGroup
+	defer receiving.Wait()
 	defer closeBoth()
-	answers.Go(func() {
+	receiving.Go(func() {
 		defer closeBoth()
-		_, _ = io.Copy(program, nats)
+		_, _ = io.Copy(client, upstream)
 	})
-	said := bufio.NewReaderSize(program, maxControl)
-	line, err := said.ReadSlice('\n')
-	if err != nil {
-		return fmt.Errorf("hear a program out: %w", err)
-	}
-	first, err := who.sign(line)
-	if err != nil {
-		return err
-	}
-	if _, err := nats.Write(first); err != nil {
-		return err
-	}
-	if _, err := said.WriteTo(nats); err != nil && !errors.Is(err, net.ErrClosed) && !errors.Is(err, io.ErrClosedPipe) {
+	if err := send(); !errors.Is(err, net.ErrClosed) && !errors.Is(err, io.ErrClosedPipe) {
 		return err
 	}
 	return nil
 }
 
-// sign puts the program's credentials into the first thing that a client says, in the place
-// of whatever it believes to need.
-func (who credentials) sign(line []byte) ([]byte, error) {
+// relay connects a client to the nats-server. authenticate adds credentials to the first CONNECT.
+func relay(ctx context.Context, client, nats io.ReadWriteCloser, authenticate func(connectOptions)) error {
+	return splice(ctx, client, nats, func() error {
+		input := bufio.NewReaderSize(client, relayBuffer)
+		line, err := input.ReadSlice('\n')
+		if err != nil {
+			return fmt.Errorf("read CONNECT: %w", err)
+		}
+		if line, err = rewriteConnect(line, authenticate); err != nil {
+			return err
+		}
+		if _, err := nats.Write(line); err != nil {
+			return err
+		}
+		_, err = input.WriteTo(nats)
+		return err
+	})
+}
+
+func rewriteConnect(line []byte, rewrite func(connectOptions)) ([]byte, error) {
 	verb, rest, _ := bytes.Cut(bytes.TrimSpace(line), []byte(" "))
-	if !bytes.EqualFold(verb, []byte("CONNECT")) {
+	var options connectOptions
+	if !bytes.EqualFold(verb, []byte("CONNECT")) || json.Unmarshal(rest, &options) != nil || options == nil {
 		return nil, errNoConnect
 	}
-	var options map[string]any
-	if err := json.Unmarshal(rest, &options); err != nil || options == nil {
-		return nil, errNoConnect
-	}
-	for _, other := range []string{"auth_token", "jwt", "nkey", "sig", "tls_required"} {
-		delete(options, other)
-	}
-	if options["pass"] = who.secret; who.key != "" {
-		options["user"] = who.key
-	}
+	rewrite(options)
 	text, err := json.Marshal(options)
 	if err != nil {
 		return nil, errNoConnect
 	}
 	return fmt.Appendf(nil, "CONNECT %s\r\n", text), nil
+}
+
+// asClient authenticates a container as one account. It keeps only the options that are known to
+// be harmless, because encoding/json also accepts other spellings of "user".
+func (m *Mesh) asClient(accountKey string) func(connectOptions) {
+	harmless := []string{"verbose", "pedantic", "echo", "name", "lang", "version", "protocol", "headers", "no_responders"}
+	return func(o connectOptions) {
+		maps.DeleteFunc(o, func(name string, _ any) bool { return !slices.Contains(harmless, name) })
+		o["user"], o["pass"] = accountKey, password(m.secret, accountKey)
+	}
+}
+
+// asLeaf authenticates a bus as the account that it names. A bus serves all accounts.
+func (m *Mesh) asLeaf(o connectOptions) {
+	accountKey, _ := o["user"].(string)
+	delete(o, "auth_token")
+	delete(o, "tls_required")
+	o["pass"] = password(m.secret, accountKey)
 }

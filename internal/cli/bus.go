@@ -24,7 +24,8 @@ func (a *app) busCommand() *cobra.Command {
 		a.busCreateCommand(), a.busListCommand(), a.busShowCommand(), a.busRemoveCommand(), a.busRunCommand())
 	cmd.Long = `A bus keeps messages for programs on a volume. Each program reaches it at
 /run/argon/nats.sock, with any client of NATS's JetStream, and sees its own
-streams only, or those that it has with others by --share.
+streams only, or those of the messaging group that it has joined with --share.
+A bus runs only on servers with the vote role.
 
 A bus is a program of one copy: "argon program" has its logs, and changes its
 memory.`

@@ -411,6 +411,9 @@ var programDetails = []column[*argonv1.ProgramView]{
 	{"shares", func(v *argonv1.ProgramView) cell {
 		return plain(v.GetProgram().GetSpec().GetCopy().GetContainer().GetShare())
 	}},
+	{"allows sharing", func(v *argonv1.ProgramView) cell {
+		return plain(strings.Join(v.GetProgram().GetSpec().GetAllowShare(), ", "))
+	}},
 	{"secrets", func(v *argonv1.ProgramView) cell {
 		var list []string
 		for _, use := range v.GetProgram().GetSpec().GetCopy().GetContainer().GetSecrets() {

@@ -166,6 +166,7 @@ type programFlags struct {
 	serverLabels            map[string]string
 	secrets, envSecrets     []string
 	reloadSignal, share     string
+	allowShare, denyShare   []string
 	health                  string
 	job, pin, mayMove       bool
 	priority                string
@@ -199,7 +200,9 @@ func (p *programFlags) add(a *app, cmd *cobra.Command) {
 	f.StringVar(&p.workDir, "workdir", "", "begin in this `DIR` (default: the image's)")
 	f.BoolVar(&p.terminal, "terminal", false, "give it a terminal, which program attach leads to")
 	f.BoolVar(&p.readOnly, "read-only", false, "it may write to its volumes and /tmp only")
-	f.StringVar(&p.share, "share", "", "hear the messages of this program, or of all that say the same `NAME`, and see their streams")
+	f.StringVar(&p.share, "share", "", "join the messaging group of this `PROGRAM`, which must allow that with --allow-share")
+	f.StringSliceVar(&p.allowShare, "allow-share", nil, "allow this `PROGRAM` to join the messaging group with --share; repeated")
+	f.StringSliceVar(&p.denyShare, "deny-share", nil, "withdraw --allow-share from this `PROGRAM`; repeated")
 	f.StringVar(&p.zone, "zone", "", "only on servers of this `ZONE`")
 	f.StringToStringVar(&p.serverLabels, "on-label", nil, "only on servers with this label, `KEY=VALUE`; repeated")
 	f.BoolVar(&p.pin, "pin", false, "never move a copy so that servers are evenly full")
@@ -219,6 +222,8 @@ func (p *programFlags) add(a *app, cmd *cobra.Command) {
 	a.completeFlag(cmd, "image", imageNames)
 	a.completeFlag(cmd, "network", networkNames)
 	a.completeFlag(cmd, "share", programNames)
+	a.completeFlag(cmd, "allow-share", programNames)
+	a.completeFlag(cmd, "deny-share", programNames)
 	cmd.MarkFlagsMutuallyExclusive("one", "copies")
 	cmd.MarkFlagsMutuallyExclusive("pin", "may-move")
 	completeWords(cmd, "priority", "low", ordinary, "high", "highest")
@@ -262,6 +267,12 @@ func (p *programFlags) read(cmd *cobra.Command, args []string, s *argonv1.Progra
 	set("user", func() { c.User = p.user })
 	set("workdir", func() { c.WorkDir = p.workDir })
 	set("share", func() { c.Share = p.share })
+	set("allow-share", func() {
+		s.AllowShare = slices.Compact(slices.Sorted(slices.Values(slices.Concat(s.GetAllowShare(), p.allowShare))))
+	})
+	set("deny-share", func() {
+		s.AllowShare = slices.DeleteFunc(s.GetAllowShare(), func(name string) bool { return slices.Contains(p.denyShare, name) })
+	})
 	set("terminal", func() { c.Terminal = p.terminal })
 	set("read-only", func() { c.ReadOnly = p.readOnly })
 	set("zone", func() { s.Zone = p.zone })

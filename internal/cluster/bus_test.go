@@ -37,7 +37,7 @@ func TestBusBetweenServers(t *testing.T) {
 			t.Fatal(err)
 		}
 		var serving sync.WaitGroup
-		serving.Go(func() { _ = b.Serve(ctx, ln, "p") })
+		serving.Go(func() { _ = b.Serve(ctx, ln, bus.Client{CopyID: "c", Account: "p"}) })
 		t.Cleanup(func() { cancel(); serving.Wait() })
 		c, err := nats.Connect("nats://argon", nats.SetCustomDialer(unixDialer(socket)), nats.Timeout(patience))
 		if err != nil {

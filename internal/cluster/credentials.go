@@ -167,9 +167,19 @@ func (c *credentials) client(serverID string, protocols []string) *tls.Config {
 	}
 }
 
-// both is for both ends of connections: each accepts any other server.
+// both is for both ends of connections. Each end accepts any server that is not confined.
 func (c *credentials) both() *tls.Config {
 	config := c.client("", nil)
+	verify := config.VerifyConnection
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		if err := verify(state); err != nil {
+			return err
+		}
+		if confinedBy(state.PeerCertificates[0]) {
+			return errors.New("the peer is a non-voting server")
+		}
+		return nil
+	}
 	config.ClientAuth = tls.RequireAndVerifyClientCert
 	c.serveFrom(config)
 	return config

@@ -540,7 +540,7 @@ func (m *Member) ClientTLS(serverID string, protocols ...string) *tls.Config {
 }
 
 // PeerTLS is for both ends of connections between servers of the cluster: each accepts any
-// other one, and nobody else. nil before the server was configured.
+// other one that is not confined, and nobody else. nil before the server was configured.
 func (m *Member) PeerTLS() *tls.Config {
 	m.mu.Lock()
 	defer m.mu.Unlock()

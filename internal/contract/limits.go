@@ -221,4 +221,6 @@ func (w backlogWriter) Write(p []byte) (int, error) {
 func (w backlogWriter) Flush() { _ = w.FlushError() }
 
 // FlushError is what http.ResponseController prefers to Flush.
-func (w backlogWriter) FlushError() error { return http.NewResponseController(w.ResponseWriter).Flush() }
+func (w backlogWriter) FlushError() error {
+	return http.NewResponseController(w.ResponseWriter).Flush()
+}

@@ -45,7 +45,7 @@ func (c *Contract) Serve(ctx context.Context, ln net.Listener, who Copy) error {
 	protocols.SetUnencryptedHTTP2(true)
 	server := &http.Server{
 		Handler: &limiter{next: s}, Protocols: &protocols, MaxHeaderBytes: maxHeaderBytes,
-		HTTP2: &http.HTTP2Config{MaxConcurrentStreams: maxStreams, MaxReadFrameSize: minFrameBytes, MaxReceiveBufferPerConnection: receiveWindow},
+		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams, MaxReadFrameSize: minFrameBytes, MaxReceiveBufferPerConnection: receiveWindow},
 		ReadHeaderTimeout: headerTimeout,
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		ErrorLog:          log.New(quiet{c.Log}, "", 0),
@@ -99,7 +99,7 @@ type desk struct {
 	// for the same ones, where they take room: only if the program may keep more.
 	keys, own, larger *clientv3.Client
 	etcd              http.Handler
-	backlog *keys.Gauge
+	backlog           *keys.Gauge
 	presence          presence
 	taken             takenTasks
 }

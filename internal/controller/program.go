@@ -279,6 +279,7 @@ func (p *Planner) rollBack(g *argonv1.Program, copies []*argonv1.Machine) bool {
 		Revision: g.GetRevision(), Spec: g.GetSpec(), Since: timestamppb.New(p.now), Failure: why,
 	})
 	next.Spec = proto.CloneOf(was.GetSpec())
+	next.Spec.AllowShare = g.GetSpec().GetAllowShare()
 	next.Spec.Copies, next.Spec.Everywhere = g.GetSpec().GetCopies(), g.GetSpec().GetEverywhere()
 	next.Revision++
 	message := fmt.Sprintf("is what it was at revision %d again: %s", was.GetRevision(), why)

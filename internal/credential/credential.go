@@ -44,13 +44,14 @@ const (
 	backdate = time.Hour
 )
 
-// Authority signs for all programs of a cluster. No server keeps it: each computes the same one.
+// Authority signs for all programs of a cluster. It is not stored: each server that may vote
+// derives the same one.
 type Authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 }
 
-// Seed computes what the authority is derived from, of a key that all servers have, and nobody else.
+// Seed computes what the authority is derived from, from the secret encryption key.
 // Nothing leads from it to the key.
 func Seed(key []byte) ([]byte, error) {
 	return hkdf.Key(sha256.New, key, nil, "argon programs' authority", 32)
@@ -108,24 +109,50 @@ func (a *Authority) certify(o Owner, key *ecdsa.PublicKey, now time.Time) ([]byt
 	return x509.CreateCertificate(rand.Reader, template, a.cert, key, a.key)
 }
 
-// Renew sees to it that a copy's directory has its files, and returns when to do so again. A key
-// that is there stays, so that key and certificate always fit.
-func (a *Authority) Renew(dir string, o Owner, now time.Time) (again time.Time, err error) {
+// Signed is a copy's certificate and the certificate of the CA that signed it, both DER-encoded.
+type Signed struct{ Certificate, Authority []byte }
+
+// ErrPublicKey reports a public key that Sign does not accept.
+var ErrPublicKey = errors.New("invalid public key (want ECDSA P-256 as DER-encoded SubjectPublicKeyInfo)")
+
+// Sign certifies a DER-encoded public key for a copy.
+func (a *Authority) Sign(o Owner, publicKey []byte, now time.Time) (Signed, error) {
+	parsed, _ := x509.ParsePKIXPublicKey(publicKey) // nil on failure
+	key, ok := parsed.(*ecdsa.PublicKey)
+	if !ok || key.Curve != elliptic.P256() {
+		return Signed{}, ErrPublicKey
+	}
+	der, err := a.certify(o, key, now)
+	if err != nil {
+		return Signed{}, fmt.Errorf("certify copy %d of %s: %w", o.Copy, o.Program, err)
+	}
+	return Signed{Certificate: der, Authority: a.cert.Raw}, nil
+}
+
+// Renew is RenewWith on a server that has the CA.
+func (a *Authority) Renew(dir string, o Owner, now time.Time) (next time.Time, err error) {
+	return RenewWith(dir, now, func(publicKey []byte) (Signed, error) { return a.Sign(o, publicKey, now) })
+}
+
+// RenewWith writes a new certificate from sign into a copy's directory, and returns the time of the
+// next renewal. It keeps an existing private key, so that key and certificate always match.
+func RenewWith(dir string, now time.Time, sign func(publicKey []byte) (Signed, error)) (next time.Time, err error) {
 	key, err := keyIn(filepath.Join(dir, KeyFile))
 	if err != nil {
 		return time.Time{}, err
 	}
-	der, err := a.certify(o, &key.PublicKey, now)
-	if err == nil {
-		err = errors.Join(
-			write(filepath.Join(dir, AuthorityFile), "CERTIFICATE", a.cert.Raw),
-			write(filepath.Join(dir, CertificateFile), "CERTIFICATE", der),
-		)
-	}
+	publicKey, err := x509.MarshalPKIXPublicKey(key.Public())
 	if err != nil {
-		return time.Time{}, fmt.Errorf("certify copy %d of %s: %w", o.Copy, o.Program, err)
+		return time.Time{}, fmt.Errorf("encode public key: %w", err)
 	}
-	return now.Add(renewed), nil
+	signed, err := sign(publicKey)
+	if err != nil {
+		return time.Time{}, err
+	}
+	return now.Add(renewed), errors.Join(
+		write(filepath.Join(dir, AuthorityFile), "CERTIFICATE", signed.Authority),
+		write(filepath.Join(dir, CertificateFile), "CERTIFICATE", signed.Certificate),
+	)
 }
 
 // keyIn is the key of a file, which is made if it is not there.

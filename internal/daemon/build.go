@@ -76,6 +76,8 @@ type memberParts struct {
 	data       *dataPort
 	// dataAddress is where the data port is served, too; empty: nowhere else.
 	dataAddress string
+	// hasConfinedCertificate is cluster.Member.Confined.
+	hasConfinedCertificate func() bool
 }
 
 // build makes the parts of a member whose catalog is open. Nothing runs yet.
@@ -91,7 +93,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	if err != nil {
 		return nil, err
 	}
-	m.dataAddress = own.GetDataAddress()
+	m.dataAddress, m.hasConfinedCertificate = own.GetDataAddress(), s.member.Confined
 	m.view = catalog.NewView(m.store, s.Log).From(catalog.Source{
 		ServerID: id, Whole: s.holdsWhole,
 		Follow: func(ctx context.Context, at *argonv1.Server) catalog.Stream { return m.peers.follow(ctx, at) },
@@ -164,7 +166,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.volumes.agent = m.agent
 	wanted := func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, m.view) }
 	m.contract = &contract.Contract{Keys: wanted, Log: s.Log}
-	m.messages = bus.NewMesh(bus.MeshOptions{ServerID: id, ClusterID: clusterID, Address: s.Address, TLS: s.member.PeerTLS, Keys: wanted, Log: s.Log})
+	m.messages = s.newMesh(m, clusterID, wanted)
 	m.data = s.newDataPort(m, clusterID)
 	s.metrics.Add(served, metrics.Parts{
 		ServerID: id, State: m.view.State, Behind: m.view.Behind,
@@ -282,9 +284,14 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataPort {
 		transport.ALPN: m.transport.Serve,
 		network.ALPN:   func(ctx context.Context, conn *tls.Conn, _ string) { m.ports.ServeTunnel(ctx, conn) },
 		wire.Protocol:  replicas,
+		bus.ALPN: func(ctx context.Context, conn *tls.Conn, serverID string) {
+			if err := m.serveMessageTunnel(ctx, conn, serverID); err != nil {
+				s.Log.Debug("NATS tunnel ended", "server", serverID, "err", err)
+			}
+		},
 	}
 	return &dataPort{
-		config: s.member.ServerTLS(tls.RequireAndVerifyClientCert, wire.Protocol, network.ALPN, transport.ALPN),
+		config: s.member.ServerTLS(tls.RequireAndVerifyClientCert, wire.Protocol, network.ALPN, transport.ALPN, bus.ALPN),
 		allow:  m.allow,
 		barred: m.barred,
 		serve:  serve,
@@ -335,7 +342,7 @@ func (s *server) rpcParts(m *memberParts) *rpc.Parts {
 		Members: s.member, Images: m.images, Disks: m.disks, Volumes: m.volumes,
 		Consoles: consoles{m.agent, s.paths}, Guests: guests{m.agent}, Copies: copies{m.containers, m.agent, func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, m.view) }, m.view}, Peers: m.peers, Route: fabric.Route, Secrets: m.secrets,
 		RunID: s.member.RunID(), HasKeys: func(ctx context.Context, id string) (bool, error) { return s.member.HasKeys(ctx, m.view, id) },
-		Now: time.Now, Log: s.Log,
+		Now: time.Now, Log: s.Log, SignCertificate: m.signCertificate,
 	}
 }
 

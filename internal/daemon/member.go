@@ -108,6 +108,7 @@ func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 		func(ctx context.Context) error { return s.member.KeepCopies(ctx, m.view) },
 		func(ctx context.Context) error { return s.member.KeepCertificate(ctx, m.view) },
 		s.member.WatchSuccession,
+		func(ctx context.Context) error { return m.revalidateRoutes(ctx, s.Log) },
 		s.newReport(m).Run,
 		func(ctx context.Context) error {
 			return s.leadWhole(ctx, m.view, func(ctx context.Context) error { return s.lead(ctx, m) })

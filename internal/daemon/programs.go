@@ -5,20 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"sync"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/bus"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/contract"
 	"github.com/argon-cluster/argon/internal/credential"
 	"github.com/argon-cluster/argon/internal/hypervisor/containers"
-	"github.com/argon-cluster/argon/internal/network/dhcp"
 	"github.com/argon-cluster/argon/internal/nofollow"
 	"github.com/argon-cluster/argon/internal/workload/programs"
 )
@@ -35,10 +32,10 @@ func (m *memberParts) serveCopy(_ context.Context, guestDir, copyID string) (con
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return containers.Service{}, err
 	}
-	account := programs.Account(who.Program, c.GetSpec().GetContainer())
+	client := bus.Client{CopyID: copyID, Account: programs.Account(who.Program, c.GetSpec().GetContainer())}
 	sockets := map[string]func(context.Context, net.Listener) error{
 		contract.SocketName: func(ctx context.Context, l net.Listener) error { return m.contract.Serve(ctx, l, who) },
-		bus.SocketName:      func(ctx context.Context, l net.Listener) error { return m.messages.Serve(ctx, l, account) },
+		bus.SocketName:      func(ctx context.Context, l net.Listener) error { return m.messages.Serve(ctx, l, client) },
 	}
 	service := containers.Service{
 		Dir: dir, Path: contract.Dir, Environment: who.Environment(),
@@ -51,7 +48,8 @@ func (m *memberParts) serveCopy(_ context.Context, guestDir, copyID string) (con
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
-	serving.Go(m.certify(ctx, dir, c, who))
+	log := m.contract.Log.With("program", who.Program, "copy", who.Index)
+	serving.Go(credential.Keep(ctx, dir, log, func(ctx context.Context) (time.Time, error) { return m.renewCertificate(ctx, dir, copyID) }))
 	service.End = func() { cancel(); serving.Wait() }
 	for name, serve := range sockets {
 		socket, err := openTo(filepath.Join(dir, name))
@@ -59,7 +57,11 @@ func (m *memberParts) serveCopy(_ context.Context, guestDir, copyID string) (con
 			service.End()
 			return containers.Service{}, err
 		}
-		serving.Go(func() { _ = serve(ctx, socket) }) // it ends with the copy
+		serving.Go(func() { // until the copy ends
+			if err := serve(ctx, socket); err != nil && ctx.Err() == nil {
+				log.Error("stopped serving a socket of the container; restart the program", "socket", name, "err", err)
+			}
+		})
 	}
 	return service, nil
 }
@@ -75,52 +77,6 @@ func identify(st *catalog.State, c *argonv1.Machine) contract.Copy {
 		who.Copies = len(programs.Places(st, g))
 	}
 	return who
-}
-
-// certify gives a copy its credentials, and returns what renews them until ctx ends. What fails is
-// tried again: a copy need not wait for what it may never use.
-func (m *memberParts) certify(ctx context.Context, dir string, c *argonv1.Machine, who contract.Copy) func() {
-	owner := credential.Owner{Program: who.Program, Copy: who.Index}
-	for _, name := range []string{who.Program, c.GetMeta().GetName()} {
-		owner.Names = append(owner.Names, name)
-		for _, i := range c.GetSpec().GetNetworks() {
-			network := m.view.State().Networks.Get(i.GetNetworkId()).GetMeta().GetName()
-			owner.Names = append(owner.Names, name+"."+network+"."+dhcp.Domain)
-		}
-	}
-	for _, i := range c.GetSpec().GetNetworks() {
-		for _, text := range i.GetAddresses() {
-			if a, err := netip.ParseAddr(text); err == nil {
-				owner.Addresses = append(owner.Addresses, a)
-			}
-		}
-	}
-	renew := func() (time.Time, error) {
-		cluster := m.view.State().Cluster
-		seed, err := authoritySeed(m.secrets, cluster)
-		if err != nil {
-			return time.Time{}, err
-		}
-		authority, err := credential.Derive(seed, cluster.GetId())
-		if err != nil {
-			return time.Time{}, err
-		}
-		return authority.Renew(dir, owner, time.Now())
-	}
-	again, err := renew()
-	return func() {
-		for failures := 0; ; again, err = renew() {
-			pause := time.Until(again)
-			if failures++; err == nil {
-				failures = 0
-			} else {
-				pause = keyPauses.After(failures)
-			}
-			if backoff.Sleep(ctx, pause) != nil {
-				return
-			}
-		}
-	}
 }
 
 // openTo makes a socket that every process may use which finds it.

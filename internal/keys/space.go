@@ -23,7 +23,7 @@ type Space struct {
 	// leases is the program's number, where it stands in the ids of its leases.
 	leases int64
 	// room are the conditions under which something may be put.
-	room []*etcdserverpb.Compare
+	room   []*etcdserverpb.Compare
 	budget *budget
 	// essential exempts the space from the limits on leases. It holds the copy's membership.
 	essential bool

@@ -36,6 +36,9 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		}
 		add(none, func(s *argonv1.Server) bool { return s.GetMeta().GetId() == home })
 	}
+	if d.Trusted {
+		add(errors.New("a bus needs a server with the vote role, and no such server is available"), func(s *argonv1.Server) bool { return !s.GetNeverVotes() })
+	}
 	if d.Zone != "" {
 		add(fmt.Errorf("no server of zone %s takes it now", d.Zone), func(s *argonv1.Server) bool { return record.InZone(s, d.Zone) })
 	}

@@ -18,6 +18,8 @@ type Demand struct {
 	Need
 	// KVM: it can't be emulated. TPM: it has one.
 	KVM, TPM bool
+	// Trusted excludes confined servers. A bus needs it, because it can read every NATS account.
+	Trusted bool
 	// Started is what its guest is made of already, and has to find again; nil: there is none yet.
 	Started *argonv1.Hardware
 	// Level is that of the processors which its guest is to find if it boots on KVM; unspecified: any.

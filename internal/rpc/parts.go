@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/container"
+	"github.com/argon-cluster/argon/internal/credential"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/logfile"
 	"github.com/argon-cluster/argon/internal/placement"
@@ -72,6 +73,8 @@ type Parts struct {
 	Lost func() map[string]time.Time
 	// Secrets has the keys that secrets are sealed with.
 	Secrets *secret.Keys
+	// SignCertificate certifies a public key for a copy of a program; see credential.Authority.Sign.
+	SignCertificate func(copyID string, publicKey []byte) (credential.Signed, error)
 	// Route is from which of its addresses this host sends what is for another, and by which
 	// device.
 	Route func(to netip.Addr) (source netip.Addr, device string, err error)

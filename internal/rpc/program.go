@@ -47,6 +47,7 @@ func (s programService) CreateProgram(ctx context.Context, req *connect.Request[
 		}
 		// Who publishes ports meets at the oldest server's record; see planMachine.
 		txn.Create(g).Put(proto.CloneOf(oldest(st)))
+		holdGroupOwner(st, g, txn)
 		holdSecrets(st, g.GetSpec().GetCopy(), txn)
 		return nil
 	})
@@ -77,6 +78,7 @@ func (s programService) RollBackProgram(ctx context.Context, req *connect.Reques
 		}
 		spec := proto.CloneOf(g.GetHistory()[i].GetSpec())
 		spec.Copies, spec.Everywhere = g.GetSpec().GetCopies(), g.GetSpec().GetEverywhere()
+		spec.AllowShare = g.GetSpec().GetAllowShare()
 		return become(st, g, spec, s.now())
 	})
 	return answer(&argonv1.RollBackProgramResponse{Program: view}, err)
@@ -153,6 +155,7 @@ func (s programService) change(ctx context.Context, req ofRecord, change func(*c
 		}
 		p.sign(ctx, st, g.GetMeta())
 		txn.Put(g)
+		holdGroupOwner(st, g, txn)
 		holdSecrets(st, g.GetSpec().GetCopy(), txn)
 		if len(g.GetSpec().GetCopy().GetPorts()) > 0 {
 			txn.Put(proto.CloneOf(oldest(st)))

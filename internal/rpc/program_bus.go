@@ -31,7 +31,7 @@ func programBus(_ *catalog.State, g *argonv1.Program) error {
 	}
 	is.kind = "bus"
 	switch {
-	case c.GetImageId() != "" || c.GetShare() != "" || len(c.GetSecrets()) > 0 || len(s.GetCopy().GetPorts()) > 0 || len(s.GetCopy().GetNetworks()) > 0:
+	case c.GetImageId() != "" || c.GetShare() != "" || len(s.GetAllowShare()) > 0 || len(c.GetSecrets()) > 0 || len(s.GetCopy().GetPorts()) > 0 || len(s.GetCopy().GetNetworks()) > 0:
 		return invalid("%s: it is Argon's own program, and has no image, secrets, networks or ports", is)
 	case s.GetJob() != nil || s.GetEverywhere() || s.GetCopies() > 1:
 		return invalid("%s: it has one copy: make another bus to keep more", is)

@@ -42,7 +42,7 @@ func planProgram(st *catalog.State, g *argonv1.Program) error {
 	if g.Spec.Copy.Container == nil {
 		g.Spec.Copy.Container = &argonv1.Container{}
 	}
-	for _, step := range []func(*catalog.State, *argonv1.Program) error{programBus, programImage, programCopies, programNetworks, programVolumes, programContainer, programSecrets, programFits} {
+	for _, step := range []func(*catalog.State, *argonv1.Program) error{programBus, checkJoinConsent, checkGroupMembers, programImage, programCopies, programNetworks, programVolumes, programContainer, programSecrets, programFits} {
 		if err := step(st, g); err != nil {
 			return ofProgram(g, err)
 		}

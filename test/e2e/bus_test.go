@@ -25,7 +25,7 @@ func TestBus(t *testing.T) {
 	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "bus", "create", "--size", "1GiB")
-	c.Argon(s, "program", "run", "shop", harness.Program(t), "--copies", "all")
+	c.Argon(s, "program", "run", "shop", harness.Program(t), "--copies", "all", "--allow-share", "billing")
 	c.Argon(s, "program", "run", "billing", "--image", "shop", "--copies", "all", "--share", "shop")
 	c.Argon(s, "program", "run", "stranger", "--image", "shop", "--copies", "all")
 	v, err := c.ProgramView(s, bus.Standard)

@@ -1677,8 +1677,8 @@ type Container struct {
 	WritableLayerBytes uint64 `protobuf:"varint,40,opt,name=writable_layer_bytes,json=writableLayerBytes,proto3" json:"writable_layer_bytes,omitempty"`
 	// The maximum number of processes and threads. 0 means 2048.
 	PidsLimit uint32 `protobuf:"varint,41,opt,name=pids_limit,json=pidsLimit,proto3" json:"pids_limit,omitempty"`
-	// Programs that say the same here hear each other's messages and see the same streams, and
-	// so does the program of that name. Empty: it has its own.
+	// The name of the program whose messaging group (NATS account and streams) this program joins.
+	// That program must list this one in ProgramSpec.allow_share. Empty: a group of its own.
 	Share string `protobuf:"bytes,13,opt,name=share,proto3" json:"share,omitempty"`
 	// It is a bus, which keeps the messages of all programs: Argon's own program, without an
 	// image. Requests say how large its volume is, and leave the rest open.

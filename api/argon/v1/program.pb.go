@@ -242,6 +242,9 @@ type ProgramSpec struct {
 	// How many copies run at least while others are replaced, or leave servers that are
 	// drained. 0: all but a tenth, and all but one of fewer than twenty.
 	MinAvailable uint32 `protobuf:"varint,9,opt,name=min_available,json=minAvailable,proto3" json:"min_available,omitempty"`
+	// The names of the programs that may join this program's messaging group (Container.share).
+	// Changing the list replaces no copy, and a rollback does not change it.
+	AllowShare []string `protobuf:"bytes,30,rep,name=allow_share,json=allowShare,proto3" json:"allow_share,omitempty"`
 	// How long each new copy may take to become healthy during an update. 0: two minutes.
 	UpdateDeadline *durationpb.Duration `protobuf:"bytes,20,opt,name=update_deadline,json=updateDeadline,proto3" json:"update_deadline,omitempty"`
 	// What happens when a new copy exits or misses update_deadline.
@@ -341,6 +344,13 @@ func (x *ProgramSpec) GetMinAvailable() uint32 {
 		return x.MinAvailable
 	}
 	return 0
+}
+
+func (x *ProgramSpec) GetAllowShare() []string {
+	if x != nil {
+		return x.AllowShare
+	}
+	return nil
 }
 
 func (x *ProgramSpec) GetUpdateDeadline() *durationpb.Duration {
@@ -651,7 +661,7 @@ const file_argon_v1_program_proto_rawDesc = "" +
 	"\trun_ended\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\brunEnded\x12\x18\n" +
 	"\arestart\x18\v \x01(\rR\arestart\x12#\n" +
-	"\rupdate_paused\x18\f \x01(\bR\fupdatePaused\"\xa9\x04\n" +
+	"\rupdate_paused\x18\f \x01(\bR\fupdatePaused\"\xca\x04\n" +
 	"\vProgramSpec\x12\x16\n" +
 	"\x06copies\x18\x01 \x01(\rR\x06copies\x12\x1e\n" +
 	"\n" +
@@ -663,7 +673,9 @@ const file_argon_v1_program_proto_rawDesc = "" +
 	"\x04zone\x18\x06 \x01(\tR\x04zone\x12L\n" +
 	"\rserver_labels\x18\a \x03(\v2'.argon.v1.ProgramSpec.ServerLabelsEntryR\fserverLabels\x12\x1f\n" +
 	"\x03job\x18\b \x01(\v2\r.argon.v1.JobR\x03job\x12#\n" +
-	"\rmin_available\x18\t \x01(\rR\fminAvailable\x12B\n" +
+	"\rmin_available\x18\t \x01(\rR\fminAvailable\x12\x1f\n" +
+	"\vallow_share\x18\x1e \x03(\tR\n" +
+	"allowShare\x12B\n" +
 	"\x0fupdate_deadline\x18\x14 \x01(\v2\x19.google.protobuf.DurationR\x0eupdateDeadline\x12E\n" +
 	"\x11on_update_failure\x18\x15 \x01(\x0e2\x19.argon.v1.OnUpdateFailureR\x0fonUpdateFailure\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +

@@ -24,6 +24,114 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type SignProgramCertificateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID of the copy's machine record.
+	MachineId string `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
+	// An ECDSA P-256 key, as DER-encoded SubjectPublicKeyInfo.
+	PublicKey     []byte `protobuf:"bytes,2,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SignProgramCertificateRequest) Reset() {
+	*x = SignProgramCertificateRequest{}
+	mi := &file_argon_v1_program_service_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignProgramCertificateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignProgramCertificateRequest) ProtoMessage() {}
+
+func (x *SignProgramCertificateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_program_service_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignProgramCertificateRequest.ProtoReflect.Descriptor instead.
+func (*SignProgramCertificateRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *SignProgramCertificateRequest) GetMachineId() string {
+	if x != nil {
+		return x.MachineId
+	}
+	return ""
+}
+
+func (x *SignProgramCertificateRequest) GetPublicKey() []byte {
+	if x != nil {
+		return x.PublicKey
+	}
+	return nil
+}
+
+type SignProgramCertificateResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The copy's certificate, DER-encoded.
+	Certificate []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	// The certificate of the programs' CA, DER-encoded.
+	CaCertificate []byte `protobuf:"bytes,2,opt,name=ca_certificate,json=caCertificate,proto3" json:"ca_certificate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SignProgramCertificateResponse) Reset() {
+	*x = SignProgramCertificateResponse{}
+	mi := &file_argon_v1_program_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignProgramCertificateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignProgramCertificateResponse) ProtoMessage() {}
+
+func (x *SignProgramCertificateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_program_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignProgramCertificateResponse.ProtoReflect.Descriptor instead.
+func (*SignProgramCertificateResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *SignProgramCertificateResponse) GetCertificate() []byte {
+	if x != nil {
+		return x.Certificate
+	}
+	return nil
+}
+
+func (x *SignProgramCertificateResponse) GetCaCertificate() []byte {
+	if x != nil {
+		return x.CaCertificate
+	}
+	return nil
+}
+
 type ProgramView struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Program *Program               `protobuf:"bytes,1,opt,name=program,proto3" json:"program,omitempty"`
@@ -44,7 +152,7 @@ type ProgramView struct {
 
 func (x *ProgramView) Reset() {
 	*x = ProgramView{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[0]
+	mi := &file_argon_v1_program_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -56,7 +164,7 @@ func (x *ProgramView) String() string {
 func (*ProgramView) ProtoMessage() {}
 
 func (x *ProgramView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[0]
+	mi := &file_argon_v1_program_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -69,7 +177,7 @@ func (x *ProgramView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProgramView.ProtoReflect.Descriptor instead.
 func (*ProgramView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ProgramView) GetProgram() *Program {
@@ -142,7 +250,7 @@ type CreateProgramRequest struct {
 
 func (x *CreateProgramRequest) Reset() {
 	*x = CreateProgramRequest{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[1]
+	mi := &file_argon_v1_program_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -154,7 +262,7 @@ func (x *CreateProgramRequest) String() string {
 func (*CreateProgramRequest) ProtoMessage() {}
 
 func (x *CreateProgramRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[1]
+	mi := &file_argon_v1_program_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -167,7 +275,7 @@ func (x *CreateProgramRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateProgramRequest.ProtoReflect.Descriptor instead.
 func (*CreateProgramRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CreateProgramRequest) GetName() string {
@@ -207,7 +315,7 @@ type CreateProgramResponse struct {
 
 func (x *CreateProgramResponse) Reset() {
 	*x = CreateProgramResponse{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[2]
+	mi := &file_argon_v1_program_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -219,7 +327,7 @@ func (x *CreateProgramResponse) String() string {
 func (*CreateProgramResponse) ProtoMessage() {}
 
 func (x *CreateProgramResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[2]
+	mi := &file_argon_v1_program_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -232,7 +340,7 @@ func (x *CreateProgramResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateProgramResponse.ProtoReflect.Descriptor instead.
 func (*CreateProgramResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CreateProgramResponse) GetProgram() *ProgramView {
@@ -256,7 +364,7 @@ type ListProgramsRequest struct {
 
 func (x *ListProgramsRequest) Reset() {
 	*x = ListProgramsRequest{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[3]
+	mi := &file_argon_v1_program_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -268,7 +376,7 @@ func (x *ListProgramsRequest) String() string {
 func (*ListProgramsRequest) ProtoMessage() {}
 
 func (x *ListProgramsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[3]
+	mi := &file_argon_v1_program_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -281,7 +389,7 @@ func (x *ListProgramsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProgramsRequest.ProtoReflect.Descriptor instead.
 func (*ListProgramsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListProgramsRequest) GetPageSize() uint32 {
@@ -316,7 +424,7 @@ type ListProgramsResponse struct {
 
 func (x *ListProgramsResponse) Reset() {
 	*x = ListProgramsResponse{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[4]
+	mi := &file_argon_v1_program_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -328,7 +436,7 @@ func (x *ListProgramsResponse) String() string {
 func (*ListProgramsResponse) ProtoMessage() {}
 
 func (x *ListProgramsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[4]
+	mi := &file_argon_v1_program_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -341,7 +449,7 @@ func (x *ListProgramsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProgramsResponse.ProtoReflect.Descriptor instead.
 func (*ListProgramsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListProgramsResponse) GetPrograms() []*ProgramView {
@@ -367,7 +475,7 @@ type GetProgramRequest struct {
 
 func (x *GetProgramRequest) Reset() {
 	*x = GetProgramRequest{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[5]
+	mi := &file_argon_v1_program_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -379,7 +487,7 @@ func (x *GetProgramRequest) String() string {
 func (*GetProgramRequest) ProtoMessage() {}
 
 func (x *GetProgramRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[5]
+	mi := &file_argon_v1_program_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -392,7 +500,7 @@ func (x *GetProgramRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProgramRequest.ProtoReflect.Descriptor instead.
 func (*GetProgramRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetProgramRequest) GetName() string {
@@ -411,7 +519,7 @@ type GetProgramResponse struct {
 
 func (x *GetProgramResponse) Reset() {
 	*x = GetProgramResponse{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[6]
+	mi := &file_argon_v1_program_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -423,7 +531,7 @@ func (x *GetProgramResponse) String() string {
 func (*GetProgramResponse) ProtoMessage() {}
 
 func (x *GetProgramResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[6]
+	mi := &file_argon_v1_program_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -436,7 +544,7 @@ func (x *GetProgramResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProgramResponse.ProtoReflect.Descriptor instead.
 func (*GetProgramResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetProgramResponse) GetProgram() *ProgramView {
@@ -455,7 +563,7 @@ type WatchProgramRequest struct {
 
 func (x *WatchProgramRequest) Reset() {
 	*x = WatchProgramRequest{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[7]
+	mi := &file_argon_v1_program_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -467,7 +575,7 @@ func (x *WatchProgramRequest) String() string {
 func (*WatchProgramRequest) ProtoMessage() {}
 
 func (x *WatchProgramRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[7]
+	mi := &file_argon_v1_program_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -480,7 +588,7 @@ func (x *WatchProgramRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProgramRequest.ProtoReflect.Descriptor instead.
 func (*WatchProgramRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *WatchProgramRequest) GetName() string {
@@ -499,7 +607,7 @@ type WatchProgramResponse struct {
 
 func (x *WatchProgramResponse) Reset() {
 	*x = WatchProgramResponse{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[8]
+	mi := &file_argon_v1_program_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -511,7 +619,7 @@ func (x *WatchProgramResponse) String() string {
 func (*WatchProgramResponse) ProtoMessage() {}
 
 func (x *WatchProgramResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[8]
+	mi := &file_argon_v1_program_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -524,7 +632,7 @@ func (x *WatchProgramResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProgramResponse.ProtoReflect.Descriptor instead.
 func (*WatchProgramResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *WatchProgramResponse) GetProgram() *ProgramView {
@@ -553,7 +661,7 @@ type SetProgramRequest struct {
 
 func (x *SetProgramRequest) Reset() {
 	*x = SetProgramRequest{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[9]
+	mi := &file_argon_v1_program_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -565,7 +673,7 @@ func (x *SetProgramRequest) String() string {
 func (*SetProgramRequest) ProtoMessage() {}
 
 func (x *SetProgramRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[9]
+	mi := &file_argon_v1_program_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -578,7 +686,7 @@ func (x *SetProgramRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetProgramRequest.ProtoReflect.Descriptor instead.
 func (*SetProgramRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SetProgramRequest) GetName() string {
@@ -632,7 +740,7 @@ type SetProgramResponse struct {
 
 func (x *SetProgramResponse) Reset() {
 	*x = SetProgramResponse{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[10]
+	mi := &file_argon_v1_program_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -644,7 +752,7 @@ func (x *SetProgramResponse) String() string {
 func (*SetProgramResponse) ProtoMessage() {}
 
 func (x *SetProgramResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[10]
+	mi := &file_argon_v1_program_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -657,7 +765,7 @@ func (x *SetProgramResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetProgramResponse.ProtoReflect.Descriptor instead.
 func (*SetProgramResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SetProgramResponse) GetProgram() *ProgramView {
@@ -680,7 +788,7 @@ type RollBackProgramRequest struct {
 
 func (x *RollBackProgramRequest) Reset() {
 	*x = RollBackProgramRequest{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[11]
+	mi := &file_argon_v1_program_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -692,7 +800,7 @@ func (x *RollBackProgramRequest) String() string {
 func (*RollBackProgramRequest) ProtoMessage() {}
 
 func (x *RollBackProgramRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[11]
+	mi := &file_argon_v1_program_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -705,7 +813,7 @@ func (x *RollBackProgramRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollBackProgramRequest.ProtoReflect.Descriptor instead.
 func (*RollBackProgramRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RollBackProgramRequest) GetName() string {
@@ -738,7 +846,7 @@ type RollBackProgramResponse struct {
 
 func (x *RollBackProgramResponse) Reset() {
 	*x = RollBackProgramResponse{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[12]
+	mi := &file_argon_v1_program_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -750,7 +858,7 @@ func (x *RollBackProgramResponse) String() string {
 func (*RollBackProgramResponse) ProtoMessage() {}
 
 func (x *RollBackProgramResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[12]
+	mi := &file_argon_v1_program_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -763,7 +871,7 @@ func (x *RollBackProgramResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollBackProgramResponse.ProtoReflect.Descriptor instead.
 func (*RollBackProgramResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RollBackProgramResponse) GetProgram() *ProgramView {
@@ -784,7 +892,7 @@ type StartProgramRequest struct {
 
 func (x *StartProgramRequest) Reset() {
 	*x = StartProgramRequest{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[13]
+	mi := &file_argon_v1_program_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -796,7 +904,7 @@ func (x *StartProgramRequest) String() string {
 func (*StartProgramRequest) ProtoMessage() {}
 
 func (x *StartProgramRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[13]
+	mi := &file_argon_v1_program_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -809,7 +917,7 @@ func (x *StartProgramRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartProgramRequest.ProtoReflect.Descriptor instead.
 func (*StartProgramRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StartProgramRequest) GetName() string {
@@ -835,7 +943,7 @@ type StartProgramResponse struct {
 
 func (x *StartProgramResponse) Reset() {
 	*x = StartProgramResponse{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[14]
+	mi := &file_argon_v1_program_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -847,7 +955,7 @@ func (x *StartProgramResponse) String() string {
 func (*StartProgramResponse) ProtoMessage() {}
 
 func (x *StartProgramResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[14]
+	mi := &file_argon_v1_program_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -860,7 +968,7 @@ func (x *StartProgramResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartProgramResponse.ProtoReflect.Descriptor instead.
 func (*StartProgramResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StartProgramResponse) GetProgram() *ProgramView {
@@ -881,7 +989,7 @@ type StopProgramRequest struct {
 
 func (x *StopProgramRequest) Reset() {
 	*x = StopProgramRequest{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[15]
+	mi := &file_argon_v1_program_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -893,7 +1001,7 @@ func (x *StopProgramRequest) String() string {
 func (*StopProgramRequest) ProtoMessage() {}
 
 func (x *StopProgramRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[15]
+	mi := &file_argon_v1_program_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -906,7 +1014,7 @@ func (x *StopProgramRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopProgramRequest.ProtoReflect.Descriptor instead.
 func (*StopProgramRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StopProgramRequest) GetName() string {
@@ -932,7 +1040,7 @@ type StopProgramResponse struct {
 
 func (x *StopProgramResponse) Reset() {
 	*x = StopProgramResponse{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[16]
+	mi := &file_argon_v1_program_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -944,7 +1052,7 @@ func (x *StopProgramResponse) String() string {
 func (*StopProgramResponse) ProtoMessage() {}
 
 func (x *StopProgramResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[16]
+	mi := &file_argon_v1_program_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -957,7 +1065,7 @@ func (x *StopProgramResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopProgramResponse.ProtoReflect.Descriptor instead.
 func (*StopProgramResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StopProgramResponse) GetProgram() *ProgramView {
@@ -978,7 +1086,7 @@ type RestartProgramRequest struct {
 
 func (x *RestartProgramRequest) Reset() {
 	*x = RestartProgramRequest{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[17]
+	mi := &file_argon_v1_program_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -990,7 +1098,7 @@ func (x *RestartProgramRequest) String() string {
 func (*RestartProgramRequest) ProtoMessage() {}
 
 func (x *RestartProgramRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[17]
+	mi := &file_argon_v1_program_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1003,7 +1111,7 @@ func (x *RestartProgramRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartProgramRequest.ProtoReflect.Descriptor instead.
 func (*RestartProgramRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RestartProgramRequest) GetName() string {
@@ -1029,7 +1137,7 @@ type RestartProgramResponse struct {
 
 func (x *RestartProgramResponse) Reset() {
 	*x = RestartProgramResponse{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[18]
+	mi := &file_argon_v1_program_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1041,7 +1149,7 @@ func (x *RestartProgramResponse) String() string {
 func (*RestartProgramResponse) ProtoMessage() {}
 
 func (x *RestartProgramResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[18]
+	mi := &file_argon_v1_program_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1054,7 +1162,7 @@ func (x *RestartProgramResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartProgramResponse.ProtoReflect.Descriptor instead.
 func (*RestartProgramResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RestartProgramResponse) GetProgram() *ProgramView {
@@ -1082,7 +1190,7 @@ type RemoveProgramRequest struct {
 
 func (x *RemoveProgramRequest) Reset() {
 	*x = RemoveProgramRequest{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[19]
+	mi := &file_argon_v1_program_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1094,7 +1202,7 @@ func (x *RemoveProgramRequest) String() string {
 func (*RemoveProgramRequest) ProtoMessage() {}
 
 func (x *RemoveProgramRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[19]
+	mi := &file_argon_v1_program_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1107,7 +1215,7 @@ func (x *RemoveProgramRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveProgramRequest.ProtoReflect.Descriptor instead.
 func (*RemoveProgramRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RemoveProgramRequest) GetName() string {
@@ -1155,7 +1263,7 @@ type RemoveProgramResponse struct {
 
 func (x *RemoveProgramResponse) Reset() {
 	*x = RemoveProgramResponse{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[20]
+	mi := &file_argon_v1_program_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1167,7 +1275,7 @@ func (x *RemoveProgramResponse) String() string {
 func (*RemoveProgramResponse) ProtoMessage() {}
 
 func (x *RemoveProgramResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[20]
+	mi := &file_argon_v1_program_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1180,7 +1288,7 @@ func (x *RemoveProgramResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveProgramResponse.ProtoReflect.Descriptor instead.
 func (*RemoveProgramResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveProgramResponse) GetKeptVolumes() []string {
@@ -1211,7 +1319,7 @@ type ReadProgramLogRequest struct {
 
 func (x *ReadProgramLogRequest) Reset() {
 	*x = ReadProgramLogRequest{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[21]
+	mi := &file_argon_v1_program_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1223,7 +1331,7 @@ func (x *ReadProgramLogRequest) String() string {
 func (*ReadProgramLogRequest) ProtoMessage() {}
 
 func (x *ReadProgramLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[21]
+	mi := &file_argon_v1_program_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1236,7 +1344,7 @@ func (x *ReadProgramLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadProgramLogRequest.ProtoReflect.Descriptor instead.
 func (*ReadProgramLogRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ReadProgramLogRequest) GetName() string {
@@ -1304,7 +1412,7 @@ type ReadProgramLogResponse struct {
 
 func (x *ReadProgramLogResponse) Reset() {
 	*x = ReadProgramLogResponse{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[22]
+	mi := &file_argon_v1_program_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1316,7 +1424,7 @@ func (x *ReadProgramLogResponse) String() string {
 func (*ReadProgramLogResponse) ProtoMessage() {}
 
 func (x *ReadProgramLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[22]
+	mi := &file_argon_v1_program_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1329,7 +1437,7 @@ func (x *ReadProgramLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadProgramLogResponse.ProtoReflect.Descriptor instead.
 func (*ReadProgramLogResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ReadProgramLogResponse) GetCopy() uint32 {
@@ -1382,7 +1490,7 @@ type ExecInProgramRequest struct {
 
 func (x *ExecInProgramRequest) Reset() {
 	*x = ExecInProgramRequest{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[23]
+	mi := &file_argon_v1_program_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1502,7 @@ func (x *ExecInProgramRequest) String() string {
 func (*ExecInProgramRequest) ProtoMessage() {}
 
 func (x *ExecInProgramRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[23]
+	mi := &file_argon_v1_program_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1515,7 @@ func (x *ExecInProgramRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecInProgramRequest.ProtoReflect.Descriptor instead.
 func (*ExecInProgramRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ExecInProgramRequest) GetStart() *ExecInProgramRequest_Start {
@@ -1458,7 +1566,7 @@ type ExecInProgramResponse struct {
 
 func (x *ExecInProgramResponse) Reset() {
 	*x = ExecInProgramResponse{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[24]
+	mi := &file_argon_v1_program_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1470,7 +1578,7 @@ func (x *ExecInProgramResponse) String() string {
 func (*ExecInProgramResponse) ProtoMessage() {}
 
 func (x *ExecInProgramResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[24]
+	mi := &file_argon_v1_program_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1483,7 +1591,7 @@ func (x *ExecInProgramResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecInProgramResponse.ProtoReflect.Descriptor instead.
 func (*ExecInProgramResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ExecInProgramResponse) GetOutput() []byte {
@@ -1532,7 +1640,7 @@ type ExecInProgramRequest_Start struct {
 
 func (x *ExecInProgramRequest_Start) Reset() {
 	*x = ExecInProgramRequest_Start{}
-	mi := &file_argon_v1_program_service_proto_msgTypes[28]
+	mi := &file_argon_v1_program_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1544,7 +1652,7 @@ func (x *ExecInProgramRequest_Start) String() string {
 func (*ExecInProgramRequest_Start) ProtoMessage() {}
 
 func (x *ExecInProgramRequest_Start) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_program_service_proto_msgTypes[28]
+	mi := &file_argon_v1_program_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1557,7 +1665,7 @@ func (x *ExecInProgramRequest_Start) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecInProgramRequest_Start.ProtoReflect.Descriptor instead.
 func (*ExecInProgramRequest_Start) Descriptor() ([]byte, []int) {
-	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{23, 0}
+	return file_argon_v1_program_service_proto_rawDescGZIP(), []int{25, 0}
 }
 
 func (x *ExecInProgramRequest_Start) GetName() string {
@@ -1606,7 +1714,15 @@ var File_argon_v1_program_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_program_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/program_service.proto\x12\bargon.v1\x1a\x1eargon/v1/machine_service.proto\x1a\x19argon/v1/permission.proto\x1a\x16argon/v1/program.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8e\x02\n" +
+	"\x1eargon/v1/program_service.proto\x12\bargon.v1\x1a\x1eargon/v1/machine_service.proto\x1a\x19argon/v1/permission.proto\x1a\x16argon/v1/program.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"]\n" +
+	"\x1dSignProgramCertificateRequest\x12\x1d\n" +
+	"\n" +
+	"machine_id\x18\x01 \x01(\tR\tmachineId\x12\x1d\n" +
+	"\n" +
+	"public_key\x18\x02 \x01(\fR\tpublicKey\"i\n" +
+	"\x1eSignProgramCertificateResponse\x12 \n" +
+	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12%\n" +
+	"\x0eca_certificate\x18\x02 \x01(\fR\rcaCertificate\"\x8e\x02\n" +
 	"\vProgramView\x12+\n" +
 	"\aprogram\x18\x01 \x01(\v2\x11.argon.v1.ProgramR\aprogram\x12-\n" +
 	"\x06copies\x18\x02 \x03(\v2\x15.argon.v1.MachineViewR\x06copies\x12\x12\n" +
@@ -1722,7 +1838,8 @@ const file_argon_v1_program_service_proto_rawDesc = "" +
 	"\x06output\x18\x01 \x01(\fR\x06output\x12!\n" +
 	"\ferror_output\x18\x02 \x01(\fR\verrorOutput\x12\x14\n" +
 	"\x05ended\x18\x03 \x01(\bR\x05ended\x12\x12\n" +
-	"\x04code\x18\x04 \x01(\x05R\x04code2\xbf\t\n" +
+	"\x04code\x18\x04 \x01(\x05R\x04code2\xce\n" +
+	"\n" +
 	"\x0eProgramService\x12c\n" +
 	"\rCreateProgram\x12\x1e.argon.v1.CreateProgramRequest\x1a\x1f.argon.v1.CreateProgramResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\aprogram\x10\x06\x18\x01\x12`\n" +
@@ -1749,7 +1866,10 @@ const file_argon_v1_program_service_proto_rawDesc = "" +
 	"\x0eReadProgramLog\x12\x1f.argon.v1.ReadProgramLogRequest\x1a .argon.v1.ReadProgramLogResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\aprogram\x10\x02\x18\x010\x01\x12g\n" +
 	"\rExecInProgram\x12\x1e.argon.v1.ExecInProgramRequest\x1a\x1f.argon.v1.ExecInProgramResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\aprogram\x10\x04\x18\x01(\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\aprogram\x10\x04\x18\x01(\x010\x01\x12\x8c\x01\n" +
+	"\x16SignProgramCertificate\x12'.argon.v1.SignProgramCertificateRequest\x1a(.argon.v1.SignProgramCertificateResponse\"\x1f\x8a\xb5\x18\x1b\n" +
+	"\amachine\x10\x03\x18\x03 \x022\n" +
+	"machine_idB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_program_service_proto_rawDescOnce sync.Once
@@ -1763,90 +1883,94 @@ func file_argon_v1_program_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_program_service_proto_rawDescData
 }
 
-var file_argon_v1_program_service_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_argon_v1_program_service_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_argon_v1_program_service_proto_goTypes = []any{
-	(*ProgramView)(nil),                // 0: argon.v1.ProgramView
-	(*CreateProgramRequest)(nil),       // 1: argon.v1.CreateProgramRequest
-	(*CreateProgramResponse)(nil),      // 2: argon.v1.CreateProgramResponse
-	(*ListProgramsRequest)(nil),        // 3: argon.v1.ListProgramsRequest
-	(*ListProgramsResponse)(nil),       // 4: argon.v1.ListProgramsResponse
-	(*GetProgramRequest)(nil),          // 5: argon.v1.GetProgramRequest
-	(*GetProgramResponse)(nil),         // 6: argon.v1.GetProgramResponse
-	(*WatchProgramRequest)(nil),        // 7: argon.v1.WatchProgramRequest
-	(*WatchProgramResponse)(nil),       // 8: argon.v1.WatchProgramResponse
-	(*SetProgramRequest)(nil),          // 9: argon.v1.SetProgramRequest
-	(*SetProgramResponse)(nil),         // 10: argon.v1.SetProgramResponse
-	(*RollBackProgramRequest)(nil),     // 11: argon.v1.RollBackProgramRequest
-	(*RollBackProgramResponse)(nil),    // 12: argon.v1.RollBackProgramResponse
-	(*StartProgramRequest)(nil),        // 13: argon.v1.StartProgramRequest
-	(*StartProgramResponse)(nil),       // 14: argon.v1.StartProgramResponse
-	(*StopProgramRequest)(nil),         // 15: argon.v1.StopProgramRequest
-	(*StopProgramResponse)(nil),        // 16: argon.v1.StopProgramResponse
-	(*RestartProgramRequest)(nil),      // 17: argon.v1.RestartProgramRequest
-	(*RestartProgramResponse)(nil),     // 18: argon.v1.RestartProgramResponse
-	(*RemoveProgramRequest)(nil),       // 19: argon.v1.RemoveProgramRequest
-	(*RemoveProgramResponse)(nil),      // 20: argon.v1.RemoveProgramResponse
-	(*ReadProgramLogRequest)(nil),      // 21: argon.v1.ReadProgramLogRequest
-	(*ReadProgramLogResponse)(nil),     // 22: argon.v1.ReadProgramLogResponse
-	(*ExecInProgramRequest)(nil),       // 23: argon.v1.ExecInProgramRequest
-	(*ExecInProgramResponse)(nil),      // 24: argon.v1.ExecInProgramResponse
-	nil,                                // 25: argon.v1.CreateProgramRequest.LabelsEntry
-	nil,                                // 26: argon.v1.SetProgramRequest.LabelsEntry
-	nil,                                // 27: argon.v1.ReadProgramLogRequest.CopySinceEntry
-	(*ExecInProgramRequest_Start)(nil), // 28: argon.v1.ExecInProgramRequest.Start
-	(*Program)(nil),                    // 29: argon.v1.Program
-	(*MachineView)(nil),                // 30: argon.v1.MachineView
-	(*timestamppb.Timestamp)(nil),      // 31: google.protobuf.Timestamp
-	(*ProgramSpec)(nil),                // 32: argon.v1.ProgramSpec
+	(*SignProgramCertificateRequest)(nil),  // 0: argon.v1.SignProgramCertificateRequest
+	(*SignProgramCertificateResponse)(nil), // 1: argon.v1.SignProgramCertificateResponse
+	(*ProgramView)(nil),                    // 2: argon.v1.ProgramView
+	(*CreateProgramRequest)(nil),           // 3: argon.v1.CreateProgramRequest
+	(*CreateProgramResponse)(nil),          // 4: argon.v1.CreateProgramResponse
+	(*ListProgramsRequest)(nil),            // 5: argon.v1.ListProgramsRequest
+	(*ListProgramsResponse)(nil),           // 6: argon.v1.ListProgramsResponse
+	(*GetProgramRequest)(nil),              // 7: argon.v1.GetProgramRequest
+	(*GetProgramResponse)(nil),             // 8: argon.v1.GetProgramResponse
+	(*WatchProgramRequest)(nil),            // 9: argon.v1.WatchProgramRequest
+	(*WatchProgramResponse)(nil),           // 10: argon.v1.WatchProgramResponse
+	(*SetProgramRequest)(nil),              // 11: argon.v1.SetProgramRequest
+	(*SetProgramResponse)(nil),             // 12: argon.v1.SetProgramResponse
+	(*RollBackProgramRequest)(nil),         // 13: argon.v1.RollBackProgramRequest
+	(*RollBackProgramResponse)(nil),        // 14: argon.v1.RollBackProgramResponse
+	(*StartProgramRequest)(nil),            // 15: argon.v1.StartProgramRequest
+	(*StartProgramResponse)(nil),           // 16: argon.v1.StartProgramResponse
+	(*StopProgramRequest)(nil),             // 17: argon.v1.StopProgramRequest
+	(*StopProgramResponse)(nil),            // 18: argon.v1.StopProgramResponse
+	(*RestartProgramRequest)(nil),          // 19: argon.v1.RestartProgramRequest
+	(*RestartProgramResponse)(nil),         // 20: argon.v1.RestartProgramResponse
+	(*RemoveProgramRequest)(nil),           // 21: argon.v1.RemoveProgramRequest
+	(*RemoveProgramResponse)(nil),          // 22: argon.v1.RemoveProgramResponse
+	(*ReadProgramLogRequest)(nil),          // 23: argon.v1.ReadProgramLogRequest
+	(*ReadProgramLogResponse)(nil),         // 24: argon.v1.ReadProgramLogResponse
+	(*ExecInProgramRequest)(nil),           // 25: argon.v1.ExecInProgramRequest
+	(*ExecInProgramResponse)(nil),          // 26: argon.v1.ExecInProgramResponse
+	nil,                                    // 27: argon.v1.CreateProgramRequest.LabelsEntry
+	nil,                                    // 28: argon.v1.SetProgramRequest.LabelsEntry
+	nil,                                    // 29: argon.v1.ReadProgramLogRequest.CopySinceEntry
+	(*ExecInProgramRequest_Start)(nil),     // 30: argon.v1.ExecInProgramRequest.Start
+	(*Program)(nil),                        // 31: argon.v1.Program
+	(*MachineView)(nil),                    // 32: argon.v1.MachineView
+	(*timestamppb.Timestamp)(nil),          // 33: google.protobuf.Timestamp
+	(*ProgramSpec)(nil),                    // 34: argon.v1.ProgramSpec
 }
 var file_argon_v1_program_service_proto_depIdxs = []int32{
-	29, // 0: argon.v1.ProgramView.program:type_name -> argon.v1.Program
-	30, // 1: argon.v1.ProgramView.copies:type_name -> argon.v1.MachineView
-	31, // 2: argon.v1.ProgramView.next_run:type_name -> google.protobuf.Timestamp
-	32, // 3: argon.v1.CreateProgramRequest.spec:type_name -> argon.v1.ProgramSpec
-	25, // 4: argon.v1.CreateProgramRequest.labels:type_name -> argon.v1.CreateProgramRequest.LabelsEntry
-	0,  // 5: argon.v1.CreateProgramResponse.program:type_name -> argon.v1.ProgramView
-	0,  // 6: argon.v1.ListProgramsResponse.programs:type_name -> argon.v1.ProgramView
-	0,  // 7: argon.v1.GetProgramResponse.program:type_name -> argon.v1.ProgramView
-	0,  // 8: argon.v1.WatchProgramResponse.program:type_name -> argon.v1.ProgramView
-	32, // 9: argon.v1.SetProgramRequest.spec:type_name -> argon.v1.ProgramSpec
-	26, // 10: argon.v1.SetProgramRequest.labels:type_name -> argon.v1.SetProgramRequest.LabelsEntry
-	0,  // 11: argon.v1.SetProgramResponse.program:type_name -> argon.v1.ProgramView
-	0,  // 12: argon.v1.RollBackProgramResponse.program:type_name -> argon.v1.ProgramView
-	0,  // 13: argon.v1.StartProgramResponse.program:type_name -> argon.v1.ProgramView
-	0,  // 14: argon.v1.StopProgramResponse.program:type_name -> argon.v1.ProgramView
-	0,  // 15: argon.v1.RestartProgramResponse.program:type_name -> argon.v1.ProgramView
-	31, // 16: argon.v1.ReadProgramLogRequest.since:type_name -> google.protobuf.Timestamp
-	27, // 17: argon.v1.ReadProgramLogRequest.copy_since:type_name -> argon.v1.ReadProgramLogRequest.CopySinceEntry
-	31, // 18: argon.v1.ReadProgramLogResponse.time:type_name -> google.protobuf.Timestamp
-	28, // 19: argon.v1.ExecInProgramRequest.start:type_name -> argon.v1.ExecInProgramRequest.Start
-	31, // 20: argon.v1.ReadProgramLogRequest.CopySinceEntry.value:type_name -> google.protobuf.Timestamp
-	1,  // 21: argon.v1.ProgramService.CreateProgram:input_type -> argon.v1.CreateProgramRequest
-	3,  // 22: argon.v1.ProgramService.ListPrograms:input_type -> argon.v1.ListProgramsRequest
-	5,  // 23: argon.v1.ProgramService.GetProgram:input_type -> argon.v1.GetProgramRequest
-	7,  // 24: argon.v1.ProgramService.WatchProgram:input_type -> argon.v1.WatchProgramRequest
-	9,  // 25: argon.v1.ProgramService.SetProgram:input_type -> argon.v1.SetProgramRequest
-	11, // 26: argon.v1.ProgramService.RollBackProgram:input_type -> argon.v1.RollBackProgramRequest
-	13, // 27: argon.v1.ProgramService.StartProgram:input_type -> argon.v1.StartProgramRequest
-	15, // 28: argon.v1.ProgramService.StopProgram:input_type -> argon.v1.StopProgramRequest
-	17, // 29: argon.v1.ProgramService.RestartProgram:input_type -> argon.v1.RestartProgramRequest
-	19, // 30: argon.v1.ProgramService.RemoveProgram:input_type -> argon.v1.RemoveProgramRequest
-	21, // 31: argon.v1.ProgramService.ReadProgramLog:input_type -> argon.v1.ReadProgramLogRequest
-	23, // 32: argon.v1.ProgramService.ExecInProgram:input_type -> argon.v1.ExecInProgramRequest
-	2,  // 33: argon.v1.ProgramService.CreateProgram:output_type -> argon.v1.CreateProgramResponse
-	4,  // 34: argon.v1.ProgramService.ListPrograms:output_type -> argon.v1.ListProgramsResponse
-	6,  // 35: argon.v1.ProgramService.GetProgram:output_type -> argon.v1.GetProgramResponse
-	8,  // 36: argon.v1.ProgramService.WatchProgram:output_type -> argon.v1.WatchProgramResponse
-	10, // 37: argon.v1.ProgramService.SetProgram:output_type -> argon.v1.SetProgramResponse
-	12, // 38: argon.v1.ProgramService.RollBackProgram:output_type -> argon.v1.RollBackProgramResponse
-	14, // 39: argon.v1.ProgramService.StartProgram:output_type -> argon.v1.StartProgramResponse
-	16, // 40: argon.v1.ProgramService.StopProgram:output_type -> argon.v1.StopProgramResponse
-	18, // 41: argon.v1.ProgramService.RestartProgram:output_type -> argon.v1.RestartProgramResponse
-	20, // 42: argon.v1.ProgramService.RemoveProgram:output_type -> argon.v1.RemoveProgramResponse
-	22, // 43: argon.v1.ProgramService.ReadProgramLog:output_type -> argon.v1.ReadProgramLogResponse
-	24, // 44: argon.v1.ProgramService.ExecInProgram:output_type -> argon.v1.ExecInProgramResponse
-	33, // [33:45] is the sub-list for method output_type
-	21, // [21:33] is the sub-list for method input_type
+	31, // 0: argon.v1.ProgramView.program:type_name -> argon.v1.Program
+	32, // 1: argon.v1.ProgramView.copies:type_name -> argon.v1.MachineView
+	33, // 2: argon.v1.ProgramView.next_run:type_name -> google.protobuf.Timestamp
+	34, // 3: argon.v1.CreateProgramRequest.spec:type_name -> argon.v1.ProgramSpec
+	27, // 4: argon.v1.CreateProgramRequest.labels:type_name -> argon.v1.CreateProgramRequest.LabelsEntry
+	2,  // 5: argon.v1.CreateProgramResponse.program:type_name -> argon.v1.ProgramView
+	2,  // 6: argon.v1.ListProgramsResponse.programs:type_name -> argon.v1.ProgramView
+	2,  // 7: argon.v1.GetProgramResponse.program:type_name -> argon.v1.ProgramView
+	2,  // 8: argon.v1.WatchProgramResponse.program:type_name -> argon.v1.ProgramView
+	34, // 9: argon.v1.SetProgramRequest.spec:type_name -> argon.v1.ProgramSpec
+	28, // 10: argon.v1.SetProgramRequest.labels:type_name -> argon.v1.SetProgramRequest.LabelsEntry
+	2,  // 11: argon.v1.SetProgramResponse.program:type_name -> argon.v1.ProgramView
+	2,  // 12: argon.v1.RollBackProgramResponse.program:type_name -> argon.v1.ProgramView
+	2,  // 13: argon.v1.StartProgramResponse.program:type_name -> argon.v1.ProgramView
+	2,  // 14: argon.v1.StopProgramResponse.program:type_name -> argon.v1.ProgramView
+	2,  // 15: argon.v1.RestartProgramResponse.program:type_name -> argon.v1.ProgramView
+	33, // 16: argon.v1.ReadProgramLogRequest.since:type_name -> google.protobuf.Timestamp
+	29, // 17: argon.v1.ReadProgramLogRequest.copy_since:type_name -> argon.v1.ReadProgramLogRequest.CopySinceEntry
+	33, // 18: argon.v1.ReadProgramLogResponse.time:type_name -> google.protobuf.Timestamp
+	30, // 19: argon.v1.ExecInProgramRequest.start:type_name -> argon.v1.ExecInProgramRequest.Start
+	33, // 20: argon.v1.ReadProgramLogRequest.CopySinceEntry.value:type_name -> google.protobuf.Timestamp
+	3,  // 21: argon.v1.ProgramService.CreateProgram:input_type -> argon.v1.CreateProgramRequest
+	5,  // 22: argon.v1.ProgramService.ListPrograms:input_type -> argon.v1.ListProgramsRequest
+	7,  // 23: argon.v1.ProgramService.GetProgram:input_type -> argon.v1.GetProgramRequest
+	9,  // 24: argon.v1.ProgramService.WatchProgram:input_type -> argon.v1.WatchProgramRequest
+	11, // 25: argon.v1.ProgramService.SetProgram:input_type -> argon.v1.SetProgramRequest
+	13, // 26: argon.v1.ProgramService.RollBackProgram:input_type -> argon.v1.RollBackProgramRequest
+	15, // 27: argon.v1.ProgramService.StartProgram:input_type -> argon.v1.StartProgramRequest
+	17, // 28: argon.v1.ProgramService.StopProgram:input_type -> argon.v1.StopProgramRequest
+	19, // 29: argon.v1.ProgramService.RestartProgram:input_type -> argon.v1.RestartProgramRequest
+	21, // 30: argon.v1.ProgramService.RemoveProgram:input_type -> argon.v1.RemoveProgramRequest
+	23, // 31: argon.v1.ProgramService.ReadProgramLog:input_type -> argon.v1.ReadProgramLogRequest
+	25, // 32: argon.v1.ProgramService.ExecInProgram:input_type -> argon.v1.ExecInProgramRequest
+	0,  // 33: argon.v1.ProgramService.SignProgramCertificate:input_type -> argon.v1.SignProgramCertificateRequest
+	4,  // 34: argon.v1.ProgramService.CreateProgram:output_type -> argon.v1.CreateProgramResponse
+	6,  // 35: argon.v1.ProgramService.ListPrograms:output_type -> argon.v1.ListProgramsResponse
+	8,  // 36: argon.v1.ProgramService.GetProgram:output_type -> argon.v1.GetProgramResponse
+	10, // 37: argon.v1.ProgramService.WatchProgram:output_type -> argon.v1.WatchProgramResponse
+	12, // 38: argon.v1.ProgramService.SetProgram:output_type -> argon.v1.SetProgramResponse
+	14, // 39: argon.v1.ProgramService.RollBackProgram:output_type -> argon.v1.RollBackProgramResponse
+	16, // 40: argon.v1.ProgramService.StartProgram:output_type -> argon.v1.StartProgramResponse
+	18, // 41: argon.v1.ProgramService.StopProgram:output_type -> argon.v1.StopProgramResponse
+	20, // 42: argon.v1.ProgramService.RestartProgram:output_type -> argon.v1.RestartProgramResponse
+	22, // 43: argon.v1.ProgramService.RemoveProgram:output_type -> argon.v1.RemoveProgramResponse
+	24, // 44: argon.v1.ProgramService.ReadProgramLog:output_type -> argon.v1.ReadProgramLogResponse
+	26, // 45: argon.v1.ProgramService.ExecInProgram:output_type -> argon.v1.ExecInProgramResponse
+	1,  // 46: argon.v1.ProgramService.SignProgramCertificate:output_type -> argon.v1.SignProgramCertificateResponse
+	34, // [34:47] is the sub-list for method output_type
+	21, // [21:34] is the sub-list for method input_type
 	21, // [21:21] is the sub-list for extension type_name
 	21, // [21:21] is the sub-list for extension extendee
 	0,  // [0:21] is the sub-list for field type_name
@@ -1860,14 +1984,14 @@ func file_argon_v1_program_service_proto_init() {
 	file_argon_v1_machine_service_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_program_proto_init()
-	file_argon_v1_program_service_proto_msgTypes[9].OneofWrappers = []any{}
+	file_argon_v1_program_service_proto_msgTypes[11].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_program_service_proto_rawDesc), len(file_argon_v1_program_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   29,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

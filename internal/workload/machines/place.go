@@ -34,7 +34,7 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		Networks: record.InNetwork(m), LANs: lans(st, m), Outside: outside(st, m),
 		Apart: m.GetSpec().GetApart(), Together: m.GetSpec().GetTogether(), TPM: hardware.TPM(m.GetSpec().GetModel()),
 		Volumes: m.GetSpec().GetVolumeIds(), First: m.GetRun().GetStartOn(), At: at, Held: placement.NeedOf(recorded),
-		Level: level(st, m),
+		Level: level(st, m), Trusted: m.GetSpec().GetContainer().GetBus(),
 	}
 	if c := m.GetCopyOf(); c != nil {
 		g := st.Programs.Get(c.GetProgramId())

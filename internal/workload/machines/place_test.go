@@ -216,3 +216,25 @@ func TestProcessorsTie(t *testing.T) {
 		})
 	}
 }
+
+// A bus can read every NATS account, so it never runs on a confined server.
+func TestBusAvoidsConfinedServers(t *testing.T) {
+	for _, tt := range []struct {
+		name       string
+		bus        bool
+		neverVotes bool
+		wantPlaced bool
+	}{
+		{"program on a confined server", false, true, true},
+		{"bus on a server that may vote", true, false, true},
+		{"bus on a confined server", true, true, false},
+	} {
+		f := newFixture("a")
+		f.Servers.Get("a").NeverVotes = tt.neverVotes
+		m := f.machine("m", "")
+		m.Spec.Container = &argonv1.Container{Bus: tt.bus}
+		if _, err := Place(placement.NewLedger(f.State), m); (err == nil) != tt.wantPlaced {
+			t.Errorf("%s: got error %v, want placed = %v", tt.name, err, tt.wantPlaced)
+		}
+	}
+}

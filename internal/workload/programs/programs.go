@@ -252,7 +252,7 @@ func Same(is, next *argonv1.MachineSpec) bool {
 func Alike(a, b *argonv1.ProgramSpec) bool {
 	a, b = proto.CloneOf(a), proto.CloneOf(b)
 	for _, s := range []*argonv1.ProgramSpec{a, b} {
-		s.Copies, s.Everywhere = 0, false
+		s.Copies, s.Everywhere, s.AllowShare = 0, false, nil
 		s.Zone, s.ServerLabels, s.MinAvailable = "", nil, 0
 	}
 	return proto.Equal(a, b)

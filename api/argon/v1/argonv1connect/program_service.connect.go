@@ -71,6 +71,9 @@ const (
 	// ProgramServiceExecInProgramProcedure is the fully-qualified name of the ProgramService's
 	// ExecInProgram RPC.
 	ProgramServiceExecInProgramProcedure = "/argon.v1.ProgramService/ExecInProgram"
+	// ProgramServiceSignProgramCertificateProcedure is the fully-qualified name of the ProgramService's
+	// SignProgramCertificate RPC.
+	ProgramServiceSignProgramCertificateProcedure = "/argon.v1.ProgramService/SignProgramCertificate"
 )
 
 // ProgramServiceClient is a client for the argon.v1.ProgramService service.
@@ -98,6 +101,9 @@ type ProgramServiceClient interface {
 	ReadProgramLog(context.Context, *connect.Request[v1.ReadProgramLogRequest]) (*connect.ServerStreamForClient[v1.ReadProgramLogResponse], error)
 	// Runs a command in a copy, from any server. The first message says what.
 	ExecInProgram(context.Context) *connect.BidiStreamForClient[v1.ExecInProgramRequest, v1.ExecInProgramResponse]
+	// Certifies a public key for a copy of a program. Confined servers, which do not have the
+	// programs' CA, call it on a voter. The names in the certificate come from the catalog.
+	SignProgramCertificate(context.Context, *connect.Request[v1.SignProgramCertificateRequest]) (*connect.Response[v1.SignProgramCertificateResponse], error)
 }
 
 // NewProgramServiceClient constructs a client for the argon.v1.ProgramService service. By default,
@@ -183,23 +189,30 @@ func NewProgramServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(programServiceMethods.ByName("ExecInProgram")),
 			connect.WithClientOptions(opts...),
 		),
+		signProgramCertificate: connect.NewClient[v1.SignProgramCertificateRequest, v1.SignProgramCertificateResponse](
+			httpClient,
+			baseURL+ProgramServiceSignProgramCertificateProcedure,
+			connect.WithSchema(programServiceMethods.ByName("SignProgramCertificate")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // programServiceClient implements ProgramServiceClient.
 type programServiceClient struct {
-	createProgram   *connect.Client[v1.CreateProgramRequest, v1.CreateProgramResponse]
-	listPrograms    *connect.Client[v1.ListProgramsRequest, v1.ListProgramsResponse]
-	getProgram      *connect.Client[v1.GetProgramRequest, v1.GetProgramResponse]
-	watchProgram    *connect.Client[v1.WatchProgramRequest, v1.WatchProgramResponse]
-	setProgram      *connect.Client[v1.SetProgramRequest, v1.SetProgramResponse]
-	rollBackProgram *connect.Client[v1.RollBackProgramRequest, v1.RollBackProgramResponse]
-	startProgram    *connect.Client[v1.StartProgramRequest, v1.StartProgramResponse]
-	stopProgram     *connect.Client[v1.StopProgramRequest, v1.StopProgramResponse]
-	restartProgram  *connect.Client[v1.RestartProgramRequest, v1.RestartProgramResponse]
-	removeProgram   *connect.Client[v1.RemoveProgramRequest, v1.RemoveProgramResponse]
-	readProgramLog  *connect.Client[v1.ReadProgramLogRequest, v1.ReadProgramLogResponse]
-	execInProgram   *connect.Client[v1.ExecInProgramRequest, v1.ExecInProgramResponse]
+	createProgram          *connect.Client[v1.CreateProgramRequest, v1.CreateProgramResponse]
+	listPrograms           *connect.Client[v1.ListProgramsRequest, v1.ListProgramsResponse]
+	getProgram             *connect.Client[v1.GetProgramRequest, v1.GetProgramResponse]
+	watchProgram           *connect.Client[v1.WatchProgramRequest, v1.WatchProgramResponse]
+	setProgram             *connect.Client[v1.SetProgramRequest, v1.SetProgramResponse]
+	rollBackProgram        *connect.Client[v1.RollBackProgramRequest, v1.RollBackProgramResponse]
+	startProgram           *connect.Client[v1.StartProgramRequest, v1.StartProgramResponse]
+	stopProgram            *connect.Client[v1.StopProgramRequest, v1.StopProgramResponse]
+	restartProgram         *connect.Client[v1.RestartProgramRequest, v1.RestartProgramResponse]
+	removeProgram          *connect.Client[v1.RemoveProgramRequest, v1.RemoveProgramResponse]
+	readProgramLog         *connect.Client[v1.ReadProgramLogRequest, v1.ReadProgramLogResponse]
+	execInProgram          *connect.Client[v1.ExecInProgramRequest, v1.ExecInProgramResponse]
+	signProgramCertificate *connect.Client[v1.SignProgramCertificateRequest, v1.SignProgramCertificateResponse]
 }
 
 // CreateProgram calls argon.v1.ProgramService.CreateProgram.
@@ -262,6 +275,11 @@ func (c *programServiceClient) ExecInProgram(ctx context.Context) *connect.BidiS
 	return c.execInProgram.CallBidiStream(ctx)
 }
 
+// SignProgramCertificate calls argon.v1.ProgramService.SignProgramCertificate.
+func (c *programServiceClient) SignProgramCertificate(ctx context.Context, req *connect.Request[v1.SignProgramCertificateRequest]) (*connect.Response[v1.SignProgramCertificateResponse], error) {
+	return c.signProgramCertificate.CallUnary(ctx, req)
+}
+
 // ProgramServiceHandler is an implementation of the argon.v1.ProgramService service.
 type ProgramServiceHandler interface {
 	// Answers once the program is recorded: from then on the cluster keeps its copies
@@ -287,6 +305,9 @@ type ProgramServiceHandler interface {
 	ReadProgramLog(context.Context, *connect.Request[v1.ReadProgramLogRequest], *connect.ServerStream[v1.ReadProgramLogResponse]) error
 	// Runs a command in a copy, from any server. The first message says what.
 	ExecInProgram(context.Context, *connect.BidiStream[v1.ExecInProgramRequest, v1.ExecInProgramResponse]) error
+	// Certifies a public key for a copy of a program. Confined servers, which do not have the
+	// programs' CA, call it on a voter. The names in the certificate come from the catalog.
+	SignProgramCertificate(context.Context, *connect.Request[v1.SignProgramCertificateRequest]) (*connect.Response[v1.SignProgramCertificateResponse], error)
 }
 
 // NewProgramServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -368,6 +389,12 @@ func NewProgramServiceHandler(svc ProgramServiceHandler, opts ...connect.Handler
 		connect.WithSchema(programServiceMethods.ByName("ExecInProgram")),
 		connect.WithHandlerOptions(opts...),
 	)
+	programServiceSignProgramCertificateHandler := connect.NewUnaryHandler(
+		ProgramServiceSignProgramCertificateProcedure,
+		svc.SignProgramCertificate,
+		connect.WithSchema(programServiceMethods.ByName("SignProgramCertificate")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.v1.ProgramService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case ProgramServiceCreateProgramProcedure:
@@ -394,6 +421,8 @@ func NewProgramServiceHandler(svc ProgramServiceHandler, opts ...connect.Handler
 			programServiceReadProgramLogHandler.ServeHTTP(w, r)
 		case ProgramServiceExecInProgramProcedure:
 			programServiceExecInProgramHandler.ServeHTTP(w, r)
+		case ProgramServiceSignProgramCertificateProcedure:
+			programServiceSignProgramCertificateHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -449,4 +478,8 @@ func (UnimplementedProgramServiceHandler) ReadProgramLog(context.Context, *conne
 
 func (UnimplementedProgramServiceHandler) ExecInProgram(context.Context, *connect.BidiStream[v1.ExecInProgramRequest, v1.ExecInProgramResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ProgramService.ExecInProgram is not implemented"))
+}
+
+func (UnimplementedProgramServiceHandler) SignProgramCertificate(context.Context, *connect.Request[v1.SignProgramCertificateRequest]) (*connect.Response[v1.SignProgramCertificateResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ProgramService.SignProgramCertificate is not implemented"))
 }

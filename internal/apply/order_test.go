@@ -1,0 +1,14 @@
+package apply
+
+import "testing"
+
+func TestGroupOwnerIsAppliedFirst(t *testing.T) {
+	const file = "kind: program\nname: billing\nspec: {copy: {container: {share: shop}}}\n---\nkind: program\nname: shop\nspec: {allowShare: [billing]}"
+	list, err := Read("f", []byte(file), sizes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := Sort(list); err != nil || list[0].Name != "shop" {
+		t.Errorf("got order %v and error %v, want shop first", list, err)
+	}
+}

@@ -1,0 +1,110 @@
+package bus
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"sync/atomic"
+
+	"github.com/nats-io/nats-server/v2/server"
+)
+
+// The nats-server runs inside the daemon, so a container's memory limit does not cover it.
+// These limits do (docs/decisions/0069).
+const (
+	// MaxConnections is the number of NATS connections that one container may have open.
+	MaxConnections = 16
+	// MaxSubscriptions is the number of subscriptions on all connections of one container.
+	MaxSubscriptions = 4096
+	// maxSubjectTokens limits a subscription's subject: each token is a node in a tree.
+	maxSubjectTokens = 32
+	// maxPendingBytes is the unread data at which a connection is closed as a slow consumer.
+	maxPendingBytes = 8 << 20
+	// recountBytes is the input from a container after which its subscriptions are recounted.
+	recountBytes = 32 << 10
+)
+
+var (
+	errTooManyConnections   = errors.New("maximum connections exceeded") // the text that NATS clients know
+	errTooManySubscriptions = fmt.Errorf("more than %d subscriptions in one container", MaxSubscriptions)
+)
+
+// usage is the resources that one container holds.
+type usage struct {
+	// connections is guarded by usageTable.mu.
+	connections int
+	// clients has the nats-server's ID of each connection as a key.
+	clients sync.Map
+	// uncounted is the number of bytes received since subscriptions were last counted.
+	uncounted atomic.Int64
+}
+
+// usageTable has the usage of each container that has a connection. The zero value is ready.
+type usageTable struct {
+	mu     sync.Mutex
+	byCopy map[string]*usage
+}
+
+// admit counts a new connection of a container. The caller calls release when it is closed.
+func (t *usageTable) admit(copyID string) (u *usage, release func(), err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if u = t.byCopy[copyID]; u == nil {
+		if t.byCopy == nil {
+			t.byCopy = map[string]*usage{}
+		}
+		u = &usage{}
+		t.byCopy[copyID] = u
+	}
+	if u.connections >= MaxConnections {
+		return nil, nil, errTooManyConnections
+	}
+	u.connections++
+	return u, func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if u.connections--; u.connections == 0 {
+			delete(t.byCopy, copyID)
+		}
+	}, nil
+}
+
+// subscriptions counts the subscriptions on all connections of the container.
+func (u *usage) subscriptions(s *server.Server) (n int, err error) {
+	for id := range u.clients.Range {
+		found, err := s.Connz(&server.ConnzOptions{CID: id.(uint64)})
+		if err != nil {
+			return 0, fmt.Errorf("count subscriptions: %w", err)
+		}
+		for _, c := range found.Conns {
+			n += int(c.NumSubs)
+		}
+	}
+	return n, nil
+}
+
+// meteredConn is a container's connection. Reads fail once the container has too many
+// subscriptions. The nats-server's own limit does not fit: it is per connection, and it also
+// applies to the leaf connection of a bus, which subscribes on behalf of a whole account.
+type meteredConn struct {
+	io.ReadWriteCloser
+	usage *usage
+	nats  *server.Server
+}
+
+func (c meteredConn) Read(p []byte) (int, error) {
+	n, err := c.ReadWriteCloser.Read(p)
+	if err != nil || c.usage.uncounted.Add(int64(n)) < recountBytes {
+		return n, err
+	}
+	count, err := c.usage.subscriptions(c.nats)
+	if err != nil {
+		return 0, err
+	}
+	if count > MaxSubscriptions {
+		return 0, errTooManySubscriptions // uncounted stays high, so the next read recounts
+	}
+	c.usage.uncounted.Store(0)
+	return n, nil
+}

@@ -1,0 +1,102 @@
+package bus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"sync"
+	"time"
+)
+
+// A route between two nats-servers carries every account, so a confined server has no route and
+// no nats-server. It tunnels each connection of a container to a voter, which derives the account
+// from its own catalog (docs/decisions/0069).
+
+// ALPN identifies the tunnel on the data port. The client sends the ID of a copy and a newline;
+// the NATS client protocol follows.
+const ALPN = "argon-nats/1"
+
+const (
+	maxCopyID     = 64
+	headerTimeout = 10 * time.Second
+)
+
+// AccountLookup returns the account of a copy that is assigned to the peer of a tunnel, or "" for
+// any other copy. changed is closed when the answer may have changed.
+type AccountLookup func(ctx context.Context, copyID string) (account string, changed <-chan struct{})
+
+// forward tunnels a container's connection to a voter.
+func (m *Mesh) forward(ctx context.Context, conn net.Conn, copyID string) error {
+	voter, err := m.DialVoter(ctx)
+	if err != nil {
+		return m.unavailable(ctx, fmt.Errorf("open a NATS tunnel to a voter: %w", err))
+	}
+	return splice(ctx, conn, voter, func() error {
+		if _, err := io.WriteString(voter, copyID+"\n"); err != nil {
+			return err
+		}
+		_, err := io.Copy(voter, conn)
+		return err
+	})
+}
+
+// ServeTunnel serves one tunnel from a confined server and closes it. The tunnel ends when the
+// copy is no longer assigned to that server, or has moved to another account.
+func (m *Mesh) ServeTunnel(ctx context.Context, conn net.Conn, lookup AccountLookup) error {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	copyID, err := readCopyID(conn)
+	if err != nil {
+		return fmt.Errorf("read NATS tunnel header: %w", err)
+	}
+	account, changed := lookup(ctx, copyID)
+	if account == "" {
+		return refuse(conn, fmt.Errorf("copy %q is not assigned to this server", copyID))
+	}
+	watching.Go(func() {
+		defer cancel()
+		for current := account; current == account; current, changed = lookup(ctx, copyID) {
+			select {
+			case <-changed:
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	u, release, err := m.usage.admit(copyID)
+	if err != nil {
+		return refuse(conn, err)
+	}
+	defer release()
+	return m.connect(ctx, conn, account, u)
+}
+
+// readCopyID reads the header of a tunnel, and nothing after it.
+func readCopyID(conn net.Conn) (string, error) {
+	if err := conn.SetReadDeadline(time.Now().Add(headerTimeout)); err != nil {
+		return "", err
+	}
+	var id []byte
+	for b := make([]byte, 1); len(id) <= maxCopyID; id = append(id, b[0]) {
+		if _, err := io.ReadFull(conn, b); err != nil {
+			return "", err
+		}
+		if b[0] == '\n' {
+			return string(id), conn.SetReadDeadline(time.Time{})
+		}
+	}
+	return "", errors.New("copy ID is too long")
+}
+
+// refuse reports err to a NATS client and returns it.
+func refuse(conn net.Conn, err error) error {
+	_ = conn.SetWriteDeadline(time.Now().Add(time.Second))
+	_, _ = fmt.Fprintf(conn, "-ERR '%v'\r\n", err) // the connection is closed either way
+	return err
+}

@@ -1,0 +1,64 @@
+package rpc
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/workload/programs"
+)
+
+// A program joins the messaging group of another program (Container.share) only if that program
+// lists it in ProgramSpec.allow_share. Both sides are checked when they are written.
+
+// joinedGroup returns the messaging group that g is about to join, or "" if that does not change.
+func joinedGroup(st *catalog.State, g *argonv1.Program) string {
+	group := g.GetSpec().GetCopy().GetContainer().GetShare()
+	before := st.Programs.Get(g.GetMeta().GetId()).GetSpec().GetCopy().GetContainer().GetShare()
+	if group == before || group == g.GetMeta().GetName() {
+		return ""
+	}
+	return group
+}
+
+// checkJoinConsent rejects a program that joins a messaging group without its owner's consent.
+func checkJoinConsent(st *catalog.State, g *argonv1.Program) error {
+	name, group := g.GetMeta().GetName(), joinedGroup(st, g)
+	if group == "" {
+		return nil
+	}
+	owner, ok := byName(&st.Programs, group)
+	if !ok {
+		return failure(reasonUnsuitable, "program %s: cannot join the messaging group of program %s, which does not exist: create it with --allow-share %s", name, group, name)
+	}
+	if !slices.Contains(owner.GetSpec().GetAllowShare(), name) {
+		return failure(reasonUnsuitable, "program %s: program %s has not allowed it to join its messaging group: run `argon program update %s --allow-share %s`", name, group, group, name)
+	}
+	return nil
+}
+
+// checkGroupMembers rejects a program whose messaging group has a member that it does not allow.
+// That includes a new program that reuses the name of a removed one.
+func checkGroupMembers(st *catalog.State, g *argonv1.Program) error {
+	name, allowed := g.GetMeta().GetName(), g.GetSpec().GetAllowShare()
+	for _, member := range allowed {
+		if err := checkName("program", member); err != nil {
+			return err
+		}
+	}
+	for _, member := range programs.GroupMembers(st, name) {
+		if !slices.Contains(allowed, member) {
+			return failure(reasonInUse, "program %s: program %s is in its messaging group: allow that with --allow-share %s, or first run `argon program update %s --share=`", name, member, member, member)
+		}
+	}
+	return nil
+}
+
+// holdGroupOwner makes txn conflict with a concurrent withdrawal of the consent that g relies on.
+func holdGroupOwner(st *catalog.State, g *argonv1.Program, txn *catalog.Txn) {
+	if owner, ok := byName(&st.Programs, joinedGroup(st, g)); ok {
+		txn.Put(proto.CloneOf(owner))
+	}
+}

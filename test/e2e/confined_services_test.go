@@ -1,0 +1,62 @@
+package e2e_test
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/argon-cluster/argon/internal/bus"
+	"github.com/argon-cluster/argon/internal/credential"
+	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// A container on a confined server gets its certificate, keys, messages and streams through a voter.
+func TestServicesOnConfinedServer(t *testing.T) {
+	t.Parallel()
+	c := harness.Up(t, devcluster.Options{Servers: 2, Netns: true})
+	voter, worker := c.S(1), c.S(2)
+	c.Argon(voter, "server", "set", worker.Name, "--roles", "compute,store")
+	c.Argon(voter, "bus", "create", "--size", "1GiB", "--replicas", "1")
+	c.Argon(voter, "program", "run", "web", harness.Program(t), "--copies", "all")
+	c.Argon(voter, "program", "run", "stranger", "--image", "web", "--copies", "all")
+
+	v, err := c.ProgramView(voter, "web")
+	must(t, err)
+	dirs := map[string]string{}
+	for _, m := range v.GetCopies() {
+		on := m.GetServerName()
+		dirs[on] = filepath.Dir(harness.CopySocket(c.ByName(on), m.GetMachine().GetMeta().GetId(), bus.SocketName))
+	}
+	for _, number := range []string{"1", "2"} {
+		c.Argon(voter, "program", "exec", "web", "--copy", number, "--", "/web", "ask", "PUT", "/kv/"+number, "x")
+		c.Argon(voter, "program", "exec", "web", "--copy", number, "--", "/web", "ask", "GET", "/members")
+	}
+
+	pair, err := tls.LoadX509KeyPair(filepath.Join(dirs[worker.Name], credential.CertificateFile), filepath.Join(dirs[worker.Name], credential.KeyFile))
+	must(t, err)
+	ca, err := os.ReadFile(filepath.Join(dirs[voter.Name], credential.AuthorityFile))
+	must(t, err)
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(ca)
+	if _, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: roots, DNSName: "web.default.argon"}); err != nil {
+		t.Errorf("certificate on the confined server: %v", err)
+	}
+
+	web := jetStreamOf(t, c, worker, "web")
+	c.Eventually("a stream is created from the confined server", func() bool {
+		_, err := web.CreateOrUpdateStream(t.Context(), jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders"}})
+		return err == nil
+	})
+	_, err = jetStreamOf(t, c, voter, "web").Publish(t.Context(), "orders", nil)
+	must(t, err)
+	stranger := jetStreamOf(t, c, worker, "stranger")
+	c.Eventually("another program on the confined server finds no stream", func() bool {
+		info, err := stranger.AccountInfo(t.Context())
+		return err == nil && info.Streams == 0
+	})
+}
