@@ -45,7 +45,7 @@ n=0; while :; do n=$((n+1)); put $n /dev/vda2 40; put $n /dev/vdb 0; [ $((n % 5)
 	c.Argon(s, "machine", "clone", machine, "twin", "--from", "then")
 	c.Running(s, "twin")
 	c.Argon(s, "machine", "rm", "twin", "--force", "--keep-volumes")
-	c.Argon(s, "machine", "rm", machine, "--force", "--keep-volumes")
+	c.Argon(s, "machine", "rm", machine, "--force", "--keep-volumes", "--yes")
 	// The twin has gone on from there: its own numbers are further, in order.
 	compare(t, c, "twin", "twin-1", last)
 }
