@@ -12,7 +12,7 @@ import (
 )
 
 // This file repeats writes that reached a voter while its etcd member was stopping, as it does
-// after a change of voters. The etcd client repeats reads by itself, but never writes: the member
+// after a change of voters. The etcd client repeats reads automatically, but never writes: the member
 // may have proposed the write before it stopped.
 
 // stoppedPause is the pause before a write is sent to the next voter.

@@ -67,7 +67,7 @@ type resumable[Req, Res any] struct {
 	finite bool
 }
 
-// run prints the stream until it ends or the operator interrupts, which is no error.
+// run prints the stream until it ends or the operator interrupts; an interrupt returns nil.
 func (s resumable[Req, Res]) run(ctx context.Context) error {
 	err := reconnecting(ctx, followOutage, func() (connected bool, err error) {
 		stream, err := s.open(ctx, connect.NewRequest(s.req))

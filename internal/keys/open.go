@@ -132,11 +132,14 @@ func Remove(ctx context.Context, etcd *clientv3.Client, programID string) error 
 	return nil
 }
 
-// Exist reports whether a program has stored any key.
+// Exist reports whether a program has stored any key without a lease. Keys with one, such as locks
+// and presence records, end with their container anyway.
 func Exist(ctx context.Context, etcd *clientv3.Client, programID string) (bool, error) {
-	res, err := etcd.Get(ctx, dataPrefix+programID+"/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+	prefix := dataPrefix + programID + "/"
+	allLeased := clientv3.Compare(clientv3.LeaseValue(prefix), "!=", clientv3.NoLease).WithPrefix()
+	res, err := etcd.Txn(ctx).If(allLeased).Else(clientv3.OpGet(prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())).Commit()
 	if err != nil {
 		return false, fmt.Errorf("count the keys of program %s: %w", programID, err)
 	}
-	return res.Count > 0, nil
+	return !res.Succeeded && res.Responses[0].GetResponseRange().GetCount() > 0, nil
 }
