@@ -114,7 +114,7 @@ func problem(request string, res *http.Response) error {
 	}
 	kind := map[int]error{
 		http.StatusNotFound: ErrNotFound, http.StatusPreconditionFailed: ErrChanged, http.StatusConflict: ErrLost,
-		http.StatusServiceUnavailable: ErrUnavailable, http.StatusInsufficientStorage: ErrFull,
+		http.StatusServiceUnavailable: ErrUnavailable, http.StatusTooManyRequests: ErrUnavailable, http.StatusInsufficientStorage: ErrFull,
 	}[res.StatusCode]
 	if kind == nil {
 		return fmt.Errorf("%s: %s", request, said.Error)

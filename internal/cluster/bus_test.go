@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"crypto/tls"
 	"net"
 	"path/filepath"
 	"sync"
@@ -27,7 +28,8 @@ func TestBusBetweenServers(t *testing.T) {
 	for _, s := range w.all {
 		b := bus.NewMesh(bus.MeshOptions{
 			ServerID: s.member.ID(), ClusterID: "c", Address: s.options.Address, TLS: s.member.PeerTLS, Log: s.options.Log,
-			Keys: func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, s.view) },
+			AllowPeer: func(state tls.ConnectionState) error { return errorOf(PeerIdentity(state)) },
+			Keys:      func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, s.view) },
 		})
 		t.Cleanup(b.Close)
 		socket := filepath.Join(t.TempDir(), bus.SocketName)

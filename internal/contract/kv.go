@@ -1,6 +1,7 @@
 package contract
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"strconv"
@@ -10,6 +11,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/argon-cluster/argon/internal/keys"
 )
 
 // maxListed is how many keys one answer lists, unless fewer are asked for.
@@ -98,11 +101,15 @@ func (d *desk) listKeys(w http.ResponseWriter, r *http.Request, prefix string) e
 	if after := query.Get("after"); after != "" {
 		first = max(first, after+"\x00")
 	}
-	options := []clientv3.OpOption{clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix)), clientv3.WithLimit(limit)}
+	options := []clientv3.OpOption{clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix))}
 	if query.Has("names") {
 		options = append(options, clientv3.WithKeysOnly())
 	}
-	res, err := d.keys.Get(r.Context(), first, options...)
+	res, err := d.keys.Get(r.Context(), first, append(options, clientv3.WithLimit(limit))...)
+	for errors.Is(err, keys.ErrResponseTooLarge) && limit > 1 { // return a shorter page
+		limit = max(limit/4, 1)
+		res, err = d.keys.Get(r.Context(), first, append(options, clientv3.WithLimit(limit))...)
+	}
 	if err != nil {
 		return err
 	}

@@ -89,7 +89,7 @@ func TestBus(t *testing.T) {
 // jetStreamOf is a client by the socket that a program's copy on a server has.
 func jetStreamOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, program string) jetstream.JetStream {
 	t.Helper()
-	v, err := c.ProgramView(s, program)
+	v, err := c.ProgramView(c.S(1), program)
 	must(t, err)
 	for _, m := range v.GetCopies() {
 		if m.GetServerName() != s.Name {
