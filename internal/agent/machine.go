@@ -111,6 +111,8 @@ type hardwareSeen struct {
 	detail string
 	// sizes are those of its disks that it was told of last; nil: that is not known.
 	sizes []uint64
+	// reported holds the result of the last attempt to announce each disk's size.
+	reported []*argonv1.DiskSize
 }
 
 // isSaved reports whether a guest's memory is being saved.

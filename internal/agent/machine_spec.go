@@ -47,6 +47,7 @@ func (a *Agent) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hypervi
 		Generation: m.GetRun().GetGenerationId(), Container: containerOf(m),
 	}
 	g.ports.set, g.secrets.told = portsOf(m), secretsOf(m)
+	g.hardware.reported = a.initialDiskSizes(m)
 	h := record.InForce(m)
 	spec.Model, spec.Processor = hardware.Guest(m.GetSpec().GetModel(), h), hypervisor.Processor(cmp.Or(h.GetProcessorModel(), record.Word(h.GetProcessor())))
 	spec.Room = hypervisor.Room{CPUs: int(h.GetMaxCpus()), MemoryBytes: int64(h.GetMaxMemoryBytes()), BootMemoryBytes: int64(h.GetBootMemoryBytes())}

@@ -353,6 +353,7 @@ func (a *Agent) adopt(ctx context.Context, id string, m *argonv1.Machine, g *gue
 	}
 	a.mu.Lock()
 	g.found, g.limits.unknown, g.ports.unknown, g.secrets.unknown, g.hardware.asked, g.info = true, true, true, true, true, m.GetStatus().GetGuest()
+	g.hardware.reported = m.GetStatus().GetDiskSizes()
 	if status.State == hypervisor.Receiving || status.Reason == hypervisor.ByRequest {
 		_ = a.turn(g, stateAwaited, "") // whoever made it stand still is gone
 	}
@@ -503,35 +504,6 @@ func (a *Agent) inform(ctx context.Context, m *argonv1.Machine, g *guest) error 
 		return fmt.Errorf("tell it of its secrets: %w", err)
 	}
 	a.note(func() { g.secrets = secretsSeen{told: secretsOf(m)} })
-	return nil
-}
-
-// growDisks tells a guest how large its disks are.
-func (a *Agent) growDisks(ctx context.Context, m *argonv1.Machine, g *guest, sizes []uint64) error {
-	select {
-	case g.changing <- struct{}{}:
-		defer func() { <-g.changing }()
-	default:
-		return ErrOvertaken
-	}
-	for i, d := range record.InForce(m).GetDisks() {
-		a.mu.Lock()
-		disk, err := a.diskOf(m, d)
-		a.mu.Unlock()
-		if err != nil {
-			return err
-		}
-		grower, err := hypervisor.As[hypervisor.Grower](g.handle)
-		if err == nil {
-			err = grower.GrowDisk(ctx, disk, int64(sizes[i]))
-		}
-		if errors.Is(err, hypervisor.ErrUnsupported) {
-			a.Log.Warn("a guest sees its disk grow when it is started again", "machine", m.GetMeta().GetName(), "volume", d.GetId(), "err", err)
-		} else if err != nil {
-			return fmt.Errorf("let it see that a disk has grown: %w", err)
-		}
-	}
-	a.note(func() { g.hardware.sizes = sizes })
 	return nil
 }
 

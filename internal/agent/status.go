@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -39,6 +40,8 @@ type observation struct {
 	devices string
 	// unwell: it is asked how it is, and does not answer as it should.
 	unwell bool
+	// diskSizes are the sizes of the disks as announced to the guest.
+	diskSizes []*argonv1.DiskSize
 }
 
 // observe says how a machine that belongs here does. ok is false while
@@ -95,6 +98,7 @@ func whyStopped(m *argonv1.Machine) string {
 
 func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation {
 	o := observation{state: stateRunning, acceleration: g.acceleration, machineType: g.machineType, guest: g.info, limits: g.limits.detail, devices: g.hardware.detail, unwell: g.status.Unwell}
+	o.diskSizes = g.hardware.reported
 	switch {
 	case record.ToSuspend(m):
 		o.state = stateSuspending
@@ -125,7 +129,7 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 		State: o.state, ServerId: serverID, Epoch: m.GetAssignment().GetEpoch(), Reason: o.reason,
 		Acceleration: accelerationOf(o.acceleration), MachineType: o.machineType, Starts: old.GetStarts(), Since: old.GetSince(),
 		Guest:        o.guest,
-		LimitsDetail: o.limits, DevicesDetail: o.devices, Unwell: o.unwell,
+		LimitsDetail: o.limits, DevicesDetail: o.devices, Unwell: o.unwell, DiskSizes: o.diskSizes,
 	}
 	if record.GuestIn(o.state) && next.Acceleration == argonv1.Acceleration_ACCELERATION_UNSPECIFIED {
 		next.Acceleration = old.GetAcceleration()
@@ -135,7 +139,8 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 	}
 	same := old.GetState() == next.State && old.GetUnwell() == o.unwell && old.GetServerId() == serverID && old.GetEpoch() == next.Epoch
 	if same && old.GetReason() == next.Reason && old.GetAcceleration() == next.Acceleration && proto.Equal(old.GetGuest(), next.Guest) &&
-		old.GetLimitsDetail() == o.limits && old.GetDevicesDetail() == o.devices && old.GetMachineType() == next.MachineType {
+		old.GetLimitsDetail() == o.limits && old.GetDevicesDetail() == o.devices && old.GetMachineType() == next.MachineType &&
+		slices.EqualFunc(old.GetDiskSizes(), o.diskSizes, func(a, b *argonv1.DiskSize) bool { return proto.Equal(a, b) }) {
 		return false
 	}
 	if !same {

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"net/netip"
+	"maps"
 	"slices"
 	"strings"
 
@@ -25,7 +25,9 @@ type Change struct {
 	// Field is its path as the API's JSON has it, Mask as field masks have it: that of the whole
 	// list, if it is in one.
 	Field, Mask string
-	From, To    string
+	// Path is the field's path in the schema, without list indices.
+	Path     string
+	From, To string
 }
 
 func (c Change) String() string { return fmt.Sprintf("%s %s → %s", c.Field, c.From, c.To) }
@@ -40,12 +42,13 @@ func (d *Document) Changes(have proto.Message) []Change {
 
 // place is where a field is.
 type place struct {
-	field, mask string
+	field, mask, path string
 	// inList: masks name no elements, but the whole list.
 	inList bool
 }
 
 func (p place) join(field, mask string) place {
+	p.path += mask
 	if p.field += field; !p.inList {
 		p.mask += mask
 	}
@@ -65,38 +68,35 @@ func compare(said map[string]any, want, have protoreflect.Message, in place, dif
 		case f.IsList() && f.Message() != nil && w.List().Len() == h.List().Len():
 			at.inList = true
 			for i := range w.List().Len() {
-				one, _ := inside.([]any)[i].(map[string]any)
-				compare(one, w.List().Get(i).Message(), h.List().Get(i).Message(), at.join(fmt.Sprintf("[%d].", i), ""), differs)
+				one := comparedFields(inside.([]any)[i], f.Message())
+				compare(one, w.List().Get(i).Message(), h.List().Get(i).Message(), at.join(fmt.Sprintf("[%d].", i), "."), differs)
 			}
-		case isMessage(f) && have.Has(f):
+		case isMessage(f) && (have.Has(f) || emptyMeansAbsent(w.Message())):
 			one, _ := inside.(map[string]any)
 			compare(one, w.Message(), h.Message(), at.join(".", "."), differs)
 		case isMessage(f) || !same(f, w, h):
-			differs(Change{at.field, at.mask, show(f, h, have.Has(f)), show(f, w, true)})
+			differs(Change{at.field, at.mask, at.path, show(f, h, have.Has(f)), show(f, w, true)})
 		}
 	}
+}
+
+// comparedFields returns the fields of a list element that are compared: those in the document and
+// the element's keys, or all fields if it has no keys.
+func comparedFields(said any, element protoreflect.MessageDescriptor) map[string]any {
+	given, _ := said.(map[string]any)
+	fields, keys := map[string]any{}, listKeys(element)
+	for i := range element.Fields().Len() {
+		if f := element.Fields().Get(i); !f.IsList() && (keys == nil || slices.Contains(keys, f.Name())) {
+			fields[string(f.Name())] = nil
+		}
+	}
+	maps.Copy(fields, given)
+	return fields
 }
 
 // isMessage reports whether a field has fields of its own.
 func isMessage(f protoreflect.FieldDescriptor) bool {
 	return f.Message() != nil && !f.IsList() && !f.IsMap() && f.Message().ParentFile().Package() != "google.protobuf"
-}
-
-// same reports whether two values mean the same.
-func same(f protoreflect.FieldDescriptor, a, b protoreflect.Value) bool {
-	return a.Equal(b) || f.Kind() == protoreflect.StringKind && f.Cardinality() != protoreflect.Repeated && sameNetwork(a.String(), b.String())
-}
-
-// sameNetwork reports whether both are one address or subnet, however they are written.
-func sameNetwork(a, b string) bool {
-	parse := func(s string) netip.Prefix {
-		if ip, err := netip.ParseAddr(s); err == nil {
-			return netip.PrefixFrom(ip, ip.BitLen())
-		}
-		p, _ := netip.ParsePrefix(s)
-		return p.Masked()
-	}
-	return parse(a).IsValid() && parse(a) == parse(b)
 }
 
 // longestShown bounds a value in a line.
@@ -165,11 +165,8 @@ func merge(said map[string]any, want, have protoreflect.Message) {
 	for name, inside := range said {
 		f := fields.ByName(protoreflect.Name(name))
 		switch {
-		case f.IsList() && f.Message() != nil && want.Get(f).List().Len() == have.Get(f).List().Len():
-			for i := range want.Get(f).List().Len() {
-				one, _ := inside.([]any)[i].(map[string]any)
-				merge(one, want.Get(f).List().Get(i).Message(), have.Mutable(f).List().Get(i).Message())
-			}
+		case f.IsList() && f.Message() != nil && listKeys(f.Message()) != nil:
+			mergeList(inside.([]any), want.Get(f).List(), have.Mutable(f).List())
 		case isMessage(f):
 			one, _ := inside.(map[string]any)
 			merge(one, want.Get(f).Message(), have.Mutable(f).Message())
@@ -179,4 +176,31 @@ func merge(said map[string]any, want, have protoreflect.Message) {
 			have.Clear(f)
 		}
 	}
+}
+
+// mergeList makes have a list of the wanted elements. Each keeps the unmentioned fields of the
+// existing element with the same keys, wherever that was in the list.
+func mergeList(said []any, want, have protoreflect.List) {
+	var existing []protoreflect.Message
+	for i := range have.Len() {
+		existing = append(existing, have.Get(i).Message())
+	}
+	have.Truncate(0)
+	for i := range want.Len() {
+		element := want.Get(i).Message()
+		if j := slices.IndexFunc(existing, func(old protoreflect.Message) bool { return sameKeys(element, old) }); j >= 0 {
+			fields, _ := said[i].(map[string]any)
+			merge(fields, element, existing[j])
+			element = existing[j]
+			existing = slices.Delete(existing, j, j+1)
+		}
+		have.Append(protoreflect.ValueOfMessage(element))
+	}
+}
+
+func sameKeys(a, b protoreflect.Message) bool {
+	return !slices.ContainsFunc(listKeys(a.Descriptor()), func(key protoreflect.Name) bool {
+		f := a.Descriptor().Fields().ByName(key)
+		return !same(f, a.Get(f), b.Get(f))
+	})
 }

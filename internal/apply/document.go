@@ -131,6 +131,7 @@ func readOne(text []byte, sizes Sizes) (*Document, error) {
 		_, message, _ := strings.Cut(err.Error(), "): ") // where in the JSON it is helps nobody
 		return nil, fmt.Errorf("%s: %s", d, message)
 	}
+	omitClusterFields(kind, d.said, d.Request.ProtoReflect(), "")
 	return d, nil
 }
 

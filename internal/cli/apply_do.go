@@ -43,7 +43,7 @@ func (a *app) carryOut(ctx context.Context, c *client.Client, wanted []*apply.Do
 		return err
 	}
 	if !wait.noWait {
-		if err := a.awaitAll(ctx, c, wanted, wait); err != nil {
+		if err := a.awaitAll(ctx, c, wanted, steps, wait); err != nil {
 			return err
 		}
 	}
@@ -54,7 +54,7 @@ func (a *app) carryOut(ctx context.Context, c *client.Client, wanted []*apply.Do
 func (a *app) fetchImage(ctx context.Context, c *client.Client, s step) (err error) {
 	switch as := s.as.(type) {
 	case *argonv1.CreateProgramRequest:
-		if of := as.GetSpec().GetCopy().GetContainer(); !of.GetBus() {
+		if of := as.GetSpec().GetCopy().GetContainer(); !of.GetBus() && of.GetImageId() != "" {
 			of.ImageId, _, err = a.programImage(ctx, c, of.GetImageId(), s.Name)
 		}
 	case *argonv1.CreateMachineRequest:
@@ -75,13 +75,17 @@ func namesMachines(s step) bool {
 }
 
 // awaitAll waits for all programs and machines that are to run.
-func (a *app) awaitAll(ctx context.Context, c *client.Client, wanted []*apply.Document, wait waitFlags) error {
+func (a *app) awaitAll(ctx context.Context, c *client.Client, wanted []*apply.Document, steps []step, wait waitFlags) error {
 	for _, d := range wanted {
 		switch d.Kind {
 		case "program":
 			now, err := client.Call(ctx, c.Programs.GetProgram, &argonv1.GetProgramRequest{Name: d.Name})
-			if err == nil {
-				_, err = a.followProgram(ctx, c, d.Name, now.GetProgram().GetProgram().GetRevision(), wait)
+			if err != nil {
+				return err
+			}
+			v, err := a.followProgram(ctx, c, d.Name, now.GetProgram().GetProgram().GetRevision(), wait)
+			if i := slices.IndexFunc(steps, func(s step) bool { return s.Document == d }); err == nil && i >= 0 {
+				err = awaitVolumeGrowth(ctx, c, steps[i].volumesBefore, v)
 			}
 			if err != nil {
 				return err
@@ -121,8 +125,8 @@ func (a *app) take(ctx context.Context, c *client.Client, s step) (err error) {
 			a.warn(res.GetWarnings())
 			return err
 		}
-		if slices.ContainsFunc(s.changes, func(c apply.Change) bool { return under(c.Mask, []string{"storage"}) }) {
-			if _, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, Storage: as.GetStorage()}); err != nil {
+		if slices.ContainsFunc(s.changes, func(c apply.Change) bool { return under(c.Mask, []string{"storage", "labels"}) }) {
+			if _, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, Storage: as.GetStorage(), Labels: as.GetLabels(), RemoveLabels: s.unlabel}); err != nil {
 				return err
 			}
 		}
@@ -131,7 +135,9 @@ func (a *app) take(ctx context.Context, c *client.Client, s step) (err error) {
 				return err
 			}
 		}
-		_, err = client.Call(ctx, c.Volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: s.Name, SizeBytes: as.GetSizeBytes()})
+		if slices.ContainsFunc(s.changes, func(c apply.Change) bool { return c.Mask == "size_bytes" }) {
+			_, err = client.Call(ctx, c.Volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: s.Name, SizeBytes: as.GetSizeBytes()})
+		}
 	case *argonv1.CreateProgramRequest:
 		if isNew {
 			_, err = client.Call(ctx, c.Programs.CreateProgram, as)
@@ -144,7 +150,10 @@ func (a *app) take(ctx context.Context, c *client.Client, s step) (err error) {
 			a.warn(res.GetWarnings())
 			return err
 		}
-		return a.changeMachine(ctx, c, s, as)
+		if err := a.changeMachine(ctx, c, s, as); err != nil {
+			return err
+		}
+		return resizeVolumes(ctx, c, s.resizes)
 	case *argonv1.CreateFirewallRuleRequest:
 		if isNew {
 			_, err = client.Call(ctx, c.Firewall.CreateFirewallRule, as)

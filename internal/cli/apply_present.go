@@ -29,6 +29,12 @@ type present struct {
 	revisions map[string]int64
 	// names are of all that a document may refer to, by id, and by name.
 	names map[string]string
+	// auxiliary holds the names of volumes that are not disks, such as CDs and UEFI variables.
+	auxiliary map[string]bool
+}
+
+func newPresent() *present {
+	return &present{map[string]proto.Message{}, map[string]int64{}, map[string]string{}, map[string]bool{}}
 }
 
 func (p *present) add(kind string, meta *argonv1.Meta, as proto.Message) {
@@ -46,7 +52,7 @@ func (p *present) refer(kind string, meta *argonv1.Meta, words ...string) {
 
 // readPresent asks for all that there is.
 func readPresent(ctx context.Context, c *client.Client) (*present, error) {
-	p := &present{map[string]proto.Message{}, map[string]int64{}, map[string]string{}}
+	p := newPresent()
 	for _, read := range []func(context.Context, *client.Client) error{p.readImages, p.readNetworks, p.readVolumes, p.readMachines, p.readPrograms, p.readRest} {
 		if err := read(ctx, c); err != nil {
 			return nil, err
@@ -97,7 +103,9 @@ func (p *present) readVolumes(ctx context.Context, c *client.Client) error {
 			Name: v.GetMeta().GetName(), SizeBytes: v.GetSizeBytes(), Replicas: v.GetReplicasWanted(),
 			Store: cmp.Or(v.GetStore(), argonv1.VolumeStore_VOLUME_STORE_MIRROR), Storage: v.GetStorage(),
 			DeletionProtection: v.GetMeta().GetDeletionProtection(),
+			Labels:             v.GetMeta().GetLabels(),
 		})
+		p.auxiliary[v.GetMeta().GetName()] = v.GetMedium() != argonv1.Medium_MEDIUM_UNSPECIFIED
 	}
 	return err
 }
@@ -162,6 +170,10 @@ type step struct {
 	// as is what it is to be.
 	as       proto.Message
 	revision int64
+	// resizes grow the volumes of a machine.
+	resizes []*argonv1.ResizeVolumeRequest
+	// volumesBefore are a program's volumes before the change.
+	volumesBefore []*argonv1.ProgramVolume
 }
 
 func (s step) String() string {
@@ -178,8 +190,9 @@ func (s step) String() string {
 // changeable are the fields that can be changed of what is there, with all below them.
 var changeable = map[string][]string{
 	"network": {"spec.lan.range", "spec.lan.gateway", "spec.lan.bgp_peer"},
-	"volume":  {"deletion_protection", "size_bytes", "storage"},
+	"volume":  {"deletion_protection", "size_bytes", "storage", "labels"},
 	"machine": {
+		"disk_bytes", "volumes.size_bytes",
 		"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_loss", "spec.checkpoint_every", "spec.checkpoints_kept",
 		"spec.stop_timeout", "spec.ports", "spec.moves", "spec.priority", "spec.apart", "spec.together", "spec.container",
 	},
@@ -190,16 +203,11 @@ var changeable = map[string][]string{
 
 // onlyNew are the fields that say how a thing begins, and nothing of what it is then.
 var onlyNew = map[string][]string{
-	"volume":  {"image", "snapshot_volume", "snapshot", "on", "trust"},
-	"machine": {"image", "disk_bytes", "replicas", "storage", "cd", "floppy", "on", "spec.first_boot", "spec.container.image_id"},
-}
-
-// ofNewVolume are the fields of a program's volume that say how it begins.
-var ofNewVolume = []string{"sizeBytes", "replicas", "local", "fileSystem"}
-
-// isOnlyNew reports whether a change is of such a field.
-func isOnlyNew(kind string, c apply.Change) bool {
-	return under(c.Mask, onlyNew[kind]) || kind == "machine" && c.Mask == "volumes" && slices.Contains(ofNewVolume, c.Field[strings.LastIndex(c.Field, ".")+1:])
+	"volume": {"image", "snapshot_volume", "snapshot", "on", "trust"},
+	"machine": {
+		"image", "replicas", "storage", "cd", "floppy", "on", "spec.first_boot", "spec.container.image_id",
+		"volumes.replicas", "volumes.local", "volumes.file_system", "volumes.storage",
+	},
 }
 
 func under(field string, fields []string) bool {
@@ -218,19 +226,26 @@ func (p *present) plan(wanted []*apply.Document) (steps []step, err error) {
 		if m, ok := d.Request.(*argonv1.CreateMachineRequest); ok && have == nil && m.GetSpec().GetContainer() != nil && m.GetSpec().GetContainer().GetImageId() == "" {
 			err = errors.Join(err, fmt.Errorf("%s: %s: spec.container.imageId: say what it runs", d.Where, d))
 		}
+		if g, ok := d.Request.(*argonv1.CreateProgramRequest); ok && have == nil && startsWithoutCopies(d, g.GetSpec()) {
+			err = errors.Join(err, fmt.Errorf("%s: %s: spec.copies: a new program needs at least one copy", d.Where, d))
+		}
 		if have == nil {
 			steps = append(steps, step{Document: d, as: d.Request})
 			continue
 		}
 		have = proto.Clone(have)
-		if m, ok := have.(*argonv1.CreateMachineRequest); ok && d.Request.(*argonv1.CreateMachineRequest).GetImage() != "" && len(m.GetSpec().GetVolumeIds()) > 0 {
-			m.Spec.VolumeIds = m.GetSpec().GetVolumeIds()[1:] // the first was made of the image
+		s := step{Document: d, as: have, revision: p.revisions[d.String()]}
+		switch have := have.(type) {
+		case *argonv1.CreateMachineRequest:
+			s.resizes = p.alignMachine(have, d.Request.(*argonv1.CreateMachineRequest))
+		case *argonv1.CreateProgramRequest:
+			s.volumesBefore = proto.CloneOf(have.GetSpec()).GetVolumes()
 		}
 		var changes []apply.Change
 		for _, c := range d.Changes(have) {
 			switch {
-			case isOnlyNew(d.Kind, c):
-			case !under(c.Mask, changeable[d.Kind]):
+			case under(c.Path, onlyNew[d.Kind]):
+			case !under(c.Path, changeable[d.Kind]):
 				err = errors.Join(err, fmt.Errorf("%s: %s is there, and its %s can't be changed by a file: it is %s, and not %s", d.Where, d, c.Field, c.From, c.To))
 			default:
 				changes = append(changes, c)
@@ -242,10 +257,21 @@ func (p *present) plan(wanted []*apply.Document) (steps []step, err error) {
 			for k := range labelsOf(have) {
 				delete(unlabel, k)
 			}
-			steps = append(steps, step{Document: d, changes: changes, unlabel: slices.Collect(maps.Keys(unlabel)), as: have, revision: p.revisions[d.String()]})
+			s.changes, s.unlabel = changes, slices.Collect(maps.Keys(unlabel))
+			steps = append(steps, s)
 		}
 	}
 	return steps, err
+}
+
+// startsWithoutCopies reports whether a document asks for zero copies, which CreateProgram would
+// take for the default of one.
+func startsWithoutCopies(d *apply.Document, s *argonv1.ProgramSpec) bool {
+	if s.GetCopies() > 0 || s.GetEverywhere() || s.GetJob() != nil {
+		return false
+	}
+	created := &argonv1.CreateProgramRequest{Spec: &argonv1.ProgramSpec{Copies: 1}}
+	return slices.ContainsFunc(d.Changes(created), func(c apply.Change) bool { return c.Path == "spec.copies" })
 }
 
 // labelsOf are those that a request gives what it makes.

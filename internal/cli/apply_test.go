@@ -7,15 +7,13 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/apply"
 )
 
 // somewhat is a cluster with a few things.
 func somewhat() *present {
-	p := &present{map[string]proto.Message{}, map[string]int64{}, map[string]string{}}
+	p := newPresent()
 	meta := func(name string) *argonv1.Meta { return &argonv1.Meta{Id: "ID-" + name, Name: name, Revision: 7} }
 	p.add("network", meta("shop"), &argonv1.CreateNetworkRequest{Name: "shop", Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/16"}}},

@@ -460,6 +460,12 @@ var statusFields = []column[*argonv1.StatusResponse]{
 	{"machines", func(s *argonv1.StatusResponse) cell {
 		return plain(fmt.Sprintf("%d of %d running", s.GetMachinesRunning(), s.GetMachinesTotal()))
 	}},
+	{"programs", func(s *argonv1.StatusResponse) cell {
+		if s.GetCopiesTotal() == 0 {
+			return plain("")
+		}
+		return plain(fmt.Sprintf("%d of %d copies running", s.GetCopiesRunning(), s.GetCopiesTotal()))
+	}},
 	{"volumes", func(s *argonv1.StatusResponse) cell {
 		if d := s.GetVolumesDegraded(); d > 0 {
 			return cell{fmt.Sprintf("%d, %d degraded", s.GetVolumesTotal(), d), yellow}

@@ -77,12 +77,15 @@ subnets. Without one of them that is everybody.`,
 func (a *app) firewallSetCommand() *cobra.Command {
 	req := &argonv1.SetFirewallRuleRequest{}
 	var rule ruleFlags
+	var edits ruleEdits
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Change a rule",
-		Long: `Changes what is given, and leaves the rest as it is. An empty --from, --to or
---port is everybody, or all ports.`,
+		Long: `Changes the given settings of a rule and keeps the others. --from, --to and
+--port replace their whole list; an empty list matches everything. To change
+single entries, use the --add-* and --remove-* flags.`,
 		Example: `  argon firewall set db-only --from label:role=app,label:role=batch
+  argon firewall set db-only --add-port 6432 --remove-from label:role=batch
   argon firewall set office-ssh --priority 5    # ask it before those behind 5
   argon firewall set no-smtp --allow`,
 		Args:              takes("NAME"),
@@ -90,18 +93,22 @@ func (a *app) firewallSetCommand() *cobra.Command {
 	}
 	f := addFormat(cmd)
 	rule.add(a, cmd)
+	edits.add(cmd)
 	cmd.Flags().Int64Var(&req.Revision, "revision", 0, "only if nobody has changed the rule since it was at this revision, which 'argon firewall show -o json' says")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.Spec, req.UpdateMask, err = rule.read(cmd); err != nil {
 			return err
 		}
-		if len(req.GetUpdateMask().GetPaths()) == 0 {
+		if len(req.GetUpdateMask().GetPaths()) == 0 && !edits.given() {
 			return usage(cmd, "nothing to change: give at least one flag")
 		}
 		return nil
 	}
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
+		if err := edits.complete(ctx, c, req); err != nil {
+			return err
+		}
 		res, err := client.Call(ctx, c.Firewall.SetFirewallRule, req)
 		if err != nil {
 			return err

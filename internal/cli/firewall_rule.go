@@ -112,14 +112,18 @@ func ruleWords(s *argonv1.FirewallRuleSpec) string {
 	return record.Word(s.GetAction()) + " in"
 }
 
-func portWords(s *argonv1.FirewallRuleSpec) string {
-	var list []string
-	for _, p := range s.GetPorts() {
+// portRangeTexts formats port ranges as --port takes them.
+func portRangeTexts(ports []*argonv1.PortRange) (list []string) {
+	for _, p := range ports {
 		text := fmt.Sprint(p.GetFirst())
 		if p.GetLast() > p.GetFirst() {
 			text += fmt.Sprint("-", p.GetLast())
 		}
 		list = append(list, text)
 	}
-	return firstOf(strings.TrimSpace(record.Word(s.GetProtocol())+" "+strings.Join(list, ",")), "any")
+	return list
+}
+
+func portWords(s *argonv1.FirewallRuleSpec) string {
+	return firstOf(strings.TrimSpace(record.Word(s.GetProtocol())+" "+strings.Join(portRangeTexts(s.GetPorts()), ",")), "any")
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/container"
 	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/workload/programs"
 )
 
 func (a *app) programCommand() *cobra.Command {
@@ -89,7 +90,10 @@ many, the last ones go.`,
 
 // changeProgram reads a program, changes its spec, and waits until its copies are so.
 func (a *app) changeProgram(ctx context.Context, c *client.Client, name string, wait waitFlags, f format, change func(*argonv1.ProgramSpec)) error {
-	revision, err := setProgram(ctx, c, &argonv1.SetProgramRequest{Name: name}, change)
+	revision, err := setProgram(ctx, c, &argonv1.SetProgramRequest{Name: name}, func(s *argonv1.ProgramSpec) error {
+		change(s)
+		return nil
+	})
 	if err != nil {
 		return err
 	}
@@ -98,13 +102,15 @@ func (a *app) changeProgram(ctx context.Context, c *client.Client, name string, 
 
 // setProgram reads the program that a request is about and changes its spec. It returns the revision
 // that its copies become.
-func setProgram(ctx context.Context, c *client.Client, req *argonv1.SetProgramRequest, change func(*argonv1.ProgramSpec)) (revision uint32, err error) {
+func setProgram(ctx context.Context, c *client.Client, req *argonv1.SetProgramRequest, change func(*argonv1.ProgramSpec) error) (revision uint32, err error) {
 	now, err := client.Call(ctx, c.Programs.GetProgram, &argonv1.GetProgramRequest{Name: req.GetName()})
 	if err != nil {
 		return 0, err
 	}
 	g := now.GetProgram().GetProgram()
-	change(g.GetSpec())
+	if err := change(g.GetSpec()); err != nil {
+		return 0, err
+	}
 	req.Spec, req.Revision = g.GetSpec(), g.GetMeta().GetRevision()
 	set, err := client.Call(ctx, c.Programs.SetProgram, req)
 	return set.GetProgram().GetProgram().GetRevision(), err
@@ -279,6 +285,9 @@ func (w *programWait) judge(v *argonv1.ProgramView, now time.Time) (bool, error)
 		}
 		return true, nil
 	}
+	if g.GetUpdatePaused() && (w.flags.timeout == 0 || w.fails(v, now)) {
+		return false, fmt.Errorf("program %s: %s; it was not rolled back, and continues if the copy becomes healthy (see `argon program logs %[1]s`, or run `argon program rollback %[1]s`)", w.name, g.GetProblem())
+	}
 	if looks := howProgramDoes(v); looks != w.looks {
 		w.looks, w.changed = looks, now
 	}
@@ -291,11 +300,15 @@ func (w *programWait) judge(v *argonv1.ProgramView, now time.Time) (bool, error)
 		}
 	}
 	if !w.fails(v, now) {
+		stall := stallTime
+		if g.GetUpdating() { // the controller decides when an update has failed
+			stall += programs.UpdateDeadline(g.GetSpec())
+		}
 		switch {
 		case w.flags.timeout > 0 && now.Sub(w.begun) >= w.flags.timeout:
 			return false, fmt.Errorf("program %s: %d of %d copies run after %v: %s", w.name, v.GetWell(), v.GetWanted(), w.flags.timeout, firstOf(why, "see `argon program show "+w.name+"`"))
-		case w.flags.timeout == 0 && now.Sub(w.changed) >= stallTime:
-			return false, fmt.Errorf("program %s: %d of %d copies run, and nothing has changed for %v: %s", w.name, v.GetWell(), v.GetWanted(), stallTime, firstOf(why, "see `argon program show "+w.name+"`"))
+		case w.flags.timeout == 0 && now.Sub(w.changed) >= stall:
+			return false, fmt.Errorf("program %s: %d of %d copies run, and nothing has changed for %v: %s", w.name, v.GetWell(), v.GetWanted(), stall, firstOf(why, "see `argon program show "+w.name+"`"))
 		}
 		return false, nil
 	}
@@ -305,7 +318,7 @@ func (w *programWait) judge(v *argonv1.ProgramView, now time.Time) (bool, error)
 // fails reports whether a copy has failed for so long that it will go on so.
 func (w *programWait) fails(v *argonv1.ProgramView, now time.Time) bool {
 	for _, m := range v.GetCopies() {
-		if m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED && !v.GetProgram().GetUpdating() {
+		if m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED && (!v.GetProgram().GetUpdating() || v.GetProgram().GetUpdatePaused()) {
 			if w.failing.IsZero() {
 				w.failing = now
 			}
@@ -404,7 +417,11 @@ var programDetails = []column[*argonv1.ProgramView]{
 	{"volumes", func(v *argonv1.ProgramView) cell {
 		var list []string
 		for _, volume := range v.GetProgram().GetSpec().GetVolumes() {
-			list = append(list, volume.GetName()+" at "+volume.GetPath())
+			text := volume.GetName() + " at " + volume.GetPath()
+			if volume.GetReadOnly() {
+				text += " (read-only)"
+			}
+			list = append(list, text)
 		}
 		return plain(strings.Join(list, ", "))
 	}},

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -41,7 +42,7 @@ there is never more than one.
 Copies are in the network "default" unless others are named. The program's name
 leads to all of them there, NAME-1 to the first.
 
-A volume is given as NAME:PATH, and is made if it is not there. Behind a comma
+A volume is given as NAME:PATH[:ro|:rw], and is created if needed. After a comma
 may follow size=SIZE (10GiB), replicas=N (2), local for one that stays on its
 server, class=CLASS and only-on=KEY=VALUE for the disks and servers that may
 keep it, xfs instead of ext4, and ro for one that is only read. With {copy} in
@@ -86,25 +87,34 @@ number, also in arguments and in the values of --env.`,
 
 func (a *app) programUpdateCommand() *cobra.Command {
 	var flags programFlags
+	var remove removeFlags
 	var labels labelFlags
 	var wait waitFlags
 	cmd := &cobra.Command{
 		Use:   "update NAME [FILE] [-- ARGUMENT...]",
 		Short: "Make a program another one, copy by copy",
-		Long: `Changes what is given, and leaves the rest as it is. Copies are replaced one
-after the other, each once the one before is well. If one does not become well,
-the program goes back to what it was, by itself. They run on if only its labels
-change, or where they run.
+		Long: `Changes the given settings and keeps the others. --volume, --publish, --network,
+--env, --secret, --env-secret and --on-label add an entry or change the entry
+with the same name; --unpublish and the --remove-* flags remove one.
+
+Copies are replaced one at a time, each after the previous one is healthy. If a
+new copy exits or misses --update-deadline, a program without volumes is rolled
+back. A program with volumes is not: its update pauses until the copy is healthy
+or you run "argon program rollback". --on-update-failure overrides this. With
+--timeout, the command keeps waiting for a paused update.
 
 ` + programSources,
 		Example: `  argon program update web --image nginx:1.28
   argon program update counter ./counter
-  argon program update web --memory 512MiB --env MODE=fast`,
+  argon program update web --memory 512MiB --env MODE=fast
+  argon program update db --volume logs:/logs --remove-volume scratch
+  argon program update db --image postgres:17 --update-deadline 30m`,
 		Args:              programArgs,
 		ValidArgsFunction: a.completeThenFiles(programNames),
 	}
 	f := addFormat(cmd)
 	flags.add(a, cmd)
+	remove.add(cmd)
 	labels.add(cmd)
 	addProtectionChange(cmd)
 	wait.add(cmd)
@@ -113,9 +123,15 @@ change, or where they run.
 		if req.Labels, req.RemoveLabels, err = labels.read(cmd); err != nil {
 			return err
 		}
-		return flags.read(cmd, args, &argonv1.ProgramSpec{}) // to find mistakes before anything is done
+		// Find syntax errors before anything is imported. The program may already have a health check.
+		scratch := &argonv1.ProgramSpec{Copy: &argonv1.MachineSpec{Container: &argonv1.Container{Health: &argonv1.Health{}}}}
+		return flags.read(cmd, args, scratch)
 	}
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
+		networks, err := networkNamesByID(ctx, c)
+		if err != nil {
+			return err
+		}
 		image, imported := "", ""
 		if source := flags.source(cmd, args); source != "" {
 			if image, imported, err = a.programImage(ctx, c, source, args[0]); err != nil {
@@ -123,17 +139,26 @@ change, or where they run.
 			}
 		}
 		req.Name, req.DeletionProtection = args[0], protectionChange(cmd)
-		revision, err := setProgram(ctx, c, req, func(s *argonv1.ProgramSpec) {
+		var volumes []*argonv1.ProgramVolume
+		revision, err := setProgram(ctx, c, req, func(s *argonv1.ProgramSpec) error {
 			if image != "" {
 				s.Copy.Container.ImageId = image
 			}
-			_ = flags.read(cmd, args, s) // it was read before
+			volumes = slices.Clone(s.GetVolumes())
+			return editProgram(cmd, args, &flags, &remove, s, networks)
 		})
 		if err != nil {
 			a.forgetImage(ctx, c, imported)
 			return err
 		}
-		return a.awaitRevision(ctx, c, args[0], revision, wait, *f)
+		v, err := a.followProgram(ctx, c, args[0], revision, wait)
+		if err == nil && !wait.noWait {
+			err = awaitVolumeGrowth(ctx, c, volumes, v)
+		}
+		if err != nil {
+			return err
+		}
+		return printOne(a, *f, v, programColumns)
 	})
 	return cmd
 }
@@ -173,6 +198,8 @@ type programFlags struct {
 	tasks                   argonv1.Job // what needs no reading
 	taskTime                time.Duration
 	healthEvery, stopWithin time.Duration
+	updateDeadline          time.Duration
+	onUpdateFailure         string
 }
 
 func (p *programFlags) add(a *app, cmd *cobra.Command) {
@@ -211,6 +238,9 @@ func (p *programFlags) add(a *app, cmd *cobra.Command) {
 	f.StringVar(&p.health, "health", "", "ask each copy how it is: http:PORT/PATH, tcp:PORT or run:COMMAND; `QUESTION`")
 	f.DurationVar(&p.healthEvery, "health-every", 0, "ask this often (default 5s)")
 	f.DurationVar(&p.stopWithin, "stop-timeout", 0, "how long a copy may take to end before it is ended (default 10s)")
+	f.DurationVar(&p.updateDeadline, "update-deadline", 0, "time for each new copy to become healthy during an update (default 2m)")
+	f.StringVar(&p.onUpdateFailure, "on-update-failure", "", "`ACTION` after a failed update: rollback, pause or auto (default: auto, which pauses if the program has volumes)")
+	completeWords(cmd, "on-update-failure", "auto", "rollback", "pause")
 	f.BoolVar(&p.job, "job", false, "it ends by itself: run it once, in tasks")
 	f.Uint32Var(&p.tasks.Tasks, "tasks", 1, "how many tasks a job has; each finds its number in ARGON_COPY")
 	f.Uint32Var(&p.tasks.Parallel, "parallel", 0, "how many of them run at the same time; 0: all")
@@ -276,7 +306,8 @@ func (p *programFlags) read(cmd *cobra.Command, args []string, s *argonv1.Progra
 	set("terminal", func() { c.Terminal = p.terminal })
 	set("read-only", func() { c.ReadOnly = p.readOnly })
 	set("zone", func() { s.Zone = p.zone })
-	set("on-label", func() { s.ServerLabels = p.serverLabels })
+	set("on-label", func() { proto.Merge(s, &argonv1.ProgramSpec{ServerLabels: p.serverLabels}) })
+	set("update-deadline", func() { s.UpdateDeadline = durationpb.New(p.updateDeadline) })
 	set("stop-timeout", func() { of.StopTimeout = durationpb.New(p.stopWithin) })
 	set("min-available", func() { s.MinAvailable = p.least })
 	set("pin", func() { of.Moves = movesIf(p.pin, argonv1.Moves_MOVES_NEVER) })
@@ -284,6 +315,11 @@ func (p *programFlags) read(cmd *cobra.Command, args []string, s *argonv1.Progra
 	if given("priority") {
 		if of.Priority, err = parsePriority(p.priority); err != nil {
 			return usage(cmd, "--priority %s: %v", p.priority, err)
+		}
+	}
+	if given("on-update-failure") {
+		if s.OnUpdateFailure, err = fromWord[argonv1.OnUpdateFailure](strings.TrimSuffix(p.onUpdateFailure, "auto"), "rollback, pause or auto"); err != nil {
+			return usage(cmd, "--on-update-failure %s: %v", p.onUpdateFailure, err)
 		}
 	}
 	limits := proto.CloneOf(of.GetLimits())
@@ -299,33 +335,31 @@ func (p *programFlags) read(cmd *cobra.Command, args []string, s *argonv1.Progra
 	if p.job || p.tasks.GetAt() != "" || s.GetJob() != nil {
 		p.readJob(given, s)
 	}
-	if given("publish") {
-		if of.Ports, err = parsePorts(p.ports); err != nil {
-			return usage(cmd, "%v", err)
-		}
-	}
-	if given("network") {
-		if of.Networks, err = parseInterfaces(p.networks); err != nil {
-			return usage(cmd, "%v", err)
-		}
-	}
-	if given("volume") {
-		if s.Volumes, err = parseProgramVolumes(p.volumes); err != nil {
-			return usage(cmd, "%v", err)
-		}
-	}
 	if given("reload-signal") {
 		c.ReloadSignal = p.reloadSignal
 	}
-	if err := p.readSecrets(given, c); err != nil {
+	if err := cmp.Or(p.addLists(s), p.readHealth(given, c)); err != nil {
 		return usage(cmd, "%v", err)
 	}
-	if given("health") || given("health-every") {
-		if c.Health, err = parseHealth(p.health, p.healthEvery); err != nil {
-			return usage(cmd, "%v", err)
-		}
-	}
 	return nil
+}
+
+// readHealth changes the health check, its interval, or both.
+func (p *programFlags) readHealth(given func(string) bool, c *argonv1.Container) (err error) {
+	every := c.GetHealth().GetEvery().AsDuration()
+	if given("health-every") {
+		every = p.healthEvery
+	}
+	switch {
+	case given("health"):
+		c.Health, err = parseHealth(p.health, every)
+	case !given("health-every"):
+	case c.GetHealth() == nil:
+		return errors.New("--health-every needs a health check: add --health")
+	default:
+		c.Health.Every = durationpb.New(every)
+	}
+	return err
 }
 
 // readJob writes what was given of a job.
@@ -348,25 +382,20 @@ func (p *programFlags) readJob(given func(string) bool, s *argonv1.ProgramSpec) 
 	}
 }
 
-// readSecrets has the secrets in files, or those in variables, be those that are given. An empty
-// word is none.
-func (p *programFlags) readSecrets(given func(string) bool, c *argonv1.Container) error {
-	for _, of := range []struct {
-		flag     string
-		words    []string
-		parse    func([]string) ([]*argonv1.SecretUse, error)
-		variable bool
-	}{{"secret", p.secrets, parseSecretFiles, false}, {"env-secret", p.envSecrets, parseSecretVariables, true}} {
-		if !given(of.flag) {
-			continue
-		}
-		uses, err := of.parse(slices.DeleteFunc(slices.Clone(of.words), func(word string) bool { return word == "" }))
-		if err != nil {
-			return err
-		}
-		c.Secrets = slices.DeleteFunc(c.GetSecrets(), func(u *argonv1.SecretUse) bool { return (u.GetVariable() != "") == of.variable })
-		c.Secrets = append(c.Secrets, uses...)
+// addLists adds the entries of the list flags to s.
+func (p *programFlags) addLists(s *argonv1.ProgramSpec) error {
+	ports, errPorts := parsePorts(p.ports)
+	networks, errNetworks := parseInterfaces(p.networks)
+	volumes, errVolumes := parseProgramVolumes(p.volumes, s.GetVolumes()...)
+	files, errFiles := parseSecretFiles(p.secrets)
+	variables, errVariables := parseSecretVariables(p.envSecrets)
+	if err := cmp.Or(errPorts, errNetworks, errVolumes, errFiles, errVariables); err != nil {
+		return err
 	}
+	s.Volumes = addEntries(s.GetVolumes(), volumes, (*argonv1.ProgramVolume).GetName)
+	s.Copy.Ports = addEntries(s.Copy.GetPorts(), ports, portKey)
+	s.Copy.Networks = addEntries(s.Copy.GetNetworks(), networks, (*argonv1.NetworkInterface).GetNetworkId)
+	s.Copy.Container.Secrets = addEntries(s.Copy.Container.GetSecrets(), append(files, variables...), secretKey)
 	return nil
 }
 
@@ -380,20 +409,27 @@ func mergeEnv(has, set []string) []string {
 	return has
 }
 
-// parseProgramVolumes reads NAME:PATH with what follows commas.
-func parseProgramVolumes(specs []string) (list []*argonv1.ProgramVolume, err error) {
+// parseProgramVolumes parses NAME:PATH[:ro|:rw][,OPTION...]. A volume that is among the existing
+// ones keeps the options that are not given.
+func parseProgramVolumes(specs []string, existing ...*argonv1.ProgramVolume) (list []*argonv1.ProgramVolume, err error) {
 	for _, spec := range specs {
-		parts := strings.Split(spec, ",")
-		name, path, ok := strings.Cut(parts[0], ":")
-		if !ok || name == "" || path == "" {
-			return nil, fmt.Errorf("--volume %q is not NAME:PATH, such as dbdata:/var/lib/data", spec)
+		name, path, options, err := splitVolumeSpec(spec)
+		if err != nil {
+			return nil, fmt.Errorf("--volume %q: %w", spec, err)
 		}
-		v := &argonv1.ProgramVolume{Name: name, Path: path}
-		for _, part := range parts[1:] {
-			key, value, _ := strings.Cut(part, "=")
+		v := &argonv1.ProgramVolume{Name: name}
+		if i := slices.IndexFunc(existing, func(old *argonv1.ProgramVolume) bool { return old.GetName() == name }); i >= 0 {
+			v = proto.CloneOf(existing[i])
+		}
+		v.Path = path
+		for _, part := range options {
+			key, value, hasValue := strings.Cut(part, "=")
+			if hasValue && slices.Contains([]string{"ro", "rw", "local", "ext4", "xfs"}, key) {
+				return nil, fmt.Errorf("--volume %q: option %s takes no value", spec, key)
+			}
 			switch key {
-			case "ro":
-				v.ReadOnly = true
+			case "ro", "rw":
+				v.ReadOnly = key == "ro"
 			case "local":
 				v.Local = true
 			case "ext4", "xfs":
@@ -420,12 +456,33 @@ func parseProgramVolumes(specs []string) (list []*argonv1.ProgramVolume, err err
 				}
 				v.Replicas = uint32(n)
 			default:
-				return nil, fmt.Errorf("--volume %q: %q is none of size=, replicas=, class=, only-on=, local, xfs and ro", spec, part)
+				return nil, fmt.Errorf("--volume %q: unknown option %q (want ro, rw, size=, replicas=, class=, only-on=, local, ext4 or xfs)", spec, part)
 			}
 		}
 		list = append(list, v)
 	}
 	return list, nil
+}
+
+// splitVolumeSpec splits a --volume value. Docker's mode suffix is returned as the first option.
+func splitVolumeSpec(spec string) (name, path string, options []string, err error) {
+	parts := strings.Split(spec, ",")
+	name, rest, _ := strings.Cut(parts[0], ":")
+	path, mode, hasMode := strings.Cut(rest, ":")
+	if options = parts[1:]; hasMode {
+		options = append([]string{mode}, options...)
+	}
+	switch {
+	case name == "" || path == "":
+		err = errors.New("want NAME:PATH, such as dbdata:/var/lib/data")
+	case hasMode && mode != "ro" && mode != "rw":
+		err = fmt.Errorf("unknown mode %q (want ro or rw; other options follow a comma)", mode)
+	case slices.ContainsFunc(options, func(o string) bool { return strings.Contains(o, ":") && !strings.HasPrefix(o, "only-on=") }):
+		err = errors.New("the mode :ro or :rw must directly follow the path")
+	case slices.Contains(options, "ro") && slices.Contains(options, "rw"):
+		err = errors.New("ro and rw exclude each other")
+	}
+	return name, path, options, err
 }
 
 // parseHealth reads http:PORT/PATH, tcp:PORT or run:COMMAND; nothing is no question.

@@ -219,10 +219,14 @@ func addSecrets(cmd *cobra.Command, files, variables *[]string) {
 	cmd.Flags().StringArrayVar(variables, "env-secret", nil, "set a variable to what a secret says, `NAME=SECRET`; repeated")
 }
 
-// parseSecretFiles reads NAME[:PATH].
+// parseSecretFiles reads NAME[:PATH[:ro]].
 func parseSecretFiles(specs []string) (uses []*argonv1.SecretUse, err error) {
 	for _, spec := range specs {
 		name, path, _ := strings.Cut(spec, ":")
+		path, option, hasOption := strings.Cut(path, ":")
+		if hasOption && option != "ro" {
+			return nil, fmt.Errorf("--secret %q: unknown option %q: secret files are always read-only", spec, option)
+		}
 		if name == "" || path != "" && !strings.HasPrefix(path, "/") {
 			return nil, fmt.Errorf("--secret %q is not NAME or NAME:PATH, such as tls-key:/etc/tls/key", spec)
 		}

@@ -45,8 +45,8 @@ until it is activated.`,
 		if err != nil {
 			return err
 		}
-		if n := before.GetServer().GetMachines(); n > 0 {
-			what := fmt.Sprintf("what runs on server %s (machines: %d) is moved while it runs; what can't be is shut down there and started elsewhere", req.GetName(), n)
+		if machines, copies := before.GetServer().GetMachines(), before.GetServer().GetCopies(); machines+copies > 0 {
+			what := fmt.Sprintf("what runs on server %s (machines: %d, program copies: %d) is moved while it runs; what can't be is shut down there and started elsewhere", req.GetName(), machines, copies)
 			if err := a.confirm(ctx, sure, []string{what}, drainWord); err != nil {
 				return fmt.Errorf("draining server %s: %w", req.GetName(), err)
 			}

@@ -142,6 +142,7 @@ func (a *app) serverColumns() []column[*argonv1.ServerView] {
 		{"zone", func(v view) cell { return plain(v.GetServer().GetZone()) }},
 		{"role", func(v view) cell { return plain(serverRole(v)) }},
 		{"machines", func(v view) cell { return number(v.GetMachines()) }},
+		{"copies", func(v view) cell { return number(v.GetCopies()) }},
 		{"replicas", func(v view) cell { return number(v.GetReplicas()) }},
 		{"cpus", func(v view) cell {
 			return plain(fmt.Sprintf("%d/%d", v.GetAllocated().GetCpus(), v.GetServer().GetCapacity().GetCpus()))

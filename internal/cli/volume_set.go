@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
@@ -35,21 +37,24 @@ func addStorage(cmd *cobra.Command, to **argonv1.Storage) {
 
 func (a *app) volumeSetCommand() *cobra.Command {
 	var said *argonv1.Storage
+	var removeOnlyOn []string
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Say where a volume may lie, also while it is used",
 		Long: `Says on which class of disks, and on which servers, a volume may lie. Replicas
 that lie elsewhere move: the new one is made before the old one goes. An empty
 value allows all again. Its clones and checkpoints get the labels, too, and keep
-them when it loses them.`,
+them when it loses them. --only-on adds a label to those that are required;
+--remove-only-on removes one.`,
 		Example:           "  argon volume set db --class nvme\n  argon volume set db --only-on country=ch",
 		Args:              takes("NAME"),
 		ValidArgsFunction: a.complete(volumeNames),
 	}
 	f := addFormat(cmd)
 	addStorage(cmd, &said)
+	cmd.Flags().StringArrayVar(&removeOnlyOn, "remove-only-on", nil, "stop requiring the server label with this `KEY`; repeatable")
 	addProtectionChange(cmd)
-	cmd.MarkFlagsOneRequired("class", "only-on", protectionFlag)
+	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", protectionFlag)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
 		now, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: args[0]})
 		if err != nil {
@@ -60,9 +65,13 @@ them when it loses them.`,
 		if cmd.Flags().Changed("class") {
 			want.Class = said.GetClass()
 		}
-		if cmd.Flags().Changed("only-on") {
-			want.ServerLabels = said.GetServerLabels()
+		if err := removeKeys(want.GetServerLabels(), "remove-only-on", removeOnlyOn); err != nil {
+			return fmt.Errorf("volume %s: %w", args[0], err)
 		}
+		if cmd.Flags().Changed("only-on") && len(said.GetServerLabels()) == 0 {
+			want.ServerLabels = nil
+		}
+		proto.Merge(want, &argonv1.Storage{ServerLabels: said.GetServerLabels()})
 		res, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: args[0], Storage: want, DeletionProtection: protectionChange(cmd), Revision: v.GetMeta().GetRevision()})
 		if err != nil {
 			return err

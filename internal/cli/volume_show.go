@@ -113,6 +113,7 @@ func (a *app) volumeDetails(servers map[string]string) []column[*argonv1.VolumeV
 		{"class", func(v view) cell { return plain(v.GetVolume().GetStorage().GetClass()) }},
 		{"only on", func(v view) cell { return plain(formatLabels(v.GetVolume().GetStorage().GetServerLabels())) }},
 		{"trusted", trustCell},
+		{"labels", func(v view) cell { return plain(formatLabels(v.GetVolume().GetMeta().GetLabels())) }},
 		{"holder", func(v view) cell {
 			id := v.GetVolume().GetAttachment().GetServerId()
 			return plain(firstOf(servers[id], id))

@@ -55,7 +55,7 @@ func (p *Planner) job(g *argonv1.Program, copies map[uint32]*argonv1.Machine) {
 			if under++; was == programs.TaskRuns {
 				p.limitTask(g, m)
 			} else {
-				p.startTask(g, m)
+				problem = cmp.Or(p.startTask(g, m), problem)
 			}
 		}
 	}
@@ -138,10 +138,11 @@ func (p *Planner) actJob(g, next *argonv1.Program, severity argonv1.Severity, re
 	})
 }
 
-// startTask starts a task again: in another run of its job, or after it has failed.
-func (p *Planner) startTask(g *argonv1.Program, m *argonv1.Machine) {
+// startTask starts a task again: in another run of its job, or after it has failed. It returns the
+// reason if the task cannot be started.
+func (p *Planner) startTask(g *argonv1.Program, m *argonv1.Machine) (problem string) {
 	if m.GetAssignment().GetServerId() != "" {
-		return // until it has given its server back
+		return "" // until it has given its server back
 	}
 	c := m.GetCopyOf()
 	again := c.GetRun() == g.GetRun()
@@ -149,20 +150,22 @@ func (p *Planner) startTask(g *argonv1.Program, m *argonv1.Machine) {
 		pause := min(firstRetry<<min(c.GetTries()-1, 16), longestRetry)
 		if next := c.GetEnd().GetTime().AsTime().Add(pause); p.now.Before(next) {
 			p.at(next)
-			return
+			return ""
 		}
 	}
 	next := proto.CloneOf(m)
-	if err := programs.Become(p.st, g, next); err != nil {
+	a, err := p.updateCopy(g, next)
+	if err != nil {
 		p.wait()
-		return
+		return fmt.Sprintf("start task %d: %v", c.GetNumber(), err)
 	}
 	next.CopyOf.Run, next.CopyOf.End = g.GetRun(), nil
 	if next.CopyOf.Tries = 1; again {
 		next.CopyOf.Tries = c.GetTries() + 1
 	}
 	next.Run.Wanted, next.Run.ForceStop = argonv1.Wanted_WANTED_RUNNING, false
-	p.putMachine(m, next, fmt.Sprintf("is started in run %d of its job", g.GetRun()))
+	p.putCopy(a, next, fmt.Sprintf("is started in run %d of its job", g.GetRun()))
+	return ""
 }
 
 // limitTask ends a task that takes too long.

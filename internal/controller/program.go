@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -21,12 +20,6 @@ import (
 // This file keeps programs' copies: as many as there should be, and what their program is now.
 // Where each runs is planned as for a machine (machine.go).
 
-const (
-	// updateTime is how long a replaced copy may take to become well. After that the program
-	// becomes what it was before.
-	updateTime = 2 * time.Minute
-)
-
 // program does what is next about a program's copies.
 func (p *Planner) program(g *argonv1.Program) {
 	copies := map[uint32]*argonv1.Machine{}
@@ -41,6 +34,9 @@ func (p *Planner) program(g *argonv1.Program) {
 			p.removeProgram(g)
 		}
 		return
+	}
+	for _, number := range slices.Sorted(maps.Keys(copies)) {
+		p.growVolumes(g, copies[number])
 	}
 	if g.GetSpec().GetJob() != nil {
 		p.job(g, copies)
@@ -60,7 +56,7 @@ func (p *Planner) program(g *argonv1.Program) {
 	for _, m := range copies {
 		p.removeCopy(m)
 	}
-	if p.rollBack(g, current) {
+	if p.handleFailedUpdate(g, current, problem) {
 		return
 	}
 	p.note(g, current, cmp.Or(problem, p.update(g, current)))
@@ -83,24 +79,12 @@ func (p *Planner) makeCopy(g *argonv1.Program, place programs.Place) (problem st
 	if g.GetWanted() != argonv1.Wanted_WANTED_RUNNING {
 		m.Status.State = argonv1.MachineState_MACHINE_STATE_STOPPED
 	}
-	a := Action{Why: fmt.Sprintf("%s gets copy %d", g.GetMeta().GetName(), place.Number)}
-	for _, v := range g.GetSpec().GetVolumes() {
-		old := catalog.Named(&p.st.Volumes, programs.VolumeName(v, place.Number))
-		if old != nil {
-			a.Put = append(a.Put, proto.CloneOf(old)) // so that no machine takes it, and nobody removes it
-			continue
-		}
-		volume, err := p.volumeFor(g, v, place)
-		if err != nil {
-			p.wait()
-			return fmt.Sprintf("volume %s can't be made: %v", programs.VolumeName(v, place.Number), err)
-		}
-		a.Create = append(a.Create, volume)
-	}
-	if err := programs.Become(p.st, g, m); err != nil {
+	a, err := p.updateCopy(g, m)
+	if err != nil {
 		p.wait()
 		return fmt.Sprintf("copy %d can't be made: %v", place.Number, err)
 	}
+	a.Why = fmt.Sprintf("%s gets copy %d", g.GetMeta().GetName(), place.Number)
 	a.Create = append(a.Create, m)
 	p.ledger.PutMachine(m)
 	p.act(a)
@@ -144,7 +128,7 @@ func (p *Planner) notFor(g *argonv1.Program, place programs.Place) (ids []string
 		}
 	}
 	for id, s := range p.st.Servers.All() {
-		if has[id] || place.ServerID != "" && place.ServerID != id || !programs.Suits(g, s) {
+		if has[id] && id != place.ServerID || place.ServerID != "" && place.ServerID != id || !programs.Suits(g, s) {
 			ids = append(ids, id)
 		}
 	}
@@ -218,17 +202,18 @@ func (p *Planner) spare(g *argonv1.Program, copies []*argonv1.Machine) int {
 // replaceCopy makes a copy what its program is now.
 func (p *Planner) replaceCopy(g *argonv1.Program, m *argonv1.Machine) (problem string) {
 	next := proto.CloneOf(m)
-	if err := programs.Become(p.st, g, next); err != nil {
+	a, err := p.updateCopy(g, next)
+	if err != nil {
 		p.wait()
 		return fmt.Sprintf("copy %d can't be replaced: %v", m.GetCopyOf().GetNumber(), err)
 	}
 	if m.GetCopyOf().GetRevision() >= g.GetRestart() && programs.Same(m.GetSpec(), next.GetSpec()) { // such as when an update is given up
-		p.putMachine(m, next, fmt.Sprintf("is what it was, as revision %d", g.GetRevision()))
+		p.putCopy(a, next, fmt.Sprintf("is what it was, as revision %d", g.GetRevision()))
 		return ""
 	}
 	if m.GetCopyOf().GetRevision() >= g.GetRestart() && programs.Hears(m.GetSpec(), next.GetSpec()) {
 		message := fmt.Sprintf("is told of the secrets of revision %d", g.GetRevision())
-		p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-told", message))
+		p.putCopy(a, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-told", message))
 		return ""
 	}
 	if m.GetAssignment().GetServerId() != "" {
@@ -236,7 +221,7 @@ func (p *Planner) replaceCopy(g *argonv1.Program, m *argonv1.Machine) (problem s
 		workload.OrderRestart(next.Assignment, p.now)
 	}
 	message := fmt.Sprintf("is replaced by revision %d", g.GetRevision())
-	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-replaced", message))
+	p.putCopy(a, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-replaced", message))
 	return ""
 }
 
@@ -259,58 +244,11 @@ func (p *Planner) isSettled(m *argonv1.Machine) bool {
 	return true
 }
 
-// rollBack makes a program what it was before if a copy that was replaced does not become well,
-// and reports whether it has. Where there was nothing before it stays as it is.
-func (p *Planner) rollBack(g *argonv1.Program, copies []*argonv1.Machine) bool {
-	i := slices.IndexFunc(copies, func(m *argonv1.Machine) bool {
-		return m.GetCopyOf().GetRevision() == g.GetRevision() && p.failed(m)
-	})
-	good := len(g.GetHistory()) - 1
-	for good >= 0 && g.GetHistory()[good].GetFailure() != "" {
-		good--
-	}
-	if i < 0 || good < 0 || !g.GetUpdating() || g.GetRestart() == g.GetRevision() || g.GetWanted() != argonv1.Wanted_WANTED_RUNNING {
-		return false
-	}
-	why := fmt.Sprintf("copy %d did not become well: %s", copies[i].GetCopyOf().GetNumber(), cmp.Or(copies[i].GetStatus().GetReason(), "it took too long"))
-	next := proto.CloneOf(g)
-	was := next.GetHistory()[good]
-	next.History = append(slices.Delete(next.GetHistory(), good, good+1), &argonv1.ProgramRevision{
-		Revision: g.GetRevision(), Spec: g.GetSpec(), Since: timestamppb.New(p.now), Failure: why,
-	})
-	next.Spec = proto.CloneOf(was.GetSpec())
-	next.Spec.AllowShare = g.GetSpec().GetAllowShare()
-	next.Spec.Copies, next.Spec.Everywhere = g.GetSpec().GetCopies(), g.GetSpec().GetEverywhere()
-	next.Revision++
-	message := fmt.Sprintf("is what it was at revision %d again: %s", was.GetRevision(), why)
-	p.act(Action{
-		Why: fmt.Sprintf("program %s %s", g.GetMeta().GetName(), message), Put: []proto.Message{next},
-		Events: []*argonv1.Event{record.ProgramEvent(g, argonv1.Severity_SEVERITY_ERROR, "program-rolled-back", message)},
-	})
-	return true
-}
-
-// failed reports whether a copy does not run as it should, for so long that it won't.
-func (p *Planner) failed(m *argonv1.Machine) bool {
-	if record.Well(m) || record.Leaving(m.GetAssignment()) || m.GetAssignment().GetServerId() == "" || m.GetStatus().GetEpoch() != m.GetAssignment().GetEpoch() {
-		return false // nothing is known of what it is now
-	}
-	if m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {
-		return true
-	}
-	end := m.GetStatus().GetSince().AsTime().Add(updateTime)
-	if p.now.Before(end) {
-		p.at(end)
-		return false
-	}
-	return true
-}
-
 // note writes down why a program is not as wanted, and that all its copies are what it is now, if
 // that is new.
 func (p *Planner) note(g *argonv1.Program, copies []*argonv1.Machine, problem string) {
 	next := proto.CloneOf(g)
-	next.Problem = problem
+	next.Problem, next.UpdatePaused = problem, false
 	if g.GetUpdating() && problem == "" {
 		next.Updating = slices.ContainsFunc(copies, func(m *argonv1.Machine) bool {
 			return !p.away(m) && (m.GetCopyOf().GetRevision() != g.GetRevision() || g.GetWanted() == argonv1.Wanted_WANTED_RUNNING && !p.isSettled(m))

@@ -42,6 +42,8 @@ type operated struct {
 	seen Observation
 	// bad is a command whose copies end at once.
 	bad string
+	// unhealthy is a command whose copies run but fail their health check.
+	unhealthy string
 	// fewest is how many copies were well at the same time, at the least, since it was set.
 	fewest int
 	told   []string
@@ -111,6 +113,7 @@ func (r *operated) agent(m *argonv1.Machine) *argonv1.Machine {
 		state = argonv1.MachineState_MACHINE_STATE_STOPPED
 	}
 	next.Status = &argonv1.MachineStatus{State: state, ServerId: on, Epoch: m.GetAssignment().GetEpoch(), Reason: reason, Since: m.GetStatus().GetSince()}
+	next.Status.Unwell = r.unhealthy != "" && slices.Contains(m.GetSpec().GetContainer().GetCommand(), r.unhealthy)
 	if proto.Equal(next, m) {
 		return nil
 	}

@@ -61,9 +61,9 @@ func (s machineService) askForCheckpoint(ctx context.Context, machine, name stri
 	}
 	var c *argonv1.Checkpoint
 	err = p.change(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		m, ok := byName(&st.Machines, machine)
-		if !ok {
-			return notFound("machine", machine)
+		m, err := virtualMachine(st, machine)
+		if err != nil {
+			return err
 		}
 		if err := savable(st, m); err != nil {
 			return err
@@ -325,9 +325,9 @@ func cloneNotes(req *argonv1.CloneMachineRequest, clone *argonv1.Machine) []stri
 }
 
 func (p *Parts) planClone(st *catalog.State, txn *catalog.Txn, req *argonv1.CloneMachineRequest) (*argonv1.Machine, error) {
-	source, ok := byName(&st.Machines, req.GetName())
-	if !ok {
-		return nil, notFound("machine", req.GetName())
+	source, err := virtualMachine(st, req.GetName())
+	if err != nil {
+		return nil, err
 	}
 	name := req.GetClone()
 	if _, ok := byName(&st.Machines, name); ok {

@@ -192,8 +192,7 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 	for _, s := range sorted(&st.Servers) {
 		res.Servers = append(res.Servers, serverView(st, s))
 	}
-	res.MachinesTotal = uint32(st.Machines.Len())
-	res.MachinesRunning = countMachines(st)
+	countWorkloads(res, st)
 	res.VolumesTotal = uint32(st.Volumes.Len())
 	for v := range st.Volumes.Values() {
 		if health, _ := volumeHealth(st, v); health == degraded || health == unavailable {

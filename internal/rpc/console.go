@@ -77,6 +77,9 @@ func (p *Parts) findGuest(ctx context.Context, name string, header http.Header) 
 	if !ok {
 		return nil, false, notFound("machine", name)
 	}
+	if err := rejectCopy(m); err != nil {
+		return nil, false, err
+	}
 	switch at := m.GetAssignment().GetServerId(); {
 	case at == "":
 		return nil, false, failure(reasonNotRunning, "%s does not run: start it with `argon machine start %s`", resource{"machine", name}, name)

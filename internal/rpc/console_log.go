@@ -22,9 +22,9 @@ func (s machineService) ReadConsoleLog(ctx context.Context, req *connect.Request
 		return nil, err
 	}
 	name := req.Msg.GetName()
-	m, ok := byName(&st.Machines, name)
-	if !ok {
-		return nil, notFound("machine", name)
+	m, err := virtualMachine(st, name)
+	if err != nil {
+		return nil, err
 	}
 	if m.GetAssignment().GetServerId() != "" {
 		return nil, failure(reasonRunning, "%s is not stopped: see `argon machine console %s`", resource{"machine", name}, name)

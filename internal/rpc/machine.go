@@ -263,8 +263,8 @@ func (s machineService) wantWith(ctx context.Context, req ofRecord, change func(
 		if old.GetRun().GetWanted() == argonv1.Wanted_WANTED_REMOVED {
 			return failure(reasonBeingRemoved, "%s is being removed", resource{"machine", name})
 		}
-		if c := old.GetCopyOf(); c != nil {
-			return failure(reasonUnsuitable, "%s is a copy of program %s: see `argon program --help`", resource{"machine", name}, c.GetProgram())
+		if err := rejectCopy(old); err != nil {
+			return err
 		}
 		if err := unchanged("machine", old.GetMeta(), req); err != nil {
 			return err

@@ -61,6 +61,9 @@ func (s programService) SetProgram(ctx context.Context, req *connect.Request[arg
 		if err := setLabels("program", g.GetMeta(), req.Msg.GetLabels(), req.Msg.GetRemoveLabels()); err != nil || req.Msg.GetSpec() == nil {
 			return err
 		}
+		if err := checkVolumeChanges(st, g, req.Msg.GetSpec()); err != nil {
+			return err
+		}
 		return become(st, g, req.Msg.GetSpec(), s.now())
 	})
 	return answer(&argonv1.SetProgramResponse{Program: view}, err)
@@ -76,10 +79,7 @@ func (s programService) RollBackProgram(ctx context.Context, req *connect.Reques
 		if i < 0 {
 			return failure(reasonUnsuitable, "%s has no such revision: see `argon program history %s`", resource{"program", req.Msg.GetName()}, req.Msg.GetName())
 		}
-		spec := proto.CloneOf(g.GetHistory()[i].GetSpec())
-		spec.Copies, spec.Everywhere = g.GetSpec().GetCopies(), g.GetSpec().GetEverywhere()
-		spec.AllowShare = g.GetSpec().GetAllowShare()
-		return become(st, g, spec, s.now())
+		return become(st, g, programs.RolledBack(g.GetSpec(), g.GetHistory()[i].GetSpec()), s.now())
 	})
 	return answer(&argonv1.RollBackProgramResponse{Program: view}, err)
 }
@@ -88,6 +88,9 @@ func (s programService) RollBackProgram(ctx context.Context, req *connect.Reques
 func become(st *catalog.State, g *argonv1.Program, spec *argonv1.ProgramSpec, now *timestamppb.Timestamp) error {
 	old := proto.CloneOf(g.GetSpec())
 	g.Spec = proto.CloneOf(spec)
+	if g.GetUpdatePaused() && !proto.Equal(old, spec) {
+		g.UpdatePaused, g.Problem = false, "" // the controller judges the update again
+	}
 	if err := planProgram(st, g); err != nil || programs.Alike(old, g.GetSpec()) {
 		return err
 	}
@@ -100,7 +103,7 @@ func revise(g *argonv1.Program, old *argonv1.ProgramSpec, now *timestamppb.Times
 	g.History = append(g.History, &argonv1.ProgramRevision{Revision: g.GetRevision(), Spec: old, Since: now})
 	g.History = g.History[max(0, len(g.History)-keptRevisions):]
 	g.Revision++
-	g.Updating = true
+	g.Updating, g.UpdatePaused = true, false
 }
 
 // StartProgram answers once it is recorded.
@@ -132,7 +135,7 @@ func (s programService) RestartProgram(ctx context.Context, req *connect.Request
 			return failure(reasonNotRunning, "%s is stopped: start it with `argon program start %s`", resource{"program", req.Msg.GetName()}, req.Msg.GetName())
 		}
 		g.Revision++
-		g.Restart, g.Updating = g.GetRevision(), true
+		g.Restart, g.Updating, g.UpdatePaused = g.GetRevision(), true, false
 		return nil
 	})
 	return answer(&argonv1.RestartProgramResponse{Program: view}, err)

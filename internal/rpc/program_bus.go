@@ -3,6 +3,10 @@ package rpc
 import (
 	"cmp"
 	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/bus"
@@ -41,11 +45,24 @@ func programBus(_ *catalog.State, g *argonv1.Program) error {
 	if len(s.GetVolumes()) == 0 {
 		s.Volumes = []*argonv1.ProgramVolume{{}}
 	}
+	given := proto.CloneOf(s)
 	s.One = true
 	v := s.GetVolumes()[0]
 	v.Name, v.Path, v.SizeBytes = "bus-"+g.GetMeta().GetName(), busData, cmp.Or(v.GetSizeBytes(), busSize)
 	c.Command, c.ReadOnly = []string{bus.Program, "bus", "run", busData}, true
 	c.Environment = []string{fmt.Sprintf("GOMEMLIMIT=%d", cmp.Or(s.GetCopy().GetMemoryBytes(), copyMemory)/100*busMemory)}
 	c.Health = &argonv1.Health{HttpPath: bus.HealthPath, Port: bus.HealthPort}
+	if overridesBus(given, s) {
+		return invalid("%s: its command, environment, health check, volume name and mount path are fixed: leave them out", is)
+	}
 	return nil
+}
+
+// overridesBus reports whether the spec given for a bus has values that differ from the fixed ones.
+func overridesBus(given, fixed *argonv1.ProgramSpec) bool {
+	c, v := given.GetCopy().GetContainer(), given.GetVolumes()[0]
+	return len(c.GetCommand()) > 0 && !slices.Equal(c.GetCommand(), fixed.GetCopy().GetContainer().GetCommand()) ||
+		c.GetHealth() != nil && !proto.Equal(c.GetHealth(), fixed.GetCopy().GetContainer().GetHealth()) ||
+		slices.ContainsFunc(c.GetEnvironment(), func(e string) bool { return !strings.HasPrefix(e, "GOMEMLIMIT=") }) ||
+		v.GetName() != "" && v.GetName() != fixed.GetVolumes()[0].GetName() || v.GetPath() != "" && v.GetPath() != busData
 }

@@ -38,6 +38,7 @@ func TestNoBus(t *testing.T) {
 	for want, change := range map[string]func(*argonv1.ProgramSpec){
 		"bus b: it is Argon's own program": func(s *argonv1.ProgramSpec) { s.Copy.Container.ImageId = "app" },
 		"bus b: it has one copy":           func(s *argonv1.ProgramSpec) { s.Copies = 2 },
+		"are fixed: leave them out":        func(s *argonv1.ProgramSpec) { s.Copy.Container.Command = []string{"sh"} },
 		"bus b: it has one volume": func(s *argonv1.ProgramSpec) {
 			s.Volumes = []*argonv1.ProgramVolume{{Local: true}}
 		},

@@ -42,7 +42,7 @@ func planProgram(st *catalog.State, g *argonv1.Program) error {
 	if g.Spec.Copy.Container == nil {
 		g.Spec.Copy.Container = &argonv1.Container{}
 	}
-	for _, step := range []func(*catalog.State, *argonv1.Program) error{programBus, checkJoinConsent, checkGroupMembers, programImage, programCopies, programNetworks, programVolumes, programContainer, programSecrets, programFits} {
+	for _, step := range []func(*catalog.State, *argonv1.Program) error{rejectMachineSettings, checkUpdatePolicy, programBus, checkJoinConsent, checkGroupMembers, programImage, programCopies, programNetworks, programVolumes, programContainer, programSecrets, programFits} {
 		if err := step(st, g); err != nil {
 			return ofProgram(g, err)
 		}
@@ -207,6 +207,8 @@ func checkMounted(is resource, volumes []*argonv1.ProgramVolume) error {
 		switch at := path.Clean(v.GetPath()); {
 		case !path.IsAbs(at) || at == "/":
 			return invalid("%s: volume %s at %q: give the path of a directory in it, such as /data", is, v.GetName(), v.GetPath())
+		case strings.Contains(at, ":"):
+			return invalid("%s: volume %s: mount path %q contains a colon: remove options such as :ro and :rw, and set readOnly for a read-only mount", is, v.GetName(), v.GetPath())
 		case seen[at] || seen[v.GetName()]:
 			return invalid("%s: volume %s, or %s, is given twice", is, v.GetName(), at)
 		case v.GetSizeBytes()%mib != 0 || v.GetSizeBytes() > volume.MaxSize:

@@ -12,12 +12,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/secret"
 	"github.com/argon-cluster/argon/internal/signals"
+	"github.com/argon-cluster/argon/internal/workload/programs"
 )
 
 // This file: the secrets that copies of a program find.
-
-// secretsDir is where they are files, unless somebody wants them elsewhere.
-const secretsDir = "/run/secrets"
 
 // maxSecretUses is more than a program needs.
 const maxSecretUses = 100
@@ -54,7 +52,7 @@ func checkSecrets(st *catalog.State, is resource, c *argonv1.Container, volumes 
 		}
 		use.Version = secret.Latest(s)
 		if use.GetVariable() == "" {
-			use.Path = path.Clean(cmp.Or(use.GetPath(), path.Join(secretsDir, use.GetName())))
+			use.Path = path.Clean(cmp.Or(use.GetPath(), path.Join(programs.SecretsDir, use.GetName())))
 		}
 		where := cmp.Or(use.GetVariable(), use.GetPath())
 		switch {
@@ -64,6 +62,8 @@ func checkSecrets(st *catalog.State, is resource, c *argonv1.Container, volumes 
 			return invalid("%s: secret %s: %.30q is no name of a variable", is, use.GetName(), use.GetVariable())
 		case use.GetPath() != "" && (!path.IsAbs(use.GetPath()) || use.GetPath() == "/"):
 			return invalid("%s: secret %s: %.30q is no path of a file from / on", is, use.GetName(), use.GetPath())
+		case strings.Contains(use.GetPath(), ":"):
+			return invalid("%s: secret %s: path %.60q contains a colon: remove options such as :ro; secret files are always read-only", is, use.GetName(), use.GetPath())
 		case seen[where]:
 			return invalid("%s: %s is given twice, as secret %s, too", is, where, use.GetName())
 		}

@@ -25,8 +25,11 @@ func (s volumeService) SetVolume(ctx context.Context, req *connect.Request[argon
 		return nil, err
 	}
 	id, err := p.changeVolumes(ctx, req.Msg, func(st *catalog.State, v *argonv1.Volume, others drafts) error {
+		if err := setLabels("volume", v.GetMeta(), req.Msg.GetLabels(), req.Msg.GetRemoveLabels()); err != nil {
+			return err
+		}
 		setProtection(v.GetMeta(), req.Msg.DeletionProtection)
-		if req.Msg.GetStorage() == nil && req.Msg.DeletionProtection != nil {
+		if req.Msg.GetStorage() == nil && (req.Msg.DeletionProtection != nil || len(req.Msg.GetLabels())+len(req.Msg.GetRemoveLabels()) > 0) {
 			return nil
 		}
 		return planStorage(st, v, req.Msg.GetStorage(), others)

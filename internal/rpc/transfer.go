@@ -342,9 +342,9 @@ func (s machineService) ExportMachine(ctx context.Context, req *connect.Request[
 		return err
 	}
 	name := req.Msg.GetName()
-	m, ok := byName(&st.Machines, name)
-	if !ok {
-		return notFound("machine", name)
+	m, err := virtualMachine(st, name)
+	if err != nil {
+		return err
 	}
 	if record.Active(m) {
 		return failure(reasonRunning, "%s runs, or is about to: stop it first, or export a snapshot of its volumes with `argon volume export`", resource{"machine", name})

@@ -16,7 +16,7 @@ import (
 // This file: growing, flattening and scrubbing volumes. Each is a wish in the
 // record that the holder or the agents carry out.
 
-// ResizeVolume answers once the volume has the size.
+// ResizeVolume returns once the volume, and the workload that uses it, have the new size.
 func (s volumeService) ResizeVolume(ctx context.Context, req *connect.Request[argonv1.ResizeVolumeRequest]) (*connect.Response[argonv1.ResizeVolumeResponse], error) {
 	p, err := s.parts()
 	if err != nil {
@@ -50,7 +50,7 @@ func (s volumeService) ResizeVolume(ctx context.Context, req *connect.Request[ar
 	if v == nil || v.GetRemoving() {
 		return nil, failure(reasonBeingRemoved, "%s was removed while it grew", resource{"volume", req.Msg.GetName()})
 	}
-	return answer(&argonv1.ResizeVolumeResponse{Volume: volumeView(st, v)}, nil)
+	return answer(&argonv1.ResizeVolumeResponse{Volume: volumeView(st, v)}, p.awaitOnlineResize(ctx, v))
 }
 
 // checkGrowth refuses what is no growth.

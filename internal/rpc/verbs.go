@@ -93,6 +93,9 @@ func (s machineService) CopyMachine(ctx context.Context, req *connect.Request[ar
 	if _, ok := byName(&st.Machines, name); ok {
 		return nil, exists("machine", name)
 	}
+	if _, err := virtualMachine(st, source); err != nil {
+		return nil, err
+	}
 	snapshot, remove, err := s.temporarySnapshot(ctx, p, "", source, "copy")
 	if err != nil {
 		return nil, err
@@ -124,9 +127,9 @@ func (s machineService) CopyMachine(ctx context.Context, req *connect.Request[ar
 
 // planCopy makes a machine like another one, with clones of a snapshot of its disks.
 func (p *Parts) planCopy(st *catalog.State, txn *catalog.Txn, req *argonv1.CopyMachineRequest, snapshot string) (*argonv1.Machine, error) {
-	source, ok := byName(&st.Machines, req.GetName())
-	if !ok {
-		return nil, notFound("machine", req.GetName())
+	source, err := virtualMachine(st, req.GetName())
+	if err != nil {
+		return nil, err
 	}
 	name := req.GetCopy()
 	if _, ok := byName(&st.Machines, name); ok {

@@ -45,7 +45,11 @@ func serverView(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 	v := &argonv1.ServerView{Server: s, Alive: placement.Alive(st, id), Allocated: placement.Allocated(st, id), Usage: st.Usage.Get(id)}
 	v.Relay = slices.Contains(st.Cluster.GetRelayIds(), id)
 	for m := range st.MachinesOn(id) {
-		if m.GetAssignment().GetServerId() == id {
+		switch {
+		case m.GetAssignment().GetServerId() != id:
+		case m.GetCopyOf() != nil:
+			v.Copies++
+		default:
 			v.Machines++
 		}
 	}
@@ -369,12 +373,16 @@ func onlyServer(v *argonv1.Volume) string {
 	return ""
 }
 
-// countMachines counts those that run.
-func countMachines(st *catalog.State) (running uint32) {
+// countWorkloads fills in the numbers of machines and of programs' copies.
+func countWorkloads(res *argonv1.StatusResponse, st *catalog.State) {
 	for m := range st.Machines.Values() {
+		total, running := &res.MachinesTotal, &res.MachinesRunning
+		if m.GetCopyOf() != nil {
+			total, running = &res.CopiesTotal, &res.CopiesRunning
+		}
+		*total++
 		if record.HasGuest(m) && placement.Alive(st, m.GetStatus().GetServerId()) {
-			running++
+			*running++
 		}
 	}
-	return running
 }

@@ -1086,7 +1086,8 @@ func (x *ResizeVolumeRequest) GetRevision() int64 {
 type SetVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Labels to set, and keys of labels to remove.
+	// Labels to set, and keys of labels to remove. With either, an absent storage leaves the
+	// placement unchanged.
 	Labels       map[string]string `protobuf:"bytes,20,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	RemoveLabels []string          `protobuf:"bytes,21,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
 	Storage      *Storage          `protobuf:"bytes,2,opt,name=storage,proto3" json:"storage,omitempty"`

@@ -397,13 +397,7 @@ func TestGrown(t *testing.T) {
 // One that grows while it is used has more room at once.
 func TestGrowsInUse(t *testing.T) {
 	v := newVolume(t)
-	said, err := os.Create(filepath.Join(t.TempDir(), "log"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer said.Close()
 	o := v.options(t)
-	o.Log = said
 	d, err := disk.Mount(o)
 	if err != nil {
 		t.Fatal(err)
@@ -421,12 +415,28 @@ func TestGrowsInUse(t *testing.T) {
 		t.Error("it was made larger than the volume is")
 	}
 	v.device.Grow(2 * size)
-	if err := d.Grow(2 * size); err != nil {
+	err = d.Grow(2 * size)
+	if after := room(); mayGrow(t) && (err != nil || after < before*3/2) || !mayGrow(t) && err == nil {
+		t.Errorf("it had %d bytes and has %d: %v", before, after, err)
+	}
+}
+
+// A failure of the file system's resize tool is a failure of Grow.
+func TestGrowReportsFailure(t *testing.T) {
+	v := newVolume(t)
+	d, err := disk.Mount(v.options(t))
+	if err != nil {
 		t.Fatal(err)
 	}
-	log, err := os.ReadFile(said.Name())
-	if after := room(); err != nil || mayGrow(t) && after < before*3/2 || !mayGrow(t) && !strings.Contains(string(log), "can't be grown") {
-		t.Errorf("it had %d bytes and has %d: %s, %v", before, after, log, err)
+	defer d.Close()
+	bin := t.TempDir()
+	if err := os.WriteFile(filepath.Join(bin, "resize2fs"), []byte("#!/bin/sh\nexit 1\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	v.device.Grow(2 * size)
+	if err := d.Grow(2 * size); err == nil || !strings.Contains(err.Error(), "grow the ext4 file system") {
+		t.Errorf("Grow = %v, want the failure of resize2fs", err)
 	}
 }
 

@@ -81,7 +81,12 @@ func (d *Disk) Grow(bytes int64) error {
 			return fmt.Errorf("growing the volume at %s: %w", d.opts.Source, err)
 		}
 	}
-	d.fill()
+	if d.opts.ReadOnly {
+		return nil
+	}
+	if err := d.grow(); err != nil {
+		return fmt.Errorf("grow the %s file system: %w", d.kind.name, err)
+	}
 	return nil
 }
 

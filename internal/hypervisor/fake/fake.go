@@ -176,8 +176,10 @@ type Guest struct {
 	spec     hypervisor.Spec // with the devices that it has now
 	// clings: it lets go of no device.
 	clings bool
-	frozen bool
-	line   *Line
+	// growErr is the result of GrowDisk.
+	growErr error
+	frozen  bool
+	line    *Line
 	// resumed is how often it was told to go on.
 	resumed int
 	// mind is its memory; unsaveable is why that can't be written.
@@ -310,11 +312,21 @@ func (g *Guest) SetLimits(_ context.Context, s hypervisor.Limits) error {
 func (g *Guest) GrowDisk(_ context.Context, d hypervisor.Disk, bytes int64) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if g.growErr != nil {
+		return g.growErr
+	}
 	if g.grown == nil {
 		g.grown = map[int]int64{}
 	}
 	g.grown[d.Slot] = bytes
 	return nil
+}
+
+// FailGrowth makes GrowDisk fail with err, or succeed again if err is nil.
+func (g *Guest) FailGrowth(err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.growErr = err
 }
 
 // Grown is the size that a disk was told to have, in bytes; 0 if none.

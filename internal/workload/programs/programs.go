@@ -104,6 +104,9 @@ func VolumeName(v *argonv1.ProgramVolume, number uint32) string {
 	return own(v.GetName(), number)
 }
 
+// SecretsDir is the default directory of a copy's secret files.
+const SecretsDir = "/run/secrets"
+
 // NewVolumeBytes is how large a volume is made that nobody gave a size.
 const NewVolumeBytes = 10 << 30
 
@@ -254,6 +257,10 @@ func Alike(a, b *argonv1.ProgramSpec) bool {
 	for _, s := range []*argonv1.ProgramSpec{a, b} {
 		s.Copies, s.Everywhere, s.AllowShare = 0, false, nil
 		s.Zone, s.ServerLabels, s.MinAvailable = "", nil, 0
+		s.UpdateDeadline, s.OnUpdateFailure = nil, argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED
+		for _, v := range s.GetVolumes() {
+			v.SizeBytes = 0 // volumes grow while they are mounted
+		}
 	}
 	return proto.Equal(a, b)
 }

@@ -1,0 +1,133 @@
+package apply
+
+import (
+	"bytes"
+	"net"
+	"net/netip"
+	"path"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// The cluster fills in defaults and normalises values. This file describes how, so that a second
+// apply of the same document finds no difference.
+
+// same reports whether have is what the cluster stores for the value want.
+func same(f protoreflect.FieldDescriptor, want, have protoreflect.Value) bool {
+	switch {
+	case want.Equal(have):
+		return true
+	case f.Kind() != protoreflect.StringKind || f.IsMap():
+		return false
+	case !f.IsList():
+		return sameString(f.Name(), want.String(), have.String())
+	case f.Name() == "addresses": // the cluster adds one address for each subnet that has none
+		return containsNetworks(have.List(), want.List())
+	case f.Name() == "subnets" || f.Name() == "ips":
+		return containsNetworks(have.List(), want.List()) && containsNetworks(want.List(), have.List())
+	}
+	return false
+}
+
+func sameString(field protoreflect.Name, want, have string) bool {
+	switch field {
+	case "path":
+		return path.Clean(want) == have
+	case "network_id":
+		return want == "user" && have == ""
+	case "mac":
+		a, errA := net.ParseMAC(want)
+		b, errB := net.ParseMAC(have)
+		return errA == nil && errB == nil && bytes.Equal(a, b)
+	case "subnet", "address", "gateway":
+		return sameNetwork(want, have)
+	}
+	return false
+}
+
+// containsNetworks reports whether every address or subnet of some is in all.
+func containsNetworks(all, some protoreflect.List) bool {
+	for i := range some.Len() {
+		found := false
+		for j := range all.Len() {
+			found = found || sameNetwork(some.Get(i).String(), all.Get(j).String())
+		}
+		if !found {
+			return false
+		}
+	}
+	return true
+}
+
+// sameNetwork reports whether a and b are notations of the same address or subnet.
+func sameNetwork(a, b string) bool {
+	parse := func(s string) netip.Prefix {
+		if ip, err := netip.ParseAddr(s); err == nil {
+			return netip.PrefixFrom(ip, ip.BitLen())
+		}
+		p, _ := netip.ParsePrefix(s)
+		return p.Masked()
+	}
+	return parse(a).IsValid() && parse(a) == parse(b)
+}
+
+// emptyMeansAbsent reports whether m is empty, and of a type for which that is the same as absent.
+func emptyMeansAbsent(m protoreflect.Message) bool {
+	return proto.Size(m.Interface()) == 0 && slices.Contains([]protoreflect.Name{"Limits", "Model", "Storage"}, m.Descriptor().Name())
+}
+
+// listKeys returns the fields that identify an element of a list of messages. Without keys, an
+// element is a single value, such as a port, and is compared and replaced as a whole.
+func listKeys(element protoreflect.MessageDescriptor) []protoreflect.Name {
+	switch element.Name() {
+	case "ProgramVolume":
+		return []protoreflect.Name{"name"}
+	case "SecretUse":
+		return []protoreflect.Name{"name", "variable"}
+	case "NetworkInterface":
+		return []protoreflect.Name{"network_id"}
+	}
+	return nil
+}
+
+// outputOnly lists the fields that only the cluster sets. A document may have them, because the
+// output of `show -o yaml` does, but they are not compared.
+var outputOnly = []protoreflect.FullName{"argon.v1.SecretUse.version", "argon.v1.Container.mounts"}
+
+// defaulted lists, by kind, the fields for which a zero value asks the cluster to choose.
+var defaulted = map[string][]string{
+	"network": {"spec.overlay.subnets"},
+	"volume":  {"size_bytes", "replicas", "store"},
+	"machine": {
+		"disk_bytes", "volumes.size_bytes", "spec.cpus", "spec.memory_bytes", "spec.volume_ids", "spec.networks", "spec.networks.mac",
+		"spec.firmware", "spec.on_loss", "spec.checkpoints_kept", "spec.stop_timeout", "spec.container.secrets.path",
+	},
+	"program":  {"spec.copy.memory_bytes", "spec.copy.stop_timeout", "spec.copy.networks", "spec.copy.container.secrets.path", "spec.job.tasks"},
+	"firewall": {"spec.priority"},
+}
+
+// omitClusterFields removes from said the fields whose value the cluster chooses. prefix is the
+// path of m in the request.
+func omitClusterFields(kind string, said map[string]any, m protoreflect.Message, prefix string) {
+	for name, inside := range said {
+		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))
+		switch {
+		case slices.Contains(outputOnly, f.FullName()), slices.Contains(defaulted[kind], prefix+name) && isZero(m, f):
+			delete(said, name)
+		case isMessage(f):
+			fields, _ := inside.(map[string]any)
+			omitClusterFields(kind, fields, m.Get(f).Message(), prefix+name+".")
+		case f.IsList() && f.Message() != nil:
+			for i, element := range inside.([]any) {
+				fields, _ := element.(map[string]any)
+				omitClusterFields(kind, fields, m.Get(f).List().Get(i).Message(), prefix+name+".")
+			}
+		}
+	}
+}
+
+func isZero(m protoreflect.Message, f protoreflect.FieldDescriptor) bool {
+	return !m.Has(f) || f.Message() != nil && f.Cardinality() != protoreflect.Repeated && proto.Size(m.Get(f).Message().Interface()) == 0
+}

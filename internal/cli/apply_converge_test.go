@@ -1,0 +1,138 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"testing"
+
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// applyFixtures are the objects that the documents of these tests refer to.
+const applyFixtures = `
+{kind: network, name: default, spec: {overlay: {subnets: [10.7.0.0/16, "fd00:7::/64"]}}}
+---
+{kind: network, name: office, spec: {lan: {bridge: br0}}}
+---
+{kind: volume, name: data, sizeBytes: 8MiB}
+---
+{kind: machine, name: target, image: debian, labels: {key: value}}
+`
+
+// applyTester applies documents through the real API.
+type applyTester struct {
+	*apiServer
+	client *client.Client
+	// fixtures is the catalog with the fixtures only, and empty is how apply sees it.
+	fixtures *catalog.State
+	empty    *present
+}
+
+func newApplyTester(t *testing.T) *applyTester {
+	a := &applyTester{apiServer: startAPIServer(t)}
+	a.argon(applyFixtures, "apply", "-f", "-", "--no-wait")
+	a.argon("", "snapshot", "create", "data", "sample")
+	var err error
+	a.client, err = client.Dial(client.Options{Socket: client.SocketPath(a.dir)})
+	a.must(err)
+	t.Cleanup(a.client.Close)
+	a.fixtures = a.state()
+	a.empty, err = readPresent(t.Context(), a.client)
+	a.must(err)
+	return a
+}
+
+func planText(now *present, text string) ([]*apply.Document, []step, error) {
+	documents, err := apply.Read("test", []byte(text), parseBytes)
+	if err != nil {
+		return nil, nil, err
+	}
+	steps, err := now.plan(documents)
+	return documents, steps, err
+}
+
+// applyTwice applies a document to a cluster that looks like now, and fails the test unless a
+// second apply would do nothing. It returns the new view, or the error if the document is rejected.
+func (a *applyTester) applyTwice(now *present, text string) (*present, error) {
+	documents, steps, err := planText(now, text)
+	if err != nil || len(steps) == 0 {
+		return now, err
+	}
+	cli := &app{out: io.Discard, err: io.Discard}
+	if err := cli.carryOut(a.t.Context(), a.client, documents, steps, waitFlags{noWait: true}); err != nil {
+		return now, err
+	}
+	after, err := readPresent(a.t.Context(), a.client)
+	a.must(err)
+	if _, again, err := planText(after, text); err != nil || len(again) > 0 {
+		a.t.Errorf("%s\nfirst apply: %v\nsecond apply: %v, error %v", text, steps, again, err)
+	}
+	return after, nil
+}
+
+// TestApplyConverges checks sequences of documents that change lists, which the test of single
+// fields does not reach, and the resulting records.
+func TestApplyConverges(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	const (
+		machine = "{kind: machine, name: m, image: debian, "
+		guest   = "{kind: machine, name: m, image: app-disk, spec: {container: {imageId: app-disk}}, "
+		program = "{kind: program, name: p, spec: {copy: {container: {imageId: app}}, "
+	)
+	size := func(name string) func(*catalog.State) any {
+		return func(st *catalog.State) any { return catalog.Named(&st.Volumes, name).GetSizeBytes() >> 20 }
+	}
+	ports := func(st *catalog.State) any { return formatPorts(catalog.Named(&st.Machines, "m").GetSpec().GetPorts()) }
+	for _, tt := range []struct {
+		name      string
+		documents []string
+		get       func(*catalog.State) any
+		want      string
+	}{
+		{"volume grows", []string{"{kind: volume, name: v, sizeBytes: 8MiB}", "{kind: volume, name: v, sizeBytes: 16MiB}"}, size("v"), "16"},
+		{"machine's disk grows", []string{machine + "diskBytes: 8MiB}", machine + "diskBytes: 16MiB}", machine + "diskBytes: 8MiB}"}, size("m"), "16"},
+		{
+			"machine's volume grows",
+			[]string{guest + "volumes: [{name: v, path: /v, sizeBytes: 8MiB}]}", guest + "volumes: [{name: v, path: /v, sizeBytes: 16MiB}]}"},
+			size("v"), "16",
+		},
+		{
+			"volume's labels change",
+			[]string{"{kind: volume, name: v, sizeBytes: 8MiB, labels: {a: x, b: x}}", "{kind: volume, name: v, labels: {b: z}}"},
+			func(st *catalog.State) any { return catalog.Named(&st.Volumes, "v").GetMeta().GetLabels() }, "map[b:z]",
+		},
+		{
+			"port is added in front",
+			[]string{machine + "spec: {ports: [{clusterPort: 2, guestPort: 2}]}}", machine + "spec: {ports: [{clusterPort: 1, guestPort: 1}, {clusterPort: 2, guestPort: 2}]}}"},
+			func(st *catalog.State) any { return len(catalog.Named(&st.Machines, "m").GetSpec().GetPorts()) }, "2",
+		},
+		{
+			"port does not inherit the protocol of another",
+			[]string{machine + "spec: {ports: [{clusterPort: 53, guestPort: 53, udp: true}]}}", machine + "spec: {ports: [{clusterPort: 81, guestPort: 80}]}}"},
+			ports, "81:80",
+		},
+		{
+			"volumes are matched by name",
+			[]string{program + "volumes: [{name: a, path: /a, readOnly: true}, {name: b, path: /b}]}}", program + "volumes: [{name: b, path: /b}, {name: a, path: /a}]}}"},
+			func(st *catalog.State) any {
+				v := catalog.Named(&st.Programs, "p").GetSpec().GetVolumes()
+				return []any{v[0].GetName(), v[0].GetReadOnly(), v[1].GetName(), v[1].GetReadOnly()}
+			}, "[b false a true]",
+		},
+	} {
+		now := a.empty
+		for _, text := range tt.documents {
+			var err error
+			if now, err = a.applyTwice(now, text); err != nil {
+				t.Fatalf("%s: %s: %v", tt.name, text, err)
+			}
+		}
+		if got := fmt.Sprint(tt.get(a.state())); got != tt.want {
+			t.Errorf("%s: got %s, want %s", tt.name, got, tt.want)
+		}
+		a.reset(a.fixtures)
+	}
+}

@@ -1,0 +1,51 @@
+package cli
+
+import (
+	"context"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+)
+
+// alignMachine rewrites have, the description of an existing machine, in the terms of the document
+// want. It returns the resizes that the document asks for.
+func (p *present) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes []*argonv1.ResizeVolumeRequest) {
+	// A size in a machine's document is a minimum: `argon volume resize` may have exceeded it.
+	sizeOf := func(volume string, wanted uint64) uint64 {
+		v, _ := p.things["volume "+volume].(*argonv1.CreateVolumeRequest)
+		if wanted > v.GetSizeBytes() {
+			resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: volume, SizeBytes: wanted})
+		}
+		return min(wanted, v.GetSizeBytes())
+	}
+	named := want.GetSpec().GetVolumeIds()
+	disks := slices.DeleteFunc(have.GetSpec().GetVolumeIds(), func(name string) bool { return p.auxiliary[name] && !slices.Contains(named, name) })
+	if len(disks) > 0 && !slices.Contains(named, disks[0]) && (want.GetImage() != "" || want.GetDiskBytes() > 0) {
+		have.DiskBytes, disks = sizeOf(disks[0], want.GetDiskBytes()), disks[1:] // the disk that was created with the machine
+	}
+	have.Spec.VolumeIds = disks
+	for _, v := range have.GetVolumes() {
+		if i := slices.IndexFunc(want.GetVolumes(), func(w *argonv1.ProgramVolume) bool { return w.GetName() == v.GetName() }); i >= 0 {
+			v.SizeBytes = sizeOf(v.GetName(), want.GetVolumes()[i].GetSizeBytes())
+		}
+	}
+	// The order of published ports has no meaning, and SetMachine does not preserve it.
+	position := func(port *argonv1.PublishedPort) int {
+		return slices.IndexFunc(want.GetSpec().GetPorts(), func(w *argonv1.PublishedPort) bool { return proto.Equal(w, port) })
+	}
+	slices.SortStableFunc(have.GetSpec().GetPorts(), func(a, b *argonv1.PublishedPort) int { return position(a) - position(b) })
+	return resizes
+}
+
+// resizeVolumes grows volumes one after the other, and stops at the first failure.
+func resizeVolumes(ctx context.Context, c *client.Client, resizes []*argonv1.ResizeVolumeRequest) error {
+	for _, req := range resizes {
+		if _, err := client.Call(ctx, c.Volumes.ResizeVolume, req); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,178 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/placement"
+	"github.com/argon-cluster/argon/internal/rpc"
+)
+
+// apiServer serves the real API over a real catalog. Nothing runs: a stub completes the requests
+// in volume records, and there is no controller.
+type apiServer struct {
+	rpc.Local // nil: the tests use only the methods below
+
+	t     *testing.T
+	dir   string
+	parts *rpc.Parts
+}
+
+func (s *apiServer) Parts() *rpc.Parts { return s.parts }
+
+func (s *apiServer) Condition() (argonv1.ClusterState, string) {
+	return argonv1.ClusterState_CLUSTER_STATE_READY, ""
+}
+
+func (s *apiServer) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// argon runs a command that must succeed, and returns its output.
+func (s *apiServer) argon(stdin string, args ...string) string {
+	s.t.Helper()
+	r := runArgon(s.dir, stdin, args...)
+	if r.code != 0 {
+		s.t.Fatalf("argon %v: %s", args, r.err)
+	}
+	return r.out
+}
+
+// state returns the current content of the catalog.
+func (s *apiServer) state() *catalog.State {
+	s.t.Helper()
+	s.must(s.parts.View.Sync(s.t.Context()))
+	return s.parts.View.State()
+}
+
+func startAPIServer(t *testing.T) *apiServer {
+	t.Helper()
+	s, log := &apiServer{t: t}, slog.New(slog.DiscardHandler)
+	_, etcd := catalogtest.StartEtcd(t)
+	store, err := catalog.Create(t.Context(), etcd, &argonv1.Cluster{Id: "C", Name: "test"})
+	s.must(err)
+	view := catalog.NewView(store, log)
+	images, err := image.NewStore(image.Options{Dir: filepath.Join(t.TempDir(), "images"), Log: log})
+	s.must(err)
+	s.parts = &rpc.Parts{
+		ServerID: "s1", Store: store, View: view, Ledgers: placement.NewLedgers(view), Images: images, Now: time.Now, Log: log,
+		Lost: func() map[string]time.Time { return nil },
+	}
+	s.dir, err = os.MkdirTemp("", "argon") // short enough for a socket's path
+	s.must(err)
+	t.Cleanup(func() { _ = os.RemoveAll(s.dir) })
+	s.must(os.Mkdir(filepath.Join(s.dir, "run"), 0o700))
+	l, err := net.Listen("unix", filepath.Join(s.dir, "run", "admin.sock"))
+	s.must(err)
+	var protocols http.Protocols
+	protocols.SetUnencryptedHTTP2(true)
+	server := &http.Server{Handler: rpc.ForSocket(rpc.New(s, log).Handler()), Protocols: &protocols}
+
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { _ = view.Run(ctx) })
+	t.Cleanup(func() { cancel(); _ = server.Close(); running.Wait() })
+	s.addFixtures()
+	s.state()
+	running.Go(func() { s.completeVolumes(ctx) })
+	running.Go(func() { _ = server.Serve(l) })
+	return s
+}
+
+// addFixtures records three servers that can do everything, images of each format, and secrets.
+func (s *apiServer) addFixtures() {
+	ctx, store := s.t.Context(), s.parts.Store
+	meta := func(name string) *argonv1.Meta { return &argonv1.Meta{Id: "ID-" + name, Name: name} }
+	var copies []*argonv1.ImageCopy
+	for _, name := range []string{"s1", "s2", "s3"} {
+		s.must(store.Servers.Create(ctx, &argonv1.Server{
+			Meta: &argonv1.Meta{Id: name, Name: name, Labels: map[string]string{"key": "value"}}, Address: "127.0.0.1", Zone: "sample",
+			Capacity: &argonv1.Resources{Cpus: 64, MemoryBytes: 1 << 40, DiskBytes: 1 << 44, LargestFileBytes: 1 << 44},
+			Disks:    []*argonv1.Disk{{Name: "main", Class: "sample"}}, Bridges: []string{"br0", "sample"}, Cards: []*argonv1.NetworkCard{{Name: "eth0"}},
+			Networks: true, Firewall: true, Addresses: true, Programs: true, Vlans: true, Tpm: true, Encryption: &argonv1.Encryption{},
+		}))
+		s.must(store.PutLease(ctx, 0, &argonv1.Lease{ServerId: name, Since: timestamppb.Now()}))
+		copies = append(copies, &argonv1.ImageCopy{ServerId: name, Ready: true})
+	}
+	for name, format := range map[string]image.Format{"debian": image.QCOW2, "cd": image.ISO, "app": image.Program, "app-disk": image.ProgramDisk} {
+		i := &argonv1.Image{Meta: meta(name), SourceFormat: string(format), SizeBytes: 1 << 20, Copies: copies}
+		if format == image.Program {
+			i.Copies = copies[:1] // there is no peer that could build a boot disk from it
+		}
+		s.must(store.Images.Create(ctx, i))
+	}
+	for _, name := range []string{"key", "cert"} {
+		s.must(store.Secrets.Create(ctx, &argonv1.Secret{Meta: meta(name), Values: []*argonv1.SecretValue{{Version: 7}}}))
+	}
+}
+
+// completeVolumes creates replicas, takes snapshots and grows volumes as their records request.
+func (s *apiServer) completeVolumes(ctx context.Context) {
+	for ctx.Err() == nil {
+		changed := s.parts.View.Changed()
+		for old := range s.parts.View.State().Volumes.Values() {
+			v := proto.CloneOf(old)
+			v.SizeBytes = max(v.GetSizeBytes(), v.GetWantedBytes())
+			var replicas []uint32
+			for _, r := range v.GetReplicas() {
+				r.State, replicas = argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, append(replicas, r.GetId())
+			}
+			for _, snapshot := range v.GetSnapshots() {
+				snapshot.State, snapshot.ReplicaIds = argonv1.SnapshotState_SNAPSHOT_STATE_READY, replicas
+			}
+			if !proto.Equal(old, v) {
+				_ = s.parts.Store.Txn().Put(v).Commit(ctx) // a conflict is followed by another pass
+			}
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// reset deletes the records that documents have created since the catalog was in state keep.
+func (s *apiServer) reset(keep *catalog.State) {
+	s.t.Helper()
+	for {
+		st, txn := s.state(), s.parts.Store.Txn()
+		n := deleteNew(txn, &st.Addresses, &keep.Addresses) + deleteNew(txn, &st.Firewall, &keep.Firewall) +
+			deleteNew(txn, &st.Programs, &keep.Programs) + deleteNew(txn, &st.Machines, &keep.Machines) +
+			deleteNew(txn, &st.Volumes, &keep.Volumes) + deleteNew(txn, &st.Networks, &keep.Networks)
+		if n == 0 {
+			return
+		}
+		if err := txn.Commit(s.t.Context()); !errors.Is(err, catalog.ErrConflict) {
+			s.must(err)
+			return
+		}
+	}
+}
+
+func deleteNew[R catalog.Record](txn *catalog.Txn, now, keep *catalog.Records[R]) (n int) {
+	for id, r := range now.All() {
+		if !keep.Has(id) {
+			txn.Delete(r)
+			n++
+		}
+	}
+	return n
+}

@@ -1,0 +1,50 @@
+package cli
+
+import (
+	"fmt"
+	"slices"
+)
+
+// This file edits lists for the add and remove flags of update commands (docs/decisions/0071).
+
+// addEntries returns list with the added entries. An added entry replaces the entry of list that has
+// the same key. Duplicates within added are kept, so that the server rejects them.
+func addEntries[T any](list, added []T, key func(T) string) []T {
+	result, replaced := slices.Clone(list), map[int]bool{}
+	for _, entry := range added {
+		i := slices.IndexFunc(list, func(old T) bool { return key(old) == key(entry) })
+		if i < 0 || replaced[i] {
+			result = append(result, entry)
+			continue
+		}
+		result[i], replaced[i] = entry, true
+	}
+	return result
+}
+
+// removeEntries removes the entries that the values of a flag name. names returns the names of an
+// entry. A value that names no entry is an error.
+func removeEntries[T any](list *[]T, flag string, values []string, names func(T) []string) error {
+	before := slices.Clone(*list)
+	for _, value := range values {
+		matches := func(entry T) bool { return slices.Contains(names(entry), value) }
+		if value == "" || !slices.ContainsFunc(before, matches) {
+			return fmt.Errorf("--%s %q: no such entry", flag, value)
+		}
+		*list = slices.DeleteFunc(*list, matches)
+	}
+	return nil
+}
+
+// removeKeys is removeEntries for a map.
+func removeKeys(m map[string]string, flag string, keys []string) error {
+	for _, key := range keys {
+		if _, ok := m[key]; !ok {
+			return fmt.Errorf("--%s %q: no such entry", flag, key)
+		}
+	}
+	for _, key := range keys {
+		delete(m, key)
+	}
+	return nil
+}

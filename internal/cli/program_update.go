@@ -1,0 +1,121 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/workload/programs"
+)
+
+// This file has the flags of `argon program update` that remove list entries, and the wait for
+// resized volumes.
+
+// removeFlags name the entries to remove from a program's lists.
+type removeFlags struct {
+	volumes, ports, networks, env, secrets, envSecrets, serverLabels []string
+}
+
+func (r *removeFlags) add(cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.StringArrayVar(&r.volumes, "remove-volume", nil, "unmount the volume with this `NAME|PATH` and keep its data; repeatable")
+	f.StringArrayVar(&r.ports, "unpublish", nil, "stop publishing this cluster `PORT[/udp]`; repeatable")
+	f.StringArrayVar(&r.networks, "remove-network", nil, "leave the network with this `NAME`; repeatable")
+	f.StringArrayVar(&r.env, "remove-env", nil, "remove the environment variable with this `NAME`; repeatable")
+	f.StringArrayVar(&r.secrets, "remove-secret", nil, "remove the secret file with this `SECRET|PATH`; repeatable")
+	f.StringArrayVar(&r.envSecrets, "remove-env-secret", nil, "remove the secret environment variable with this `NAME`; repeatable")
+	f.StringArrayVar(&r.serverLabels, "remove-on-label", nil, "stop requiring the server label with this `KEY`; repeatable")
+}
+
+// apply removes the entries from s, whose networks must be given by name. An entry that s does not
+// have is an error.
+func (r *removeFlags) apply(s *argonv1.ProgramSpec) error {
+	of, c := s.GetCopy(), s.GetCopy().GetContainer()
+	return cmp.Or(
+		removeEntries(&s.Volumes, "remove-volume", r.volumes, func(v *argonv1.ProgramVolume) []string { return []string{v.GetName(), v.GetPath()} }),
+		removeEntries(&of.Ports, "unpublish", r.ports, func(p *argonv1.PublishedPort) []string {
+			return []string{portKey(p), strings.TrimSuffix(portKey(p), "/tcp")}
+		}),
+		removeEntries(&of.Networks, "remove-network", r.networks, func(n *argonv1.NetworkInterface) []string { return []string{n.GetNetworkId()} }),
+		removeEntries(&c.Environment, "remove-env", r.env, func(e string) []string { return []string{envKey(e)} }),
+		removeEntries(&c.Secrets, "remove-secret", r.secrets, func(u *argonv1.SecretUse) []string {
+			if u.GetVariable() != "" {
+				return nil
+			}
+			return []string{u.GetName(), u.GetPath()}
+		}),
+		removeEntries(&c.Secrets, "remove-env-secret", r.envSecrets, func(u *argonv1.SecretUse) []string { return []string{u.GetVariable()} }),
+		removeKeys(s.GetServerLabels(), "remove-on-label", r.serverLabels),
+	)
+}
+
+func portKey(p *argonv1.PublishedPort) string {
+	if p.GetUdp() {
+		return fmt.Sprintf("%d/udp", p.GetClusterPort())
+	}
+	return fmt.Sprintf("%d/tcp", p.GetClusterPort())
+}
+
+func envKey(variable string) string {
+	name, _, _ := strings.Cut(variable, "=")
+	return name
+}
+
+// secretKey returns the environment variable or the file in which a copy finds a secret.
+func secretKey(u *argonv1.SecretUse) string {
+	return cmp.Or(u.GetVariable(), path.Clean(cmp.Or(u.GetPath(), programs.SecretsDir+"/"+u.GetName())))
+}
+
+// editProgram applies the flags of `program update` to s. networks maps network IDs to names.
+func editProgram(cmd *cobra.Command, args []string, flags *programFlags, remove *removeFlags, s *argonv1.ProgramSpec, networks map[string]string) error {
+	for _, n := range s.GetCopy().GetNetworks() {
+		n.NetworkId = cmp.Or(networks[n.GetNetworkId()], n.GetNetworkId())
+	}
+	if err := remove.apply(s); err != nil {
+		return fmt.Errorf("program %s: %w: see `argon program show %[1]s -o yaml`", args[0], err)
+	}
+	if err := flags.read(cmd, args, s); err != nil {
+		return err
+	}
+	if len(remove.networks) > 0 && len(s.GetCopy().GetNetworks()) == 0 {
+		return fmt.Errorf("program %s needs at least one network: add another with --network", args[0])
+	}
+	return nil
+}
+
+// networkNamesByID maps the ID of each network to its name.
+func networkNamesByID(ctx context.Context, c *client.Client) (map[string]string, error) {
+	list, err := every(client.All(ctx, c.Networks.ListNetworks, &argonv1.ListNetworksRequest{}, (*argonv1.ListNetworksResponse).GetNetworks))
+	names := map[string]string{}
+	for _, v := range list {
+		names[v.GetNetwork().GetMeta().GetId()] = v.GetNetwork().GetMeta().GetName()
+	}
+	return names, err
+}
+
+// awaitVolumeGrowth waits for the volumes whose size has changed since the program had the volumes
+// before, and returns the error of a failed resize. The controller starts these resizes itself.
+func awaitVolumeGrowth(ctx context.Context, c *client.Client, before []*argonv1.ProgramVolume, now *argonv1.ProgramView) error {
+	var resizes []*argonv1.ResizeVolumeRequest
+	for _, v := range now.GetProgram().GetSpec().GetVolumes() {
+		resized := slices.ContainsFunc(before, func(old *argonv1.ProgramVolume) bool {
+			return old.GetName() == v.GetName() && old.GetSizeBytes() != v.GetSizeBytes()
+		})
+		if !resized || v.GetSizeBytes() == 0 {
+			continue
+		}
+		for _, m := range now.GetCopies() {
+			if name := programs.VolumeName(v, m.GetMachine().GetCopyOf().GetNumber()); slices.Contains(m.GetVolumeNames(), name) {
+				resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: name, SizeBytes: v.GetSizeBytes()})
+			}
+		}
+	}
+	return resizeVolumes(ctx, c, resizes)
+}

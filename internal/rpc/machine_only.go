@@ -1,0 +1,49 @@
+package rpc
+
+import (
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// The catalog stores a program's copies as machine records (docs/decisions/0045). This file keeps
+// operations and settings that need a virtual machine away from them.
+
+// rejectCopy returns an error if m is a copy of a program. It accepts a nil m.
+func rejectCopy(m *argonv1.Machine) error {
+	if c := m.GetCopyOf(); c != nil {
+		return failure(reasonUnsuitable, "%s is a copy of program %s, not a virtual machine: see `argon program --help`", resource{"machine", m.GetMeta().GetName()}, c.GetProgram())
+	}
+	return nil
+}
+
+// virtualMachine returns the named machine, unless it is a copy of a program.
+func virtualMachine(st *catalog.State, name string) (*argonv1.Machine, error) {
+	m, ok := byName(&st.Machines, name)
+	if !ok {
+		return nil, notFound("machine", name)
+	}
+	return m, rejectCopy(m)
+}
+
+// rejectMachineSettings rejects the fields of a MachineSpec that a container cannot honour.
+func rejectMachineSettings(_ *catalog.State, g *argonv1.Program) error {
+	spec, is := g.GetSpec().GetCopy(), resource{"program", g.GetMeta().GetName()}
+	if len(spec.GetVolumeIds()) > 0 || len(spec.GetContainer().GetMounts()) > 0 {
+		return invalid("%s: volumeIds and mounts cannot be set: list volumes in spec.volumes", is)
+	}
+	m := spec.ProtoReflect()
+	for _, name := range []protoreflect.Name{
+		"acceleration", "firmware", "first_boot", "checkpoint_every", "checkpoints_kept", "model", "max_cpus", "max_memory_bytes", "boot_url",
+	} {
+		f := m.Descriptor().Fields().ByName(name)
+		if m.Has(f) && (f.Message() == nil || len(said(m.Get(f).Message(), "")) > 0) {
+			return invalid("%s: %s applies only to virtual machines", is, f.JSONName())
+		}
+	}
+	if spec.GetOnLoss() == argonv1.OnLoss_ON_LOSS_RESUME {
+		return invalid("%s: a container cannot resume from a checkpoint: remove onLoss", is)
+	}
+	return nil
+}
