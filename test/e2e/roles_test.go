@@ -75,7 +75,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 	c.Migrate(s, machine, worker)
 	counts(c, w, 3)
 	c.Argon(s, "machine", "stop", machine)
-	c.Argon(s, "machine", "rm", machine, "--force")
+	c.Argon(s, "machine", "rm", machine, "--force", "--yes")
 	if now := refusals(); len(now) > len(early) {
 		t.Errorf("what it needs is refused:\n%s", strings.Join(now, ""))
 	}
