@@ -1,0 +1,257 @@
+package cli
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"sigs.k8s.io/yaml"
+
+	"github.com/argon-cluster/argon/internal/apply"
+)
+
+// baseDocuments are valid documents of each kind. A field is tested in the first one that accepts it.
+var baseDocuments = map[string][]string{
+	"network": {
+		`spec: {overlay: {}}`,
+		`spec: {lan: {bridge: sample}}`,
+		`spec: {lan: {bridge: sample, subnets: [192.0.2.0/24], range: 192.0.2.100-192.0.2.150}}`,
+		`spec: {lan: {bridge: eth0}}`,
+	},
+	"volume": {`{sizeBytes: 8MiB}`, `{sizeBytes: 8MiB, store: local}`, `{snapshotVolume: data, snapshot: sample}`},
+	"machine": {
+		`{image: debian, diskBytes: 8MiB}`,
+		`{image: debian, stopped: true, cd: cd, spec: {firmware: uefi, volumeIds: [data], model: {chipset: q35}}}`,
+		`{image: app-disk, spec: {container: {imageId: app-disk}}}`,
+	},
+	"program": {
+		`spec: {copy: {container: {imageId: app}}}`,
+		`spec: {copies: 3, copy: {container: {imageId: app}}}`,
+		`spec: {job: {at: "0 3 * * *"}, copy: {container: {imageId: app}}}`,
+		`spec: {copy: {container: {bus: true}}}`,
+	},
+	"firewall": {`spec: {networkId: default, action: allow}`},
+	"address":  {`spec: {networkId: office, ips: [192.0.2.7], to: {machineId: target}}`},
+}
+
+// minimalMessages have the required fields of messages that a base document may lack.
+var minimalMessages = map[protoreflect.Name]string{
+	"AddressPort":      `{port: 80}`,
+	"BgpPeer":          `{address: 192.0.2.1, as: 64512, ownAs: 64513}`,
+	"NetworkInterface": `{networkId: default}`,
+	"PortRange":        `{first: 1}`,
+	"ProgramVolume":    `{name: new, path: /data}`,
+	"PublishedPort":    `{clusterPort: 8080, guestPort: 80}`,
+	"SecretUse":        `{name: key}`,
+}
+
+// fieldSamples are the values for fields that reject the generic sample of their type, and values
+// that the cluster normalises. Each must be accepted by some base document.
+var fieldSamples = map[protoreflect.FullName][]string{
+	"AddressSpec.ips":                     {`[192.0.2.9]`, `["2001:DB8:0::7", 192.0.2.9]`},
+	"AddressSpec.network_id":              {`office`},
+	"AddressTarget.machine_id":            {`target`},
+	"BgpPeer.address":                     {`"2001:DB8::1"`},
+	"Container.environment":               {`[A=1]`},
+	"Container.image_id":                  {`app`, `ID-app`},
+	"Container.reload_signal":             {`SIGHUP`},
+	"Container.work_dir":                  {`/srv/`},
+	"CreateMachineRequest.cd":             {`cd`},
+	"CreateMachineRequest.floppy":         {`debian`},
+	"CreateMachineRequest.image":          {`debian`},
+	"CreateMachineRequest.on":             {`s1`},
+	"CreateVolumeRequest.image":           {`debian`},
+	"CreateVolumeRequest.on":              {`s2`},
+	"CreateVolumeRequest.snapshot_volume": {`data`},
+	"FirewallParty.label":                 {`key=value`},
+	"FirewallParty.machine_id":            {`target`},
+	"FirewallParty.subnet":                {`192.0.2.7`, `"2001:DB8::/32"`},
+	"FirewallRuleSpec.network_id":         {`office`},
+	"FirstBoot.network_config":            {`"version: 2"`},
+	"FirstBoot.password_hash":             {`$6$salt$hash`},
+	"FirstBoot.ssh_keys":                  {`[ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl]`},
+	"Health.http_path":                    {`/ready`},
+	"Job.at":                              {`"0 4 * * *"`},
+	"Job.time_zone":                       {`Europe/Berlin`},
+	"Lan.gateway":                         {`192.0.2.1`},
+	"Lan.range":                           {`192.0.2.10-192.0.2.20`},
+	"Lan.subnets":                         {`[192.0.2.0/23]`},
+	"Limits.disk_iops":                    {`100`},
+	"Container.pids_limit":                {`100`},
+	"Container.share":                     {`subject`},
+	"MachineSpec.boot_url":                {`http://192.0.2.1/boot`},
+	"MachineSpec.max_memory_bytes":        {`4GiB`},
+	"MachineSpec.volume_ids":              {`[data]`},
+	"Model.profile":                       {`legacy`},
+	"NetworkInterface.addresses":          {`[10.7.0.9]`, `["FD00:7:0::9", 10.7.0.9]`},
+	"NetworkInterface.mac":                {`"52:54:00:AB:CD:EF"`},
+	"NetworkInterface.network_id":         {`default`, `user`},
+	"Overlay.subnets":                     {`[10.9.0.0/16]`, `["FD00:9::/64", 10.9.0.0/16]`},
+	"ProgramVolume.file_system":           {`xfs`},
+	"ProgramVolume.path":                  {`/srv//data/`},
+	"SecretUse.name":                      {`cert`},
+	"SecretUse.path":                      {`/etc//key`},
+}
+
+// samplesFor returns non-zero values of a field, in YAML.
+func samplesFor(f protoreflect.FieldDescriptor) []string {
+	if samples, ok := fieldSamples[protoreflect.FullName(f.Parent().Name()).Append(f.Name())]; ok {
+		return samples
+	}
+	sample := "2"
+	switch {
+	case f.IsMap():
+		return []string{"{key: value}"}
+	case f.Kind() == protoreflect.BoolKind:
+		sample = "true"
+	case f.Kind() == protoreflect.EnumKind:
+		sample = string(f.Enum().Values().Get(1).Name())
+	case f.Kind() == protoreflect.StringKind, f.Kind() == protoreflect.BytesKind:
+		sample = "sample"
+	case isDuration(f):
+		sample = "90s"
+	case f.Message() != nil:
+		return nil // its fields have samples
+	case strings.Contains(string(f.Name()), "bytes"):
+		sample = "192MiB"
+	}
+	if f.IsList() {
+		sample = "[" + sample + "]"
+	}
+	return []string{sample}
+}
+
+// zeroOf returns the zero value of a field, in YAML.
+func zeroOf(f protoreflect.FieldDescriptor) string {
+	switch {
+	case f.IsList():
+		return "[]"
+	case isDuration(f):
+		return "0s"
+	case f.Message() != nil:
+		return "{}"
+	case f.Kind() == protoreflect.EnumKind:
+		return string(f.Enum().Values().Get(0).Name())
+	case f.Kind() == protoreflect.BoolKind:
+		return "false"
+	case f.Kind() == protoreflect.StringKind, f.Kind() == protoreflect.BytesKind:
+		return `""`
+	}
+	return "0"
+}
+
+func isDuration(f protoreflect.FieldDescriptor) bool {
+	return f.Message() != nil && f.Message().FullName() == "google.protobuf.Duration"
+}
+
+// fieldPath leads from a request to one of its fields.
+type fieldPath []protoreflect.FieldDescriptor
+
+func fieldPaths(m protoreflect.MessageDescriptor, parent fieldPath) (paths []fieldPath) {
+	for i := range m.Fields().Len() {
+		f := m.Fields().Get(i)
+		path := append(slices.Clone(parent), f)
+		paths = append(paths, path)
+		if f.Message() != nil && !f.IsMap() && !isDuration(f) {
+			paths = append(paths, fieldPaths(f.Message(), path)...)
+		}
+	}
+	return paths
+}
+
+// document returns a base document in which the field at path has the value.
+func (a *applyTester) document(kind, base string, path fieldPath, value string) string {
+	parse := func(text string) (v any) {
+		a.must(yaml.Unmarshal([]byte(text), &v))
+		return v
+	}
+	root := parse(base).(map[string]any)
+	root["kind"], root["name"] = kind, "subject"
+	at := root
+	for _, f := range path[:len(path)-1] {
+		if at[f.JSONName()] == nil {
+			at[f.JSONName()] = parse(firstOf(minimalMessages[f.Message().Name()], "{}"))
+			if f.IsList() {
+				at[f.JSONName()] = []any{at[f.JSONName()]}
+			}
+		}
+		if f.IsList() {
+			at = at[f.JSONName()].([]any)[0].(map[string]any)
+		} else {
+			at = at[f.JSONName()].(map[string]any)
+		}
+	}
+	last := path[len(path)-1]
+	at[last.JSONName()] = parse(value)
+	if last.FullName() == "argon.v1.Health.http_path" || last.FullName() == "argon.v1.Health.every" {
+		at["port"] = 80
+	}
+	text, err := json.Marshal(root)
+	a.must(err)
+	return string(text)
+}
+
+// applyInTurn applies documents one after the other, and then removes what they have created. If the
+// first document is rejected, it returns the error. Later ones may be: some fields are immutable.
+func (a *applyTester) applyInTurn(documents ...string) error {
+	defer a.reset(a.fixtures)
+	now, err := a.applyTwice(a.empty, documents[0])
+	if err != nil {
+		return err
+	}
+	for _, text := range documents[1:] {
+		now, _ = a.applyTwice(now, text)
+	}
+	return nil
+}
+
+// testValue creates an object with a field's value in the first base document that accepts it, sets
+// the field to zero, and sets it again. It returns the reasons if no base document accepts it.
+func (a *applyTester) testValue(kind string, path fieldPath, value string) (rejections []string) {
+	for _, base := range baseDocuments[kind] {
+		with, without := a.document(kind, base, path, value), a.document(kind, base, path, zeroOf(path[len(path)-1]))
+		err := a.applyInTurn(with, without, with)
+		if err == nil {
+			_ = a.applyInTurn(without, with) // the field may be required
+			return nil
+		}
+		rejections = append(rejections, fmt.Sprintf("%s: %v", with, err))
+	}
+	return rejections
+}
+
+// TestApplyIsIdempotent checks for every field of every kind that a second apply changes nothing,
+// after a creation and after an update. It finds the fields by reflection. If it fails for a new
+// field, teach present.plan and app.take about the field, or add a value to fieldSamples.
+func TestApplyIsIdempotent(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	// Kinds share messages, so a value is covered if any kind accepts it.
+	covered, rejected := map[string]bool{}, map[string][]string{}
+	for _, kind := range apply.Kinds {
+		documents, err := apply.Read("test", []byte("{name: a, kind: "+kind+"}"), parseBytes)
+		if err != nil || len(baseDocuments[kind]) == 0 {
+			t.Fatalf("kind %s needs a base document (error: %v)", kind, err)
+		}
+		for _, path := range fieldPaths(documents[0].Request.ProtoReflect().Descriptor(), nil) {
+			f := path[len(path)-1]
+			samples := samplesFor(f)
+			if len(samples) == 0 {
+				a.testValue(kind, path, zeroOf(f))
+			}
+			for _, sample := range samples {
+				key, rejections := fmt.Sprintf("%s = %s", f.FullName(), sample), a.testValue(kind, path, sample)
+				covered[key], rejected[key] = covered[key] || len(rejections) == 0, append(rejected[key], rejections...)
+			}
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(covered)) {
+		if !covered[key] {
+			t.Errorf("%s is not tested, because every base document rejects it:\n%s", key, strings.Join(rejected[key], "\n"))
+		}
+	}
+}
