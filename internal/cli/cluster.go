@@ -148,6 +148,7 @@ those who don't come any more are given up with ` + "`argon client rm`" + `.
 func (a *app) clusterSetCommand() *cobra.Command {
 	var req *argonv1.SetClusterRequest
 	var set settingFlags
+	var importAllow importAllowEdit
 	cmd := &cobra.Command{
 		Use:   "set",
 		Short: "Change cluster-wide settings",
@@ -163,16 +164,20 @@ makes each failover slower by as much.`,
 	f := addFormat(cmd)
 	flags := cmd.Flags()
 	set.add(flags, settingFlags{})
+	importAllow.addFlags(cmd)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req, err = set.read(cmd, flags.Changed); err != nil {
 			return err
 		}
-		if len(req.GetUpdateMask().GetPaths()) == 0 {
+		if len(req.GetUpdateMask().GetPaths()) == 0 && !importAllow.given() {
 			return usage(cmd, "nothing to change: give at least one flag")
 		}
 		return nil
 	}
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		if err := importAllow.complete(ctx, c, req); err != nil {
+			return err
+		}
 		res, err := client.Call(ctx, c.Cluster.SetCluster, req)
 		if err != nil {
 			return err
