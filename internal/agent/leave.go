@@ -2,14 +2,18 @@ package agent
 
 import (
 	"context"
+	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/placement"
+	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/workload"
 )
 
@@ -25,40 +29,92 @@ const (
 	// between two attempts.
 	markTimeout = 2 * time.Second
 	markPause   = time.Second
+	// shutdownRiskPoll is how often a stopping server checks whether the cluster still depends on it.
+	shutdownRiskPoll = 200 * time.Millisecond
+	// quorumTimeout is how long a stopping server waits for the catalog before it assumes that quorum is lost.
+	quorumTimeout = 10 * time.Second
 )
 
-// Leave makes an orderly stop of the server one that machines survive: those that can
-// go elsewhere while they run do, the others are shut down through their guests. What
-// takes longer than timeout is left running, and ends as by a power cut; 0: nothing is
-// waited for. The cluster starts again what was shut down: here when this server is
-// back, or elsewhere, whichever is first. Run must be running.
+// Leave prepares an orderly stop of the server with the same checks as a drain. Machines migrate if they
+// can and are shut down through their guests otherwise. Leave then waits for resyncs from this server and
+// for its vote to move, and reports what will still become unavailable. A stop cannot be refused, so all
+// of this ends after timeout; with 0 nothing is waited for. Run must be running.
 func (a *Agent) Leave(ctx context.Context, timeout time.Duration) {
-	if timeout <= 0 || a.View.State() == nil || machinesOn(a.View.State(), a.ServerID) == 0 {
+	st := a.View.State()
+	if timeout <= 0 || st == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if othersTake(a.View.State(), a.ServerID) {
-		a.Log.Info("this server stops: its machines move to others", "machines", machinesOn(a.View.State(), a.ServerID))
-		if err := a.mark(ctx, func(r *argonv1.Server) error {
-			if r.GetDrain() != nil {
-				return catalog.ErrUnchanged
-			}
-			r.Drain = &argonv1.Drain{Since: timestamppb.Now(), Parallel: leaveParallel, Leaving: true}
-			return nil
-		}); err != nil {
-			a.Log.Warn("the cluster was not told that this server stops", "err", err)
-		} else {
-			// Half of the time is left for those that do not move.
-			moving, cancel := context.WithTimeout(ctx, timeout/2)
-			awaitMoves(moving, a.View, a.ServerID, nothingMoves)
-			cancel()
-		}
+	moves := machinesOn(st, a.ServerID) > 0 && othersTake(st, a.ServerID)
+	announced := (moves || hasTemporaryRisk(st, a.ServerID)) && a.announceLeaving(ctx)
+	if announced && moves {
+		a.Log.Info("this server stops: its machines move to others", "machines", machinesOn(st, a.ServerID))
+		// Half of the time is left for those that do not move.
+		moving, cancel := context.WithTimeout(ctx, timeout/2)
+		awaitMoves(moving, a.View, a.ServerID, nothingMoves)
+		cancel()
 	}
 	if n := machinesOn(a.View.State(), a.ServerID); n > 0 && ctx.Err() == nil {
 		a.Log.Info("this server stops: machines that did not move are shut down", "machines", n)
 		a.ShutDown(ctx)
 	}
+	if announced {
+		a.awaitSafeShutdown(ctx)
+	}
+	a.reportShutdownRisks(ctx)
+}
+
+// announceLeaving drains this server until its next start, and reports whether that was recorded.
+func (a *Agent) announceLeaving(ctx context.Context) bool {
+	err := a.mark(ctx, func(r *argonv1.Server) error {
+		if r.GetDrain() != nil {
+			return catalog.ErrUnchanged
+		}
+		r.Drain = &argonv1.Drain{Since: timestamppb.Now(), Parallel: leaveParallel, Leaving: true}
+		return nil
+	})
+	if err != nil {
+		a.Log.Warn("the cluster was not told that this server stops", "err", err)
+	}
+	return err == nil
+}
+
+// hasTemporaryRisk reports whether waiting would make the shutdown of a server safer.
+func hasTemporaryRisk(st *catalog.State, serverID string) bool {
+	return slices.ContainsFunc(placement.ShutdownRisks(st, serverID), func(r placement.ShutdownRisk) bool { return r.Temporary })
+}
+
+// awaitSafeShutdown waits until no temporary shutdown risk is left, or until ctx ends. It also gives up
+// when the catalog stops answering, as it does when all servers are stopped together.
+func (a *Agent) awaitSafeShutdown(ctx context.Context) {
+	for hasTemporaryRisk(a.View.State(), a.ServerID) {
+		bounded, cancel := context.WithTimeout(ctx, quorumTimeout)
+		err := a.View.Sync(bounded)
+		// A change of voters fails some requests at once; only silence means that quorum is lost.
+		silent := err != nil && bounded.Err() != nil
+		cancel()
+		if silent || backoff.Sleep(ctx, shutdownRiskPoll) != nil {
+			return
+		}
+	}
+}
+
+// reportShutdownRisks logs what becomes unavailable with this server, and records one event about it.
+func (a *Agent) reportShutdownRisks(ctx context.Context) {
+	st := a.View.State()
+	risks := placement.ShutdownRisks(st, a.ServerID)
+	if len(risks) == 0 || st.Servers.Len() == 1 {
+		return
+	}
+	for _, risk := range risks {
+		a.Log.Warn("this server stops although the cluster depends on it", "risk", risk.Text)
+	}
+	message := "stops although " + risks[0].Text
+	if len(risks) > 1 {
+		message += fmt.Sprintf("; %d more in its log", len(risks)-1)
+	}
+	a.tell(ctx, record.ServerEvent(st.Servers.Get(a.ServerID), argonv1.Severity_SEVERITY_WARNING, "unsafe-shutdown", message))
 }
 
 // Arrive takes back that this server leaves, once it has started again.

@@ -85,3 +85,38 @@ func TestAwaitMoves(t *testing.T) {
 		})
 	}
 }
+
+// A stopping server without machines hands its vote over first, and reports what it cannot make safe.
+func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
+	w := newWorld(t, "a", "b")
+	setRole := func(id string, role argonv1.VoterRole) {
+		t.Helper()
+		if _, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error { s.VoterRole = role; return nil }); err != nil {
+			t.Fatal(err)
+		}
+	}
+	setRole("a", argonv1.VoterRole_VOTER_ROLE_VOTER)
+	if err := w.store.Volumes.Create(t.Context(), &argonv1.Volume{
+		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: gib, ReplicasWanted: 1, NextReplicaId: 2,
+		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}},
+	}); err != nil {
+		t.Fatal(err)
+	}
+	h := w.hosts["a"]
+	if err := h.agent.View.Sync(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	left := make(chan struct{})
+	go func() {
+		defer close(left)
+		h.agent.Leave(t.Context(), time.Hour)
+	}()
+	w.until("the server is leaving", func(st *catalog.State) bool { return st.Servers.Get("a").GetDrain().GetLeaving() })
+	setRole("b", argonv1.VoterRole_VOTER_ROLE_VOTER)
+	setRole("a", argonv1.VoterRole_VOTER_ROLE_CLIENT)
+	<-left
+	// Had Leave not waited for the vote, the event would name quorum first.
+	if got, want := w.tellsOf("server", "a", "unsafe-shutdown"), "stops although volume v has no in-sync replica on another active server"; got != want {
+		t.Errorf("the event says %q, want %q", got, want)
+	}
+}

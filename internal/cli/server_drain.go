@@ -27,7 +27,11 @@ moved away while they run, a few at a time. One that can't be moved so is shut
 down there and started elsewhere. A machine that fits nowhere else stays and
 runs. With --evacuate replicas and copies of images leave as well: each goes
 when enough others are in sync, never the last one. The server stays drained
-until it is activated.`,
+until it is activated.
+
+When the command succeeds, the server can be switched off: the drain waits until
+every volume on it has an in-sync replica elsewhere and quorum no longer depends
+on it. If waiting cannot achieve that, the drain is refused.`,
 		Example: `  argon server drain s2 --yes             # before maintenance
   argon server drain s2 --evacuate        # before it is removed
   argon server activate s2`,
@@ -37,6 +41,7 @@ until it is activated.`,
 	f := addFormat(cmd)
 	cmd.Flags().BoolVar(&req.Evacuate, "evacuate", false, "move replicas and copies of images, too")
 	cmd.Flags().Uint32Var(&req.Parallel, "parallel", 2, "how many machines, and how many replicas, are moved at once")
+	cmd.Flags().BoolVar(&req.AllowDowntime, "allow-downtime", false, "drain even if switching the server off will cost quorum or make data unavailable")
 	wait.addBounded(cmd, time.Hour)
 	sure.add(cmd)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -58,6 +63,9 @@ until it is activated.`,
 		v, err := a.waitDrained(ctx, c, res.GetServer(), wait)
 		if err != nil {
 			return err
+		}
+		for _, risk := range v.GetShutdownRisks() {
+			a.warn([]string{fmt.Sprintf("server %s: %s", req.GetName(), risk)})
 		}
 		return printOne(a, *f, v, a.serverColumns())
 	})
@@ -82,7 +90,7 @@ func (a *app) waitDrained(ctx context.Context, c *client.Client, v *argonv1.Serv
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		case <-limit.C:
-			return nil, fmt.Errorf("server %s is not empty after %v: %s", name, wait.timeout, strings.Join(left, "; "))
+			return nil, fmt.Errorf("server %s is not drained after %v: %s", name, wait.timeout, strings.Join(left, "; "))
 		case <-time.After(pollEvery):
 		}
 		res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: name})

@@ -177,6 +177,7 @@ var serverDetails = []column[*argonv1.ServerView]{
 		return plain(record.Word(v.GetServer().GetAcceleration()))
 	}},
 	{"still to leave", func(v *argonv1.ServerView) cell { return plain(strings.Join(v.GetDraining(), "; ")) }},
+	{"shutdown risks", func(v *argonv1.ServerView) cell { return cell{strings.Join(v.GetShutdownRisks(), "; "), yellow} }},
 	{"containment", func(v *argonv1.ServerView) cell { return plain(v.GetServer().GetContainment()) }},
 	{"confinement", func(v *argonv1.ServerView) cell { return plain(v.GetServer().GetConfinement()) }},
 	{"guests' network", func(v *argonv1.ServerView) cell {

@@ -16,6 +16,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // This file: a second etcd, for what programs keep, so that no program can fill the catalog
@@ -194,7 +195,7 @@ func (m *Member) settledKeys(p *parts, st *catalog.State) (*assembly, error) {
 			return nil, nil
 		}
 	}
-	if votersWanted(voters) != voters {
+	if record.VotersWanted(voters) != voters {
 		return nil, nil
 	}
 	return m.keysAssembly(p, st)

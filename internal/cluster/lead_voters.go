@@ -182,7 +182,7 @@ func (l *voterLeader) electors(st *catalog.State) []elector {
 	now := l.member.opts.Boottime()
 	var all []elector
 	for id, s := range st.Servers.All() {
-		e := elector{id: id, zone: s.GetZone(), barred: l.barred(s)}
+		e := elector{id: id, zone: s.GetZone(), barred: l.barred(s), drained: s.GetDrain() != nil}
 		if st.Leases.Get(id) != nil {
 			delete(l.missing, id)
 		} else {

@@ -27,6 +27,8 @@ type elector struct {
 	away time.Duration
 	// barred: it should be no member of this etcd.
 	barred bool
+	// drained reports whether the server may be switched off at any time.
+	drained bool
 }
 
 // member is a member of etcd.
@@ -77,18 +79,6 @@ func (s voterStep) String() string {
 	return "nothing"
 }
 
-// votersWanted is how many of so many servers should vote: an odd number, as an
-// even one survives no more losses than the odd one below it.
-func votersWanted(servers int) int {
-	switch {
-	case servers < 3:
-		return 1
-	case servers < 5:
-		return 3
-	}
-	return 5
-}
-
 // planVoters names the next step towards the voters that there should be.
 //
 // A new voter is added as a learner, which has no part in majorities until it
@@ -134,12 +124,36 @@ func (e electorate) alive(m member) bool {
 // lost reports whether a member's server is not expected back, or should be none.
 func (e electorate) lost(m member) bool {
 	s := e.find(m.server)
-	return s == nil || s.away >= e.grace || s.barred
+	return s == nil || s.away >= e.grace || s.barred || s.drained && !m.learner && e.handsOver()
+}
+
+// hasSuccessor reports whether an undrained server could become a voter.
+func (e electorate) hasSuccessor() bool {
+	voters := e.voters()
+	return slices.ContainsFunc(e.servers, func(s elector) bool {
+		return s.away == 0 && !s.barred && !s.drained && !slices.ContainsFunc(voters, func(m member) bool { return m.server == s.id })
+	})
+}
+
+// handsOver reports whether a drained voter is to be replaced: quorum depends on drained voters, and an
+// undrained server can vote instead. The membership must be complete and healthy, so that only one voter
+// is replaced at a time.
+func (e electorate) handsOver() bool {
+	voters, staying := e.voters(), 0
+	for _, m := range voters {
+		if !e.alive(m) {
+			return false
+		}
+		if !e.find(m.server).drained {
+			staying++
+		}
+	}
+	return staying <= len(voters)/2 && len(voters) == e.wanted() && e.hasSuccessor()
 }
 
 // wanted is how many voters there should be.
 func (e electorate) wanted() int {
-	return votersWanted(len(slices.DeleteFunc(slices.Clone(e.servers), func(s elector) bool { return s.barred })))
+	return record.VotersWanted(len(slices.DeleteFunc(slices.Clone(e.servers), func(s elector) bool { return s.barred })))
 }
 
 func (e electorate) voters() []member {
@@ -215,8 +229,10 @@ func (e electorate) worstFirst(a, b member) int {
 			return 1
 		case !e.alive(m):
 			return 2
+		case e.find(m.server).drained:
+			return 3
 		}
-		return 3
+		return 4
 	}
 	return cmp.Or(
 		cmp.Compare(rank(a), rank(b)),
@@ -273,8 +289,8 @@ func (e electorate) addition() voterStep {
 	}
 }
 
-// best is the server that should vote next: in the zone with the fewest
-// voters, and there the oldest. nil if none can.
+// best returns the server that should vote next: preferably an undrained one, then one in the zone with
+// the fewest voters, then the oldest. It returns nil if no server can vote.
 func (e electorate) best() *elector {
 	var best *elector
 	for i, s := range e.servers {
@@ -282,7 +298,11 @@ func (e electorate) best() *elector {
 		if member || s.away > 0 || s.barred {
 			continue
 		}
-		if best == nil || cmp.Or(cmp.Compare(e.crowding(s.id), e.crowding(best.id)), cmp.Compare(s.id, best.id)) < 0 {
+		if best != nil && best.drained != s.drained {
+			if best.drained {
+				best = &e.servers[i]
+			}
+		} else if best == nil || cmp.Or(cmp.Compare(e.crowding(s.id), e.crowding(best.id)), cmp.Compare(s.id, best.id)) < 0 {
 			best = &e.servers[i]
 		}
 	}
@@ -299,5 +319,5 @@ func (e electorate) helps() bool {
 			n++
 		}
 	}
-	return votersWanted(n) > len(e.standing())
+	return record.VotersWanted(n) > len(e.standing())
 }

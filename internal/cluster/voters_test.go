@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 const testGrace = time.Minute
@@ -126,7 +128,7 @@ func TestPlanVotersProperties(t *testing.T) {
 		if w.alive() <= len(w.e.voters())/2 {
 			return // a majority was removed by the operator: nothing can go on
 		}
-		if got, want := len(w.e.voters()), votersWanted(len(w.e.servers)); got != want || len(w.e.learners()) > 0 {
+		if got, want := len(w.e.voters()), record.VotersWanted(len(w.e.servers)); got != want || len(w.e.learners()) > 0 {
 			t.Fatalf("%d servers have %d voters and %d learners, want %d", len(w.e.servers), got, len(w.e.learners()), want)
 		}
 	})

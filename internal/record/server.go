@@ -36,6 +36,18 @@ func Confined(s *argonv1.Server) bool {
 	return s.GetNeverVotes() && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
+// VotersWanted returns how many of the given number of servers should vote. The result is odd, because an
+// even number of voters tolerates no more failures than the odd number below it.
+func VotersWanted(servers int) int {
+	switch {
+	case servers < 3:
+		return 1
+	case servers < 5:
+		return 3
+	}
+	return 5
+}
+
 // InZone reports whether a server is in a zone, or in one that lies in it: hall-1/rack-3 is in
 // hall-1.
 func InZone(s *argonv1.Server, zone string) bool {

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -32,7 +33,7 @@ func (s serverService) DrainServer(ctx context.Context, req *connect.Request[arg
 		return nil, invalid("server %s: %d machines moved at once: at most %d", req.Msg.GetName(), parallel, maxParallel)
 	}
 	view, err := s.changeServer(ctx, req.Msg, "server-drained", "is drained: machines leave it, nothing is placed on it", func(st *catalog.State, server *argonv1.Server) error {
-		drain := &argonv1.Drain{Since: server.GetDrain().GetSince(), Evacuate: req.Msg.GetEvacuate(), Parallel: parallel}
+		drain := &argonv1.Drain{Since: server.GetDrain().GetSince(), Evacuate: req.Msg.GetEvacuate(), Parallel: parallel, AllowDowntime: req.Msg.GetAllowDowntime()}
 		if drain.Since == nil {
 			p, err := s.parts()
 			if err != nil {
@@ -41,7 +42,7 @@ func (s serverService) DrainServer(ctx context.Context, req *connect.Request[arg
 			drain.Since = timestamppb.New(p.Now())
 		}
 		server.Drain = drain
-		return mayDrain(st, server)
+		return cmp.Or(mayDrain(st, server), refuseDowntime(st, server))
 	})
 	return answer(&argonv1.DrainServerResponse{Server: view}, err)
 }
@@ -133,6 +134,47 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 	return nil
 }
 
+// refuseDowntime refuses a drain that could never complete, because switching the server off would cost
+// quorum or data availability however long the drain waits. next is the server with its drain set.
+func refuseDowntime(st *catalog.State, next *argonv1.Server) error {
+	drain := next.GetDrain()
+	var lasting []string
+	advice := "add --allow-downtime to drain it anyway"
+	for _, risk := range placement.ShutdownRisks(st, next.GetMeta().GetId()) {
+		if risk.Temporary || drain.GetAllowDowntime() || risk.Data && drain.GetEvacuate() {
+			continue
+		}
+		if lasting = append(lasting, risk.Text); risk.Data {
+			advice = "restore or add replicas, move the data with --evacuate, or add --allow-downtime"
+		}
+	}
+	if len(lasting) == 0 {
+		return nil
+	}
+	const shown = 3
+	if more := len(lasting) - shown; more > 0 {
+		lasting = append(lasting[:shown], fmt.Sprintf("%d more (see `argon server show`)", more))
+	}
+	return failure(reasonInUse, "%s cannot be switched off safely: %s; %s", resource{"server", next.GetMeta().GetName()}, strings.Join(lasting, "; "), advice)
+}
+
+// shutdownWaits lists what, apart from workloads, keeps a drained server from being switched off.
+func shutdownWaits(st *catalog.State, s *argonv1.Server) (waits []string) {
+	id, drain := s.GetMeta().GetId(), s.GetDrain()
+	for _, risk := range placement.ShutdownRisks(st, id) {
+		evacuated := risk.Data && drain.GetEvacuate() // the evacuation is listed instead
+		if !evacuated && (risk.Temporary || !drain.GetAllowDowntime()) {
+			waits = append(waits, risk.Text)
+		}
+	}
+	for _, v := range inOrder(st.VolumesOn(id)) {
+		if connected(st, v) && v.GetAttachment().GetServerId() == id && !drain.GetAllowDowntime() {
+			waits = append(waits, fmt.Sprintf("volume %s is in use on this server by `argon volume connect`, an export or an import", v.GetMeta().GetName()))
+		}
+	}
+	return waits
+}
+
 func isLocal(volumes []string) string {
 	if len(volumes) == 1 {
 		return some("volume", volumes) + " is local to it"
@@ -151,7 +193,7 @@ func copyFits(st *catalog.State, v *argonv1.Volume) bool {
 	return len(found) > 0
 }
 
-// draining says what is still to leave a drained server, and what keeps it.
+// draining lists what a drain still waits for. When it is empty, the server can be switched off.
 func draining(st *catalog.State, s *argonv1.Server) []string {
 	if s.GetDrain() == nil {
 		return nil
@@ -164,6 +206,7 @@ func draining(st *catalog.State, s *argonv1.Server) []string {
 			left = append(left, fmt.Sprintf("machine %s %s", m.GetMeta().GetName(), machineWaits(ledger, s, m)))
 		}
 	}
+	left = append(left, shutdownWaits(st, s)...)
 	if !s.GetDrain().GetEvacuate() {
 		return left
 	}
@@ -218,7 +261,7 @@ func replicaWaits(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) stri
 	case len(copying) > 0:
 		return "waits for the one on " + strings.Join(copying, ", ")
 	}
-	return "waits for a server that has room for another"
+	return "waits for a server that has room for another; to shrink the cluster, lower its replica count with `argon volume set --replicas`"
 }
 
 // removalCosts says what the removal of a server by force would cost.

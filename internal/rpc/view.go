@@ -58,6 +58,9 @@ func serverView(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 	}
 	v.Disks = diskViews(st, s)
 	v.Draining = draining(st, s)
+	for _, risk := range placement.ShutdownRisks(st, id) {
+		v.ShutdownRisks = append(v.ShutdownRisks, risk.Text)
+	}
 	v.RemovalCosts = removalCosts(st, s)
 	return v
 }
@@ -176,7 +179,7 @@ func volumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHe
 	case set == 0:
 		return unavailable, fmt.Sprintf("no replica is in sync: if none can come back, `argon volume promote %s SERVER` trusts a stale one", name)
 	case alive == 0 && len(bad) > 0:
-		return degraded, fmt.Sprintf("in sync only on %s, whose disk failed: repair or replace it", strings.Join(slices.Concat(bad, away), ", "))
+		return degraded, fmt.Sprintf("in sync only on %s, whose disk failed or is missing: repair or reconnect that disk; it holds the only current data", strings.Join(slices.Concat(bad, away), ", "))
 	case alive == 0:
 		return unavailable, fmt.Sprintf("in sync only on %s: start that server", strings.Join(away, ", "))
 	case alive >= wanted:
