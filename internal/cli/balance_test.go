@@ -13,14 +13,15 @@ import (
 
 // What is not known does not read as if it were fine, nor as if there were no room.
 func TestStatusSaysWhatItDoesNotKnow(t *testing.T) {
-	for want, r := range map[string]*argonv1.Reserve{
-		"no loss of a server: the others have no room for what it runs":                   {},
-		"not known: try a loss with `argon sim --lose`":                                   {MoreUnknown: true},
-		"the loss of 2 servers, as far as room goes":                                      {Servers: 2},
-		"the loss of 1 server, as far as room goes; not known of more":                    {Servers: 1, MoreUnknown: true},
-		"the loss of 1 server, as far as room goes; not of zone x; not known of 17 zones": {Servers: 1, ZonesWithout: []string{"x"}, ZonesUnknown: 17},
+	const capacity, quorum, unknown = argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_CAPACITY, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_QUORUM, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN
+	for want, s := range map[string]*argonv1.Survivability{
+		"no loss of a server (limited by capacity: why)": {Limit: capacity, Detail: "why"},
+		"not known: try a loss with `argon sim --lose`": {Limit: unknown},
+		"the loss of 2 servers (limited by quorum: why)": {Servers: 2, Limit: quorum, Detail: "why"},
+		"the loss of 1 server; not known of more": {Servers: 1, Limit: unknown},
+		"the loss of 1 server (limited by quorum: why); not of zone x; not known of 17 zones": {Servers: 1, Limit: quorum, Detail: "why", CriticalZones: []string{"x"}, UnknownZones: 17},
 	} {
-		if got := statusReserve(&argonv1.StatusResponse{Reserve: r}).text; got != want {
+		if got := statusSurvives(&argonv1.StatusResponse{Survivability: s}).text; got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}

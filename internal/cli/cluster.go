@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -477,34 +476,10 @@ var statusFields = []column[*argonv1.StatusResponse]{
 		}
 		return number(s.GetVolumesTotal())
 	}},
-	{"survives", statusReserve},
+	{"survives", statusSurvives},
 	{"disks", statusDisks},
 	{"catalog", statusCatalog},
 	{"version", func(s *argonv1.StatusResponse) cell { return plain(s.GetVersion()) }},
-}
-
-// statusReserve says for which losses there is room.
-func statusReserve(s *argonv1.StatusResponse) cell {
-	r := s.GetReserve()
-	switch {
-	case r == nil:
-		return plain("")
-	case r.GetServers() == 0 && r.GetMoreUnknown():
-		return cell{"not known: try a loss with `argon sim --lose`", yellow}
-	case r.GetServers() == 0:
-		return cell{"no loss of a server: the others have no room for what it runs", yellow}
-	}
-	line := plain("the loss of " + english.Plural(int(r.GetServers()), "server", "") + ", as far as room goes")
-	if r.GetMoreUnknown() {
-		line.text += "; not known of more"
-	}
-	if len(r.GetZonesWithout()) > 0 {
-		line = cell{line.text + "; not of zone " + strings.Join(r.GetZonesWithout(), ", "), yellow}
-	}
-	if n := r.GetZonesUnknown(); n > 0 {
-		line = cell{line.text + "; not known of " + english.Plural(int(n), "zone", ""), yellow}
-	}
-	return line
 }
 
 func statusCatalog(s *argonv1.StatusResponse) cell {

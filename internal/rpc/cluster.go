@@ -179,6 +179,7 @@ func (s clusterService) Status(ctx context.Context, _ *connect.Request[argonv1.S
 	fillStatus(res, st, p.askedAt(ctx), p.Now())
 	if st.Of == "" {
 		res.Reserve = machines.Reserve(p.Ledgers.Of(st))
+		res.Survivability = survivability(st, res.GetReserve())
 	}
 	scopeOf(ctx, st).redactStatus(res)
 	if callerOf(ctx).By != nil {
