@@ -88,7 +88,7 @@ func New(o Options) *Agent {
 		replicas: map[string][]uint32{},
 		images:   map[string]bool{},
 		jobs:     jobs{running: map[string]*job{}, failed: map[string]retry{}},
-		disk:     diskUse{leftovers: map[Leftover]bool{}},
+		disk:     diskUse{leftovers: map[Leftover]bool{}, unrecorded: map[string]int{}},
 		passed:   make(chan struct{}),
 	}
 }

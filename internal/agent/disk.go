@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/record"
 )
@@ -17,9 +18,14 @@ import (
 // This file keeps it in this server's record whether its disks can be used, and
 // deletes what had to be left on one that could not.
 
+// diskNotFound is the problem of a disk that the catalog records but this server has not found.
+const diskNotFound = "not found: connect it and run `argon disk add`, or run `argon disk rm` if it is lost"
+
 // diskUse is what is known of this server's disks. The agent's mu guards it.
 type diskUse struct {
 	leftovers map[Leftover]bool
+	// unrecorded counts, by the name of a disk that was given up, the replicas on it that the catalog does not know.
+	unrecorded map[string]int
 	// measured is when they were looked at last, usage what was found, and fill how full each was.
 	measured time.Time
 	usage    *argonv1.Usage
@@ -29,7 +35,7 @@ type diskUse struct {
 func (p *plan) planDisk() {
 	a := p.agent
 	server := p.st.Servers.Get(a.ServerID)
-	p.own = &argonv1.Server{Meta: server.GetMeta(), Disks: withObserved(server, a.Space.Disks(), p.now)}
+	p.own = &argonv1.Server{Meta: server.GetMeta(), Disks: withObserved(p.st, server, a.Space.Disks(), p.now)}
 	if server == nil {
 		return
 	}
@@ -37,8 +43,8 @@ func (p *plan) planDisk() {
 		p.add("disk", job{step: "record disks", run: a.recordDisks})
 	}
 	for _, d := range p.own.GetDisks() {
-		if d.GetLeaving() && d.GetName() != "" && !p.anyReplicaOn(d.GetName()) {
-			p.add("disk/"+d.GetName(), job{step: "give up", run: func(context.Context) error { return a.Space.GiveUp(d.GetName()) }})
+		if d.GetLeaving() && d.GetName() != "" && !anyReplicaOn(p.st, a.ServerID, d.GetName()) {
+			p.add("disk/"+d.GetName(), job{step: "give up", run: func(context.Context) error { return a.giveUpDisk(d.GetName()) }})
 		}
 	}
 	for l := range a.disk.leftovers {
@@ -48,8 +54,33 @@ func (p *plan) planDisk() {
 	}
 }
 
-func (p *plan) anyReplicaOn(disk string) bool {
-	for _, r := range placement.ReplicasOn(p.st, p.agent.ServerID) {
+// ReplicaFound tells the agent of a replica on a disk that was added while it runs.
+func (a *Agent) ReplicaFound(volumeID string, replicaID uint32) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !slices.Contains(a.replicas[volumeID], replicaID) {
+		a.replicas[volumeID] = append(a.replicas[volumeID], replicaID)
+	}
+}
+
+// giveUpDisk stops using a disk on which no replica is recorded, and notes how many others it holds.
+func (a *Agent) giveUpDisk(name string) error {
+	a.mu.Lock()
+	count := 0
+	for volumeID, ids := range a.replicas {
+		for _, id := range ids {
+			if a.Replicas.Disk(volumeID, id) == name {
+				count++
+			}
+		}
+	}
+	a.disk.unrecorded[name] = max(a.disk.unrecorded[name], count)
+	a.mu.Unlock()
+	return a.Space.GiveUp(name)
+}
+
+func anyReplicaOn(st *catalog.State, serverID, disk string) bool {
+	for _, r := range placement.ReplicasOn(st, serverID) {
 		if r.GetDisk() == disk {
 			return true
 		}
@@ -57,8 +88,17 @@ func (p *plan) anyReplicaOn(disk string) bool {
 	return false
 }
 
-// withObserved are the disks as they were observed, with what operators have said of them in the record.
-func withObserved(s *argonv1.Server, observed []*argonv1.Disk, now time.Time) []*argonv1.Disk {
+// withObserved merges the observed disks with the operator's settings in the server's record. A recorded
+// disk that was not observed stays, as not found, until it is removed and no replica is recorded on it.
+func withObserved(st *catalog.State, s *argonv1.Server, observed []*argonv1.Disk, now time.Time) []*argonv1.Disk {
+	for _, d := range s.GetDisks() {
+		seen := slices.ContainsFunc(observed, func(o *argonv1.Disk) bool { return o.GetName() == d.GetName() })
+		if !seen && (!d.GetLeaving() || anyReplicaOn(st, s.GetMeta().GetId(), d.GetName())) {
+			missing := proto.CloneOf(d)
+			missing.Problem = diskNotFound
+			observed = append(observed, missing)
+		}
+	}
 	for _, d := range observed {
 		was := record.Disk(s, record.DiskName(d))
 		if was != nil {
@@ -81,7 +121,7 @@ func (a *Agent) recordDisks(ctx context.Context) error {
 	defer cancel()
 	is, err := a.Store.Servers.Update(bounded, a.ServerID, func(s *argonv1.Server) error {
 		was = proto.CloneOf(s)
-		if s.Disks = withObserved(s, a.Space.Disks(), a.Now()); sameDisks(was.GetDisks(), s.GetDisks()) {
+		if s.Disks = withObserved(a.View.State(), s, a.Space.Disks(), a.Now()); sameDisks(was.GetDisks(), s.GetDisks()) {
 			return ErrOvertaken
 		}
 		return nil
@@ -89,14 +129,17 @@ func (a *Agent) recordDisks(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("record the state of the disks: %w", err)
 	}
-	for _, e := range diskEvents(was, is) {
+	a.mu.Lock()
+	events := diskEvents(was, is, a.disk.unrecorded)
+	a.mu.Unlock()
+	for _, e := range events {
 		a.tell(ctx, e)
 	}
 	return nil
 }
 
 // diskEvents tell of disks that come, fail, are well again, and go.
-func diskEvents(was, is *argonv1.Server) (events []*argonv1.Event) {
+func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*argonv1.Event) {
 	tell := func(d *argonv1.Disk, severity argonv1.Severity, reason, what string) {
 		events = append(events, record.ServerEvent(is, severity, reason, record.DescribeDisk(d)+" "+what))
 	}
@@ -111,7 +154,11 @@ func diskEvents(was, is *argonv1.Server) (events []*argonv1.Event) {
 		}
 	}
 	for _, d := range was.GetDisks() {
-		if record.Disk(is, record.DiskName(d)) == nil {
+		switch n := unrecorded[d.GetName()]; {
+		case record.Disk(is, record.DiskName(d)) != nil:
+		case n > 0:
+			tell(d, argonv1.Severity_SEVERITY_WARNING, "disk-removed", fmt.Sprintf("is given up, but still holds replicas that the catalog does not know (%d): keep it if that data is needed", n))
+		default:
 			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-removed", "is given up, and can be pulled")
 		}
 	}

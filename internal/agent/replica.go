@@ -191,11 +191,7 @@ func (a *Agent) createReplica(ctx context.Context, v *argonv1.Volume, r *argonv1
 		a.explain(ctx, v, replicaID, err.Error())
 		return err
 	}
-	a.mu.Lock()
-	if !slices.Contains(a.replicas[volumeID], replicaID) {
-		a.replicas[volumeID] = append(a.replicas[volumeID], replicaID)
-	}
-	a.mu.Unlock()
+	a.ReplicaFound(volumeID, replicaID)
 	return a.enlist(ctx, v, req, made)
 }
 

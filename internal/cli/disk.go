@@ -101,7 +101,10 @@ func (a *app) diskAddCommand() *cobra.Command {
 		Short: "Give a server one more disk",
 		Long: `Gives a server one more disk: a whole device, or an empty directory on a file
 system of its own. A device is formatted, and the server mounts it from then on.
-One with a file system or partitions on it is refused.`,
+One with a file system or partitions on it is refused.
+
+A disk that this cluster has used before, on any server, is never formatted: its
+replicas are adopted.`,
 		Example: "  argon disk add s1 /dev/nvme1n1 --class nvme\n  argon disk add s2 /mnt/big",
 	}
 	var sure confirmFlag
@@ -120,8 +123,19 @@ func (a *app) addDisk(ctx context.Context, c *client.Client, sure confirmFlag, r
 		lines := []string{fmt.Sprintf("%s is %s.", req.GetPath(), res.GetFound()), "It is formatted: data that no file system marks is lost."}
 		err = a.confirm(ctx, sure, lines, path.Base(req.GetPath()))
 	}
-	if req.DryRun = false; err == nil {
-		_, err = waiting(ctx, a, "adding "+req.GetPath(), c.Servers.AddDisk, req)
+	if err == nil && len(res.GetAdoptions()) > 0 {
+		lines := append([]string{fmt.Sprintf("%s is %s. If it is added:", req.GetPath(), res.GetFound())}, res.GetAdoptions()...)
+		err = a.confirm(ctx, sure, lines, path.Base(req.GetPath()))
+	}
+	if err != nil {
+		return err
+	}
+	req.DryRun = false
+	added, err := waiting(ctx, a, "adding "+req.GetPath(), c.Servers.AddDisk, req)
+	for _, line := range added.GetAdoptions() {
+		if !slices.Contains(res.GetAdoptions(), line) { // the others were shown before
+			fmt.Fprintln(a.err, line)
+		}
 	}
 	return err
 }

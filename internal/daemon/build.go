@@ -116,7 +116,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), HTTP: downloads, Free: host.FreeIn, Programs: programs, Log: s.Log}); err != nil {
 		return nil, err
 	}
-	if m.disks, err = s.openDisks(clusterID, m.images); err != nil {
+	if m.disks, err = s.openDisks(ctx, clusterID, own, m.images); err != nil {
 		return nil, err
 	}
 	m.replicas = &m.disks.replicas
@@ -164,6 +164,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		Now: time.Now, Log: s.Log,
 	})
 	m.volumes.agent = m.agent
+	m.disks.found = m.agent.ReplicaFound
 	wanted := func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, m.view) }
 	m.contract = &contract.Contract{Keys: wanted, Log: s.Log}
 	m.messages = s.newMesh(m, clusterID, wanted)

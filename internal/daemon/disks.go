@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"fmt"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host"
@@ -15,10 +16,12 @@ type disks struct {
 	host     *host.Disks
 	replicas replica.Disks
 	options  replica.Options
+	// found is told of the replicas on a disk that is added, before the disk becomes visible.
+	found func(volumeID string, replicaID uint32)
 }
 
 // openDisks fails only for the main disk: any other is one of several.
-func (s *server) openDisks(clusterID string, images *image.Store) (*disks, error) {
+func (s *server) openDisks(ctx context.Context, clusterID string, own *argonv1.Server, images *image.Store) (*disks, error) {
 	boot, err := bootID()
 	if err != nil {
 		return nil, err
@@ -27,6 +30,7 @@ func (s *server) openDisks(clusterID string, images *image.Store) (*disks, error
 		FS: layer.OS{}, Other: localDir, ClusterID: clusterID, BootID: boot,
 		ReserveBytes: host.KeepFree, Images: images.Path, Number: anyIncarnation, Log: s.Log,
 	}}
+	s.disks.Claim(ctx, host.Owner{ClusterID: clusterID, ServerID: own.GetMeta().GetId()}, own.GetDisks())
 	all := s.disks.All()
 	if err := d.open(all[0]); err != nil {
 		return nil, err
@@ -51,6 +55,11 @@ func (d *disks) open(disk *host.Disk) error {
 	}
 	disk.UsedBy(store.Suspend, store.Resume, store.Owes)
 	d.replicas.Add(disk.Name(), store)
+	if d.found != nil {
+		for _, r := range store.List() {
+			d.found(r.VolumeID, r.ReplicaID)
+		}
+	}
 	return nil
 }
 
@@ -63,14 +72,20 @@ func (d *disks) openOrLose(disk *host.Disk) {
 	}
 }
 
-// Look implements rpc.Disks.
-func (d *disks) Look(ctx context.Context, path string) (string, bool, error) {
-	return d.host.Look(ctx, path)
+// Inspect implements rpc.Disks. It refuses a disk whose replicas would shadow those of another disk here.
+func (d *disks) Inspect(ctx context.Context, path string) (*argonv1.AddDiskResponse, error) {
+	found, err := d.host.Inspect(ctx, path)
+	for _, r := range found.GetReplicas() {
+		if other := d.replicas.Of(r.GetVolumeId(), r.GetReplicaId()); other != "" && other != found.GetDisk() {
+			return nil, fmt.Errorf("replica %d of volume ID %s is also on disk %s: if this is that disk, restart the server; otherwise add it to another server", r.GetReplicaId(), r.GetVolumeId(), other)
+		}
+	}
+	return found, err
 }
 
 // Add implements rpc.Disks.
-func (d *disks) Add(ctx context.Context, path, class string) (string, error) {
-	return d.host.Add(ctx, path, class, d.openOrLose)
+func (d *disks) Add(ctx context.Context, path, class string, recorded []*argonv1.Disk) (*argonv1.AddDiskResponse, error) {
+	return d.host.Add(ctx, path, class, recorded, d.openOrLose)
 }
 
 // Disks implements agent.Space.

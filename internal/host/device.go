@@ -1,6 +1,7 @@
 package host
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -14,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/google/uuid"
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/backoff"
@@ -73,24 +75,41 @@ func output(ctx context.Context, debian, program string, args ...string) ([]byte
 	return out, err
 }
 
-// emptyDevice returns a device's size in bytes, unless it is in use or something is on it.
-func emptyDevice(ctx context.Context, path string) (int64, error) {
+// probeDevice returns a device's size in bytes and, if Argon has formatted it, its file system's UUID.
+// It fails if the device is in use or holds anything else.
+func probeDevice(ctx context.Context, path string) (size int64, argonID string, err error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|os.O_EXCL, 0)
 	if errors.Is(err, unix.EBUSY) {
-		return 0, errors.New("it is mounted, or a part of a RAID or of LVM: see `lsblk`")
+		return 0, "", errors.New("it is mounted, or a part of a RAID or of LVM: see `lsblk`")
 	}
 	if err != nil {
-		return 0, err
+		return 0, "", err
 	}
 	defer f.Close()
-	out, err := output(ctx, "util-linux", "wipefs", "--no-act", "--noheadings", "--output", "TYPE", path)
+	var probe struct {
+		Signatures []struct{ Type, Label, UUID string }
+	}
+	out, err := output(ctx, "util-linux", "wipefs", "--no-act", "--json", path)
+	if err == nil && len(bytes.TrimSpace(out)) > 0 {
+		err = json.Unmarshal(out, &probe)
+	}
 	if err != nil {
-		return 0, err
+		return 0, "", fmt.Errorf("probe for file systems: %w", err)
 	}
-	if found := slices.Compact(strings.Fields(string(out))); len(found) > 0 {
-		return 0, fmt.Errorf("it has %s on it: if nobody needs that, run `wipefs --all %s` there", strings.Join(found, ", "), path)
+	var types []string
+	for _, s := range probe.Signatures {
+		if s.Type == "xfs" && s.Label == fileSystemLabel && uuid.Validate(s.UUID) == nil {
+			argonID = s.UUID
+		}
+		types = append(types, s.Type)
 	}
-	return f.Seek(0, io.SeekEnd)
+	if len(types) > 0 && argonID == "" {
+		// A file system that the operator made may hold replicas too, so erasing it is never suggested.
+		return 0, "", fmt.Errorf("it has %s on it, and Argon formats only empty devices: if it holds Argon data, mount it and add the directory that contains \"volumes\"",
+			strings.Join(slices.Compact(types), ", "))
+	}
+	size, err = f.Seek(0, io.SeekEnd)
+	return size, argonID, err
 }
 
 // smartEvery is how often SMART is asked.

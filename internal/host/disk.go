@@ -42,6 +42,8 @@ type Disk struct {
 	// owes reports whether somebody waits for what lies there, and did so already when
 	// it was asked last.
 	owes func() bool
+	// used reports whether a replica store was opened on the disk.
+	used bool
 
 	mu      sync.Mutex
 	problem string
@@ -117,7 +119,7 @@ func (d *Disk) Failed() {
 // again; owes reports whether somebody waits for it, and did so already when it was
 // asked last. It comes before Run.
 func (d *Disk) UsedBy(suspend, resume func(), owes func() bool) {
-	d.suspend, d.resume, d.owes = suspend, resume, owes
+	d.suspend, d.resume, d.owes, d.used = suspend, resume, owes, true
 }
 
 // Path is where it is.
@@ -155,7 +157,7 @@ func (d *Disk) State() *argonv1.Disk {
 		problem = cmp.Or(problem, "it answers far more slowly than it did")
 	}
 	return &argonv1.Disk{
-		Name: d.added.Name, Class: d.added.Class, Path: d.path, Problem: problem, Hardware: cmp.Or(d.hardware.String(), d.added.Hardware),
+		Id: d.added.ID, Name: d.added.Name, Class: d.added.Class, Path: d.path, Problem: problem, Hardware: cmp.Or(d.hardware.String(), d.added.Hardware),
 	}
 }
 

@@ -29,6 +29,7 @@ type Disks struct {
 
 	changing sync.Mutex // one disk is added or given up at a time; guards list
 	list     diskList
+	owner    Owner // set once by Claim
 
 	mu      sync.Mutex
 	all     []*Disk
@@ -44,7 +45,7 @@ type diskList struct {
 // added is what is kept of a disk.
 type added struct {
 	Name string `json:"name"`
-	// Root has the directory for replicas, and a file that is named after ID. If Device, ID is that of the
+	// Root has the directory for replicas, and the label file, which is named after ID. If Device, ID is that of the
 	// file system which is mounted there.
 	Root   string `json:"root"`
 	ID     string `json:"id"`
@@ -54,10 +55,10 @@ type added struct {
 	Hardware string `json:"hardware"`
 }
 
-func (a added) mark() string    { return filepath.Join(a.Root, "argon-disk-"+a.ID) }
+func (a added) mark() string    { return filepath.Join(a.Root, labelPrefix+a.ID) }
 func (a added) volumes() string { return filepath.Join(a.Root, "volumes") }
 
-var errGone = errors.New("it is not there: replace it, or put it back and start the server again")
+var errGone = errors.New("it is not there: reconnect it and restart the server, or replace it if it is lost")
 
 // present fails if something else is at its place, such as the empty directory below it.
 func (a added) present() error {

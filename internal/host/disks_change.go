@@ -9,12 +9,16 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 	"github.com/google/renameio/v2"
 	"github.com/google/uuid"
 	"golang.org/x/sys/unix"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
@@ -24,81 +28,177 @@ import (
 // leastDisk is the size of the smallest one, in bytes.
 const leastDisk = 1 << 30
 
-// Look says in a line what is at a path, and whether it is a device; or why it can't be a disk.
-func (d *Disks) Look(ctx context.Context, path string) (found string, device bool, err error) {
+// Inspect describes what is at a path without changing it: an empty device or directory, an Argon disk with
+// its label and replicas, or a disk that is already attached. For anything else it returns an error.
+func (d *Disks) Inspect(ctx context.Context, path string) (found *argonv1.AddDiskResponse, err error) {
 	var st unix.Stat_t
 	if !filepath.IsAbs(path) {
-		return "", false, errors.New("give its whole path")
+		return nil, errors.New("give its whole path")
 	}
 	if err := unix.Stat(path, &st); err != nil {
-		return "", false, err
+		return nil, err
 	}
-	device = st.Mode&unix.S_IFMT == unix.S_IFBLK
-	on, kind, empty := st.Dev, "directory", emptyDirectory
+	device, on, inspect := st.Mode&unix.S_IFMT == unix.S_IFBLK, st.Dev, d.inspectDirectory
 	if device {
-		on, kind, empty = st.Rdev, "device", emptyDevice
+		on, inspect = st.Rdev, d.inspectDevice
 	} else if st.Mode&unix.S_IFMT != unix.S_IFDIR {
-		return "", false, errors.New("it is neither a block device nor a directory")
+		return nil, errors.New("it is neither a block device nor a directory")
 	}
 	for _, disk := range d.All() {
-		if !disk.Missing() && disk.device == on {
-			return "", false, fmt.Errorf("that is on disk %s already: give another device, or a file system of its own", disk.Name())
+		if disk.Missing() || disk.device != on {
+			continue
 		}
+		if path = filepath.Clean(path); !device && path != disk.path && path != filepath.Dir(disk.path) {
+			return nil, fmt.Errorf("that is on disk %s already: give another device, or a file system of its own", disk.Name())
+		}
+		found = &argonv1.AddDiskResponse{Found: "disk " + disk.Name(), Disk: disk.Name(), Attached: true}
+		found.Replicas, err = d.scanReplicas(disk.path)
+		return found, err
 	}
-	size, err := empty(ctx, path)
-	if err == nil && size < leastDisk {
-		err = fmt.Errorf("it has %s, and a disk needs %s at least", humanize.IBytes(uint64(size)), humanize.IBytes(leastDisk))
+	found = &argonv1.AddDiskResponse{}
+	size, err := inspect(ctx, path, found)
+	switch {
+	case err != nil:
+		return nil, err
+	case found.GetLabel() != nil:
+		found.Found = fmt.Sprintf("an Argon disk of %s with %s", humanize.IBytes(uint64(size)), english.Plural(len(found.GetReplicas()), "replica", ""))
+	case size < leastDisk:
+		return nil, fmt.Errorf("it has %s, and a disk needs %s at least", humanize.IBytes(uint64(size)), humanize.IBytes(leastDisk))
+	case device:
+		found.Found, found.Formats = "an empty device of "+humanize.IBytes(uint64(size)), true
+	default:
+		found.Found = "an empty directory of " + humanize.IBytes(uint64(size))
 	}
-	found = fmt.Sprintf("an empty %s of %s", kind, humanize.IBytes(uint64(size)))
 	if device {
-		found += " (" + hardwareOf(sysOf(on)).String() + ")"
+		found.Found += " (" + hardwareOf(sysOf(on)).String() + ")"
 	}
-	return found, device, err
+	return found, nil
 }
 
-// emptyDirectory returns the size of its file system in bytes, unless something is in it.
-func emptyDirectory(_ context.Context, path string) (int64, error) {
+// inspectDevice returns the size in bytes of a device that is empty or an Argon disk.
+func (d *Disks) inspectDevice(ctx context.Context, path string, found *argonv1.AddDiskResponse) (int64, error) {
+	size, id, err := probeDevice(ctx, path)
+	if err == nil && id != "" {
+		err = d.describeDevice(ctx, path, id, found)
+	}
+	return size, err
+}
+
+// inspectDirectory returns the file system size in bytes of a directory that is empty or an Argon disk.
+func (d *Disks) inspectDirectory(_ context.Context, path string, found *argonv1.AddDiskResponse) (int64, error) {
+	if err := d.describe(path, found); err != nil {
+		return 0, err
+	}
 	entries, err := os.ReadDir(path)
 	for _, e := range entries {
-		if e.Name() != "lost+found" {
-			return 0, fmt.Errorf("it has %.40q in it: give an empty directory", e.Name())
+		if e.Name() != "lost+found" && found.GetLabel() == nil {
+			return 0, fmt.Errorf("it has %.40q in it: give an empty directory, or the root of an Argon disk", e.Name())
 		}
 	}
 	_, total, errRoom := RoomIn(path)
 	return int64(total), cmp.Or(err, errRoom)
 }
 
-// Add makes a disk of what Look does not refuse. A device gets XFS with reflinks. use is called before
-// anybody else sees the disk.
-func (d *Disks) Add(ctx context.Context, path, class string, use func(*Disk)) (name string, err error) {
+// Add attaches what Inspect accepts. An empty device is formatted with XFS; an Argon disk keeps its
+// replicas. recorded are this server's disks in the catalog, whose names are not given to other disks.
+// use is called before the disk becomes visible. Add returns the disk as it is after attaching.
+func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1.Disk, use func(*Disk)) (*argonv1.AddDiskResponse, error) {
 	d.changing.Lock()
 	defer d.changing.Unlock()
-	a := added{Name: fmt.Sprint("d", d.list.Count+1), Root: path, ID: uuid.NewString(), Class: class}
-	if _, a.Device, err = d.Look(ctx, path); err != nil {
-		return "", err
+	found, err := d.Inspect(ctx, path)
+	if err != nil || found.GetAttached() {
+		return found, err
 	}
-	if a.Device {
-		ctx := context.WithoutCancel(ctx) // half a file system would be refused the next time
-		a.Root = filepath.Join(d.dir, a.Name)
-		if _, err := output(ctx, "xfsprogs", "mkfs.xfs", "-q", "-L", "argon", "-m", "reflink=1,uuid="+a.ID, path); err != nil {
-			return "", err
-		}
-		if err := a.mount(ctx, path); err != nil {
-			return "", err
-		}
+	label := found.GetLabel()
+	a := added{Name: d.nameFor(label, recorded), Root: path, ID: cmp.Or(label.GetId(), uuid.NewString()), Class: cmp.Or(class, label.GetClass())}
+	if slices.ContainsFunc(d.All(), func(disk *Disk) bool { return disk.added.ID == a.ID && disk.used }) {
+		return nil, fmt.Errorf("disk %s has the same ID and was in use since this server started: if this is that disk, restart the server", a.Name)
 	}
-	err = cmp.Or(os.Mkdir(a.volumes(), 0o700), keep(a.mark(), nil))
+	if err := d.prepare(context.WithoutCancel(ctx), &a, found); err != nil { // half a file system would be refused the next time
+		if label == nil {
+			a.release()
+		}
+		a.unmount()
+		return nil, err
+	}
 	disk := d.open(a)
-	if a.Hardware = disk.hardware.String(); err == nil {
-		err = d.write(diskList{d.list.Count + 1, append(slices.Clone(d.list.Disks), a)})
-	}
-	if err != nil {
-		a.release()
-		return "", err
-	}
 	use(disk)
+	d.set(slices.DeleteFunc(d.All(), func(old *Disk) bool { return old.added.ID == a.ID }))
 	d.take(disk)
-	return a.Name, nil
+	if disk.Missing() {
+		return nil, fmt.Errorf("disk %s cannot be used: %s", a.Name, disk.State().GetProblem())
+	}
+	found.Disk, found.Label = a.Name, d.labelOf(a)
+	return found, nil
+}
+
+// prepare formats and mounts a device as needed, rescans the replicas, and labels and lists the disk.
+func (d *Disks) prepare(ctx context.Context, a *added, found *argonv1.AddDiskResponse) (err error) {
+	var st unix.Stat_t
+	if err := unix.Stat(a.Root, &st); err != nil {
+		return err
+	}
+	on := st.Dev
+	if device := a.Root; st.Mode&unix.S_IFMT == unix.S_IFBLK {
+		on, a.Device, a.Root = st.Rdev, true, filepath.Join(d.dir, a.Name)
+		if found.GetFormats() {
+			if _, err := output(ctx, "xfsprogs", "mkfs.xfs", "-q", "-L", fileSystemLabel, "-m", "reflink=1,uuid="+a.ID, device); err != nil {
+				return err
+			}
+		}
+		if err := a.mount(ctx, device); err != nil {
+			return err
+		}
+	}
+	if _, err := os.Stat(sysOf(on)); err == nil {
+		a.Hardware = hardwareOf(sysOf(on)).String()
+	}
+	// Inspect did not replay the file system's log, and may have seen an older state.
+	if found.Replicas, err = d.scanReplicas(a.volumes()); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(a.volumes(), 0o700); err != nil {
+		return err
+	}
+	return d.enlist(*a)
+}
+
+// enlist labels a disk and writes it to the list, in place of an earlier entry for the same disk.
+func (d *Disks) enlist(a added) error {
+	if err := d.writeLabel(a); err != nil {
+		return err
+	}
+	others := slices.DeleteFunc(slices.Clone(d.list.Disks), func(old added) bool { return old.ID == a.ID })
+	return d.write(diskList{max(d.list.Count, diskNumber(a.Name)), append(others, a)})
+}
+
+// nameFor returns the name under which this server knew a disk, or else a name that was never used.
+func (d *Disks) nameFor(label *argonv1.DiskLabel, recorded []*argonv1.Disk) string {
+	for _, a := range d.list.Disks {
+		if a.ID == label.GetId() {
+			return a.Name
+		}
+	}
+	last := d.list.Count
+	for _, r := range recorded {
+		listed := slices.ContainsFunc(d.list.Disks, func(a added) bool { return a.Name == r.GetName() })
+		same := r.GetId() == label.GetId() && r.GetId() != "" ||
+			r.GetId() == "" && r.GetName() == label.GetName() && label.GetServerId() == d.owner.ServerID // a record from before disks had IDs
+		if same && !listed && diskNumber(r.GetName()) > 0 {
+			return r.GetName()
+		}
+		last = max(last, diskNumber(r.GetName()))
+	}
+	return fmt.Sprint("d", last+1)
+}
+
+// diskNumber returns n for the name "dn", and 0 for any other name.
+func diskNumber(name string) int {
+	n, err := strconv.Atoi(strings.TrimPrefix(name, "d"))
+	if err != nil || n < 0 || name != fmt.Sprint("d", n) {
+		return 0
+	}
+	return n
 }
 
 func (d *Disks) write(list diskList) error {
@@ -130,10 +230,16 @@ func (d *Disks) GiveUp(name string, end func()) error {
 		return nil
 	}
 	disk := all[i]
-	if err := d.write(diskList{d.list.Count, slices.Delete(slices.Clone(d.list.Disks), i-1, i)}); err != nil {
+	if err := d.write(diskList{d.list.Count, slices.DeleteFunc(slices.Clone(d.list.Disks), func(a added) bool { return a.Name == name })}); err != nil {
 		return err
 	}
-	if release := func() { end(); disk.added.release() }; record.Works(disk.State()) {
+	release := func() {
+		// A directory that another server has adopted keeps that server's label.
+		if end(); disk.added.Device || disk.used {
+			disk.added.release()
+		}
+	}
+	if record.Works(disk.State()) {
 		release()
 	} else {
 		go release()
@@ -145,7 +251,7 @@ func (d *Disks) GiveUp(name string, end func()) error {
 // release unmounts a device, and leaves a directory as it was found. It deletes no replica.
 func (a added) release() {
 	if a.Device {
-		_, _ = unix.Unmount(a.Root, unix.MNT_DETACH), os.Remove(a.Root)
+		a.unmount()
 	} else if a.present() == nil {
 		_, _, _ = os.Remove(a.mark()), os.RemoveAll(filepath.Join(a.volumes(), ".try")), os.Remove(a.volumes())
 	}

@@ -1,7 +1,6 @@
 package rpc
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -17,51 +16,6 @@ import (
 )
 
 // This file: the disks of servers.
-
-// AddDisk is carried out by the server that has the disk. It answers when that has told of it.
-func (s serverService) AddDisk(ctx context.Context, req *connect.Request[argonv1.AddDiskRequest]) (*connect.Response[argonv1.AddDiskResponse], error) {
-	m := req.Msg
-	p, err := s.parts()
-	if err := cmp.Or(err, checkClass(m.GetClass())); err != nil {
-		return nil, err
-	}
-	if m.GetServer() == "" {
-		return nil, invalid("name the server that has the disk")
-	}
-	there, err := s.elsewhere(m.GetServer(), req.Header())
-	if err != nil {
-		return nil, err
-	}
-	if there == nil {
-		return answer(p.addDisk(ctx, m))
-	}
-	servers, err := p.Peers.Servers(there.GetMeta().GetId())
-	if err != nil {
-		return nil, err
-	}
-	res, err := servers.AddDisk(ctx, handedOn(p, m))
-	if err != nil {
-		return nil, err
-	}
-	return answer(res.Msg, nil)
-}
-
-func (p *Parts) addDisk(ctx context.Context, m *argonv1.AddDiskRequest) (res *argonv1.AddDiskResponse, err error) {
-	res, is := &argonv1.AddDiskResponse{}, resource{"server", m.GetServer()}
-	if own := p.View.State().Servers.Get(p.ServerID); own.GetWitness() || own.GetKeepsNothing() {
-		return nil, failure(reasonUnsuitable, "%s keeps no volumes: see `argon server set --roles`", is)
-	}
-	if res.Found, res.Formats, err = p.Disks.Look(ctx, m.GetPath()); err == nil && !m.GetDryRun() {
-		res.Disk, err = p.Disks.Add(ctx, m.GetPath(), m.GetClass())
-	}
-	if err != nil {
-		return nil, failure(reasonUnsuitable, "%s: %s: %w", is, m.GetPath(), err)
-	}
-	_, err = p.await(ctx, func(st *catalog.State) bool {
-		return m.GetDryRun() || record.Disk(st.Servers.Get(p.ServerID), res.GetDisk()) != nil
-	})
-	return res, err
-}
 
 func checkClass(class string) error {
 	if class == "" {

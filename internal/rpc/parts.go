@@ -84,10 +84,10 @@ type Parts struct {
 
 // Disks gives this server more of them.
 type Disks interface {
-	// Look says in a line what is at a path, and whether it is a device; or why it can't be a disk.
-	Look(ctx context.Context, path string) (found string, device bool, err error)
-	// Add makes a disk of it.
-	Add(ctx context.Context, path, class string) (name string, err error)
+	// Inspect describes what is at a path, or returns why it cannot be a disk.
+	Inspect(ctx context.Context, path string) (*argonv1.AddDiskResponse, error)
+	// Add attaches it. recorded are this server's disks in the catalog.
+	Add(ctx context.Context, path, class string, recorded []*argonv1.Disk) (*argonv1.AddDiskResponse, error)
 }
 
 // Members lets servers and administrators in.

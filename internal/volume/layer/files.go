@@ -3,6 +3,8 @@ package layer
 import (
 	"errors"
 	"fmt"
+	"io"
+	"os"
 	"path"
 	"slices"
 	"sync"
@@ -316,7 +318,17 @@ func (f *Files) removeOld() error {
 	return nil
 }
 
-func readSuperblock(block File) (Superblock, error) {
+// ReadSuperblock reads the superblock of the replica in dir without opening or changing the replica.
+func ReadSuperblock(dir string) (Superblock, error) {
+	block, err := os.Open(path.Join(dir, superblockName))
+	if err != nil {
+		return Superblock{}, err
+	}
+	defer block.Close()
+	return readSuperblock(block)
+}
+
+func readSuperblock(block io.ReaderAt) (Superblock, error) {
 	var best Superblock
 	found := false
 	var newer error

@@ -95,7 +95,6 @@ func (c *Core) addPeer(r *argonv1.Replica) *peer {
 	}
 	p := &peer{
 		id:        r.GetId(),
-		serverID:  r.GetServerId(),
 		bit:       1 << bits.TrailingZeros32(^used),
 		downSince: c.now,
 	}
@@ -106,6 +105,7 @@ func (c *Core) addPeer(r *argonv1.Replica) *peer {
 
 // follow takes over what others want of a replica.
 func (p *peer) follow(r *argonv1.Replica) {
+	p.serverID = r.GetServerId() // changes when its disk is adopted by another server
 	p.retiring = r.GetRetiring()
 	p.behind = r.GetState() == argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC && !p.retiring
 }

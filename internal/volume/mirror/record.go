@@ -228,6 +228,9 @@ func Promote(v *argonv1.Volume, m Member, sealed uint64, now time.Time) error {
 		return s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_READY && !slices.Contains(s.GetReplicaIds(), m.ID)
 	})
 	v.RollbackTo = 0
+	if sealed > v.GetEpoch() {
+		skipGenerations(v, sealed)
+	}
 	v.Epoch = max(v.GetEpoch(), sealed) + 1
 	v.Generation++
 	v.Attachment = nil

@@ -1,0 +1,218 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/google/uuid"
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/volume/layer"
+)
+
+// This file makes disks self-describing. An added disk carries a label file, and each replica on it a
+// superblock, so the disk can be recognised when the server's list of disks is lost.
+
+const (
+	// labelPrefix, followed by the disk's ID, is the name of the label file.
+	labelPrefix = "argon-disk-"
+	// fileSystemLabel is the XFS label of the devices that Argon formats.
+	fileSystemLabel = "argon"
+)
+
+// Owner identifies the server that uses a set of disks.
+type Owner struct{ ClusterID, ServerID string }
+
+// Claim tells the disks which server uses them. It labels the listed disks, and stops using those that
+// another server has adopted. It then reattaches the disks that the catalog records for this server but the
+// list lacks, as after a restore onto a new system disk. Claim must be called before Run and Add.
+func (d *Disks) Claim(ctx context.Context, owner Owner, recorded []*argonv1.Disk) {
+	d.changing.Lock()
+	defer d.changing.Unlock()
+	d.owner = owner
+	for _, disk := range d.All()[1:] {
+		if !disk.Missing() {
+			d.claim(disk)
+		}
+	}
+	for _, r := range recorded {
+		listed := slices.ContainsFunc(d.list.Disks, func(a added) bool { return a.Name == r.GetName() || a.ID == r.GetId() })
+		if listed || r.GetId() == "" {
+			continue
+		}
+		if err := d.reattach(ctx, r); err != nil {
+			d.log.Error("a disk that the catalog records for this server was not found", "disk", r.GetName(), "err", err)
+		}
+	}
+}
+
+func (d *Disks) claim(disk *Disk) {
+	label, err := readLabel(disk.added.Root)
+	if err == nil && !d.owns(label) {
+		disk.Lose("another server has adopted it: use `argon disk add` to take it back, or `argon disk rm` to forget it")
+		disk.added.unmount()
+		return
+	}
+	if !proto.Equal(label, d.labelOf(disk.added)) {
+		if err := d.writeLabel(disk.added); err != nil {
+			d.log.Warn("a disk could not be labelled", "disk", disk.Name(), "err", err)
+		}
+	}
+}
+
+// owns reports whether a label names no other server.
+func (d *Disks) owns(label *argonv1.DiskLabel) bool {
+	return label.GetServerId() == "" || Owner{label.GetClusterId(), label.GetServerId()} == d.owner
+}
+
+// reattach finds a recorded disk: a directory at its recorded path, or a device by its file system's UUID.
+func (d *Disks) reattach(ctx context.Context, r *argonv1.Disk) error {
+	if uuid.Validate(r.GetId()) != nil || diskNumber(r.GetName()) == 0 || !filepath.IsAbs(r.GetPath()) {
+		return errors.New("invalid disk record")
+	}
+	a := added{Name: r.GetName(), Root: filepath.Dir(r.GetPath()), ID: r.GetId(), Class: r.GetClass(), Hardware: r.GetHardware()}
+	mountPoint := filepath.Join(d.dir, a.Name)
+	if a.Device = a.Root == mountPoint || a.present() != nil; a.Device {
+		a.Root = mountPoint
+	}
+	if a.present() != nil {
+		if err := a.mount(ctx, "UUID="+a.ID); err != nil {
+			return err
+		}
+	}
+	label, err := readLabel(a.Root)
+	if err == nil && !d.owns(label) {
+		err = errors.New("another server has adopted it")
+	}
+	if err == nil {
+		err = d.enlist(a)
+	}
+	if err != nil {
+		a.unmount()
+		return err
+	}
+	d.take(d.open(a))
+	return nil
+}
+
+func (d *Disks) labelOf(a added) *argonv1.DiskLabel {
+	return &argonv1.DiskLabel{Id: a.ID, ClusterId: d.owner.ClusterID, ServerId: d.owner.ServerID, Name: a.Name, Class: a.Class}
+}
+
+func (d *Disks) writeLabel(a added) error {
+	text, err := protojson.MarshalOptions{Multiline: true}.Marshal(d.labelOf(a))
+	if err == nil {
+		err = keep(a.mark(), text)
+	}
+	if err != nil {
+		return fmt.Errorf("write the label of disk %s: %w", a.Name, err)
+	}
+	return nil
+}
+
+// readLabel reads the label in a disk's root directory. It returns nil if there is none. Older versions
+// left the file empty; then only the ID is known.
+func readLabel(root string) (*argonv1.DiskLabel, error) {
+	entries, err := os.ReadDir(root)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range entries {
+		id, ok := strings.CutPrefix(e.Name(), labelPrefix)
+		if !ok || uuid.Validate(id) != nil || !e.Type().IsRegular() {
+			continue
+		}
+		label := &argonv1.DiskLabel{}
+		text, err := os.ReadFile(filepath.Join(root, e.Name()))
+		if err == nil && len(text) > 0 {
+			err = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(text, label)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("read disk label %s: %w", e.Name(), err)
+		}
+		label.Id = id
+		return label, nil
+	}
+	return nil, nil
+}
+
+// describe fills in the label and the replicas found below root. It leaves both unset if root is not an
+// Argon disk. A former main disk has no label, and is recognised by its replicas.
+func (d *Disks) describe(root string, found *argonv1.AddDiskResponse) (err error) {
+	if found.Label, err = readLabel(root); err != nil {
+		return err
+	}
+	if found.Replicas, err = d.scanReplicas(filepath.Join(root, "volumes")); len(found.GetReplicas()) > 0 {
+		found.Label = cmp.Or(found.GetLabel(), &argonv1.DiskLabel{})
+	}
+	return err
+}
+
+// describeDevice is describe for a device that Argon has formatted. It does not write to the device.
+func (d *Disks) describeDevice(ctx context.Context, path, id string, found *argonv1.AddDiskResponse) error {
+	if err := os.MkdirAll(d.dir, 0o700); err != nil {
+		return err
+	}
+	root, err := os.MkdirTemp(d.dir, "inspect-")
+	if err != nil {
+		return err
+	}
+	defer added{Root: root, Device: true}.unmount()
+	if _, err := output(ctx, "mount", "mount", "-t", "xfs", "-o", "ro,norecovery,nouuid,nodev,nosuid,noexec", path, root); err != nil {
+		return fmt.Errorf("it is an Argon disk and may hold the only replica of a volume, but it cannot be read (try `xfs_repair`): %w", err)
+	}
+	if err := d.describe(root, found); err != nil {
+		return err
+	}
+	found.Label = cmp.Or(found.GetLabel(), &argonv1.DiskLabel{})
+	found.Label.Id = id
+	return nil
+}
+
+// scanReplicas reads the superblocks below a volumes directory. It fails if one belongs to another cluster.
+func (d *Disks) scanReplicas(volumes string) (found []*argonv1.FoundReplica, err error) {
+	if info, err := os.Lstat(volumes); errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	} else if err != nil || !info.IsDir() {
+		return nil, cmp.Or(err, fmt.Errorf("%s is not a directory", volumes))
+	}
+	dirs, err := fs.Glob(os.DirFS(volumes), "[^.]*/[0-9]*")
+	for _, dir := range dirs {
+		sb, err := layer.ReadSuperblock(filepath.Join(volumes, dir))
+		switch {
+		case errors.Is(err, layer.ErrNewerFormat):
+			return nil, fmt.Errorf("replica %s: %w: upgrade this server first", dir, err)
+		case err != nil || dir != fmt.Sprintf("%s/%d", sb.VolumeID, sb.ReplicaID):
+			continue
+		case sb.ClusterID != d.owner.ClusterID:
+			return nil, fmt.Errorf("it holds replicas of another Argon cluster (ID %q), possibly the only ones: add it to a server of that cluster, after `argon cluster restore` if the cluster is lost", sb.ClusterID)
+		}
+		r := &argonv1.FoundReplica{
+			VolumeId: sb.VolumeID, ReplicaId: sb.ReplicaID, SealedEpoch: sb.SealedEpoch, Incarnation: sb.Incarnation, Based: sb.Base != layer.BaseRef{},
+		}
+		for _, l := range sb.Layers {
+			if l.Snapshot != 0 {
+				r.SnapshotIds = append(r.SnapshotIds, l.Snapshot)
+			}
+		}
+		found = append(found, r)
+	}
+	return found, err
+}
+
+// unmount unmounts a device and removes its mount point. It does nothing for a directory.
+func (a added) unmount() {
+	if a.Device {
+		_, _ = unix.Unmount(a.Root, unix.MNT_DETACH), os.Remove(a.Root)
+	}
+}

@@ -1,0 +1,149 @@
+package mirror
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/record"
+)
+
+// This file decides what becomes of a replica that is found on a disk after a restore, a reinstall or a
+// move to another server. See "Adopting a disk" in docs/volumes.md.
+
+// ErrDuplicateReplica is returned by Adopt for a replica that is still in use at its recorded location:
+// the disk is a clone, or is shared with that server.
+var ErrDuplicateReplica = errors.New("the same replica is still in use on another server")
+
+const (
+	// maxFoundNumber bounds the epochs and replica IDs that are believed from a disk.
+	maxFoundNumber = 1 << 31
+	// maxRestarts bounds how far an incarnation may have advanced since it was recorded. Replicas start at a
+	// random 63-bit incarnation, so a replica that was recreated under the same ID is outside this range.
+	maxRestarts = 1 << 20
+)
+
+// Adoption is the outcome of Adopt.
+type Adoption uint8
+
+const (
+	// AlreadyRecorded means that the record already places the replica on this disk.
+	AlreadyRecorded Adoption = iota
+	// AdoptedInSync means that the replica stays in the in-sync set.
+	AdoptedInSync
+	// AdoptedOutOfSync means that the replica will be resynced or removed.
+	AdoptedOutOfSync
+	// NeedsPromotion means that the replica is newer than the catalog. The volume is not served until an
+	// operator promotes a replica (rule I9).
+	NeedsPromotion
+	// Superseded means that the replica was not adopted, because the record refers to a newer one.
+	Superseded
+	// Diverged means that the replica was not adopted: it is newer than the catalog, but the volume has
+	// continued on other replicas.
+	Diverged
+)
+
+// Candidate is a replica found on a disk.
+type Candidate struct {
+	*argonv1.FoundReplica
+	// ServerID and Disk are its new location.
+	ServerID, Disk string
+	// Reachable reports whether a recorded replica exists on a working disk of a live server.
+	Reachable func(*argonv1.Replica) bool
+}
+
+// Adopt records a found replica in its volume's record. It never adds a replica to the in-sync set, and
+// never removes a reachable one from it.
+func Adopt(v *argonv1.Volume, c Candidate, now time.Time) (Adoption, error) {
+	var r *argonv1.Replica
+	othersInSync := false
+	for _, o := range v.GetReplicas() {
+		if o.GetId() == c.GetReplicaId() {
+			r = o
+		} else if record.InSync(o) && c.Reachable(o) {
+			othersInSync = true
+		}
+	}
+	sameLineage := r != nil && c.GetIncarnation()-r.GetIncarnation() < maxRestarts
+	ahead := c.GetSealedEpoch() > v.GetEpoch() || r == nil && c.GetReplicaId() >= v.GetNextReplicaId()
+	here := r.GetServerId() == c.ServerID
+	switch {
+	case here && record.DiskOf(r) == c.Disk && ahead:
+		return NeedsPromotion, nil
+	case here && record.DiskOf(r) == c.Disk:
+		return AlreadyRecorded, nil
+	case c.GetSealedEpoch() >= maxFoundNumber || c.GetReplicaId() == 0 || c.GetReplicaId() >= maxFoundNumber:
+		return Superseded, nil
+	case r != nil && !here && c.Reachable(r):
+		if sameLineage {
+			return Superseded, ErrDuplicateReplica
+		}
+		return Superseded, nil
+	case record.InSync(r) && !sameLineage && !ahead:
+		return Superseded, nil
+	case ahead && othersInSync:
+		// The ID must not be given to a new replica, which would be mistaken for this one.
+		v.NextReplicaId = max(v.GetNextReplicaId(), c.GetReplicaId()+1)
+		return Diverged, nil
+	}
+	r = c.relocate(v, r, now)
+	if ahead {
+		c.awaitPromotion(v, now)
+		return NeedsPromotion, nil
+	}
+	// An earlier epoch is normal if the volume could not be attached without this replica. It may also be an
+	// old copy of the disk, so the replica is trusted only when there is no alternative or a primary decides.
+	missedEpoch := record.InSync(r) && c.GetSealedEpoch() < v.GetEpoch() && othersInSync && v.GetAttachment() == nil
+	if missedEpoch || !sameLineage && !record.BeingRemoved(r) {
+		distrust(r, "found on a disk that was added", now)
+	}
+	if record.InSync(r) {
+		return AdoptedInSync, nil
+	}
+	return AdoptedOutOfSync, nil
+}
+
+// relocate records the candidate's location in r, which is added to the volume if it is nil.
+func (c Candidate) relocate(v *argonv1.Volume, r *argonv1.Replica, now time.Time) *argonv1.Replica {
+	if r == nil {
+		r = &argonv1.Replica{Id: c.GetReplicaId(), Incarnation: c.GetIncarnation(), Since: timestamppb.New(now)}
+		v.Replicas = append(v.Replicas, r)
+		v.NextReplicaId = max(v.GetNextReplicaId(), c.GetReplicaId()+1)
+		for _, s := range v.GetSnapshots() {
+			if record.Taken(s) && slices.Contains(c.GetSnapshotIds(), s.GetId()) && !slices.Contains(s.GetReplicaIds(), r.GetId()) {
+				s.ReplicaIds = append(s.ReplicaIds, r.GetId())
+			}
+		}
+	}
+	r.ServerId, r.Disk, r.Based = c.ServerID, c.Disk, c.GetBased() && v.GetBase() != nil
+	return r
+}
+
+// awaitPromotion empties the in-sync set, which is older than the candidate and therefore proves nothing.
+func (c Candidate) awaitPromotion(v *argonv1.Volume, now time.Time) {
+	for _, r := range v.GetReplicas() {
+		if record.InSync(r) || r.GetId() == c.GetReplicaId() {
+			distrust(r, "the catalog is older than the volume", now)
+		}
+	}
+	skipGenerations(v, c.GetSealedEpoch())
+	v.Epoch, v.Attachment, v.Clean = max(v.GetEpoch(), c.GetSealedEpoch())+1, nil, false
+}
+
+// distrust marks a replica as out of sync, with nothing known to be equal, so that a resync copies everything.
+func distrust(r *argonv1.Replica, reason string, now time.Time) {
+	setState(r, argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, reason, now)
+	r.EqualBefore, r.CopiedTo, r.CopiedBase = 0, 0, 0
+}
+
+// skipGenerations moves the generation beyond all that were used up to a sealed epoch which a restored
+// catalog has not seen. Otherwise new writes would not change the stamps of regions, and stale checksums
+// would count. Fewer than 2^32 generations pass between two skips, and every skip is followed by a higher epoch.
+func skipGenerations(v *argonv1.Volume, sealed uint64) {
+	if sealed < maxFoundNumber {
+		v.Generation = max(v.GetGeneration(), (sealed+1)<<32)
+	}
+}
