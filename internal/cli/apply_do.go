@@ -125,10 +125,12 @@ func (a *app) take(ctx context.Context, c *client.Client, s step) (err error) {
 			a.warn(res.GetWarnings())
 			return err
 		}
-		if slices.ContainsFunc(s.changes, func(c apply.Change) bool { return under(c.Mask, []string{"storage", "labels"}) }) {
-			if _, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, Storage: as.GetStorage(), Labels: as.GetLabels(), RemoveLabels: s.unlabel}); err != nil {
+		if slices.ContainsFunc(s.changes, func(c apply.Change) bool { return under(c.Mask, []string{"storage", "labels", "replicas"}) }) {
+			res, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, Storage: as.GetStorage(), Replicas: as.GetReplicas(), Labels: as.GetLabels(), RemoveLabels: s.unlabel})
+			if err != nil {
 				return err
 			}
+			a.warn(res.GetWarnings())
 		}
 		if protect := s.protection(); protect != nil {
 			if _, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, DeletionProtection: protect}); err != nil {
@@ -151,6 +153,9 @@ func (a *app) take(ctx context.Context, c *client.Client, s step) (err error) {
 			return err
 		}
 		if err := a.changeMachine(ctx, c, s, as); err != nil {
+			return err
+		}
+		if err := applyMachineReplicas(ctx, c, s, as); err != nil {
 			return err
 		}
 		return resizeVolumes(ctx, c, s.resizes)

@@ -190,9 +190,9 @@ func (s step) String() string {
 // changeable are the fields that can be changed of what is there, with all below them.
 var changeable = map[string][]string{
 	"network": {"spec.lan.range", "spec.lan.gateway", "spec.lan.bgp_peer"},
-	"volume":  {"deletion_protection", "size_bytes", "storage", "labels"},
+	"volume":  {"deletion_protection", "size_bytes", "replicas", "storage", "labels"},
 	"machine": {
-		"disk_bytes", "volumes.size_bytes",
+		"disk_bytes", "volumes.size_bytes", "replicas", "volumes.replicas",
 		"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_loss", "spec.checkpoint_every", "spec.checkpoints_kept",
 		"spec.stop_timeout", "spec.ports", "spec.moves", "spec.priority", "spec.apart", "spec.together", "spec.container",
 	},
@@ -205,8 +205,8 @@ var changeable = map[string][]string{
 var onlyNew = map[string][]string{
 	"volume": {"image", "snapshot_volume", "snapshot", "on", "trust"},
 	"machine": {
-		"image", "replicas", "storage", "cd", "floppy", "on", "spec.first_boot", "spec.container.image_id",
-		"volumes.replicas", "volumes.local", "volumes.file_system", "volumes.storage",
+		"image", "storage", "cd", "floppy", "on", "spec.first_boot", "spec.container.image_id",
+		"volumes.local", "volumes.file_system", "volumes.storage",
 	},
 }
 
@@ -238,6 +238,8 @@ func (p *present) plan(wanted []*apply.Document) (steps []step, err error) {
 		switch have := have.(type) {
 		case *argonv1.CreateMachineRequest:
 			s.resizes = p.alignMachine(have, d.Request.(*argonv1.CreateMachineRequest))
+		case *argonv1.CreateVolumeRequest:
+			have.Replicas = p.replicasOf(d.Name, d.Request.(*argonv1.CreateVolumeRequest).GetReplicas())
 		case *argonv1.CreateProgramRequest:
 			s.volumesBefore = proto.CloneOf(have.GetSpec()).GetVolumes()
 		}

@@ -22,7 +22,7 @@ func (a *app) imageCommand() *cobra.Command {
 	return group("image", "What machines' disks are made from",
 		`  argon image import debian ./debian-12.qcow2
   argon image ls`,
-		a.imageImportCommand(), a.imageListCommand(), a.imageShowCommand(), a.imageRemoveCommand())
+		a.imageImportCommand(), a.imageListCommand(), a.imageShowCommand(), a.imageSetCommand(), a.imageRemoveCommand())
 }
 
 func (a *app) imageImportCommand() *cobra.Command {

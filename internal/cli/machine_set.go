@@ -46,6 +46,7 @@ while it is stopped. What no server could give is refused.`,
 	flags.StringArrayVar(&networks, "network", nil, "be in this network and no others, `NAME[,ip=IP][,mac=MAC]`; repeated for several")
 	cmd.MarkFlagsMutuallyExclusive("network", "networks")
 	a.completeFlag(cmd, "network", networkNames)
+	flags.Uint32Var(&req.Replicas, "replicas", 0, "number of replicas of the volumes created with the machine, and of its checkpoints: 1, 2 or 3")
 	flags.Int64Var(&req.Revision, "revision", 0, "only if nobody has changed the machine since it was at this revision, which 'argon machine show' says")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.Spec, req.UpdateMask, err = spec.read(cmd); err != nil {
@@ -57,7 +58,10 @@ while it is stopped. What no server could give is refused.`,
 				return usage(cmd, "%v", err)
 			}
 		}
-		if len(req.GetUpdateMask().GetPaths()) == 0 && !slices.ContainsFunc(partFlagNames, flags.Changed) {
+		if err := checkChangedReplicas(&req.Replicas)(cmd, nil); err != nil {
+			return err
+		}
+		if req.GetReplicas() == 0 && len(req.GetUpdateMask().GetPaths()) == 0 && !slices.ContainsFunc(partFlagNames, flags.Changed) {
 			return usage(cmd, "nothing to change: give at least one flag")
 		}
 		return parts.read(cmd, req)

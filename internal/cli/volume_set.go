@@ -38,15 +38,20 @@ func addStorage(cmd *cobra.Command, to **argonv1.Storage) {
 func (a *app) volumeSetCommand() *cobra.Command {
 	var said *argonv1.Storage
 	var removeOnlyOn []string
+	var replicas uint32
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Say where a volume may lie, also while it is used",
-		Long: `Says on which class of disks, and on which servers, a volume may lie. Replicas
-that lie elsewhere move: the new one is made before the old one goes. An empty
-value allows all again. Its clones and checkpoints get the labels, too, and keep
-them when it loses them. --only-on adds a label to those that are required;
---remove-only-on removes one.`,
-		Example:           "  argon volume set db --class nvme\n  argon volume set db --only-on country=ch",
+		Short: "Change a volume's replica count or placement",
+		Long: `Changes the number of replicas, also while the volume is in use. Replicas are
+added and removed in the background; one is removed only while enough others
+are in sync.
+
+--class and --only-on say on which class of disks, and on which servers, the
+replicas may be placed. Replicas elsewhere move: the new one is created before
+the old one is removed. An empty value removes the constraint. Clones and
+checkpoints inherit the labels, and keep them when the volume loses them.
+--only-on adds a label to those that are required; --remove-only-on removes one.`,
+		Example:           "  argon volume set db --replicas 3\n  argon volume set db --class nvme\n  argon volume set db --only-on country=ch",
 		Args:              takes("NAME"),
 		ValidArgsFunction: a.complete(volumeNames),
 	}
@@ -54,7 +59,9 @@ them when it loses them. --only-on adds a label to those that are required;
 	addStorage(cmd, &said)
 	cmd.Flags().StringArrayVar(&removeOnlyOn, "remove-only-on", nil, "stop requiring the server label with this `KEY`; repeatable")
 	addProtectionChange(cmd)
-	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", protectionFlag)
+	cmd.Flags().Uint32Var(&replicas, "replicas", 0, "number of replicas: 1, 2 or 3")
+	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", "replicas", protectionFlag)
+	cmd.PreRunE = checkChangedReplicas(&replicas)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
 		now, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: args[0]})
 		if err != nil {
@@ -72,10 +79,11 @@ them when it loses them. --only-on adds a label to those that are required;
 			want.ServerLabels = nil
 		}
 		proto.Merge(want, &argonv1.Storage{ServerLabels: said.GetServerLabels()})
-		res, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: args[0], Storage: want, DeletionProtection: protectionChange(cmd), Revision: v.GetMeta().GetRevision()})
+		res, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: args[0], Storage: want, Replicas: replicas, DeletionProtection: protectionChange(cmd), Revision: v.GetMeta().GetRevision()})
 		if err != nil {
 			return err
 		}
+		a.warn(res.GetWarnings())
 		return a.printVolume(*f, res.GetVolume())
 	})
 	return cmd

@@ -247,7 +247,7 @@ func (p *Planner) dropSurplus(v *argonv1.Volume) {
 		if len(spare) == 0 {
 			return
 		}
-		if r := slices.MinFunc(spare, p.sparest(good)); p.mayLeave(v, r) {
+		if r := slices.MinFunc(spare, p.sparest(v, good)); p.mayLeave(v, r) {
 			p.setReplica(r, removing, "there are enough others")
 		} else {
 			r.Retiring = true
@@ -268,7 +268,7 @@ func (p *Planner) mayRetire(v *argonv1.Volume, r *argonv1.Replica, good []*argon
 }
 
 // sparest orders replicas by how well the volume does without them.
-func (p *Planner) sparest(good []*argonv1.Replica) func(a, b *argonv1.Replica) int {
+func (p *Planner) sparest(v *argonv1.Volume, good []*argonv1.Replica) func(a, b *argonv1.Replica) int {
 	zone := func(r *argonv1.Replica) string { return p.st.Servers.Get(r.GetServerId()).GetZone() }
 	crowding := func(r *argonv1.Replica) uint64 {
 		var others []string
@@ -285,13 +285,23 @@ func (p *Planner) sparest(good []*argonv1.Replica) func(a, b *argonv1.Replica) i
 			return 0
 		case !slices.Contains(good, r):
 			return 1
+		case p.st.Servers.Get(r.GetServerId()).GetDrain() != nil:
+			return 2 // its server may be switched off at any time
 		}
-		return 2
+		return 3
+	}
+	// Reads are cheapest from a replica on the primary.
+	onPrimary := func(r *argonv1.Replica) int {
+		if r.GetServerId() == v.GetAttachment().GetServerId() {
+			return 1
+		}
+		return 0
 	}
 	return func(a, b *argonv1.Replica) int {
 		return cmp.Or(
 			cmp.Compare(class(a), class(b)),
 			cmp.Compare(crowding(b), crowding(a)),
+			cmp.Compare(onPrimary(a), onPrimary(b)),
 			cmp.Compare(b.GetId(), a.GetId()),
 		)
 	}

@@ -156,6 +156,11 @@ func (s programService) change(ctx context.Context, req ofRecord, change func(*c
 		if err := change(st, g); err != nil || proto.Equal(old, g) {
 			return err
 		}
+		if _, update := req.(*argonv1.SetProgramRequest); update { // a rollback must not drop replicas
+			if err := setProgramReplicas(st, txn, old, g); err != nil {
+				return err
+			}
+		}
 		p.sign(ctx, st, g.GetMeta())
 		txn.Put(g)
 		holdGroupOwner(st, g, txn)

@@ -33,7 +33,7 @@ func checkUpdatePolicy(_ *catalog.State, g *argonv1.Program) error {
 }
 
 // checkVolumeChanges rejects a spec that changes a property of an existing volume which a program
-// update cannot change. The only property that it can change is the size, upwards.
+// update cannot change. It can change only the size, upwards, and the replica count.
 func checkVolumeChanges(st *catalog.State, g *argonv1.Program, spec *argonv1.ProgramSpec) error {
 	for _, want := range spec.GetVolumes() {
 		i := slices.IndexFunc(g.GetSpec().GetVolumes(), func(v *argonv1.ProgramVolume) bool { return v.GetName() == want.GetName() })
@@ -62,9 +62,8 @@ func checkVolumeChange(st *catalog.State, v *argonv1.Volume, old, want *argonv1.
 		return failure(reasonUnsuitable, "%s exists, and cannot be converted between local and replicated: use a new volume", is)
 	case fileSystem != "" && fileSystem != cmp.Or(old.GetFileSystem(), "ext4"):
 		return failure(reasonUnsuitable, "%s exists, and its file system cannot be changed to %s: use a new volume", is, fileSystem)
-	case want.GetReplicas() != 0 && want.GetReplicas() != old.GetReplicas() && want.GetReplicas() != v.GetReplicasWanted(),
-		proto.Size(want.GetStorage()) > 0 && !proto.Equal(want.GetStorage(), old.GetStorage()) && !proto.Equal(want.GetStorage(), v.GetStorage()):
-		return failure(reasonUnsuitable, "%s exists: change its replicas, class or server labels with `argon volume set` first", is)
+	case proto.Size(want.GetStorage()) > 0 && !proto.Equal(want.GetStorage(), old.GetStorage()) && !proto.Equal(want.GetStorage(), v.GetStorage()):
+		return failure(reasonUnsuitable, "%s exists: change its class or server labels with `argon volume set` first", is)
 	case size == 0 || size == old.GetSizeBytes():
 		return nil
 	case size < max(v.GetSizeBytes(), v.GetWantedBytes()):

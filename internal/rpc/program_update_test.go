@@ -115,7 +115,7 @@ func TestSetProgramRejects(t *testing.T) {
 		"cannot shrink":                   func(s *argonv1.ProgramSpec) { s.Volumes[0].SizeBytes = 4 * mib },
 		"cannot be converted":             func(s *argonv1.ProgramSpec) { s.Volumes[0].Local = true },
 		"file system cannot be changed":   func(s *argonv1.ProgramSpec) { s.Volumes[0].FileSystem = "xfs" },
-		"with `argon volume set`":         func(s *argonv1.ProgramSpec) { s.Volumes[0].Replicas = 3 },
+		"with `argon volume set`":         func(s *argonv1.ProgramSpec) { s.Volumes[0].Storage = onlyOn("room", "1") },
 		"list volumes in spec.volumes":    func(s *argonv1.ProgramSpec) { s.Copy.Container.Mounts = []*argonv1.Mount{{Path: "/x"}} },
 		"checkpointEvery applies only to": func(s *argonv1.ProgramSpec) { s.Copy.CheckpointEvery = durationpb.New(time.Hour) },
 		"cannot resume from a checkpoint": func(s *argonv1.ProgramSpec) { s.Copy.OnLoss = argonv1.OnLoss_ON_LOSS_RESUME },

@@ -51,6 +51,9 @@ func (p *Parts) alter(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, r
 	if err := p.setDevices(st, txn, m, req); err != nil {
 		return nil, err
 	}
+	if err := setMachineReplicas(st, txn, m, req); err != nil {
+		return nil, err
+	}
 	if err := setLabels("machine", m.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil {
 		return nil, err
 	}

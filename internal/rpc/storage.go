@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -29,8 +30,13 @@ func (s volumeService) SetVolume(ctx context.Context, req *connect.Request[argon
 			return err
 		}
 		setProtection(v.GetMeta(), req.Msg.DeletionProtection)
-		if req.Msg.GetStorage() == nil && (req.Msg.DeletionProtection != nil || len(req.Msg.GetLabels())+len(req.Msg.GetRemoveLabels()) > 0) {
-			return nil
+		replicas := cmp.Or(req.Msg.GetReplicas(), v.GetReplicasWanted())
+		setsOthers := req.Msg.DeletionProtection != nil || req.Msg.GetReplicas() != 0 || len(req.Msg.GetLabels())+len(req.Msg.GetRemoveLabels()) > 0
+		if req.Msg.GetStorage() == nil && setsOthers {
+			return setReplicas(st, v, replicas)
+		}
+		if err := recordReplicas(v, replicas); err != nil {
+			return err
 		}
 		return planStorage(st, v, req.Msg.GetStorage(), others)
 	})
@@ -41,7 +47,8 @@ func (s volumeService) SetVolume(ctx context.Context, req *connect.Request[argon
 	if err != nil {
 		return nil, err
 	}
-	return answer(&argonv1.SetVolumeResponse{Volume: volumeView(st, st.Volumes.Get(id))}, nil)
+	v := st.Volumes.Get(id)
+	return answer(&argonv1.SetVolumeResponse{Volume: volumeView(st, v), Warnings: replicaWarnings(st, v)}, nil)
 }
 
 // setStorage says where a volume may lie, unless too few servers could have it then.

@@ -259,7 +259,7 @@ func Alike(a, b *argonv1.ProgramSpec) bool {
 		s.Zone, s.ServerLabels, s.MinAvailable = "", nil, 0
 		s.UpdateDeadline, s.OnUpdateFailure = nil, argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED
 		for _, v := range s.GetVolumes() {
-			v.SizeBytes = 0 // volumes grow while they are mounted
+			v.SizeBytes, v.Replicas = 0, 0 // both change while the volume is mounted
 		}
 	}
 	return proto.Equal(a, b)

@@ -1,0 +1,109 @@
+package rpc
+
+import (
+	"slices"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// wantReplicas checks the replica count that is recorded for some volumes.
+func (w *world) wantReplicas(want uint32, names ...string) {
+	w.t.Helper()
+	for _, name := range names {
+		v, err := w.store.Volumes.ByName(w.t.Context(), name)
+		w.must(err)
+		if v.GetReplicasWanted() != want {
+			w.t.Errorf("volume %s has a replica count of %d, want %d", name, v.GetReplicasWanted(), want)
+		}
+	}
+}
+
+func TestSetVolumeReplicas(t *testing.T) {
+	w := withVolume(t, "db")
+	set := func(req *argonv1.SetVolumeRequest) (*argonv1.SetVolumeResponse, error) { return call(t, w.volumes.SetVolume, req) }
+	res, err := set(&argonv1.SetVolumeRequest{Name: "db", Replicas: 3})
+	w.must(err)
+	if w.wantReplicas(3, "db"); len(res.GetWarnings()) != 1 {
+		t.Errorf("three replicas on two servers: warnings %q", res.GetWarnings())
+	}
+	_, err = set(&argonv1.SetVolumeRequest{Name: "db", Replicas: 4})
+	wantError(t, err, connect.CodeInvalidArgument, "1, 2 or 3")
+
+	w.server("A", func(s *argonv1.Server) { s.Meta.Labels = map[string]string{"room": "1"} })
+	_, err = set(&argonv1.SetVolumeRequest{Name: "db", Replicas: 1, Storage: onlyOn("room", "1")})
+	w.must(err)
+	_, err = set(&argonv1.SetVolumeRequest{Name: "db", Replicas: 2})
+	wantError(t, err, connect.CodeResourceExhausted, "needs 2 servers")
+	res, err = set(&argonv1.SetVolumeRequest{Name: "db", Replicas: 1})
+	w.must(err)
+	if w.wantReplicas(1, "db"); len(res.GetVolume().GetVolume().GetStorage().GetServerLabels()) != 1 {
+		t.Error("setting the replica count removed the placement constraint")
+	}
+
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "scratch", SizeBytes: mib, Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL})
+	w.must(err)
+	_, err = set(&argonv1.SetVolumeRequest{Name: "scratch", Replicas: 2})
+	wantError(t, err, connect.CodeFailedPrecondition, "is local")
+}
+
+func TestSetMachineReplicas(t *testing.T) {
+	w := withVolume(t, "separate")
+	for _, name := range []string{"own", "memory"} {
+		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: mib})
+		w.must(err)
+	}
+	made, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "m", Stopped: true, Spec: &argonv1.MachineSpec{VolumeIds: []string{"own", "separate"}}})
+	w.must(err)
+	id := made.GetMachine().GetMachine().GetMeta().GetId()
+	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "m", Replicas: 1})
+	wantError(t, err, connect.CodeFailedPrecondition, "volume set")
+
+	w.record("own", func(v *argonv1.Volume) { v.MadeFor = id })
+	memory, err := w.store.Volumes.ByName(t.Context(), "memory")
+	w.must(err)
+	w.must(w.store.Checkpoints.Create(t.Context(), &argonv1.Checkpoint{Meta: &argonv1.Meta{Id: "K", Name: "k"}, MachineId: id, MemoryVolumeId: memory.GetMeta().GetId()}))
+	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "m", Replicas: 1})
+	w.must(err)
+	w.wantReplicas(1, "own", "memory")
+	w.wantReplicas(2, "separate")
+}
+
+func TestSetProgramReplicas(t *testing.T) {
+	w := withVolume(t, "bus-default")
+	withKeys(w)
+	w.record("bus-default", func(v *argonv1.Volume) { v.SizeBytes = 10 << 30 })
+	made, err := call(t, w.programs.CreateProgram, &argonv1.CreateProgramRequest{Name: "default", Spec: busSpec(nil)})
+	w.must(err)
+	spec := made.GetProgram().GetProgram().GetSpec()
+	spec.Volumes[0].Replicas = 1
+	res, err := call(t, w.programs.SetProgram, &argonv1.SetProgramRequest{Name: "default", Spec: spec})
+	w.must(err)
+	if w.wantReplicas(1, "bus-default"); res.GetProgram().GetProgram().GetRevision() != 1 {
+		t.Error("changing the replica count restarts the program")
+	}
+
+	// An unrelated update keeps a count that was set on the volume itself.
+	w.record("bus-default", func(v *argonv1.Volume) { v.ReplicasWanted = 3 })
+	spec.Copy.MemoryBytes *= 2
+	_, err = call(t, w.programs.SetProgram, &argonv1.SetProgramRequest{Name: "default", Spec: spec})
+	w.must(err)
+	w.wantReplicas(3, "bus-default")
+}
+
+func TestSetImageReplicas(t *testing.T) {
+	w := newWorld(t)
+	w.must(w.store.Images.Create(t.Context(), &argonv1.Image{
+		Meta: &argonv1.Meta{Id: "I", Name: "debian"}, Copies: []*argonv1.ImageCopy{{ServerId: "A", Ready: true}, {ServerId: "B", Ready: true}},
+	}))
+	w.server("B", func(s *argonv1.Server) { s.Drain = &argonv1.Drain{} })
+	_, err := call(t, w.images.SetImage, &argonv1.SetImageRequest{Name: "debian"})
+	wantError(t, err, connect.CodeInvalidArgument, "replica count")
+	res, err := call(t, w.images.SetImage, &argonv1.SetImageRequest{Name: "debian", Replicas: 1})
+	w.must(err)
+	if i := res.GetImage(); i.GetReplicasWanted() != 1 || slices.IndexFunc(i.GetCopies(), (*argonv1.ImageCopy).GetMoving) != 1 {
+		t.Errorf("got %v, want only the copy on the drained server to be removed", i)
+	}
+}
