@@ -16,10 +16,10 @@ func TestMissingDiskIsNotGivenUp(t *testing.T) {
 		unrecorded       int
 		says             string
 	}{
-		"it has a replica":          {replica: true, says: "not found"},
-		"it is empty":               {says: "not found"},
-		"removed, with a replica":   {leaving: true, replica: true, says: "not found"},
-		"removed and empty":         {leaving: true, says: "can be pulled"},
+		"it has a replica":           {replica: true, says: "not found"},
+		"it is empty":                {says: "not found"},
+		"removed, with a replica":    {leaving: true, replica: true, says: "not found"},
+		"removed and empty":          {leaving: true, says: "can be pulled"},
 		"removed, with unknown data": {leaving: true, unrecorded: 1, says: "keep it"},
 	} {
 		st := catalog.NewState()

@@ -15,10 +15,10 @@ import (
 func TestStatusSaysWhatItDoesNotKnow(t *testing.T) {
 	const capacity, quorum, unknown = argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_CAPACITY, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_QUORUM, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN
 	for want, s := range map[string]*argonv1.Survivability{
-		"no loss of a server (limited by capacity: why)": {Limit: capacity, Detail: "why"},
-		"not known: try a loss with `argon sim --lose`": {Limit: unknown},
-		"the loss of 2 servers (limited by quorum: why)": {Servers: 2, Limit: quorum, Detail: "why"},
-		"the loss of 1 server; not known of more": {Servers: 1, Limit: unknown},
+		"no loss of a server (limited by capacity: why)":                                      {Limit: capacity, Detail: "why"},
+		"not known: try a loss with `argon sim --lose`":                                       {Limit: unknown},
+		"the loss of 2 servers (limited by quorum: why)":                                      {Servers: 2, Limit: quorum, Detail: "why"},
+		"the loss of 1 server; not known of more":                                             {Servers: 1, Limit: unknown},
 		"the loss of 1 server (limited by quorum: why); not of zone x; not known of 17 zones": {Servers: 1, Limit: quorum, Detail: "why", CriticalZones: []string{"x"}, UnknownZones: 17},
 	} {
 		if got := statusSurvives(&argonv1.StatusResponse{Survivability: s}).text; got != want {

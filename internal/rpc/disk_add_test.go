@@ -11,7 +11,10 @@ import (
 
 // Disk d1 of server a, which holds the only replica of volume v, is added to server b.
 func TestAdoptionOfAnotherServersDisk(t *testing.T) {
-	confine := func(st *catalog.State, _ *argonv1.AddDiskResponse) { demote(st, "b"); st.Servers.Get("b").NeverVotes = true }
+	confine := func(st *catalog.State, _ *argonv1.AddDiskResponse) {
+		demote(st, "b")
+		st.Servers.Get("b").NeverVotes = true
+	}
 	for name, c := range map[string]struct {
 		change  func(*catalog.State, *argonv1.AddDiskResponse)
 		says    string

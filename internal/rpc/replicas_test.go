@@ -23,7 +23,9 @@ func (w *world) wantReplicas(want uint32, names ...string) {
 
 func TestSetVolumeReplicas(t *testing.T) {
 	w := withVolume(t, "db")
-	set := func(req *argonv1.SetVolumeRequest) (*argonv1.SetVolumeResponse, error) { return call(t, w.volumes.SetVolume, req) }
+	set := func(req *argonv1.SetVolumeRequest) (*argonv1.SetVolumeResponse, error) {
+		return call(t, w.volumes.SetVolume, req)
+	}
 	res, err := set(&argonv1.SetVolumeRequest{Name: "db", Replicas: 3})
 	w.must(err)
 	if w.wantReplicas(3, "db"); len(res.GetWarnings()) != 1 {
