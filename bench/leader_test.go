@@ -48,7 +48,7 @@ func etcdClient(b *testing.B, c *harness.Cluster, s *devcluster.Server) *clientv
 	b.Helper()
 	config, err := transport.TLSInfo{
 		CertFile: filepath.Join(s.Dir, "server.pem"), KeyFile: filepath.Join(s.Dir, "server.key"),
-		TrustedCAFile: filepath.Join(s.Dir, "ca.pem"), ServerName: s.Name,
+		TrustedCAFile: filepath.Join(s.Dir, "ca.pem"), ServerName: "server.argon.internal",
 	}.ClientConfig()
 	must(b, err)
 	cli, err := clientv3.New(clientv3.Config{

@@ -301,18 +301,21 @@ func (h *host) start() {
 	if h.plain {
 		runs = fake.Plain{Hypervisor: runs}
 	}
+	var wg sync.WaitGroup
+	serving, stopServing := context.WithCancel(context.Background())
+	store := w.confinedStore(serving, &wg, h.id)
 	h.agent = New(Options{
-		ServerID: h.id, Store: w.store, View: view, Gate: &fakeGate{view: view, id: h.id},
-		Volumes: &fakeVolumes{host: h, crashed: h.crashed}, Replicas: (*fakeReplicas)(h), Space: (*fakeSpace)(h), Images: (*fakeImages)(h),
+		ServerID: h.id, Store: store, View: view, Gate: &fakeGate{view: view, id: h.id},
+		Volumes: &fakeVolumes{host: h, store: store, crashed: h.crashed}, Replicas: (*fakeReplicas)(h), Space: (*fakeSpace)(h), Images: (*fakeImages)(h),
 		Ports: fakePorts{}, Networks: releases{h}, Dirs: fakeDirs{}, Seeds: fakeSeeds{}, Hypervisor: runs, Transport: fakeTransport{h}, Now: time.Now, Tick: h.tick, StartLimit: w.startLimit,
 		Passed: func(time.Duration) { h.passes.Add(1) }, Log: quiet().With("server", h.id),
 	})
 	h.stop, h.done = cancel, make(chan struct{})
 	go func() {
 		defer close(h.done)
-		var wg sync.WaitGroup
 		wg.Go(func() { _ = view.Run(ctx) })
 		_ = h.agent.Run(ctx)
+		stopServing()
 		wg.Wait()
 	}()
 }
@@ -604,6 +607,7 @@ func (w *world) contentOf(v *argonv1.Volume) *volumetest.MemDevice {
 // fakeVolumes attaches volumes by the rules of mirror, without any data. A
 // replica that is behind is copied to as soon as its server lives.
 type fakeVolumes struct {
+	store      *catalog.Store
 	host       *host
 	crashed    *atomic.Bool
 	holdDetach atomic.Pointer[held]
@@ -628,7 +632,7 @@ func (f *fakeVolumes) Attach(ctx context.Context, req AttachRequest) (Attachment
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	v, err := w.store.Volumes.Update(ctx, req.VolumeID, func(v *argonv1.Volume) error {
+	v, err := f.store.Volumes.Update(ctx, req.VolumeID, func(v *argonv1.Volume) error {
 		if v.GetEpoch() != req.Epoch {
 			return fmt.Errorf("epoch %d, not %d: %w", v.GetEpoch(), req.Epoch, ErrOvertaken)
 		}
@@ -669,7 +673,7 @@ func (f *fakeVolumes) Instant(ctx context.Context, group string, _ int, stop fun
 		return nil
 	}
 	for id := range w.view.State().Volumes.All() {
-		_, err := w.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+		_, err := f.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 			err := catalog.ErrUnchanged
 			for _, s := range v.GetSnapshots() {
 				if s.GetGroup() == group {
@@ -800,7 +804,7 @@ func (a *fakeAttachment) serve(ctx context.Context) {
 
 func (a *fakeAttachment) propose(ctx context.Context, release bool) error {
 	w := a.volumes.host.world
-	_, err := w.store.Volumes.Update(ctx, a.id, func(v *argonv1.Volume) error {
+	_, err := a.volumes.store.Volumes.Update(ctx, a.id, func(v *argonv1.Volume) error {
 		var set []mirror.Member
 		same, stay := true, 0
 		for _, r := range v.GetReplicas() {

@@ -63,21 +63,35 @@ func (s *Store) Whole(ctx context.Context, m *argonv1.Machine) (*argonv1.Machine
 	if id == "" || len(m.GetSpec().GetFirstBoot().GetUserData())+len(m.GetSpec().GetFirstBoot().GetNetworkConfig()) > 0 {
 		return m, nil
 	}
-	what := fmt.Sprintf("what machine %q has for its first boot", m.GetMeta().GetName())
-	res, err := s.etcd.Get(ctx, contentPrefix+id)
+	var content *argonv1.FirstBoot
+	var err error
+	if remote := s.etcd.remote(); remote != nil {
+		content, err = remote.FirstBoot(ctx, m.GetMeta().GetId(), id)
+	} else {
+		content, err = s.FirstBootContent(ctx, id)
+	}
 	if err != nil {
-		return nil, fmt.Errorf("catalog: read %s: %w", what, err)
-	}
-	if len(res.Kvs) == 0 {
-		return nil, fmt.Errorf("%s: %w", what, ErrNotFound)
-	}
-	content := &argonv1.FirstBoot{}
-	if err := proto.Unmarshal(res.Kvs[0].Value, content); err != nil {
-		return nil, fmt.Errorf("catalog: %s is damaged: %w", what, err)
+		return nil, fmt.Errorf("catalog: read what machine %q has for its first boot: %w", m.GetMeta().GetName(), err)
 	}
 	m = proto.CloneOf(m)
 	m.Spec.FirstBoot.UserData, m.Spec.FirstBoot.NetworkConfig = content.GetUserData(), content.GetNetworkConfig()
 	return m, nil
+}
+
+// FirstBootContent returns the user data and network configuration with a content ID. ErrNotFound.
+func (s *Store) FirstBootContent(ctx context.Context, id string) (*argonv1.FirstBoot, error) {
+	res, err := s.etcd.Get(ctx, contentPrefix+id)
+	if err != nil {
+		return nil, err
+	}
+	if len(res.Kvs) == 0 {
+		return nil, ErrNotFound
+	}
+	content := &argonv1.FirstBoot{}
+	if err := proto.Unmarshal(res.Kvs[0].Value, content); err != nil {
+		return nil, fmt.Errorf("content %s is damaged: %w", id, err)
+	}
+	return content, nil
 }
 
 // contentOf is the key that says that the record of a key refers to a content.

@@ -19,7 +19,8 @@
 //
 // View follows state/ and nothing else: what loops do not work from stands
 // beside it, so that it wakes nobody. A server that does not vote may follow only
-// what concerns it: a voter's view tells it (serve.go, source.go).
+// what concerns it: a voter's view tells it (serve.go, source.go). A confined server
+// does not use etcd at all (remote.go).
 //
 // All reads are linearizable. Every write of a record is an etcd transaction
 // whose guards are the revisions that the caller has read: there are no locks.

@@ -16,7 +16,11 @@ const answerTimeout = 5 * time.Second
 
 // etcd is a client whose requests are bounded by answerTimeout; watches are
 // not.
-type etcd struct{ *clientv3.Client }
+type etcd struct {
+	*clientv3.Client
+	// confined is nil for a server that is never confined; see OpenConfinable.
+	confined func() Remote
+}
 
 func (e etcd) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,8 +13,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -71,6 +70,9 @@ func (e *Events) Append(ctx context.Context, events ...*argonv1.Event) error {
 }
 
 func (e *Events) append(ctx context.Context, events []*argonv1.Event) error {
+	if remote := e.etcd.remote(); remote != nil && e.prefix == eventsPrefix {
+		return remote.AppendEvents(ctx, events)
+	}
 	// The number is that of a moment before the events are written. Those that are
 	// written at the same time may be in any order.
 	res, err := e.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
@@ -97,11 +99,7 @@ func (e *Events) append(ctx context.Context, events []*argonv1.Event) error {
 	if before := e.appended.Add(n) - n; before%trimEvery != 0 && before/trimEvery == (before+n-1)/trimEvery {
 		return nil
 	}
-	// A confined server may not: it could wipe out what others have told. The leader's next events do it.
-	if err := e.trim(ctx, MaxEvents); status.Code(err) != codes.PermissionDenied {
-		return err
-	}
-	return nil
+	return e.trim(ctx, MaxEvents)
 }
 
 // eventID makes an id that sorts by revision, then as the events of one transaction do, and is of one
@@ -148,8 +146,13 @@ func (e *Events) trim(ctx context.Context, most int64) error {
 }
 
 // List reads the newest events, in the order in which they were written: at
-// most limit (0: MaxEvents) of those that the filter chooses.
+// most limit (0: MaxEvents) of those that the filter chooses. A confined server
+// gets only its own events.
 func (e *Events) List(ctx context.Context, limit int, of EventFilter) ([]*argonv1.Event, error) {
+	if remote := e.etcd.remote(); remote != nil && e.prefix == eventsPrefix {
+		list, err := remote.ListEvents(ctx, limit, of.Kind, of.Name)
+		return slices.DeleteFunc(list, func(ev *argonv1.Event) bool { return !of.has(ev) }), err
+	}
 	list, _, err := e.list(ctx, limit, of)
 	var events []*argonv1.Event
 	for _, ev := range list {
@@ -181,11 +184,7 @@ func (e *Events) list(ctx context.Context, limit int, of EventFilter) (list []st
 		if err != nil {
 			return nil, 0, fmt.Errorf("catalog: list events: %w", err)
 		}
-		earlier, err := decodeEvents(res.Kvs, revision, of)
-		if err != nil {
-			return nil, 0, err
-		}
-		list, until = append(earlier, list...), from
+		list, until = append(decodeEvents(res.Kvs, revision, of), list...), from
 		if len(list) >= limit || back >= newest {
 			break
 		}
@@ -201,8 +200,9 @@ type storedEvent struct {
 
 func inCommitOrder(a, b storedEvent) int { return a.at.compare(b.at) }
 
-// decodeEvents takes those up to a revision that the filter chooses.
-func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) ([]storedEvent, error) {
+// decodeEvents takes those up to a revision that the filter chooses. A damaged event is replaced
+// by a warning about it.
+func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) []storedEvent {
 	var list []storedEvent
 	for _, kv := range kvs {
 		if kv.CreateRevision > revision {
@@ -210,13 +210,16 @@ func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) ([]sto
 		}
 		ev := &argonv1.Event{}
 		if err := proto.Unmarshal(kv.Value, ev); err != nil {
-			return nil, fmt.Errorf("catalog: event %s is damaged: %w", kv.Key, err)
+			ev = &argonv1.Event{
+				Id: strings.ToValidUTF8(path.Base(string(kv.Key)), "?"), Severity: argonv1.Severity_SEVERITY_WARNING,
+				Kind: "catalog", Reason: "event-damaged", Message: "the event cannot be decoded",
+			}
 		}
 		if of.has(ev) {
 			list = append(list, storedEvent{ev, EventCursor{kv.CreateRevision, ev.GetId()}})
 		}
 	}
-	return list, nil
+	return list
 }
 
 // Watch calls tell with so many old events and then with each new one, in
@@ -276,14 +279,18 @@ func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, b
 // follower passes each event behind a cursor to tell, once.
 func (e *Events) follower(from EventCursor, of EventFilter, tell func(*argonv1.Event, EventCursor) error) *follower {
 	return &follower{etcd: e.etcd, prefix: e.prefix, seen: from.revision - 1, tell: func(kvs []*mvccpb.KeyValue, revision int64) error {
-		list, err := decodeEvents(kvs, revision, of)
+		list := decodeEvents(kvs, revision, of)
 		slices.SortFunc(list, inCommitOrder)
 		for _, ev := range list {
-			if err == nil && ev.at.compare(from) > 0 {
-				from, err = ev.at, tell(ev.Event, ev.at)
+			if ev.at.compare(from) <= 0 {
+				continue
+			}
+			from = ev.at
+			if err := tell(ev.Event, ev.at); err != nil {
+				return err
 			}
 		}
-		return err
+		return nil
 	}}
 }
 

@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -74,10 +76,9 @@ func readFile(path string, wanted func(key string) bool) (st *State, last time.T
 	}
 	if newest != "" {
 		ev := &argonv1.Event{}
-		if err := proto.Unmarshal(kvs[newest].Value, ev); err != nil {
-			return nil, last, fmt.Errorf("catalog: event %s is damaged: %w", newest, err)
+		if proto.Unmarshal(kvs[newest].Value, ev) == nil {
+			last = ev.GetTime().AsTime()
 		}
-		last = ev.GetTime().AsTime()
 	}
 	return st, last, nil
 }
@@ -95,8 +96,8 @@ func ReadSecret(path, name string) ([]byte, error) {
 	return kv.Value, nil
 }
 
-// HideSecrets writes a snapshot of etcd into a new file without the cluster's own secrets, and
-// without tokens. It takes them out of the first file, too.
+// HideSecrets writes a snapshot of etcd into a new file without the cluster's own secrets,
+// tokens, and the private fields of workloads (redact.go). It takes them out of the first file, too.
 func HideSecrets(from, to string) (err error) {
 	defer func() {
 		if err != nil {
@@ -125,30 +126,57 @@ func HideSecrets(from, to string) (err error) {
 // compactAtOnce bounds a transaction of Compact, in bytes.
 const compactAtOnce = 1 << 20
 
-// hideSecrets empties the values, of all revisions.
+// hideSecrets rewrites all revisions of the keys that hold secrets or private fields.
 func hideSecrets(tx *bbolt.Tx) error {
 	b := tx.Bucket(schema.Key.Name())
 	if b == nil {
 		return fmt.Errorf("it holds no keys: %w", fs.ErrInvalid)
 	}
-	emptied := map[string][]byte{}
+	rewritten := map[string][]byte{} // nil deletes the revision
 	err := b.ForEach(func(at, value []byte) error {
 		kv := &mvccpb.KeyValue{}
 		if err := proto.Unmarshal(value, kv); err != nil {
 			return fmt.Errorf("a key is damaged: %w", err)
 		}
-		if mayRead(kv.Key, nil) == nil {
+		key := string(kv.Key)
+		if strings.HasPrefix(key, contentPrefix) || strings.HasPrefix(key, contentOfPrefix) {
+			// An empty content would be taken for the real one when the same data is stored again.
+			rewritten[string(at)] = nil
 			return nil
 		}
-		kv.Value = nil
-		rest, err := proto.Marshal(kv)
-		emptied[string(at)] = rest
+		public, err := publicValue(key, kv.Value)
+		if err != nil || bytes.Equal(public, kv.Value) {
+			return err
+		}
+		kv.Value = public
+		rewritten[string(at)], err = proto.Marshal(kv)
 		return err
 	})
-	for at, rest := range emptied {
-		err = errors.Join(err, b.Put([]byte(at), rest))
+	for at, value := range rewritten {
+		if value == nil {
+			err = errors.Join(err, b.Delete([]byte(at)))
+		} else {
+			err = errors.Join(err, b.Put([]byte(at), value))
+		}
 	}
 	return err
+}
+
+// publicValue returns the value that a key has in a confined server's copy of the catalog.
+func publicValue(key string, value []byte) ([]byte, error) {
+	if len(value) == 0 || strings.HasPrefix(key, secretsPrefix) || strings.HasPrefix(key, tokensPrefix) {
+		return nil, nil
+	}
+	rest, isRecord := strings.CutPrefix(key, statePrefix)
+	name, _, _ := strings.Cut(rest, "/")
+	if !isRecord || !slices.Contains([]string{KindMachine, KindCheckpoint, KindProgram, KindImage, KindSecret}, name) {
+		return value, nil
+	}
+	r, err := kindOf(Ref{Kind: name}).decodeValue(value)
+	if err != nil {
+		return []byte{0xff}, nil // It stays damaged, and reveals nothing.
+	}
+	return proto.Marshal(redactedForCopy(r))
 }
 
 // appendSum puts a checksum at the end of a file, as etcd does with snapshots.

@@ -30,7 +30,7 @@ func event(put bool, key, value string, revision int64) *clientv3.Event {
 // TestRevisionIsWhatWasApplied: a watch that is behind gets changes in parts,
 // under a header that has etcd's newest revision.
 func TestRevisionIsWhatWasApplied(t *testing.T) {
-	v := NewView(newStore(nil), slog.New(slog.DiscardHandler))
+	v := NewView(NewStore(nil), slog.New(slog.DiscardHandler))
 	st := stateAt(3)
 	for _, tc := range []struct {
 		what   string
@@ -64,7 +64,7 @@ func TestRevisionIsWhatWasApplied(t *testing.T) {
 
 // TestViewNeverGoesBack: an etcd with less than was seen is another one.
 func TestViewNeverGoesBack(t *testing.T) {
-	v := NewView(newStore(nil), slog.New(slog.DiscardHandler))
+	v := NewView(NewStore(nil), slog.New(slog.DiscardHandler))
 	if err := v.publish(stateAt(5), Changes{All: true}); err != nil {
 		t.Fatal(err)
 	}
@@ -292,7 +292,7 @@ func TestWatchMissesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	watching := newStore(etcd.Client("watch"))
+	watching := NewStore(etcd.Client("watch"))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	add := func(reason string) {

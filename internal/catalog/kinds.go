@@ -123,6 +123,10 @@ type kind interface {
 	// record is the one of an id; nil if there is none. links are its links.
 	record(st *State, id string) proto.Message
 	links(st *State, id string) []string
+	// copyRecord puts the record that another state has, if it has one.
+	copyRecord(st, from *State, id string)
+	// decodeValue decodes a stored value.
+	decodeValue(value []byte) (Record, error)
 	// take puts a record as another state has it, or removes it if value is nil.
 	take(st *State, id string, value []byte) error
 	// changeOf is what a verb does to a record; ok: it is of this kind.
@@ -187,6 +191,16 @@ func (t traits[T]) links(st *State, id string) []string {
 		return t.linksOf(r)
 	}
 	return nil
+}
+
+func (t traits[T]) copyRecord(st, from *State, id string) {
+	if r, there := t.records(from).byID.Get(id); there {
+		t.records(st).Put(id, r)
+	}
+}
+
+func (t traits[T]) decodeValue(value []byte) (Record, error) {
+	return t.decode(&mvccpb.KeyValue{Value: value})
 }
 
 func (t traits[T]) take(st *State, id string, value []byte) error {

@@ -19,7 +19,8 @@ import (
 
 // concerns are the records that concern one server and not all.
 type concerns struct {
-	st *State
+	st       *State
+	serverID string
 	// version is another one whenever it was found out anew what concerns the server.
 	version int
 	refs    map[Ref]struct{}
@@ -35,7 +36,7 @@ type concerns struct {
 // volumeIDs are volumes that its users want, wherever they lie.
 func concerning(st *State, serverID string, volumeIDs []string) concerns {
 	c := concerns{
-		st: st, refs: map[Ref]struct{}{{KindServer, serverID}: {}, {KindUsage, serverID}: {}, {KindLease, serverID}: {}}, followed: map[Ref]struct{}{},
+		st: st, serverID: serverID, refs: map[Ref]struct{}{{KindServer, serverID}: {}, {KindUsage, serverID}: {}, {KindLease, serverID}: {}}, followed: map[Ref]struct{}{},
 		links: map[string]struct{}{}, networks: map[string]struct{}{},
 	}
 	for _, link := range []string{toServer(serverID), toOrigin(serverID), toLast(serverID)} {
@@ -104,7 +105,9 @@ func (c concerns) machine(m *argonv1.Machine) {
 		}
 	}
 	for _, use := range m.GetSpec().GetContainer().GetSecrets() {
-		c.add(KindSecret, Named(&c.st.Secrets, use.GetName()).GetMeta().GetId())
+		if AssignedTo(m, c.serverID) {
+			c.add(KindSecret, Named(&c.st.Secrets, use.GetName()).GetMeta().GetId())
+		}
 	}
 	for _, d := range m.GetAssignment().GetInForce().GetDisks() {
 		c.volume(d.GetId())
@@ -173,6 +176,8 @@ type extent int
 const (
 	nothing extent = iota
 	inBrief
+	// withoutPrivate is the record as State.Visible leaves it.
+	withoutPrivate
 	whole
 )
 
@@ -192,6 +197,9 @@ func (c concerns) extent(r Ref, record proto.Message) extent {
 	case !own && r.Kind == KindServer:
 		return inBrief
 	case own || concernsAll(c.st, r, record):
+		if c.st.hides(c.serverID, record) {
+			return withoutPrivate
+		}
 		return whole
 	}
 	if m, is := record.(*argonv1.Machine); is {
@@ -212,6 +220,18 @@ func brief(m *argonv1.Machine) *argonv1.Machine {
 		Assignment: &argonv1.Assignment{ServerId: m.GetAssignment().GetServerId()},
 		CopyOf:     m.GetCopyOf(),
 	}
+}
+
+// checkpoints returns the checkpoints that concern the server. How much of a checkpoint the server
+// may read can change while the checkpoint does not.
+func (c concerns) checkpoints() map[Ref]struct{} {
+	refs := map[Ref]struct{}{}
+	for r := range c.followed {
+		if r.Kind == KindCheckpoint {
+			refs[r] = struct{}{}
+		}
+	}
+	return refs
 }
 
 // members are the machines in networks that only one of two parts has machines in; in all, if
@@ -379,7 +399,7 @@ func (p *portion) advance(st *State, changes Changes, volumeIDs []string) (news 
 	if before.st == nil || changes.All || !slices.Equal(volumeIDs, p.volumeIDs) || before.changedBy(st, before.leading(st, changes)) {
 		now = concerning(st, p.serverID, volumeIDs)
 		now.version = before.version + 1
-		look = append(look, without(before.refs, now.refs), without(now.refs, before.refs), members(before, now, changes.All))
+		look = append(look, without(before.refs, now.refs), without(now.refs, before.refs), members(before, now, changes.All), now.checkpoints())
 	}
 	switch {
 	case before.st == nil:
@@ -426,6 +446,9 @@ func differs(before, now concerns, r Ref, servers *roster) (*argonv1.CatalogReco
 	}
 	if s, server := record.(*argonv1.Server); server && is == inBrief {
 		return servers.record(r.ID, s)
+	}
+	if is == withoutPrivate {
+		record = redacted(record)
 	}
 	if is == inBrief {
 		record = brief(record.(*argonv1.Machine))

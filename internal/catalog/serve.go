@@ -13,6 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // ErrPart: this server holds only a part of the catalog.
@@ -110,8 +111,13 @@ func (s *service) answer(ctx context.Context, req *argonv1.FollowCatalogRequest)
 	volumeIDs := s.portion.volumeIDs
 	if req != nil {
 		volumeIDs = req.GetVolumeIds()
-		if s.view.WaitFor(ctx, req.GetRevision()) != nil {
+		// The follower is not trusted with the revision: a view that asked its own source for
+		// a revision that does not exist would never get an answer.
+		if s.view.waitFor(ctx, req.GetRevision(), 0) != nil {
 			return nil // the call ends
+		}
+		if record.Confined(s.view.State().Servers.Get(s.portion.serverID)) {
+			volumeIDs = nil // It cannot attach volumes that it was not given.
 		}
 	}
 	st, records, err := s.news(ctx, volumeIDs, req.GetKnownServers())

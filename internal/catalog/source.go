@@ -103,7 +103,9 @@ func (v *View) needsAll() bool {
 	v.mu.Lock()
 	st, held := v.state, v.whole > 0
 	v.mu.Unlock()
-	return held || time.Now().Before(v.source.alone) || v.source.Whole(st)
+	// A confined server cannot fall back to reading etcd.
+	alone := time.Now().Before(v.source.alone) && v.store.etcd.remote() == nil
+	return held || alone || v.source.Whole(st)
 }
 
 // ToldBy is the server that tells the catalog, if it does; empty for a view that has
@@ -159,7 +161,7 @@ func (v *View) followSource(ctx context.Context, patience time.Duration) (follow
 func (v *View) wantNewest(ctx context.Context, patience time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	revision, err := v.newest(ctx)
+	revision, err := v.store.Revision(ctx)
 	if err != nil {
 		return err
 	}

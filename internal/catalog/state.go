@@ -37,6 +37,9 @@ type State struct {
 	Full bool
 	// Of is the server that this is the part of; empty: it is the whole.
 	Of string
+	// Damaged are the records whose stored value cannot be decoded (damaged.go). It is empty in a
+	// part, and must not be modified.
+	Damaged map[Ref]struct{}
 }
 
 // NewState is one without records, for its maker to fill.
@@ -52,7 +55,7 @@ func NewState() *State {
 // same whatever there is in it; a change costs what copying a few records' places
 // does. Records are shared: they are replaced, never written to.
 func (st *State) Clone() *State {
-	next := &State{Revision: st.Revision, Cluster: st.Cluster, Full: st.Full, Of: st.Of}
+	next := &State{Revision: st.Revision, Cluster: st.Cluster, Full: st.Full, Of: st.Of, Damaged: st.Damaged}
 	for _, k := range stateKinds {
 		k.begin(next, st)
 	}
@@ -79,8 +82,14 @@ func (st *State) apply(put bool, kv *mvccpb.KeyValue) error {
 		st.Full = put
 		return nil
 	}
-	if k := kindOf(Ref{name, id}); k != nil {
-		return k.apply(st, put, id, kv)
+	ref := Ref{name, id}
+	k := kindOf(ref)
+	if k == nil {
+		return nil
+	}
+	damaged := k.apply(st, put, id, kv) != nil
+	if st.markDamaged(ref, damaged); damaged && k.record(st, id) == nil {
+		st.addPlaceholder(ref)
 	}
 	return nil
 }
@@ -90,9 +99,12 @@ func (st *State) applyCluster(put bool, kv *mvccpb.KeyValue) error {
 		return errNoCluster()
 	}
 	c := &argonv1.Cluster{}
-	if err := proto.Unmarshal(kv.Value, c); err != nil {
+	err := proto.Unmarshal(kv.Value, c)
+	if err != nil && st.Cluster == nil {
 		return fmt.Errorf("catalog: the cluster record is damaged: %w", err)
 	}
-	st.Cluster = c
+	if st.markDamaged(Ref{Kind: KindCluster}, err != nil); err == nil {
+		st.Cluster = c
+	}
 	return nil
 }

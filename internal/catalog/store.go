@@ -77,7 +77,7 @@ func Create(ctx context.Context, cli *clientv3.Client, c *argonv1.Cluster) (*Sto
 	if err != nil {
 		return nil, fmt.Errorf("catalog: encode the cluster record: %w", err)
 	}
-	res, err := etcd{cli}.Txn(ctx, []clientv3.Cmp{absent(schemaKey)}, []clientv3.Op{
+	res, err := etcd{Client: cli}.Txn(ctx, []clientv3.Cmp{absent(schemaKey)}, []clientv3.Op{
 		clientv3.OpPut(schemaKey, strconv.Itoa(SchemaVersion)),
 		clientv3.OpPut(clusterKey, string(value)),
 	}, nil)
@@ -87,22 +87,47 @@ func Create(ctx context.Context, cli *clientv3.Client, c *argonv1.Cluster) (*Sto
 	if !res.Succeeded {
 		return nil, fmt.Errorf("catalog: a cluster %w", ErrExists)
 	}
-	return newStore(cli), nil
+	return NewStore(cli), nil
 }
 
 // Open opens a cluster's catalog. ErrNoCluster, ErrSchema.
 func Open(ctx context.Context, cli *clientv3.Client) (*Store, error) {
-	res, err := etcd{cli}.Get(ctx, schemaKey)
+	return OpenConfinable(ctx, cli, nil)
+}
+
+// OpenConfinable is Open for a server whose roles can change. The store calls confined before each
+// operation, and uses the result in place of etcd unless it is nil.
+func OpenConfinable(ctx context.Context, cli *clientv3.Client, confined func() Remote) (*Store, error) {
+	e := etcd{Client: cli, confined: confined}
+	version, err := readSchema(ctx, e)
 	if err != nil {
-		return nil, fmt.Errorf("catalog: open: %w", err)
-	}
-	if len(res.Kvs) == 0 {
-		return nil, errNoCluster()
-	}
-	if err := checkSchema(string(res.Kvs[0].Value)); err != nil {
 		return nil, err
 	}
-	return newStore(cli), nil
+	if err := checkSchema(version); err != nil {
+		return nil, err
+	}
+	return newStore(e), nil
+}
+
+// NewStore returns the store of a catalog whose schema version the caller has already checked.
+func NewStore(cli *clientv3.Client) *Store { return newStore(etcd{Client: cli}) }
+
+func readSchema(ctx context.Context, e etcd) (string, error) {
+	if remote := e.remote(); remote != nil {
+		c, err := remote.Cluster(ctx)
+		if err != nil {
+			return "", fmt.Errorf("catalog: open: %w", err)
+		}
+		return fmt.Sprint(c.GetSchemaVersion()), nil
+	}
+	res, err := e.Get(ctx, schemaKey)
+	if err != nil {
+		return "", fmt.Errorf("catalog: open: %w", err)
+	}
+	if len(res.Kvs) == 0 {
+		return "", errNoCluster()
+	}
+	return string(res.Kvs[0].Value), nil
 }
 
 func errNoCluster() error {
@@ -123,8 +148,7 @@ func checkSchema(version string) error {
 	return nil
 }
 
-func newStore(cli *clientv3.Client) *Store {
-	e := etcd{cli}
+func newStore(e etcd) *Store {
 	return &Store{
 		etcd:        e,
 		Servers:     &Table[*argonv1.Server]{e, servers},
@@ -149,6 +173,9 @@ func (s *Store) Client() *clientv3.Client { return s.etcd.Client }
 
 // Cluster reads the record about the whole.
 func (s *Store) Cluster(ctx context.Context) (*argonv1.Cluster, error) {
+	if remote := s.etcd.remote(); remote != nil {
+		return remote.Cluster(ctx)
+	}
 	c, _, err := s.readCluster(ctx)
 	return c, err
 }
@@ -205,8 +232,36 @@ func (s *Store) PutLease(ctx context.Context, id clientv3.LeaseID, l *argonv1.Le
 	return nil
 }
 
+// LeaseID returns the etcd lease that a server's lease record is attached to, or clientv3.NoLease.
+func (s *Store) LeaseID(ctx context.Context, serverID string, opts ...clientv3.OpOption) (clientv3.LeaseID, error) {
+	res, err := s.etcd.Get(ctx, leasePrefix+serverID, opts...)
+	if err != nil {
+		return clientv3.NoLease, fmt.Errorf("catalog: read the lease of server %s: %w", serverID, err)
+	}
+	if len(res.Kvs) == 0 {
+		return clientv3.NoLease, nil
+	}
+	return clientv3.LeaseID(res.Kvs[0].Lease), nil
+}
+
+// Revision returns the catalog's newest revision.
+func (s *Store) Revision(ctx context.Context) (int64, error) {
+	if remote := s.etcd.remote(); remote != nil {
+		return remote.Revision(ctx)
+	}
+	// A linearizable read of one key gives the revision of the whole.
+	res, err := s.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
+	if err != nil {
+		return 0, fmt.Errorf("catalog: ask for the newest revision: %w", err)
+	}
+	return res.Header.Revision, nil
+}
+
 // PutVolumeStatus tells what volumes' holders see. The last one wins.
 func (s *Store) PutVolumeStatus(ctx context.Context, st ...*argonv1.VolumeStatus) error {
+	if remote := s.etcd.remote(); remote != nil {
+		return remote.PutVolumeStatus(ctx, st)
+	}
 	return putPlain(ctx, s.etcd, volumeStatus, st...)
 }
 
@@ -217,6 +272,9 @@ func (s *Store) DeleteVolumeStatus(ctx context.Context, volumeID string) error {
 
 // PutUsage tells what is on a server's disk. The last one wins.
 func (s *Store) PutUsage(ctx context.Context, u *argonv1.Usage) error {
+	if remote := s.etcd.remote(); remote != nil {
+		return remote.PutUsage(ctx, u)
+	}
 	return putPlain(ctx, s.etcd, usage, u)
 }
 
@@ -294,7 +352,7 @@ func ServerKey(id string) []byte { return []byte(servers.key(id)) }
 
 // OwnSecret is GetSecret as a member of etcd has it, without asking the others.
 func OwnSecret(ctx context.Context, member *clientv3.Client, name string) ([]byte, error) {
-	return getSecret(ctx, etcd{member}, name, clientv3.WithSerializable())
+	return getSecret(ctx, etcd{Client: member}, name, clientv3.WithSerializable())
 }
 
 func getSecret(ctx context.Context, e etcd, name string, opts ...clientv3.OpOption) ([]byte, error) {

@@ -186,6 +186,9 @@ func (t traits[T]) check(r T) error {
 
 // Get reads a record by its id. ErrNotFound.
 func (t *Table[T]) Get(ctx context.Context, id string) (T, error) {
+	if remote := t.etcd.remote(); remote != nil {
+		return t.getRemote(ctx, remote, id)
+	}
 	var none T
 	res, err := t.etcd.Get(ctx, t.key(id))
 	if err != nil {
@@ -198,9 +201,12 @@ func (t *Table[T]) Get(ctx context.Context, id string) (T, error) {
 }
 
 // ByName reads a record by its name. ErrNotFound, also for kinds that have no
-// names.
+// names, and on a confined server.
 func (t *Table[T]) ByName(ctx context.Context, name string) (T, error) {
 	var none T
+	if t.etcd.remote() != nil {
+		return none, fmt.Errorf("%s %q: %w", t.kind, name, ErrNotFound)
+	}
 	res, err := t.etcd.Get(ctx, t.nameKey(name))
 	if err != nil {
 		return none, fmt.Errorf("catalog: read %s %q: %w", t.kind, name, err)

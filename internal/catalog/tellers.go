@@ -119,6 +119,9 @@ func (v *View) teller(ctx context.Context, patience time.Duration) (at *argonv1.
 // readTellers reads from etcd what a choice needs. While there is a relay left to try, that is not all
 // servers: after a power cut thousands ask at once.
 func (v *View) readTellers(ctx context.Context) (st *State, err error) {
+	if remote := v.store.etcd.remote(); remote != nil {
+		return readRemoteTellers(ctx, remote)
+	}
 	st = NewState()
 	if st.Cluster, err = v.store.Cluster(ctx); err != nil {
 		return nil, err

@@ -60,11 +60,16 @@ func (x *Txn) Empty() bool { return len(x.changes) == 0 && x.err == nil }
 // ErrNotFound name the record that stood in the way. One transaction can be
 // committed once.
 func (x *Txn) Commit(ctx context.Context) error {
-	if x.err != nil || len(x.changes) == 0 {
-		return x.err
-	}
-	_, err := commit(ctx, x.store.etcd, x.changes)
+	_, err := x.CommitRevision(ctx)
 	return err
+}
+
+// CommitRevision is Commit and returns the revision of the change, or 0 for an empty transaction.
+func (x *Txn) CommitRevision(ctx context.Context) (int64, error) {
+	if x.err != nil || len(x.changes) == 0 {
+		return 0, x.err
+	}
+	return commit(ctx, x.store.etcd, x.changes)
 }
 
 func (x *Txn) add(r Record, v verb) *Txn {
@@ -225,6 +230,9 @@ func (t traits[T]) changeName(c *change, r T, v verb) {
 
 // commit carries changes out, all or none, and returns the revision.
 func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
+	if remote := e.remote(); remote != nil {
+		return commitRemote(ctx, remote, changes)
+	}
 	apart := partsOf(changes)
 	common := []guard{ofSchema()}
 	if grows(changes, apart) {

@@ -173,13 +173,18 @@ func (v *View) now() (*State, <-chan struct{}) {
 // WaitFor waits until the view has everything up to the revision. Run must be
 // running. Only ctx bounds it.
 func (v *View) WaitFor(ctx context.Context, revision int64) error {
+	return v.waitFor(ctx, revision, revision)
+}
+
+// waitFor is WaitFor. A view that follows another server asks that server for the revision wanted.
+func (v *View) waitFor(ctx context.Context, revision, wanted int64) error {
 	for {
 		st, advanced := v.now()
 		if st != nil && st.Revision >= revision {
 			return nil
 		}
 		// What was written last may be no record: then nothing comes unasked.
-		v.askFor(revision)
+		v.askFor(wanted)
 		select {
 		case <-advanced:
 		case <-time.After(askEvery):
@@ -203,21 +208,11 @@ func (v *View) askFor(revision int64) {
 // Sync waits until the view has everything that was written before the call.
 // It needs a majority of the voters; see Unavailable.
 func (v *View) Sync(ctx context.Context) error {
-	revision, err := v.newest(ctx)
+	revision, err := v.store.Revision(ctx)
 	if err != nil {
 		return err
 	}
 	return v.WaitFor(ctx, revision)
-}
-
-// newest is the revision that etcd is at.
-func (v *View) newest(ctx context.Context) (int64, error) {
-	// A linearizable read of one key gives the revision of the whole.
-	res, err := v.store.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
-	if err != nil {
-		return 0, fmt.Errorf("catalog: ask for the newest revision: %w", err)
-	}
-	return res.Header.Revision, nil
 }
 
 // Run reads the catalog and follows it until ctx ends. Whatever happens to
@@ -442,6 +437,7 @@ func (v *View) load(ctx context.Context, patience time.Duration) (*State, error)
 	if st.Cluster == nil {
 		return nil, errNoCluster()
 	}
+	st.keepReadable(v.State())
 	return st, nil
 }
 
@@ -459,6 +455,7 @@ func (v *View) publish(st *State, changes Changes) error {
 	if st.Of != "" && v.whole > 0 {
 		return errOtherSource // somebody has come to need everything
 	}
+	v.logDamaged(v.state, st)
 	v.audience.tell(v.state, st, changes)
 	v.state = st
 	close(v.advanced)

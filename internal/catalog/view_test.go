@@ -351,33 +351,52 @@ func TestWaitEndsWithItsContext(t *testing.T) {
 	}
 }
 
-// TestDamagedRecord: to go on without a record that can't be read would look as
-// if it had been deleted, so the view stays as it is until it can be.
+// TestDamagedRecord: a record that cannot be decoded neither stops the view nor looks deleted.
 func TestDamagedRecord(t *testing.T) {
 	s, cli := newStore(t)
 	v := runView(t, s)
 	m := made(t, s, "m")
+	id := m.GetMeta().GetId()
 	synced(t, v)
-	ctx := t.Context()
-	res, err := cli.Put(ctx, "/argon/state/machine/"+m.GetMeta().GetId(), "\xff")
-	if err != nil {
-		t.Fatal(err)
-	}
-	short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if err := v.WaitFor(short, res.Header.Revision); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("the view went past a damaged record: %v", err)
+	damaged := []string{"state/machine/" + id, "state/usage/s", "state/lease/s", "state/server/s", "state/volume/v", "events/0000000000000001-x"}
+	for _, key := range damaged {
+		if _, err := cli.Put(ctx, "/argon/"+key, "\xff\xff\xff"); err != nil {
+			t.Fatal(err)
+		}
 	}
-	if !proto.Equal(v.State().Machines.Get(m.GetMeta().GetId()), m) {
-		t.Errorf("the view shows %v", v.State().Machines.Get(m.GetMeta().GetId()))
+	later := made(t, s, "later")
+	for name, view := range map[string]*catalog.View{"a running view": v, "a new view": runView(t, s)} {
+		if err := view.Sync(ctx); err != nil {
+			t.Fatalf("%s stopped at a damaged record: %v", name, err)
+		}
+		st := view.State()
+		if !st.Machines.Has(later.GetMeta().GetId()) || !st.Machines.Has(id) || !st.Leases.Has("s") || !st.Servers.Has("s") || len(st.Damaged) != 5 {
+			t.Errorf("%s lacks a record, or does not know the damaged ones: %v", name, st.Damaged)
+		}
+		if err := s.Txn().Put(st.Machines.Get(id)).Commit(ctx); !errors.Is(err, catalog.ErrConflict) {
+			t.Errorf("%s: overwriting the damaged record: got %v, want a conflict", name, err)
+		}
+	}
+	if !proto.Equal(v.State().Machines.Get(id), m) {
+		t.Errorf("the view shows %v", v.State().Machines.Get(id))
 	}
 	if _, err := s.Machines.List(ctx); err == nil {
 		t.Error("List passed over a damaged record")
 	}
-	if _, err := cli.Delete(ctx, "/argon/state/machine/"+m.GetMeta().GetId()); err != nil {
-		t.Fatal(err)
+	if events, err := s.Events.List(ctx, 0, catalog.EventFilter{}); err != nil || len(events) != 1 {
+		t.Errorf("the events are %v, %v", events, err)
+	}
+	for _, key := range damaged {
+		if _, err := cli.Delete(ctx, "/argon/"+key); err != nil {
+			t.Fatal(err)
+		}
 	}
 	equalsCatalog(ctx, t, s, v)
+	if st := v.State(); len(st.Damaged) > 0 {
+		t.Errorf("deleted records are still damaged: %v", st.Damaged)
+	}
 }
 
 // TestLargeCatalog: more than one page.

@@ -322,8 +322,8 @@ func (a *app) joinCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "join ADDRESS TOKEN",
 		Short: "Add this server to a cluster",
-		Long: `Adds the unconfigured server on this host to a cluster. ADDRESS is any server of
-the cluster, TOKEN comes from ` + "`argon token create`" + ` there; "-" reads it from
+		Long: `Adds the unconfigured server on this host to a cluster. ADDRESS is a server with
+the vote role, TOKEN comes from ` + "`argon token create`" + ` there; "-" reads it from
 standard input, which keeps it out of the list of processes. On a host without
 Argon, run what ` + "`argon token create`" + ` prints.`,
 		Example: `  argon join 10.0.0.1 argon1.01J9ZK.4Tq9...

@@ -75,7 +75,7 @@ By labels, programs choose their servers ("argon program run --on-label").`,
 // addRoles adds the flag for what a server is for.
 func addRoles(cmd *cobra.Command, roles *[]argonv1.Role) {
 	addWords(cmd, roles, "roles", "what it is for")
-	cmd.Flags().Lookup("roles").Usage = "what it is for: compute, store, vote; all of them if nobody says"
+	cmd.Flags().Lookup("roles").Usage = "what it is for: compute, store, vote; a joining server gets those of its token by default"
 }
 
 func (a *app) setRoles(ctx context.Context, c *client.Client, f format, req *argonv1.SetServerRolesRequest) error {

@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 func (a *app) tokenCommand() *cobra.Command {
@@ -30,14 +31,21 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 		Short: "Make a token that lets servers join",
 		Long: `Makes a token that lets one server join, or several, until it expires. It is
 shown only now, with a line to run on each new server: it fetches Argon from
-this one, installs it and joins.`,
+this one, installs it and joins.
+
+A server with the vote role is trusted with the whole cluster. Use
+--roles compute,store for servers that only run workloads: the token then
+cannot admit a voter.`,
 		Example: `  argon token create
-  argon token create --servers 2 --ttl 10m`,
+  argon token create --servers 2 --ttl 10m
+  argon token create --servers 20 --roles compute,store`,
 		Args: noArgs,
 	}
 	f := addFormat(cmd)
 	cmd.Flags().DurationVar(&ttl, "ttl", time.Hour, "how long it can be used; at most 720h")
 	cmd.Flags().Uint32Var(&req.Servers, "servers", 1, "how many it lets join")
+	addRoles(cmd, &req.Roles)
+	cmd.Flags().Lookup("roles").Usage = "roles that a joining server may have: compute, store, vote (default all)"
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.GetServers() == 0 {
 			return usage(cmd, "--servers 0: give at least 1")
@@ -84,6 +92,7 @@ func (a *app) tokenListCommand() *cobra.Command {
 		return printList(a, *f, list, []column[*argonv1.Token]{
 			{"id", func(t *argonv1.Token) cell { return plain(t.GetId()) }},
 			{"state", func(t *argonv1.Token) cell { return a.tokenState(t, servers) }},
+			{"roles", func(t *argonv1.Token) cell { return plain(firstOf(record.RoleList(t.GetRoles()), "all")) }},
 			{"expires", func(t *argonv1.Token) cell { return plain(formatTime(t.GetExpires())) }},
 			{"age", func(t *argonv1.Token) cell { return plain(formatAge(a.now(), t.GetCreated())) }},
 		})

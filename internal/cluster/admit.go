@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
-	"regexp"
 	"slices"
 	"time"
 
@@ -81,6 +79,9 @@ func (m *Member) admit(ctx context.Context, p *parts, tok token, req *argonv1.Ad
 		server = returned(former, server)
 		servers = slices.DeleteFunc(servers, func(s *argonv1.Server) bool { return s.GetMeta().GetId() == server.GetMeta().GetId() })
 	}
+	if err := grantRoles(server, rec, req.GetRoles(), former.GetMeta().GetRevision() != 0); err != nil {
+		return nil, err
+	}
 	if err := checkFree(server, servers); err != nil {
 		return nil, err
 	}
@@ -135,8 +136,11 @@ func (m *Member) admit(ctx context.Context, p *parts, tok token, req *argonv1.Ad
 // candidate is the record of a server that joins: only what it may say about
 // itself is taken over.
 func candidate(s *argonv1.Server) (*argonv1.Server, error) {
-	if !reachable(s.GetAddress()) {
+	if !record.ValidAddress(s.GetAddress()) {
 		return nil, fmt.Errorf("address %q: others cannot reach the server there: start it with --address", s.GetAddress())
+	}
+	if data := s.GetDataAddress(); data != "" && !record.ValidAddress(data) {
+		return nil, fmt.Errorf("invalid data address %q: give another with --data-address", data)
 	}
 	ports := []uint32{s.GetApiPort(), s.GetDataPort(), s.GetPeerPort(), s.GetEtcdPort()}
 	for i, p := range ports {
@@ -159,24 +163,17 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 	}, nil
 }
 
-// goodHost is a name that the leader can tell etcd in a URL.
-var goodHost = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?$`)
-
-// reachable reports whether an address can be that of one server.
-func reachable(address string) bool {
-	if ip := net.ParseIP(address); ip != nil {
-		return !ip.IsUnspecified() && !ip.IsMulticast()
-	}
-	return goodHost.MatchString(address)
-}
-
 // checkFree refuses a server with the name or at the address of another.
 func checkFree(s *argonv1.Server, servers []*argonv1.Server) error {
 	for _, other := range servers {
 		if other.GetMeta().GetName() == s.GetMeta().GetName() {
 			return fmt.Errorf("server %q %w: choose another name with --name, or remove that one with `argon server rm`", s.GetMeta().GetName(), catalog.ErrExists)
 		}
-		if other.GetAddress() == s.GetAddress() && (other.GetPeerPort() == s.GetPeerPort() || other.GetEtcdPort() == s.GetEtcdPort() ||
+		if data := s.GetDataAddress(); data != "" && other.GetDataPort() == s.GetDataPort() &&
+			(record.SameAddress(other.GetAddress(), data) || record.SameAddress(other.GetDataAddress(), data)) {
+			return fmt.Errorf("data address %s belongs to server %s: %w", data, other.GetMeta().GetName(), catalog.ErrExists)
+		}
+		if record.SameAddress(other.GetAddress(), s.GetAddress()) && (other.GetPeerPort() == s.GetPeerPort() || other.GetEtcdPort() == s.GetEtcdPort() ||
 			other.GetApiPort() == s.GetApiPort() || other.GetDataPort() == s.GetDataPort()) {
 			return fmt.Errorf("address %s is that of server %s: remove that one with `argon server rm`, or use another address or other ports: %w",
 				s.GetAddress(), other.GetMeta().GetName(), catalog.ErrExists)

@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // Servers that are admitted at the same time do not get the same address, nor
@@ -61,7 +62,7 @@ func TestAdmissionsMeet(t *testing.T) {
 		}
 	}
 	for _, address := range []string{w.prefix + "204", "fd00::1", "s5", "s5.example.org"} {
-		if !reachable(address) {
+		if !record.ValidAddress(address) {
 			t.Errorf("address %q is refused", address)
 		}
 	}

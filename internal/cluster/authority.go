@@ -114,25 +114,23 @@ func findAuthority(certPEM string, read func(name string) ([]byte, error)) (*aut
 // secretOf is the name of the key of an authority that came by a change.
 func secretOf(certPEM string) string { return authoritySecret + "-" + record.AuthorityID(certPEM) }
 
-// issueServer signs the certificate of a server: valid for its address and
-// name, at both ends of a connection. joined is the serial number of the one that the
-// server joined with; empty: it joins with this one.
+// issueServer signs the certificate of a server, for both ends of a connection. Its only DNS
+// name states the server's role: names grant trust, so no text that a server chooses may become
+// one. joined is the serial number of the certificate that the server joined with, or empty if it
+// joins with this one.
 func (a *authority) issueServer(request []byte, s *argonv1.Server, joined string, now time.Time) (*x509.Certificate, error) {
 	id := s.GetMeta().GetId()
 	template := &x509.Certificate{
 		Subject:     pkix.Name{CommonName: id},
 		NotAfter:    now.Add(certificateLife),
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-		DNSNames:    []string{s.GetMeta().GetName(), serverHostname},
+		DNSNames:    []string{serverHostname},
 		URIs:        []*url.URL{Identity{Kind: KindServer, ID: id, Serial: joined}.url()},
 	}
 	if record.Confined(s) {
-		template.DNSNames[1] = confinedHostname
-	}
-	if ip := net.ParseIP(s.GetAddress()); ip != nil {
+		template.DNSNames = []string{confinedHostname}
+	} else if ip := net.ParseIP(s.GetAddress()); ip != nil {
 		template.IPAddresses = []net.IP{ip}
-	} else {
-		template.DNSNames = append(template.DNSNames, s.GetAddress())
 	}
 	return a.issue(request, template, now)
 }

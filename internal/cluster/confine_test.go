@@ -40,7 +40,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 	})
 
 	store, etcd := b.member.Store(), b.member.Client()
-	lease, err := etcd.Get(t.Context(), "/argon/state/lease/"+a.member.ID())
+	lease, err := a.member.Client().Get(t.Context(), "/argon/state/lease/"+a.member.ID())
 	if err != nil {
 		t.Fatal(err)
 	}

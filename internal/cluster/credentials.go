@@ -18,6 +18,8 @@ type credentials struct {
 	superseded *verdict
 	// removed is told when a voter has refused this server as one that was removed.
 	removed *verdict
+	// demoted is set while this server's record confines it. Its certificate follows later.
+	demoted atomic.Bool
 }
 
 // papers are credentials at one time. Nobody changes them.
@@ -167,19 +169,22 @@ func (c *credentials) client(serverID string, protocols []string) *tls.Config {
 	}
 }
 
-// both is for both ends of connections. Each end accepts any server that is not confined.
-func (c *credentials) both() *tls.Config {
+// unconfinedClient is for connections to any server that has the vote role.
+func (c *credentials) unconfinedClient() *tls.Config {
 	config := c.client("", nil)
 	verify := config.VerifyConnection
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		if err := verify(state); err != nil {
 			return err
 		}
-		if confinedBy(state.PeerCertificates[0]) {
-			return errors.New("the peer is a non-voting server")
-		}
-		return nil
+		return requireVoteRole(state)
 	}
+	return config
+}
+
+// both is for both ends of connections. Each end accepts any server that is not confined.
+func (c *credentials) both() *tls.Config {
+	config := c.unconfinedClient()
 	config.ClientAuth = tls.RequireAndVerifyClientCert
 	c.serveFrom(config)
 	return config

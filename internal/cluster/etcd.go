@@ -12,9 +12,11 @@ import (
 	"syscall"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	grpcbackoff "google.golang.org/grpc/backoff"
@@ -57,6 +59,8 @@ type etcdConfig struct {
 	quota int64
 	// guards say which servers may do what here; none: all may do everything.
 	guards []grpc.ServerOption
+	// services registers further gRPC services on the client port. May be nil.
+	services func(*grpc.Server)
 	// started is told of the member once it runs. May be nil.
 	started *atomic.Pointer[etcdServer]
 }
@@ -64,6 +68,9 @@ type etcdConfig struct {
 // etcdServer is the etcd in this process.
 type etcdServer struct {
 	etcd *embed.Etcd
+	// local and leases reach this member without a connection. They serve the typed calls.
+	local  *catalog.Store
+	leases etcdserverpb.LeaseServer
 	// stopping ends the streams of clients.
 	stopping context.CancelFunc
 	// failed is closed when etcd ended by itself: it was removed from its
@@ -92,6 +99,11 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 		grpc.StaticStreamWindowSize(etcdWindow), grpc.StaticConnWindowSize(etcdWindow),
 	}
 	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.guards...)
+	queue := queueWrites()
+	if c.services != nil {
+		cfg.ServiceRegister = c.services
+		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, grpc.ChainUnaryInterceptor(queue))
+	}
 	e, err := embed.StartEtcd(cfg)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
@@ -105,6 +117,9 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 		return nil, fmt.Errorf("start etcd in %s: %w", c.data, err)
 	}
 	s := &etcdServer{etcd: e, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
+	if c.services != nil {
+		s.local, s.leases = catalog.NewStore(localClient(streams, e.Server, queue)), v3rpc.NewQuotaLeaseServer(e.Server)
+	}
 	started.Store(s)
 	if c.started != nil {
 		c.started.Store(s)
@@ -253,7 +268,7 @@ const (
 // newEtcdClient makes a client of etcd that survives the loss of servers. servers counts
 // those of the cluster, and may be nil.
 func newEtcdClient(creds *credentials, endpoints []string, servers *atomic.Int64) (*clientv3.Client, error) {
-	config := creds.client("", nil)
+	config := creds.unconfinedClient() // The endpoints may include confined servers, which must not pose as etcd.
 	silence := &silenceWatch{config: config, servers: servers, silent: silentFor, answers: answersWithin}
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints:            endpoints,
@@ -269,6 +284,7 @@ func newEtcdClient(creds *credentials, endpoints []string, servers *atomic.Int64
 				MinConnectTimeout: pingTimeout,
 			}),
 			grpc.WithChainUnaryInterceptor(creds.noteRemoval, withLeader), grpc.WithContextDialer(silence.dial),
+			grpc.WithChainStreamInterceptor(creds.noteConfinement),
 			grpc.WithStaticStreamWindowSize(etcdWindow), grpc.WithStaticConnWindowSize(etcdWindow),
 			grpc.WithIdleTimeout(0),
 		},

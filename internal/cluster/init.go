@@ -49,7 +49,7 @@ func (m *Member) mayBegin(asked string) (address string, err error) {
 	case asked == "":
 		asked = started
 	}
-	if !reachable(asked) {
+	if !record.ValidAddress(asked) {
 		return "", fmt.Errorf("address %q: others cannot reach this server there: give another --address", asked)
 	}
 	return asked, nil

@@ -71,7 +71,7 @@ func (m *Member) join(ctx context.Context, req *argonv1.JoinRequest, address str
 		record.SetRoles(server, req.GetRoles())
 	}
 	res, err := askAdmission(ctx, req.GetAddress(), tok, &argonv1.AdmitRequest{
-		Token: tok.String(), CertificateRequest: request, Server: server,
+		Token: tok.String(), CertificateRequest: request, Server: server, Roles: req.GetRoles(),
 	})
 	if err != nil {
 		return nil, err
@@ -161,8 +161,10 @@ func (t token) verify(state tls.ConnectionState) error {
 	if i < 0 {
 		return fmt.Errorf("%w: it is of another cluster than this server", errOtherCluster)
 	}
-	_, err := verifyServer(state.PeerCertificates[0], state.PeerCertificates[i])
-	return err
+	if _, err := verifyServer(state.PeerCertificates[0], state.PeerCertificates[i]); err != nil {
+		return err
+	}
+	return requireVoteRole(state) // A confined server could use the token itself.
 }
 
 var errOtherCluster = errors.New("the token does not fit")
@@ -183,6 +185,8 @@ func admissionError(address string, err error) error {
 	switch {
 	case errors.Is(err, errOtherCluster):
 		return fmt.Errorf("join at %s: %w: it is a token of another cluster: check the address, or make a token there", address, ErrToken)
+	case errors.Is(err, errPeerConfined):
+		return fmt.Errorf("join at %s: %w: give the address of a voter", address, errPeerConfined)
 	case errors.As(err, &network):
 		return fmt.Errorf("join at %s: no server answers there: check the address, and that `argon server` runs: %w", address, network)
 	case errors.As(err, &answer) && connect.IsWireError(err):

@@ -129,6 +129,13 @@ func (m *Member) Keys(ctx context.Context, view *catalog.View) (*clientv3.Client
 
 // wantKeys has a voter begin the programs' etcd, if none is about to.
 func (p *parts) wantKeys(ctx context.Context, st *catalog.State) error {
+	if typed := p.typedCalls(); typed != nil {
+		return typed.StartKeys(ctx)
+	}
+	return wantKeys(ctx, p.store, st)
+}
+
+func wantKeys(ctx context.Context, store *catalog.Store, st *catalog.State) error {
 	begins := func(c *argonv1.Cluster) bool {
 		return slices.ContainsFunc(c.GetKeys().GetMembers(), func(one *argonv1.KeysMember) bool {
 			return one.GetMemberId() != 0 || st.Leases.Get(one.GetServerId()) != nil
@@ -143,7 +150,7 @@ func (p *parts) wantKeys(ctx context.Context, st *catalog.State) error {
 	if first == "" || begins(st.Cluster) {
 		return nil
 	}
-	_, err := p.store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
+	_, err := store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
 		if !begins(c) {
 			c.Keys = &argonv1.Keys{Id: catalog.NewID(), Members: []*argonv1.KeysMember{{ServerId: first}}}
 		}
@@ -180,6 +187,7 @@ func (m *Member) keysConfig(st *catalog.State) etcdConfig {
 	c.guards, c.started = guard.options(id.ServerID), &guard.etcd
 	c.ports.Peer, c.ports.Etcd = KeysPeerPort, KeysPort
 	c.peers = id.ServerID + "=" + urlString(id.Address, KeysPeerPort)
+	c.services = nil
 	return c
 }
 

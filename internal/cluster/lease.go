@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/boottime"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/confined"
 	"github.com/argon-cluster/argon/internal/record"
 )
 
@@ -190,8 +191,10 @@ func (m *Member) RunID() string { return m.runID }
 const holdTime = time.Second
 
 type leaseKeeper struct {
-	client   *clientv3.Client
-	leases   etcdserverpb.LeaseClient
+	client *clientv3.Client
+	leases etcdserverpb.LeaseClient
+	// typed returns the calls that a confined server uses, and nil otherwise. It may be nil.
+	typed    func() *confined.Client
 	store    *catalog.Store
 	lease    *leaseState
 	boottime func() time.Duration
@@ -212,7 +215,7 @@ type leaseKeeper struct {
 
 func (m *Member) keeper(p *parts, times leaseTimes, onRenewed func(until time.Duration)) *leaseKeeper {
 	return &leaseKeeper{
-		client: p.client, leases: etcdserverpb.NewLeaseClient(p.client.ActiveConnection()),
+		client: p.client, leases: confinableLeases{etcdserverpb.NewLeaseClient(p.client.ActiveConnection()), p}, typed: p.typedCalls,
 		store: p.store, lease: &m.lease, boottime: m.opts.Boottime, now: m.opts.Now, log: m.opts.Log,
 		times: times, onRenewed: onRenewed, record: &argonv1.Lease{ServerId: p.id.ServerID, RunId: m.runID},
 		trouble: logLimiter{log: m.opts.Log, about: "the server's lease is not held; trying again"},
@@ -261,23 +264,41 @@ func (k *leaseKeeper) grant(ctx context.Context) (clientv3.LeaseID, error) {
 	defer cancel()
 	k.lease.lasts(k.times.ttl)
 	sent := k.boottime()
+	k.record.Since = timestamppb.New(k.now())
+	k.record.Ttl = durationpb.New(k.times.ttl)
+	id, err := k.replace(ctx, k.until(sent))
+	if err != nil {
+		return clientv3.NoLease, err
+	}
+	k.held(id, sent)
+	k.trouble.last, k.granted = "", true
+	return id, nil
+}
+
+// replace moves the server's lease record to a new etcd lease, which is good until the given instant.
+func (k *leaseKeeper) replace(ctx context.Context, until time.Duration) (clientv3.LeaseID, error) {
+	limit := func() error {
+		if k.limit == nil {
+			return nil
+		}
+		return k.limit(until)
+	}
+	if k.typed != nil {
+		if typed := k.typed(); typed != nil {
+			if err := limit(); err != nil {
+				return clientv3.NoLease, err
+			}
+			return typed.GrantLease(ctx, k.record)
+		}
+	}
 	res, err := k.client.Grant(ctx, int64(k.times.ttl/time.Second))
 	if err != nil {
 		return clientv3.NoLease, fmt.Errorf("ask for the server's lease: %w", err)
 	}
-	k.record.Since = timestamppb.New(k.now())
-	k.record.Ttl = durationpb.New(k.times.ttl)
-	if k.limit != nil {
-		if err := k.limit(k.until(sent)); err != nil {
-			return clientv3.NoLease, err
-		}
-	}
-	if err := k.store.PutLease(ctx, res.ID, k.record); err != nil {
+	if err := limit(); err != nil {
 		return clientv3.NoLease, err
 	}
-	k.held(res.ID, sent)
-	k.trouble.last, k.granted = "", true
-	return res.ID, nil
+	return res.ID, k.store.PutLease(ctx, res.ID, k.record)
 }
 
 // held tells everybody that a renewal that was sent then has succeeded.

@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // This file lets servers find each other where the records can't help: they have
@@ -120,7 +121,7 @@ func (m *Member) Introduce(who Identity, req *argonv1.IntroduceRequest) (*argonv
 		return nil, ErrUnconfigured
 	}
 	caller := whereaboutsFrom(req.GetSelf())
-	if who.Kind != KindServer || who.ID != caller.ServerID || !reachable(caller.Address) {
+	if who.Kind != KindServer || who.ID != caller.ServerID || !record.ValidAddress(caller.Address) {
 		return nil, fmt.Errorf("server %q at %q: only a server says where it is, and only of itself", caller.ServerID, caller.Address)
 	}
 	if err := m.learn(caller); err != nil {

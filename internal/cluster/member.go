@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/boottime"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // Errors that callers decide by.
@@ -154,7 +155,8 @@ func Open(opts Options) (*Member, error) {
 		opts.Boottime = boottime.Now
 	}
 	m := &Member{runID: catalog.NewID(), opts: opts, dir: directory(opts.Dir), admitting: make(chan struct{}, 1)}
-	m.seat.log, m.seat.data, m.keys.log, m.confinement.log = opts.Log, m.dir.etcd(), opts.Log, opts.Log
+	m.seat.log, m.seat.data, m.keys.log = opts.Log, m.dir.etcd(), opts.Log
+	m.confinement.init(opts.Log)
 	if err := errors.Join(m.dir.settleStaged(), m.dir.clearCopying()); err != nil {
 		return nil, err
 	}
@@ -218,7 +220,7 @@ func (m *Member) Address() (string, Ports) {
 
 // Readdress keeps another address for the next start.
 func (m *Member) Readdress(address string) error {
-	if !reachable(address) {
+	if !record.ValidAddress(address) {
 		return fmt.Errorf("address %q: others cannot reach this server there", address)
 	}
 	m.mu.Lock()
@@ -341,7 +343,8 @@ func (m *Member) open(ctx context.Context, p *parts, news <-chan struct{}) error
 		if isClosed(p.creds.removed.told) {
 			return p.belongs(nil)
 		}
-		if err == nil || !catalog.Unavailable(err) && !errors.Is(err, context.DeadlineExceeded) && !isClosed(news) || ctx.Err() != nil {
+		retry := catalog.Unavailable(err) || errors.Is(err, errConfined) // The next attempt uses the typed calls.
+		if err == nil || !retry && !errors.Is(err, context.DeadlineExceeded) && !isClosed(news) || ctx.Err() != nil {
 			return err
 		}
 		if isClosed(news) {
@@ -402,7 +405,7 @@ func (p *parts) tryOpenUntil(ctx context.Context, stop <-chan struct{}) error {
 }
 
 func (p *parts) tryOpen(ctx context.Context) error {
-	store, err := catalog.Open(ctx, p.client)
+	store, err := catalog.OpenConfinable(ctx, p.client, p.remote)
 	if err != nil {
 		return err
 	}
@@ -557,6 +560,7 @@ func (m *Member) etcdConfig(id *identity) etcdConfig {
 		peers:     id.ServerID + "=" + urlString(id.Address, id.Ports.Peer),
 		heartbeat: m.opts.Heartbeat, election: m.opts.Election, quota: m.opts.CatalogQuota,
 		guards: m.confinement.options(id.ServerID), started: &m.confinement.etcd,
+		services: m.confinement.gateway.Register,
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // ownVoterRetry is the pause after this server's etcd could not be brought to
@@ -58,6 +59,7 @@ func (m *Member) RunVoters(ctx context.Context, view *catalog.View) error {
 				_ = backoff.Sleep(ctx, ownVoterRetry)
 				continue
 			}
+			p.creds.demoted.Store(record.Confined(own))
 			if trust.tell(ctx, m.followAuthorities(ctx, p, st)) {
 				wait = ownVoterRetry
 			}
@@ -153,6 +155,9 @@ func (a *assembly) followRecord(ctx context.Context, p *parts, st *catalog.State
 	asking, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
 	list, err := a.client.MemberList(asking)
+	if errors.Is(err, errConfined) { // A voter says so only to a server that is not a member.
+		return a.seat.forget()
+	}
 	if err != nil && recorded && running != 0 {
 		// Perhaps there is no majority for want of this very member.
 		a.seat.stop()

@@ -4,6 +4,10 @@ import (
 	"context"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
+	"go.etcd.io/etcd/server/v3/proxy/grpcproxy/adapter"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 )
@@ -34,4 +38,26 @@ func queueWrites() grpc.UnaryServerInterceptor {
 			return nil, status.FromContextError(ctx.Err()).Err()
 		}
 	}
+}
+
+// localClient returns a client for the key-value calls of a member in this process. Its
+// transactions wait in the same queue as those that arrive over the network.
+func localClient(ctx context.Context, s *etcdserver.EtcdServer, queue grpc.UnaryServerInterceptor) *clientv3.Client {
+	cli := clientv3.NewCtxClient(ctx)
+	cli.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(queuedKV{v3rpc.NewQuotaKVServer(s), queue}), cli)
+	return cli
+}
+
+type queuedKV struct {
+	etcdserverpb.KVServer
+	queue grpc.UnaryServerInterceptor
+}
+
+// Txn implements etcdserverpb.KVServer.
+func (q queuedKV) Txn(ctx context.Context, req *etcdserverpb.TxnRequest) (res *etcdserverpb.TxnResponse, err error) {
+	_, err = q.queue(ctx, req, nil, func(ctx context.Context, _ any) (any, error) {
+		res, err = q.KVServer.Txn(ctx, req)
+		return res, err
+	})
+	return res, err
 }

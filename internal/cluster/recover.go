@@ -218,7 +218,7 @@ func (r *Recovery) own() (*argonv1.Server, error) {
 		place(s, r.id.Address, r.id.Ports)
 		return s, r.free(s)
 	}
-	if !reachable(r.opts.Address) {
+	if !record.ValidAddress(r.opts.Address) {
 		return nil, fmt.Errorf("address %q: others cannot reach this server there: give another --address", r.opts.Address)
 	}
 	s := &argonv1.Server{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: r.opts.ServerName}, Version: r.opts.Version}
@@ -352,6 +352,10 @@ func (r *Recovery) Losses() []string {
 	lines := []string{"what was changed after these records; " + cmp.Or(lastEvent(r.LastEvent), "they have no event that says when that is")}
 	if data, err := r.ownKeys(); r.State.Cluster.GetKeys() != nil && (data == "" || err != nil) {
 		lines = append(lines, "what programs kept in the cluster: their keys, queues and jobs")
+	}
+	if _, err := r.formerAuthority(); errors.Is(err, catalog.ErrNotFound) {
+		lines = append(lines, "cloud-init data, secret values, and the commands and environment variables of workloads: a non-voting server's "+
+			"copy does not have them. Workloads that had a command or variables are stopped until you set these again")
 	}
 	if r.id == nil {
 		return append(lines, "whatever is only on servers that do not come back")

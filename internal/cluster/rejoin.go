@@ -61,7 +61,7 @@ func askAgain(ctx context.Context, id *identity, creds *credentials, address str
 	if err != nil {
 		return nil, nil, err
 	}
-	s := &argonv1.Server{Meta: &argonv1.Meta{Id: id.ServerID, Name: id.ServerName}, Version: version, Renewals: true}
+	s := &argonv1.Server{Meta: &argonv1.Meta{Id: id.ServerID, Name: id.ServerName}, Version: version, Renewals: true, NeverVotes: confinedBy(own.Leaf)}
 	place(s, id.Address, id.Ports)
 	res, err := askAdmission(ctx, address, tok, &argonv1.AdmitRequest{
 		Token: tok.String(), CertificateRequest: request, Server: s,

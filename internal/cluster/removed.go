@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/confined"
 )
 
 // This file: a server that was removed gets nothing from a voter's etcds, whatever its certificate says, and
@@ -40,7 +41,8 @@ func (c *confinement) membersOnly(self string) []grpc.ServerOption {
 		}
 		ctx, end := context.WithCancel(ss.Context())
 		defer end()
-		return handler(srv, memberStream{endingStream{ss, ctx}, end, c, who, info.FullMethod == etcdserverpb.Lease_LeaseKeepAlive_FullMethodName})
+		renewals := info.FullMethod == etcdserverpb.Lease_LeaseKeepAlive_FullMethodName || info.FullMethod == confined.RenewLeaseMethod
+		return handler(srv, memberStream{endingStream{ss, ctx}, end, c, who, renewals})
 	}
 	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(unary), grpc.ChainStreamInterceptor(stream)}
 }
@@ -68,7 +70,7 @@ func (c *confinement) knows(ctx context.Context, serverID string) bool {
 		return false
 	}
 	server := e.etcd.Server
-	if slices.ContainsFunc(server.Cluster().Members(), func(m *membership.Member) bool { return m.Name == serverID }) {
+	if c.isEtcdMember(serverID) {
 		return true
 	}
 	if st != nil || isClosed(server.StoppingNotify()) { // etcd panics when it is read after its end
@@ -77,6 +79,12 @@ func (c *confinement) knows(ctx context.Context, serverID string) bool {
 	// A voter that has just started has no view yet, and the others need it all the same.
 	res, err := server.KV().Range(ctx, catalog.ServerKey(serverID), nil, mvcc.RangeOptions{Limit: 1})
 	return err == nil && len(res.KVs) > 0
+}
+
+// isEtcdMember reports whether a server is a member of the catalog's etcd, as this voter knows it.
+func (c *confinement) isEtcdMember(serverID string) bool {
+	e := c.etcd.Load()
+	return e != nil && slices.ContainsFunc(e.etcd.Server.Cluster().Members(), func(m *membership.Member) bool { return m.Name == serverID })
 }
 
 // memberStream ends with the first message after its server was removed.
@@ -109,11 +117,14 @@ func (s memberStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// noteRemoval is a grpc.UnaryClientInterceptor that hears the refusal, whoever in this server has asked.
+// noteRemoval is a grpc.UnaryClientInterceptor that notices errDismissed and errConfined, whoever in this server has asked.
 func (c *credentials) noteRemoval(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	err := invoke(ctx, method, req, reply, cc, opts...)
 	if errors.Is(err, errDismissed) {
 		c.removed.tell()
+	}
+	if errors.Is(err, errConfined) {
+		c.demoted.Store(true)
 	}
 	return err
 }

@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 )
 
@@ -149,4 +150,18 @@ func (r *renewals) renew(leases etcdserverpb.LeaseClient, id clientv3.LeaseID, t
 		return errLeaseLost
 	}
 	return err
+}
+
+// confinableLeases renews with the typed call while this server is confined.
+type confinableLeases struct {
+	etcdserverpb.LeaseClient
+	parts *parts
+}
+
+// LeaseKeepAlive implements etcdserverpb.LeaseClient.
+func (l confinableLeases) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (etcdserverpb.Lease_LeaseKeepAliveClient, error) {
+	if typed := l.parts.typedCalls(); typed != nil {
+		return typed.RenewLease(ctx)
+	}
+	return l.LeaseClient.LeaseKeepAlive(ctx, opts...)
 }

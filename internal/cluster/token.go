@@ -17,6 +17,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // ErrToken: the token is no token, or is not good any more.
@@ -112,6 +113,25 @@ func admit(rec *argonv1.Token, serverID string) {
 	}
 }
 
+// grantRoles limits a joining server to the roles that its token allows. A server that has asked for
+// none gets the token's roles, unless it is a witness or returns to an existing record. ErrToken.
+func grantRoles(s *argonv1.Server, tok *argonv1.Token, asked []argonv1.Role, returning bool) error {
+	if allowed := tok.GetRoles(); len(allowed) > 0 {
+		has := record.Roles(s)
+		granted := slices.DeleteFunc(slices.Clone(has), func(r argonv1.Role) bool { return !slices.Contains(allowed, r) })
+		if fixed := len(asked) > 0 || s.GetWitness() || returning; len(granted) == 0 || fixed && len(granted) < len(has) {
+			return fmt.Errorf("%w: it allows only the roles %s: ask for those with --roles, or make another with `argon token create`", ErrToken, record.RoleList(allowed))
+		}
+		if len(granted) < len(has) {
+			record.SetRoles(s, granted)
+		}
+	}
+	if s.GetNeverVotes() && !returning && len(s.GetMeta().GetLabels()) > 0 {
+		return errors.New("a server without the vote role cannot choose its labels: set them with `argon server set --label`")
+	}
+	return nil
+}
+
 // CheckToken says why a token does not let a server join. ErrToken.
 func (m *Member) CheckToken(ctx context.Context, text string) error {
 	p, err := m.running()
@@ -138,9 +158,9 @@ func (p *parts) tokenRecord(ctx context.Context, tok token, now time.Time) (*arg
 	return rec, tok.check(rec, now)
 }
 
-// CreateToken makes a token that lets some servers join within ttl. The text is
-// not kept: only the hash of its secret is.
-func (m *Member) CreateToken(ctx context.Context, servers uint32, ttl time.Duration) (string, *argonv1.Token, error) {
+// CreateToken makes a token that lets some servers join within ttl, with at most the given
+// roles; none allows all. The text is not kept: only the hash of its secret is.
+func (m *Member) CreateToken(ctx context.Context, servers uint32, ttl time.Duration, roles ...argonv1.Role) (string, *argonv1.Token, error) {
 	p, err := m.running()
 	if err != nil {
 		return "", nil, err
@@ -159,6 +179,7 @@ func (m *Member) CreateToken(ctx context.Context, servers uint32, ttl time.Durat
 		Created:    timestamppb.New(now),
 		Expires:    timestamppb.New(now.Add(ttl)),
 		Servers:    servers,
+		Roles:      roles,
 	}
 	if err := p.store.Tokens.Create(ctx, rec); err != nil {
 		return "", nil, fmt.Errorf("create a token: %w", err)

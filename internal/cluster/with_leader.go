@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/confined"
 )
 
 const (
@@ -46,7 +47,7 @@ func lost(err error) error {
 // refuses them instead, having done nothing, and the next one is asked, to which
 // the link may be whole.
 func withLeader(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	if !strings.HasPrefix(method, "/etcdserverpb.KV/") {
+	if !strings.HasPrefix(method, "/etcdserverpb.KV/") && !strings.HasPrefix(method, confined.MethodPrefix) {
 		return lost(invoke(ctx, method, req, reply, cc, opts...))
 	}
 	ctx = clientv3.WithRequireLeader(ctx)

@@ -21,6 +21,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/test/memory"
 )
@@ -77,6 +78,8 @@ type testServer struct {
 	cancel context.CancelFunc
 	loops  sync.WaitGroup
 	view   *catalog.View
+	// served is view for the API's handlers.
+	served atomic.Pointer[catalog.View]
 
 	// wrong is how much the wall clock is, in nanoseconds.
 	wrong atomic.Int64
@@ -146,7 +149,10 @@ func (s *testServer) join() {
 		s.w.t.Error(err)
 		return
 	}
-	s.view = catalog.NewView(s.member.Store(), s.options.Log)
+	s.view = catalog.NewView(s.member.Store(), s.options.Log).From(catalog.Source{
+		ServerID: s.member.ID(), Whole: func(*catalog.State) bool { return !s.member.Confined() }, Follow: s.follow,
+	})
+	s.served.Store(s.view)
 	ctx = s.ctx
 	for _, loop := range []func() error{
 		func() error { return s.view.Run(ctx) },
@@ -226,10 +232,30 @@ func (i introduction) Introduce(ctx context.Context, req *connect.Request[argonv
 	return connect.NewResponse(res), nil
 }
 
+// follow follows the catalog at another server, as a confined server must.
+func (s *testServer) follow(ctx context.Context, at *argonv1.Server) catalog.Stream {
+	transport := &http.Transport{TLSClientConfig: s.member.ClientTLS(at.GetMeta().GetId()), ForceAttemptHTTP2: true, DisableKeepAlives: true}
+	api := &http.Client{Transport: client.EndWithContext(transport)}
+	return argonv1connect.NewCatalogServiceClient(api, "https://"+whereaboutsOf(at).api()).FollowCatalog(ctx)
+}
+
+// catalogService is the other end of follow.
+type catalogService struct{ server *testServer }
+
+func (c catalogService) FollowCatalog(ctx context.Context, stream *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
+	who, err := PeerIdentity(*ctx.Value(peerKey{}).(*tls.ConnectionState))
+	view := c.server.served.Load()
+	if err != nil || view == nil {
+		return errors.Join(err, errNotYet)
+	}
+	return view.Serve(ctx, who.ID, stream, stream)
+}
+
 func (s *testServer) api() *http.Server {
 	mux := http.NewServeMux()
 	mux.Handle(argonv1connect.NewClusterServiceHandler(admission{member: s.member}))
 	mux.Handle(argonv1connect.NewServerServiceHandler(introduction{member: s.member}))
+	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogService{s}))
 	var protocols http.Protocols
 	protocols.SetHTTP2(true)
 	known := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

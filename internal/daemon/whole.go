@@ -45,7 +45,10 @@ func (s *server) atTheCentre(st *catalog.State) bool {
 
 // mayLead reports whether this server may stand for election. The records may be
 // wrong about who votes: those of a cluster that was recovered are, until one leads.
-func (s *server) mayLead(st *catalog.State) bool { return s.atTheCentre(st) || s.member.KeepsCatalog() }
+// A confined server cannot read the whole catalog, even if it still has etcd's data from before.
+func (s *server) mayLead(st *catalog.State) bool {
+	return !s.member.Confined() && (s.atTheCentre(st) || s.member.KeepsCatalog())
+}
 
 // leadWhole stands for election while this server may lead, and has it hold all of the
 // catalog for that long.
@@ -64,11 +67,6 @@ func (s *server) leadWhole(ctx context.Context, view *catalog.View, fn func(cont
 
 // leadUntil stands for election until the server may not lead any more.
 func (s *server) leadUntil(ctx context.Context, view *catalog.View, fn func(context.Context) error) error {
-	release, err := view.HoldWhole(ctx)
-	if err != nil {
-		return nil // ctx has ended
-	}
-	defer release()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var looking sync.WaitGroup
@@ -78,5 +76,10 @@ func (s *server) leadUntil(ctx context.Context, view *catalog.View, fn func(cont
 		for s.mayLead(view.State()) && backoff.Sleep(ctx, backoff.OnBeat(lookEvery)) == nil {
 		}
 	})
+	release, err := view.HoldWhole(ctx)
+	if err != nil {
+		return nil // ctx has ended, or the server may not lead any more
+	}
+	defer release()
 	return s.member.Lead(ctx, fn)
 }

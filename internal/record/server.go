@@ -30,6 +30,29 @@ func SetRoles(s *argonv1.Server, roles []argonv1.Role) {
 	s.RunsNothing, s.KeepsNothing, s.NeverVotes = not(argonv1.Role_ROLE_COMPUTE), not(argonv1.Role_ROLE_STORE), not(argonv1.Role_ROLE_VOTE)
 }
 
+// Roles returns a server's roles. A witness has the vote role only.
+func Roles(s *argonv1.Server) (roles []argonv1.Role) {
+	if !s.GetWitness() && !s.GetRunsNothing() {
+		roles = append(roles, argonv1.Role_ROLE_COMPUTE)
+	}
+	if !s.GetWitness() && !s.GetKeepsNothing() {
+		roles = append(roles, argonv1.Role_ROLE_STORE)
+	}
+	if !s.GetNeverVotes() {
+		roles = append(roles, argonv1.Role_ROLE_VOTE)
+	}
+	return roles
+}
+
+// RoleList formats roles as the --roles flag takes them, such as "compute,store".
+func RoleList(roles []argonv1.Role) string {
+	words := make([]string, len(roles))
+	for i, r := range roles {
+		words[i] = Word(r)
+	}
+	return strings.Join(words, ",")
+}
+
 // Confined reports whether a server may change only what is its own: it never votes, and does not
 // for the moment either (docs/decisions/0053).
 func Confined(s *argonv1.Server) bool {

@@ -264,8 +264,8 @@ func (fakeMembers) RotateAuthority(context.Context) (*argonv1.Cluster, error) {
 	return &argonv1.Cluster{}, nil
 }
 
-func (fakeMembers) CreateToken(_ context.Context, servers uint32, ttl time.Duration) (string, *argonv1.Token, error) {
-	return "argon1.x", &argonv1.Token{Servers: servers, Expires: timestamppb.New(time.Now().Add(ttl))}, nil
+func (fakeMembers) CreateToken(_ context.Context, servers uint32, ttl time.Duration, roles ...argonv1.Role) (string, *argonv1.Token, error) {
+	return "argon1.x", &argonv1.Token{Roles: roles, Servers: servers, Expires: timestamppb.New(time.Now().Add(ttl))}, nil
 }
 
 func (fakeMembers) CheckToken(_ context.Context, token string) error {

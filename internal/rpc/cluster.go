@@ -60,7 +60,7 @@ func (s clusterService) Join(ctx context.Context, req *connect.Request[argonv1.J
 		return nil, err
 	}
 	if m.GetAddress() == "" || m.GetToken() == "" {
-		return nil, invalid("joining needs the address of any server of the cluster, and a token from `argon token create` there")
+		return nil, invalid("joining needs the address of a server with the vote role, and a token from `argon token create` there")
 	}
 	res, err := s.local.Join(ctx, m)
 	return answer(res, err)
@@ -286,7 +286,12 @@ func (s clusterService) CreateToken(ctx context.Context, req *connect.Request[ar
 	if servers > maxTokenServers {
 		return nil, invalid("a token for %d servers: at most %d", servers, maxTokenServers)
 	}
-	token, record, err := p.Members.CreateToken(ctx, servers, ttl)
+	for _, role := range req.Msg.GetRoles() {
+		if !known(role) {
+			return nil, invalid("invalid role %d for a token (want compute, store or vote)", role)
+		}
+	}
+	token, record, err := p.Members.CreateToken(ctx, servers, ttl, req.Msg.GetRoles()...)
 	if err != nil {
 		return nil, err
 	}

@@ -93,7 +93,7 @@ type Disks interface {
 // Members lets servers and administrators in.
 type Members interface {
 	Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error)
-	CreateToken(ctx context.Context, servers uint32, ttl time.Duration) (token string, record *argonv1.Token, err error)
+	CreateToken(ctx context.Context, servers uint32, ttl time.Duration, roles ...argonv1.Role) (token string, record *argonv1.Token, err error)
 	// Renew signs a new certificate for a server.
 	Renew(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error)
 	// RotateAuthority begins to change the authority.

@@ -285,7 +285,7 @@ func processorWarnings(st *catalog.State) []string {
 
 // warnings say what stands in the way of surviving the loss of any one server.
 func warnings(st *catalog.State) []string {
-	var w []string
+	w := damagedWarnings(st)
 	var voters, down, lacks []string
 	hosts := 0
 	for _, s := range sorted(&st.Servers) {

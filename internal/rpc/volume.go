@@ -453,6 +453,9 @@ func (s volumeService) ConnectVolume(ctx context.Context, req *connect.Request[a
 	if err != nil {
 		return err
 	}
+	if st := p.View.State(); record.Confined(st.Servers.Get(p.ServerID)) {
+		return failure(reasonNotAllowed, "a server without the vote role cannot connect volumes: run the command on %s", votersNamed(st))
+	}
 	release, err := p.include(ctx, req.Msg.GetName())
 	if err != nil {
 		return err

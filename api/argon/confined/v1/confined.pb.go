@@ -1034,6 +1034,78 @@ func (*AppendEventsResponse) Descriptor() ([]byte, []int) {
 	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{20}
 }
 
+type StartKeysRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StartKeysRequest) Reset() {
+	*x = StartKeysRequest{}
+	mi := &file_argon_confined_v1_confined_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartKeysRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartKeysRequest) ProtoMessage() {}
+
+func (x *StartKeysRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_confined_v1_confined_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartKeysRequest.ProtoReflect.Descriptor instead.
+func (*StartKeysRequest) Descriptor() ([]byte, []int) {
+	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{21}
+}
+
+type StartKeysResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StartKeysResponse) Reset() {
+	*x = StartKeysResponse{}
+	mi := &file_argon_confined_v1_confined_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartKeysResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartKeysResponse) ProtoMessage() {}
+
+func (x *StartKeysResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_confined_v1_confined_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartKeysResponse.ProtoReflect.Descriptor instead.
+func (*StartKeysResponse) Descriptor() ([]byte, []int) {
+	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{22}
+}
+
 type GrantLeaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Its ttl must be between 1 s and 1 min.
@@ -1044,7 +1116,7 @@ type GrantLeaseRequest struct {
 
 func (x *GrantLeaseRequest) Reset() {
 	*x = GrantLeaseRequest{}
-	mi := &file_argon_confined_v1_confined_proto_msgTypes[21]
+	mi := &file_argon_confined_v1_confined_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1056,7 +1128,7 @@ func (x *GrantLeaseRequest) String() string {
 func (*GrantLeaseRequest) ProtoMessage() {}
 
 func (x *GrantLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_confined_v1_confined_proto_msgTypes[21]
+	mi := &file_argon_confined_v1_confined_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1069,7 +1141,7 @@ func (x *GrantLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantLeaseRequest.ProtoReflect.Descriptor instead.
 func (*GrantLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{21}
+	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GrantLeaseRequest) GetLease() *v1.Lease {
@@ -1088,7 +1160,7 @@ type GrantLeaseResponse struct {
 
 func (x *GrantLeaseResponse) Reset() {
 	*x = GrantLeaseResponse{}
-	mi := &file_argon_confined_v1_confined_proto_msgTypes[22]
+	mi := &file_argon_confined_v1_confined_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1100,7 +1172,7 @@ func (x *GrantLeaseResponse) String() string {
 func (*GrantLeaseResponse) ProtoMessage() {}
 
 func (x *GrantLeaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_confined_v1_confined_proto_msgTypes[22]
+	mi := &file_argon_confined_v1_confined_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1113,7 +1185,7 @@ func (x *GrantLeaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantLeaseResponse.ProtoReflect.Descriptor instead.
 func (*GrantLeaseResponse) Descriptor() ([]byte, []int) {
-	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{22}
+	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GrantLeaseResponse) GetLeaseId() int64 {
@@ -1132,7 +1204,7 @@ type RenewLeaseRequest struct {
 
 func (x *RenewLeaseRequest) Reset() {
 	*x = RenewLeaseRequest{}
-	mi := &file_argon_confined_v1_confined_proto_msgTypes[23]
+	mi := &file_argon_confined_v1_confined_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1144,7 +1216,7 @@ func (x *RenewLeaseRequest) String() string {
 func (*RenewLeaseRequest) ProtoMessage() {}
 
 func (x *RenewLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_confined_v1_confined_proto_msgTypes[23]
+	mi := &file_argon_confined_v1_confined_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1157,7 +1229,7 @@ func (x *RenewLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLeaseRequest.ProtoReflect.Descriptor instead.
 func (*RenewLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{23}
+	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RenewLeaseRequest) GetLeaseId() int64 {
@@ -1177,7 +1249,7 @@ type RenewLeaseResponse struct {
 
 func (x *RenewLeaseResponse) Reset() {
 	*x = RenewLeaseResponse{}
-	mi := &file_argon_confined_v1_confined_proto_msgTypes[24]
+	mi := &file_argon_confined_v1_confined_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1189,7 +1261,7 @@ func (x *RenewLeaseResponse) String() string {
 func (*RenewLeaseResponse) ProtoMessage() {}
 
 func (x *RenewLeaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_confined_v1_confined_proto_msgTypes[24]
+	mi := &file_argon_confined_v1_confined_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1202,7 +1274,7 @@ func (x *RenewLeaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLeaseResponse.ProtoReflect.Descriptor instead.
 func (*RenewLeaseResponse) Descriptor() ([]byte, []int) {
-	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{24}
+	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RenewLeaseResponse) GetTtlSeconds() int64 {
@@ -1267,7 +1339,9 @@ const file_argon_confined_v1_confined_proto_rawDesc = "" +
 	"\x1aReportVolumeStatusResponse\">\n" +
 	"\x13AppendEventsRequest\x12'\n" +
 	"\x06events\x18\x01 \x03(\v2\x0f.argon.v1.EventR\x06events\"\x16\n" +
-	"\x14AppendEventsResponse\":\n" +
+	"\x14AppendEventsResponse\"\x12\n" +
+	"\x10StartKeysRequest\"\x13\n" +
+	"\x11StartKeysResponse\":\n" +
 	"\x11GrantLeaseRequest\x12%\n" +
 	"\x05lease\x18\x01 \x01(\v2\x0f.argon.v1.LeaseR\x05lease\"/\n" +
 	"\x12GrantLeaseResponse\x12\x19\n" +
@@ -1276,7 +1350,7 @@ const file_argon_confined_v1_confined_proto_rawDesc = "" +
 	"\blease_id\x18\x01 \x01(\x03R\aleaseId\"5\n" +
 	"\x12RenewLeaseResponse\x12\x1f\n" +
 	"\vttl_seconds\x18\x01 \x01(\x03R\n" +
-	"ttlSeconds2\x8c\t\n" +
+	"ttlSeconds2\xe4\t\n" +
 	"\x0fConfinedService\x12\\\n" +
 	"\vGetRevision\x12%.argon.confined.v1.GetRevisionRequest\x1a&.argon.confined.v1.GetRevisionResponse\x12Y\n" +
 	"\n" +
@@ -1289,7 +1363,8 @@ const file_argon_confined_v1_confined_proto_rawDesc = "" +
 	"\rUpdateRecords\x12'.argon.confined.v1.UpdateRecordsRequest\x1a(.argon.confined.v1.UpdateRecordsResponse\x12\\\n" +
 	"\vReportUsage\x12%.argon.confined.v1.ReportUsageRequest\x1a&.argon.confined.v1.ReportUsageResponse\x12q\n" +
 	"\x12ReportVolumeStatus\x12,.argon.confined.v1.ReportVolumeStatusRequest\x1a-.argon.confined.v1.ReportVolumeStatusResponse\x12_\n" +
-	"\fAppendEvents\x12&.argon.confined.v1.AppendEventsRequest\x1a'.argon.confined.v1.AppendEventsResponse\x12Y\n" +
+	"\fAppendEvents\x12&.argon.confined.v1.AppendEventsRequest\x1a'.argon.confined.v1.AppendEventsResponse\x12V\n" +
+	"\tStartKeys\x12#.argon.confined.v1.StartKeysRequest\x1a$.argon.confined.v1.StartKeysResponse\x12Y\n" +
 	"\n" +
 	"GrantLease\x12$.argon.confined.v1.GrantLeaseRequest\x1a%.argon.confined.v1.GrantLeaseResponse\x12]\n" +
 	"\n" +
@@ -1307,7 +1382,7 @@ func file_argon_confined_v1_confined_proto_rawDescGZIP() []byte {
 	return file_argon_confined_v1_confined_proto_rawDescData
 }
 
-var file_argon_confined_v1_confined_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_argon_confined_v1_confined_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_argon_confined_v1_confined_proto_goTypes = []any{
 	(*Record)(nil),                     // 0: argon.confined.v1.Record
 	(*GetRevisionRequest)(nil),         // 1: argon.confined.v1.GetRevisionRequest
@@ -1330,39 +1405,41 @@ var file_argon_confined_v1_confined_proto_goTypes = []any{
 	(*ReportVolumeStatusResponse)(nil), // 18: argon.confined.v1.ReportVolumeStatusResponse
 	(*AppendEventsRequest)(nil),        // 19: argon.confined.v1.AppendEventsRequest
 	(*AppendEventsResponse)(nil),       // 20: argon.confined.v1.AppendEventsResponse
-	(*GrantLeaseRequest)(nil),          // 21: argon.confined.v1.GrantLeaseRequest
-	(*GrantLeaseResponse)(nil),         // 22: argon.confined.v1.GrantLeaseResponse
-	(*RenewLeaseRequest)(nil),          // 23: argon.confined.v1.RenewLeaseRequest
-	(*RenewLeaseResponse)(nil),         // 24: argon.confined.v1.RenewLeaseResponse
-	(*v1.Server)(nil),                  // 25: argon.v1.Server
-	(*v1.Machine)(nil),                 // 26: argon.v1.Machine
-	(*v1.Volume)(nil),                  // 27: argon.v1.Volume
-	(*v1.Image)(nil),                   // 28: argon.v1.Image
-	(*v1.Checkpoint)(nil),              // 29: argon.v1.Checkpoint
-	(*v1.Cluster)(nil),                 // 30: argon.v1.Cluster
-	(*v1.FirstBoot)(nil),               // 31: argon.v1.FirstBoot
-	(*v1.Event)(nil),                   // 32: argon.v1.Event
-	(*v1.Usage)(nil),                   // 33: argon.v1.Usage
-	(*v1.VolumeStatus)(nil),            // 34: argon.v1.VolumeStatus
-	(*v1.Lease)(nil),                   // 35: argon.v1.Lease
+	(*StartKeysRequest)(nil),           // 21: argon.confined.v1.StartKeysRequest
+	(*StartKeysResponse)(nil),          // 22: argon.confined.v1.StartKeysResponse
+	(*GrantLeaseRequest)(nil),          // 23: argon.confined.v1.GrantLeaseRequest
+	(*GrantLeaseResponse)(nil),         // 24: argon.confined.v1.GrantLeaseResponse
+	(*RenewLeaseRequest)(nil),          // 25: argon.confined.v1.RenewLeaseRequest
+	(*RenewLeaseResponse)(nil),         // 26: argon.confined.v1.RenewLeaseResponse
+	(*v1.Server)(nil),                  // 27: argon.v1.Server
+	(*v1.Machine)(nil),                 // 28: argon.v1.Machine
+	(*v1.Volume)(nil),                  // 29: argon.v1.Volume
+	(*v1.Image)(nil),                   // 30: argon.v1.Image
+	(*v1.Checkpoint)(nil),              // 31: argon.v1.Checkpoint
+	(*v1.Cluster)(nil),                 // 32: argon.v1.Cluster
+	(*v1.FirstBoot)(nil),               // 33: argon.v1.FirstBoot
+	(*v1.Event)(nil),                   // 34: argon.v1.Event
+	(*v1.Usage)(nil),                   // 35: argon.v1.Usage
+	(*v1.VolumeStatus)(nil),            // 36: argon.v1.VolumeStatus
+	(*v1.Lease)(nil),                   // 37: argon.v1.Lease
 }
 var file_argon_confined_v1_confined_proto_depIdxs = []int32{
-	25, // 0: argon.confined.v1.Record.server:type_name -> argon.v1.Server
-	26, // 1: argon.confined.v1.Record.machine:type_name -> argon.v1.Machine
-	27, // 2: argon.confined.v1.Record.volume:type_name -> argon.v1.Volume
-	28, // 3: argon.confined.v1.Record.image:type_name -> argon.v1.Image
-	29, // 4: argon.confined.v1.Record.checkpoint:type_name -> argon.v1.Checkpoint
-	30, // 5: argon.confined.v1.GetClusterResponse.cluster:type_name -> argon.v1.Cluster
-	30, // 6: argon.confined.v1.ListSourcesResponse.cluster:type_name -> argon.v1.Cluster
-	25, // 7: argon.confined.v1.ListSourcesResponse.servers:type_name -> argon.v1.Server
+	27, // 0: argon.confined.v1.Record.server:type_name -> argon.v1.Server
+	28, // 1: argon.confined.v1.Record.machine:type_name -> argon.v1.Machine
+	29, // 2: argon.confined.v1.Record.volume:type_name -> argon.v1.Volume
+	30, // 3: argon.confined.v1.Record.image:type_name -> argon.v1.Image
+	31, // 4: argon.confined.v1.Record.checkpoint:type_name -> argon.v1.Checkpoint
+	32, // 5: argon.confined.v1.GetClusterResponse.cluster:type_name -> argon.v1.Cluster
+	32, // 6: argon.confined.v1.ListSourcesResponse.cluster:type_name -> argon.v1.Cluster
+	27, // 7: argon.confined.v1.ListSourcesResponse.servers:type_name -> argon.v1.Server
 	0,  // 8: argon.confined.v1.GetRecordResponse.record:type_name -> argon.confined.v1.Record
-	31, // 9: argon.confined.v1.GetFirstBootResponse.first_boot:type_name -> argon.v1.FirstBoot
-	32, // 10: argon.confined.v1.ListEventsResponse.events:type_name -> argon.v1.Event
+	33, // 9: argon.confined.v1.GetFirstBootResponse.first_boot:type_name -> argon.v1.FirstBoot
+	34, // 10: argon.confined.v1.ListEventsResponse.events:type_name -> argon.v1.Event
 	0,  // 11: argon.confined.v1.UpdateRecordsRequest.records:type_name -> argon.confined.v1.Record
-	33, // 12: argon.confined.v1.ReportUsageRequest.usage:type_name -> argon.v1.Usage
-	34, // 13: argon.confined.v1.ReportVolumeStatusRequest.statuses:type_name -> argon.v1.VolumeStatus
-	32, // 14: argon.confined.v1.AppendEventsRequest.events:type_name -> argon.v1.Event
-	35, // 15: argon.confined.v1.GrantLeaseRequest.lease:type_name -> argon.v1.Lease
+	35, // 12: argon.confined.v1.ReportUsageRequest.usage:type_name -> argon.v1.Usage
+	36, // 13: argon.confined.v1.ReportVolumeStatusRequest.statuses:type_name -> argon.v1.VolumeStatus
+	34, // 14: argon.confined.v1.AppendEventsRequest.events:type_name -> argon.v1.Event
+	37, // 15: argon.confined.v1.GrantLeaseRequest.lease:type_name -> argon.v1.Lease
 	1,  // 16: argon.confined.v1.ConfinedService.GetRevision:input_type -> argon.confined.v1.GetRevisionRequest
 	3,  // 17: argon.confined.v1.ConfinedService.GetCluster:input_type -> argon.confined.v1.GetClusterRequest
 	5,  // 18: argon.confined.v1.ConfinedService.ListSources:input_type -> argon.confined.v1.ListSourcesRequest
@@ -1373,22 +1450,24 @@ var file_argon_confined_v1_confined_proto_depIdxs = []int32{
 	15, // 23: argon.confined.v1.ConfinedService.ReportUsage:input_type -> argon.confined.v1.ReportUsageRequest
 	17, // 24: argon.confined.v1.ConfinedService.ReportVolumeStatus:input_type -> argon.confined.v1.ReportVolumeStatusRequest
 	19, // 25: argon.confined.v1.ConfinedService.AppendEvents:input_type -> argon.confined.v1.AppendEventsRequest
-	21, // 26: argon.confined.v1.ConfinedService.GrantLease:input_type -> argon.confined.v1.GrantLeaseRequest
-	23, // 27: argon.confined.v1.ConfinedService.RenewLease:input_type -> argon.confined.v1.RenewLeaseRequest
-	2,  // 28: argon.confined.v1.ConfinedService.GetRevision:output_type -> argon.confined.v1.GetRevisionResponse
-	4,  // 29: argon.confined.v1.ConfinedService.GetCluster:output_type -> argon.confined.v1.GetClusterResponse
-	6,  // 30: argon.confined.v1.ConfinedService.ListSources:output_type -> argon.confined.v1.ListSourcesResponse
-	8,  // 31: argon.confined.v1.ConfinedService.GetRecord:output_type -> argon.confined.v1.GetRecordResponse
-	10, // 32: argon.confined.v1.ConfinedService.GetFirstBoot:output_type -> argon.confined.v1.GetFirstBootResponse
-	12, // 33: argon.confined.v1.ConfinedService.ListEvents:output_type -> argon.confined.v1.ListEventsResponse
-	14, // 34: argon.confined.v1.ConfinedService.UpdateRecords:output_type -> argon.confined.v1.UpdateRecordsResponse
-	16, // 35: argon.confined.v1.ConfinedService.ReportUsage:output_type -> argon.confined.v1.ReportUsageResponse
-	18, // 36: argon.confined.v1.ConfinedService.ReportVolumeStatus:output_type -> argon.confined.v1.ReportVolumeStatusResponse
-	20, // 37: argon.confined.v1.ConfinedService.AppendEvents:output_type -> argon.confined.v1.AppendEventsResponse
-	22, // 38: argon.confined.v1.ConfinedService.GrantLease:output_type -> argon.confined.v1.GrantLeaseResponse
-	24, // 39: argon.confined.v1.ConfinedService.RenewLease:output_type -> argon.confined.v1.RenewLeaseResponse
-	28, // [28:40] is the sub-list for method output_type
-	16, // [16:28] is the sub-list for method input_type
+	21, // 26: argon.confined.v1.ConfinedService.StartKeys:input_type -> argon.confined.v1.StartKeysRequest
+	23, // 27: argon.confined.v1.ConfinedService.GrantLease:input_type -> argon.confined.v1.GrantLeaseRequest
+	25, // 28: argon.confined.v1.ConfinedService.RenewLease:input_type -> argon.confined.v1.RenewLeaseRequest
+	2,  // 29: argon.confined.v1.ConfinedService.GetRevision:output_type -> argon.confined.v1.GetRevisionResponse
+	4,  // 30: argon.confined.v1.ConfinedService.GetCluster:output_type -> argon.confined.v1.GetClusterResponse
+	6,  // 31: argon.confined.v1.ConfinedService.ListSources:output_type -> argon.confined.v1.ListSourcesResponse
+	8,  // 32: argon.confined.v1.ConfinedService.GetRecord:output_type -> argon.confined.v1.GetRecordResponse
+	10, // 33: argon.confined.v1.ConfinedService.GetFirstBoot:output_type -> argon.confined.v1.GetFirstBootResponse
+	12, // 34: argon.confined.v1.ConfinedService.ListEvents:output_type -> argon.confined.v1.ListEventsResponse
+	14, // 35: argon.confined.v1.ConfinedService.UpdateRecords:output_type -> argon.confined.v1.UpdateRecordsResponse
+	16, // 36: argon.confined.v1.ConfinedService.ReportUsage:output_type -> argon.confined.v1.ReportUsageResponse
+	18, // 37: argon.confined.v1.ConfinedService.ReportVolumeStatus:output_type -> argon.confined.v1.ReportVolumeStatusResponse
+	20, // 38: argon.confined.v1.ConfinedService.AppendEvents:output_type -> argon.confined.v1.AppendEventsResponse
+	22, // 39: argon.confined.v1.ConfinedService.StartKeys:output_type -> argon.confined.v1.StartKeysResponse
+	24, // 40: argon.confined.v1.ConfinedService.GrantLease:output_type -> argon.confined.v1.GrantLeaseResponse
+	26, // 41: argon.confined.v1.ConfinedService.RenewLease:output_type -> argon.confined.v1.RenewLeaseResponse
+	29, // [29:42] is the sub-list for method output_type
+	16, // [16:29] is the sub-list for method input_type
 	16, // [16:16] is the sub-list for extension type_name
 	16, // [16:16] is the sub-list for extension extendee
 	0,  // [0:16] is the sub-list for field type_name
@@ -1412,7 +1491,7 @@ func file_argon_confined_v1_confined_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_confined_v1_confined_proto_rawDesc), len(file_argon_confined_v1_confined_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

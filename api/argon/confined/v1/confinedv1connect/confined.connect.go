@@ -65,6 +65,9 @@ const (
 	// ConfinedServiceAppendEventsProcedure is the fully-qualified name of the ConfinedService's
 	// AppendEvents RPC.
 	ConfinedServiceAppendEventsProcedure = "/argon.confined.v1.ConfinedService/AppendEvents"
+	// ConfinedServiceStartKeysProcedure is the fully-qualified name of the ConfinedService's StartKeys
+	// RPC.
+	ConfinedServiceStartKeysProcedure = "/argon.confined.v1.ConfinedService/StartKeys"
 	// ConfinedServiceGrantLeaseProcedure is the fully-qualified name of the ConfinedService's
 	// GrantLease RPC.
 	ConfinedServiceGrantLeaseProcedure = "/argon.confined.v1.ConfinedService/GrantLease"
@@ -97,6 +100,8 @@ type ConfinedServiceClient interface {
 	ReportVolumeStatus(context.Context, *connect.Request[v1.ReportVolumeStatusRequest]) (*connect.Response[v1.ReportVolumeStatusResponse], error)
 	// AppendEvents stores events. The voter assigns their IDs and their server.
 	AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error)
+	// StartKeys has a voter start the programs' etcd, for a program that is assigned to the caller.
+	StartKeys(context.Context, *connect.Request[v1.StartKeysRequest]) (*connect.Response[v1.StartKeysResponse], error)
 	// GrantLease creates an etcd lease and attaches the caller's lease record to it.
 	GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error)
 	// RenewLease renews the etcd lease that holds the caller's lease record.
@@ -174,6 +179,12 @@ func NewConfinedServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 			connect.WithSchema(confinedServiceMethods.ByName("AppendEvents")),
 			connect.WithClientOptions(opts...),
 		),
+		startKeys: connect.NewClient[v1.StartKeysRequest, v1.StartKeysResponse](
+			httpClient,
+			baseURL+ConfinedServiceStartKeysProcedure,
+			connect.WithSchema(confinedServiceMethods.ByName("StartKeys")),
+			connect.WithClientOptions(opts...),
+		),
 		grantLease: connect.NewClient[v1.GrantLeaseRequest, v1.GrantLeaseResponse](
 			httpClient,
 			baseURL+ConfinedServiceGrantLeaseProcedure,
@@ -201,6 +212,7 @@ type confinedServiceClient struct {
 	reportUsage        *connect.Client[v1.ReportUsageRequest, v1.ReportUsageResponse]
 	reportVolumeStatus *connect.Client[v1.ReportVolumeStatusRequest, v1.ReportVolumeStatusResponse]
 	appendEvents       *connect.Client[v1.AppendEventsRequest, v1.AppendEventsResponse]
+	startKeys          *connect.Client[v1.StartKeysRequest, v1.StartKeysResponse]
 	grantLease         *connect.Client[v1.GrantLeaseRequest, v1.GrantLeaseResponse]
 	renewLease         *connect.Client[v1.RenewLeaseRequest, v1.RenewLeaseResponse]
 }
@@ -255,6 +267,11 @@ func (c *confinedServiceClient) AppendEvents(ctx context.Context, req *connect.R
 	return c.appendEvents.CallUnary(ctx, req)
 }
 
+// StartKeys calls argon.confined.v1.ConfinedService.StartKeys.
+func (c *confinedServiceClient) StartKeys(ctx context.Context, req *connect.Request[v1.StartKeysRequest]) (*connect.Response[v1.StartKeysResponse], error) {
+	return c.startKeys.CallUnary(ctx, req)
+}
+
 // GrantLease calls argon.confined.v1.ConfinedService.GrantLease.
 func (c *confinedServiceClient) GrantLease(ctx context.Context, req *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error) {
 	return c.grantLease.CallUnary(ctx, req)
@@ -289,6 +306,8 @@ type ConfinedServiceHandler interface {
 	ReportVolumeStatus(context.Context, *connect.Request[v1.ReportVolumeStatusRequest]) (*connect.Response[v1.ReportVolumeStatusResponse], error)
 	// AppendEvents stores events. The voter assigns their IDs and their server.
 	AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error)
+	// StartKeys has a voter start the programs' etcd, for a program that is assigned to the caller.
+	StartKeys(context.Context, *connect.Request[v1.StartKeysRequest]) (*connect.Response[v1.StartKeysResponse], error)
 	// GrantLease creates an etcd lease and attaches the caller's lease record to it.
 	GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error)
 	// RenewLease renews the etcd lease that holds the caller's lease record.
@@ -362,6 +381,12 @@ func NewConfinedServiceHandler(svc ConfinedServiceHandler, opts ...connect.Handl
 		connect.WithSchema(confinedServiceMethods.ByName("AppendEvents")),
 		connect.WithHandlerOptions(opts...),
 	)
+	confinedServiceStartKeysHandler := connect.NewUnaryHandler(
+		ConfinedServiceStartKeysProcedure,
+		svc.StartKeys,
+		connect.WithSchema(confinedServiceMethods.ByName("StartKeys")),
+		connect.WithHandlerOptions(opts...),
+	)
 	confinedServiceGrantLeaseHandler := connect.NewUnaryHandler(
 		ConfinedServiceGrantLeaseProcedure,
 		svc.GrantLease,
@@ -396,6 +421,8 @@ func NewConfinedServiceHandler(svc ConfinedServiceHandler, opts ...connect.Handl
 			confinedServiceReportVolumeStatusHandler.ServeHTTP(w, r)
 		case ConfinedServiceAppendEventsProcedure:
 			confinedServiceAppendEventsHandler.ServeHTTP(w, r)
+		case ConfinedServiceStartKeysProcedure:
+			confinedServiceStartKeysHandler.ServeHTTP(w, r)
 		case ConfinedServiceGrantLeaseProcedure:
 			confinedServiceGrantLeaseHandler.ServeHTTP(w, r)
 		case ConfinedServiceRenewLeaseProcedure:
@@ -447,6 +474,10 @@ func (UnimplementedConfinedServiceHandler) ReportVolumeStatus(context.Context, *
 
 func (UnimplementedConfinedServiceHandler) AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.AppendEvents is not implemented"))
+}
+
+func (UnimplementedConfinedServiceHandler) StartKeys(context.Context, *connect.Request[v1.StartKeysRequest]) (*connect.Response[v1.StartKeysResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.StartKeys is not implemented"))
 }
 
 func (UnimplementedConfinedServiceHandler) GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error) {

@@ -1,0 +1,66 @@
+package catalog
+
+import (
+	"maps"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// A record that cannot be decoded does not stop a view. The state keeps the last readable version
+// at its old revision, so every write that is planned from it fails with ErrConflict. If there is
+// no such version, a placeholder stands in for the kinds whose absence would trigger a failover
+// or a cleanup.
+
+// markDamaged records whether a record is damaged. States share the set, so it is copied on write.
+func (st *State) markDamaged(r Ref, damaged bool) {
+	if _, was := st.Damaged[r]; was == damaged {
+		return
+	}
+	next := make(map[Ref]struct{}, len(st.Damaged)+1)
+	maps.Copy(next, st.Damaged)
+	if delete(next, r); damaged {
+		next[r] = struct{}{}
+	}
+	st.Damaged = next
+}
+
+// addPlaceholder stands in for a damaged record of which no readable version is known.
+func (st *State) addPlaceholder(r Ref) {
+	// No record has revision 1, so a write of the placeholder conflicts.
+	meta := &argonv1.Meta{Id: r.ID, Name: "damaged-" + strings.ToLower(r.ID), Revision: 1}
+	switch r.Kind {
+	case KindServer:
+		st.Servers.Put(r.ID, &argonv1.Server{Meta: meta, NeverVotes: true, Renewals: true})
+	case KindMachine:
+		m := &argonv1.Machine{Meta: meta}
+		machineParts(m)
+		st.Machines.Put(r.ID, m)
+	case KindLease: // The key's existence is what says that the server is alive.
+		st.Leases.Put(r.ID, &argonv1.Lease{ServerId: r.ID})
+	}
+}
+
+// keepReadable copies the readable versions of damaged records from an earlier state, which may be nil.
+func (st *State) keepReadable(earlier *State) {
+	if earlier == nil || earlier.Of != "" {
+		return
+	}
+	for r := range st.Damaged {
+		if k := kindOf(r); k != nil {
+			k.copyRecord(st, earlier, r.ID)
+		}
+	}
+}
+
+// logDamaged logs the records that are damaged in next and were not in previous, which may be nil.
+func (v *View) logDamaged(previous, next *State) {
+	for r := range next.Damaged {
+		if previous != nil {
+			if _, known := previous.Damaged[r]; known {
+				continue
+			}
+		}
+		v.log.Error("a catalog record cannot be decoded and is skipped", "kind", r.Kind, "id", r.ID, "revision", next.Revision)
+	}
+}

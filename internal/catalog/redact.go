@@ -1,0 +1,126 @@
+package catalog
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// A record's private fields are those that may hold credentials: cloud-init data, environment
+// variables, command lines, URLs and sealed secrets. A server that holds only a part of the
+// catalog receives them for its own workloads only (docs/decisions/0066).
+
+// Visible returns a machine, checkpoint, program or image as a server may read it. The result is r
+// itself if nothing has to be removed, and a copy otherwise.
+func (st *State) Visible(serverID string, r Record) Record {
+	if st.hides(serverID, r) {
+		return redacted(r)
+	}
+	return r
+}
+
+// hides reports whether a record has private fields that a server may not read.
+func (st *State) hides(serverID string, r Record) bool {
+	switch r := r.(type) {
+	case *argonv1.Machine:
+		return hasPrivateFields(r.GetSpec()) && !AssignedTo(r, serverID)
+	case *argonv1.Checkpoint:
+		return hasPrivateFields(r.GetMachine().GetSpec()) && r.GetServerId() != serverID && !st.UsesCheckpoint(serverID, r)
+	case *argonv1.Program:
+		private := func(old *argonv1.ProgramRevision) bool { return hasPrivateFields(old.GetSpec().GetCopy()) }
+		return hasPrivateFields(r.GetSpec().GetCopy()) || slices.ContainsFunc(r.GetHistory(), private)
+	case *argonv1.Image:
+		return r.GetSource() != ""
+	}
+	return false
+}
+
+// AssignedTo reports whether a machine is assigned to a server, or is being migrated to it.
+func AssignedTo(m *argonv1.Machine, serverID string) bool {
+	a := m.GetAssignment()
+	return serverID != "" && (a.GetServerId() == serverID || a.GetMigration().GetToServerId() == serverID)
+}
+
+// UsesCheckpoint reports whether a checkpoint belongs to a machine that is assigned to a server,
+// or such a machine is to resume from it.
+func (st *State) UsesCheckpoint(serverID string, c *argonv1.Checkpoint) bool {
+	if AssignedTo(st.Machines.Get(c.GetMachineId()), serverID) {
+		return true
+	}
+	for m := range st.MachinesToResume(c.GetMeta().GetId()) {
+		if AssignedTo(m, serverID) {
+			return true
+		}
+	}
+	return false
+}
+
+func hasPrivateFields(s *argonv1.MachineSpec) bool {
+	return s.GetFirstBoot() != nil || s.GetBootUrl() != "" || hasPrivateContainer(s)
+}
+
+func hasPrivateContainer(s *argonv1.MachineSpec) bool {
+	c := s.GetContainer()
+	return len(c.GetCommand())+len(c.GetArguments())+len(c.GetEnvironment())+len(c.GetHealth().GetCommand()) > 0
+}
+
+// redacted returns a copy of a record without its private fields.
+func redacted(r Record) Record {
+	r = proto.Clone(r)
+	switch r := r.(type) {
+	case *argonv1.Machine:
+		redactSpec(r.GetSpec())
+	case *argonv1.Checkpoint:
+		redactSpec(r.GetMachine().GetSpec())
+	case *argonv1.Program:
+		redactSpec(r.GetSpec().GetCopy())
+		for _, old := range r.GetHistory() {
+			redactSpec(old.GetSpec().GetCopy())
+		}
+	case *argonv1.Image:
+		r.Source = ""
+	case *argonv1.Secret:
+		for _, v := range r.GetValues() {
+			v.Sealed = nil
+		}
+	}
+	return r
+}
+
+func redactSpec(s *argonv1.MachineSpec) {
+	if s == nil {
+		return
+	}
+	s.BootUrl = ""
+	if b := s.GetFirstBoot(); b != nil {
+		s.FirstBoot = &argonv1.FirstBoot{Revision: b.GetRevision()}
+	}
+	if c := s.GetContainer(); c != nil {
+		c.Command, c.Arguments, c.Environment = nil, nil, nil
+		if c.Health != nil {
+			c.Health.Command = nil
+		}
+	}
+}
+
+// redactedForCopy is redacted for a copy of the catalog. It also stops the workloads that lose a
+// command line or environment, so that a cluster recovered from the copy does not run them without.
+func redactedForCopy(r Record) Record {
+	const running, stopped = argonv1.Wanted_WANTED_RUNNING, argonv1.Wanted_WANTED_STOPPED
+	switch out := redacted(r).(type) {
+	case *argonv1.Machine:
+		if hasPrivateContainer(r.(*argonv1.Machine).GetSpec()) && out.GetRun().GetWanted() == running {
+			out.Run.Wanted = stopped
+		}
+		return out
+	case *argonv1.Program:
+		if hasPrivateContainer(r.(*argonv1.Program).GetSpec().GetCopy()) && out.GetWanted() == running {
+			out.Wanted = stopped
+		}
+		return out
+	default:
+		return out
+	}
+}

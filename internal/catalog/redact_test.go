@@ -1,0 +1,71 @@
+package catalog
+
+import (
+	"bytes"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// A server receives a workload's private fields only while the workload is assigned to it, however
+// the record comes to concern the server.
+func TestPartHidesPrivateFields(t *testing.T) {
+	const private = "hunter2"
+	meta := func(id string) *argonv1.Meta { return &argonv1.Meta{Id: id, Name: id} }
+	spec := func() *argonv1.MachineSpec {
+		return &argonv1.MachineSpec{
+			VolumeIds: []string{"v"}, BootUrl: private, FirstBoot: &argonv1.FirstBoot{PasswordHash: private, ContentId: private},
+			Container: &argonv1.Container{
+				Environment: []string{private}, Command: []string{private}, Arguments: []string{private},
+				Health: &argonv1.Health{Command: []string{private}}, Secrets: []*argonv1.SecretUse{{Name: "s"}},
+			},
+		}
+	}
+	base := NewState()
+	base.Secrets.Put("s", &argonv1.Secret{Meta: meta("s"), Values: []*argonv1.SecretValue{{Sealed: []byte(private)}}})
+	base.Checkpoints.Put("c", &argonv1.Checkpoint{Meta: meta("c"), MachineId: "m", ServerId: "other", Machine: &argonv1.Machine{Spec: spec()}})
+	base.Programs.Put("p", &argonv1.Program{Meta: meta("p"), Spec: &argonv1.ProgramSpec{Copy: spec()}})
+	base.Images.Put("i", &argonv1.Image{Meta: meta("i"), Source: private, Copies: []*argonv1.ImageCopy{{ServerId: "me"}}})
+	base.Machines.Put("bus", &argonv1.Machine{
+		Meta: meta("bus"), Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}}, Assignment: &argonv1.Assignment{ServerId: "me"},
+	})
+	p, part := &portion{serverID: "me", roster: &roster{}}, NewState()
+	for _, step := range []struct {
+		name               string
+		assignment         *argonv1.Assignment
+		published, replica bool
+		own                bool
+	}{
+		{name: "published elsewhere", assignment: &argonv1.Assignment{ServerId: "other"}, published: true},
+		{name: "with a replica here", assignment: &argonv1.Assignment{ServerId: "other"}, replica: true},
+		{name: "ran here", assignment: &argonv1.Assignment{RanOn: "me"}},
+		{name: "assigned here", assignment: &argonv1.Assignment{ServerId: "me"}, own: true},
+		{name: "moved away", assignment: &argonv1.Assignment{ServerId: "other", Move: &argonv1.Move{FromServerId: "me"}}},
+		{name: "migrating here", assignment: &argonv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{ToServerId: "me"}}, own: true},
+	} {
+		st, m, v := base.Clone(), &argonv1.Machine{Meta: meta("m"), Spec: spec(), Assignment: step.assignment}, &argonv1.Volume{Meta: meta("v")}
+		if step.published {
+			m.Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 80}}
+		}
+		if step.replica {
+			v.Replicas = []*argonv1.Replica{{ServerId: "me"}}
+		}
+		st.Machines.Put("m", m)
+		st.Volumes.Put("v", v)
+		news, err := p.advance(st, Changes{Refs: map[Ref]struct{}{{KindMachine, "m"}: {}, {KindVolume, "v"}: {}}}, nil)
+		if part = told(t, part, news, err); !part.Machines.Has("m") {
+			t.Fatalf("%s: the server does not know the machine", step.name)
+		}
+		for ref, want := range map[Ref]bool{
+			{KindMachine, "m"}: step.own, {KindCheckpoint, "c"}: step.own, {KindSecret, "s"}: step.own,
+			{KindProgram, "p"}: false, {KindImage, "i"}: false,
+		} {
+			value, err := proto.Marshal(kindOf(ref).record(part, ref.ID))
+			if got := bytes.Contains(value, []byte(private)); err != nil || got != want {
+				t.Errorf("%s: %s has private fields: %v, %v; want %v", step.name, ref.Kind, got, err, want)
+			}
+		}
+	}
+}

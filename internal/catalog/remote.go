@@ -1,0 +1,89 @@
+package catalog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// Remote is the catalog as a confined server reaches it: through typed calls that a voter
+// validates (docs/decisions/0066). Its methods return this package's errors.
+type Remote interface {
+	// Revision returns the catalog's newest revision.
+	Revision(ctx context.Context) (int64, error)
+	// Cluster returns the cluster record.
+	Cluster(ctx context.Context) (*argonv1.Cluster, error)
+	// Sources returns the cluster record, and the records of the voters, the relays and the caller.
+	Sources(ctx context.Context) (*argonv1.Cluster, []*argonv1.Server, error)
+	// Get returns a record as State.Visible leaves it.
+	Get(ctx context.Context, ref Ref) (Record, error)
+	// FirstBoot returns the user data and network configuration that a machine refers to.
+	FirstBoot(ctx context.Context, machineID, contentID string) (*argonv1.FirstBoot, error)
+	// ListEvents returns the caller's newest events. An empty kind or name matches all.
+	ListEvents(ctx context.Context, limit int, kind, name string) ([]*argonv1.Event, error)
+	// Update replaces records atomically and returns the revision of the change.
+	Update(ctx context.Context, records []Record) (int64, error)
+	// PutUsage stores the caller's usage.
+	PutUsage(ctx context.Context, u *argonv1.Usage) error
+	// PutVolumeStatus stores the status of volumes that the caller has attached.
+	PutVolumeStatus(ctx context.Context, statuses []*argonv1.VolumeStatus) error
+	// AppendEvents stores events.
+	AppendEvents(ctx context.Context, events []*argonv1.Event) error
+}
+
+// errUpdatesOnly is returned for a write that Remote has no call for.
+var errUpdatesOnly = errors.New("a server without the vote role can only update existing records")
+
+// remote returns the typed calls to use in place of etcd, or nil if this server is not confined.
+func (e etcd) remote() Remote {
+	if e.confined == nil {
+		return nil
+	}
+	return e.confined()
+}
+
+// getRemote is Table.Get for a confined server.
+func (t *Table[T]) getRemote(ctx context.Context, remote Remote, id string) (T, error) {
+	var none T
+	r, err := remote.Get(ctx, Ref{t.kind, id})
+	if err != nil {
+		return none, fmt.Errorf("read %s %s: %w", t.kind, id, err)
+	}
+	typed, ok := r.(T)
+	if !ok {
+		return none, fmt.Errorf("read %s %s: the voter returned a %T", t.kind, id, r)
+	}
+	return typed, nil
+}
+
+// commitRemote is commit for a confined server.
+func commitRemote(ctx context.Context, remote Remote, changes []change) (int64, error) {
+	records := make([]Record, len(changes))
+	for i, c := range changes {
+		if c.verb != putting || c.record == nil {
+			return 0, fmt.Errorf("write %s: %w", c.what, errUpdatesOnly)
+		}
+		records[i] = c.record
+	}
+	revision, err := remote.Update(ctx, records)
+	if err != nil {
+		return 0, fmt.Errorf("write %s: %w", changes[0].what, err)
+	}
+	return revision, nil
+}
+
+// readRemoteTellers is View.readTellers for a confined server.
+func readRemoteTellers(ctx context.Context, remote Remote) (*State, error) {
+	cluster, sources, err := remote.Sources(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("list the servers that serve the catalog: %w", err)
+	}
+	st := NewState()
+	st.Cluster = cluster
+	for _, s := range sources {
+		st.Servers.Put(s.GetMeta().GetId(), s)
+	}
+	return st, nil
+}

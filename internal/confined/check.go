@@ -1,0 +1,162 @@
+package confined
+
+import (
+	"errors"
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// errDenied marks a request that the caller's roles do not allow.
+var errDenied = errors.New("not allowed for a server without the vote role")
+
+// errStale means that the caller has read a newer record than the state has.
+var errStale = errors.New("the voter has not seen the record's revision yet")
+
+const (
+	// maxRecords bounds the records in one update: a machine, a checkpoint and the machine's disks.
+	maxRecords = 128
+	// maxText bounds a reason or a name that a server writes into a shared record, in bytes.
+	maxText = 4 << 10
+)
+
+func denied(format string, args ...any) error {
+	return fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), errDenied)
+}
+
+// named is a record with a Meta.
+type named interface {
+	catalog.Record
+	GetMeta() *argonv1.Meta
+}
+
+// checker validates one update.
+//
+// Each rule gets the current record (was), the requested record (is), and next, which starts as a
+// copy of was. It copies the fields that the caller may change from is to next. The update is
+// allowed if next then equals is, so a field without a rule cannot be changed.
+type checker struct {
+	st     *catalog.State
+	caller string
+	update []named
+}
+
+// checkUpdate validates an update against the whole catalog and returns the records that it changes.
+// It returns catalog.ErrConflict if the caller's records are out of date, and errStale if st is.
+func checkUpdate(st *catalog.State, caller string, update []named) (changed []named, err error) {
+	if len(update) == 0 || len(update) > maxRecords {
+		return nil, denied("update %d records at once (want 1-%d)", len(update), maxRecords)
+	}
+	c := checker{st: st, caller: caller, update: update}
+	for _, is := range update {
+		next, err := c.record(is)
+		if err != nil {
+			return nil, err
+		}
+		if next != nil {
+			changed = append(changed, next)
+		}
+	}
+	return changed, nil
+}
+
+// record returns the record to store, or nil if is changes nothing.
+func (c checker) record(is named) (named, error) {
+	id := is.GetMeta().GetId()
+	switch is := is.(type) {
+	case *argonv1.Server:
+		return apply(catalog.KindServer, c.st.Servers.Get(id), is, c.server)
+	case *argonv1.Machine:
+		return apply(catalog.KindMachine, c.st.Machines.Get(id), is, c.machine)
+	case *argonv1.Volume:
+		return apply(catalog.KindVolume, c.st.Volumes.Get(id), is, c.volume)
+	case *argonv1.Checkpoint:
+		return apply(catalog.KindCheckpoint, c.st.Checkpoints.Get(id), is, c.checkpoint)
+	case *argonv1.Image:
+		was := c.st.Images.Get(id)
+		if is.GetSource() == "" { // The caller has read the image without its source.
+			is = proto.CloneOf(is)
+			is.Source = was.GetSource()
+		}
+		return apply(catalog.KindImage, was, is, c.image)
+	}
+	return nil, denied("update a record of an unknown kind")
+}
+
+// apply runs the rule for one record.
+func apply[T named](kind string, was, is T, rule func(was, is, next T) error) (named, error) {
+	switch current, read := was.GetMeta().GetRevision(), is.GetMeta().GetRevision(); {
+	case current == 0:
+		return nil, fmt.Errorf("%s %.64q: %w", kind, is.GetMeta().GetId(), catalog.ErrNotFound)
+	case current < read:
+		return nil, errStale
+	case current > read:
+		return nil, fmt.Errorf("%s %s: %w", kind, is.GetMeta().GetId(), catalog.ErrConflict)
+	case proto.Equal(was, is):
+		return nil, nil
+	}
+	next := proto.CloneOf(was)
+	err := rule(was, is, next)
+	if err == nil && !proto.Equal(next, is) {
+		err = denied("change field %s", differingField(next.ProtoReflect(), is.ProtoReflect()))
+	}
+	if err == nil {
+		err = checkTimes(next.ProtoReflect())
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s %s: %w", kind, was.GetMeta().GetId(), err)
+	}
+	return next, nil
+}
+
+// differingField returns the path of the first field in which two unequal messages differ.
+func differingField(a, b protoreflect.Message) string {
+	fields := a.Descriptor().Fields()
+	for i := range fields.Len() {
+		f := fields.Get(i)
+		switch both := a.Has(f) && b.Has(f); {
+		case !a.Has(f) && !b.Has(f), both && a.Get(f).Equal(b.Get(f)):
+		case both && f.Message() != nil && f.Cardinality() != protoreflect.Repeated:
+			return string(f.Name()) + "." + differingField(a.Get(f).Message(), b.Get(f).Message())
+		default:
+			return string(f.Name())
+		}
+	}
+	return "(unknown to this voter)"
+}
+
+// checkTimes refuses timestamps and durations that are out of range. They cannot be encoded as
+// JSON, so a single one would break every listing that includes its record.
+func checkTimes(m protoreflect.Message) (err error) {
+	if t, ok := m.Interface().(interface{ CheckValid() error }); ok {
+		if t.CheckValid() != nil {
+			return denied("store an invalid %s", m.Descriptor().Name())
+		}
+		return nil
+	}
+	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		switch {
+		case f.Message() == nil || f.IsMap():
+		case f.IsList():
+			for i := 0; i < v.List().Len() && err == nil; i++ {
+				err = checkTimes(v.List().Get(i).Message())
+			}
+		default:
+			err = checkTimes(v.Message())
+		}
+		return err == nil
+	})
+	return err
+}
+
+// checkReport validates the size and the times of a message that only the caller writes.
+func checkReport(m proto.Message, maxBytes int) error {
+	if size := proto.Size(m); size > maxBytes {
+		return denied("store a %s of %d bytes (limit %d)", m.ProtoReflect().Descriptor().Name(), size, maxBytes)
+	}
+	return checkTimes(m.ProtoReflect())
+}

@@ -1,0 +1,228 @@
+package confined
+
+import (
+	"bytes"
+	"encoding/base64"
+	"errors"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+type (
+	server     = argonv1.Server
+	machine    = argonv1.Machine
+	volume     = argonv1.Volume
+	image      = argonv1.Image
+	checkpoint = argonv1.Checkpoint
+)
+
+func wireGuardKey(fill byte) string {
+	return base64.StdEncoding.EncodeToString(bytes.Repeat([]byte{fill}, 32))
+}
+
+// fixture has the confined server "me" and the server "other". Each runs a machine with an attached
+// volume and a checkpoint that was asked for. Server "me" also has replicas of other volumes.
+func fixture() *catalog.State {
+	st := catalog.NewState()
+	meta := func(id string) *argonv1.Meta { return &argonv1.Meta{Id: id, Name: id, Revision: 7} }
+	on := func(id uint32, serverID string, state argonv1.ReplicaState) *argonv1.Replica {
+		return &argonv1.Replica{Id: id, ServerId: serverID, State: state}
+	}
+	addMachine := func(id string, a *argonv1.Assignment, volumeIDs ...string) {
+		st.Machines.Put(id, &machine{
+			Meta: meta(id), Spec: &argonv1.MachineSpec{VolumeIds: volumeIDs}, Assignment: a,
+			Run: &argonv1.MachineRun{Wanted: wantedRunning}, Status: &argonv1.MachineStatus{},
+		})
+	}
+	for i, id := range []string{"me", "other"} {
+		st.Servers.Put(id, &server{
+			Meta: meta(id), NeverVotes: id == "me", Address: "192.0.2." + string(rune('1'+i)), Renewals: true,
+			Encryption: &argonv1.Encryption{PublicKey: wireGuardKey(byte(i))}, Disks: []*argonv1.Disk{{Name: "d", Leaving: true}},
+		})
+		st.Leases.Put(id, &argonv1.Lease{ServerId: id})
+		addMachine("m-"+id, &argonv1.Assignment{ServerId: id, Epoch: 1}, "v-"+id)
+		st.Volumes.Put("v-"+id, &volume{
+			Meta: meta("v-" + id), Epoch: 1, SizeBytes: 10, Attachment: &argonv1.Attachment{ServerId: id, MachineId: "m-" + id},
+			Replicas: []*argonv1.Replica{on(1, "me", inSync), on(2, "other", inSync)}, Base: &argonv1.Base{ImageId: "base"},
+			Snapshots: []*argonv1.Snapshot{{Id: 1, State: argonv1.SnapshotState_SNAPSHOT_STATE_READY}}, NextSnapshotId: 2,
+		})
+		st.Checkpoints.Put("c-"+id, &checkpoint{Meta: meta("c-" + id), MachineId: "m-" + id, State: checkpointWanted})
+	}
+	st.Checkpoints.Put("taking", &checkpoint{Meta: meta("taking"), MachineId: "m-me", State: checkpointTaking, ServerId: "me"})
+	addMachine("stopped", &argonv1.Assignment{RanOn: "me"})
+	addMachine("arriving", &argonv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{Id: "x", ToServerId: "me", Epoch: 2, Phase: copying}})
+	addMachine("leaving", &argonv1.Assignment{ServerId: "me", Migration: &argonv1.Migration{Id: "x", ToServerId: "other", Epoch: 2, Phase: copying}})
+	st.Volumes.Put("foreign", &volume{Meta: meta("foreign"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "other", inSync)}})
+	st.Volumes.Put("idle", &volume{Meta: meta("idle"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "me", inSync)}})
+	st.Volumes.Put("behind", &volume{Meta: meta("behind"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "other", inSync), on(2, "me", creating)}})
+	for _, id := range []string{"base", "unused"} {
+		st.Images.Put(id, &image{Meta: meta(id), Source: "https://user:password@example.org/", Copies: []*argonv1.ImageCopy{{ServerId: "other"}}})
+	}
+	return st
+}
+
+// edit returns a changed copy of a record, as "me" would send it.
+func edit[T named](records *catalog.Records[T], id string, change func(T)) named {
+	r := proto.CloneOf(catalog.NewState().Visible("me", records.Get(id)).(T))
+	change(r)
+	return r
+}
+
+func TestCheckUpdate(t *testing.T) {
+	st := fixture()
+	s := func(id string, change func(*server)) named { return edit(&st.Servers, id, change) }
+	m := func(id string, change func(*machine)) named { return edit(&st.Machines, id, change) }
+	v := func(id string, change func(*volume)) named { return edit(&st.Volumes, id, change) }
+	i := func(id string, change func(*image)) named { return edit(&st.Images, id, change) }
+	c := func(id string, change func(*checkpoint)) named { return edit(&st.Checkpoints, id, change) }
+	attach := func(machineID string) func(*volume) {
+		return func(v *volume) {
+			v.Epoch, v.Generation, v.Attachment = v.Epoch+1, v.Generation+1, &argonv1.Attachment{ServerId: "me", MachineId: machineID}
+		}
+	}
+	report := func(m *machine) { m.Status = &argonv1.MachineStatus{ServerId: "me", Epoch: 1, Starts: 1} }
+	handOver := func(m *machine) {
+		a := m.Assignment
+		a.ServerId, a.Epoch, a.Migration, a.LastMigration = a.Migration.ToServerId, a.Migration.Epoch, nil, &argonv1.MigrationReport{Id: "x"}
+		m.Status.ServerId, m.Status.Epoch = a.ServerId, a.Epoch
+	}
+	begin := func(c *checkpoint) {
+		c.State, c.ServerId, c.Epoch, c.Machine = checkpointTaking, "me", 1, proto.CloneOf(st.Machines.Get(c.MachineId))
+		c.Machine.Status = nil
+	}
+	addCopy := func(i *image) { i.Copies = append(i.Copies, &argonv1.ImageCopy{ServerId: "me"}) }
+	for _, tt := range []struct {
+		name    string
+		record  named
+		refused string // A part of the error; empty if the change is allowed.
+	}{
+		{"own facts", s("me", func(s *server) { s.Version, s.Used = "2", &argonv1.Resources{Cpus: 1} }), ""},
+		{"own new address", s("me", func(s *server) { s.Address, s.Moves = "192.0.2.9", 1 }), ""},
+		{"own shutdown", s("me", func(s *server) { s.Drain = &argonv1.Drain{Leaving: true} }), ""},
+		{"own name", s("me", func(s *server) { s.Meta.Name = "server.argon.internal" }), "meta.name"},
+		{"own labels", s("me", func(s *server) { s.Meta.Labels = map[string]string{"pci": "yes"} }), "meta.labels"},
+		{"own zone", s("me", func(s *server) { s.Zone = "z" }), "zone"},
+		{"own vote role", s("me", func(s *server) { s.NeverVotes = false }), "never_votes"},
+		{"own store role", s("me", func(s *server) { s.KeepsNothing = true }), "keeps_nothing"},
+		{"own etcd role", s("me", func(s *server) { s.VoterRole = argonv1.VoterRole_VOTER_ROLE_VOTER }), "voter_role"},
+		{"own certificate", s("me", func(s *server) { s.CertificateSerial = "1" }), "certificate_serial"},
+		{"own port", s("me", func(s *server) { s.ApiPort = 1 }), "api_port"},
+		{"blocking all renewals", s("me", func(s *server) { s.Renewals = false }), "renewals"},
+		{"a reserved address", s("me", func(s *server) { s.Address, s.Moves = "Server.Argon.Internal", 1 }), "invalid address"},
+		{"a wildcard address", s("me", func(s *server) { s.Address, s.Moves = "*.argon.internal", 1 }), "invalid address"},
+		{"a loopback address", s("me", func(s *server) { s.Address, s.Moves = "127.0.0.1", 1 }), "loopback"},
+		{"another server's address", s("me", func(s *server) { s.Address, s.Moves = "::ffff:192.0.2.2", 1 }), "of server other"},
+		{"another server's address for data", s("me", func(s *server) { s.DataAddress = "192.0.2.2" }), "of server other"},
+		{"another server's WireGuard key", s("me", func(s *server) { s.Encryption.PublicKey = wireGuardKey(1) }), "of server other"},
+		{"a malformed WireGuard key", s("me", func(s *server) { s.Encryption.PublicKey = wireGuardKey(1) + "\n" }), "invalid WireGuard key"},
+		{"undoing a disk's removal", s("me", func(s *server) { s.Disks[0].Leaving = false }), "removal of disk"},
+		{"an evacuation", s("me", func(s *server) { s.Drain = &argonv1.Drain{Leaving: true, Evacuate: true} }), "drain"},
+		{"a huge server record", s("me", func(s *server) { s.Version = strings.Repeat("x", maxServer) }), "bytes"},
+		{"an invalid time", s("me", func(s *server) { s.CertificateExpires = &timestamppb.Timestamp{Nanos: -1} }), "Timestamp"},
+		{"an unknown field", s("me", func(s *server) { s.ProtoReflect().SetUnknown([]byte{0xf8, 0x7f, 1}) }), "unknown"},
+		{"another server", s("other", func(s *server) { s.Version = "2" }), "another server"},
+
+		{"own machine's status", m("m-me", report), ""},
+		{"own machine powers off", m("m-me", func(m *machine) { m.Run.Wanted = wantedStopped }), ""},
+		{"handing over as the source", m("leaving", handOver), ""},
+		{"handing over as the target", m("arriving", handOver), "assignment.server_id"},
+		{"status as the target", m("arriving", report), "status"},
+		{"removing own machine", m("m-me", func(m *machine) { m.Run.Wanted = argonv1.Wanted_WANTED_REMOVED }), "run.wanted"},
+		{"own machine's spec", m("m-me", func(m *machine) { m.Spec.Cpus++ }), "spec.cpus"},
+		{"own machine's labels", m("m-me", func(m *machine) { m.Meta.Labels = map[string]string{"a": "b"} }), "meta.labels"},
+		{"own machine's epoch", m("m-me", func(m *machine) { m.Assignment.Epoch++ }), "assignment.epoch"},
+		{"ordering a migration", m("m-me", func(m *machine) { m.Assignment.Migration = &argonv1.Migration{ToServerId: "other"} }), "assignment.migration"},
+		{"a foreign disk in the spec", m("m-me", func(m *machine) { m.Spec.VolumeIds = []string{"foreign"} }), "spec.volume_ids"},
+		{"a foreign disk in the guest", m("m-me", func(m *machine) {
+			m.Assignment.InForce = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: "foreign"}}}
+		}), "add volume"},
+		{"resuming from a foreign checkpoint", m("m-me", func(m *machine) { m.Run.Resume = &argonv1.Resume{CheckpointId: "c-other"} }), "run.resume"},
+		{"a missing part", m("m-me", func(m *machine) { m.Run = nil }), "remove a part"},
+		{"a foreign machine's status", m("m-other", report), "assigned elsewhere"},
+		{"taking a foreign machine", m("m-other", func(m *machine) { m.Assignment.ServerId = "me" }), "assigned elsewhere"},
+		{"taking a machine that ran here", m("stopped", func(m *machine) { m.Assignment.ServerId = "me" }), "assigned elsewhere"},
+
+		{"attaching own machine's disk", v("v-me", attach("m-me")), ""},
+		{"attaching for a resync", v("idle", attach("")), ""},
+		{"dropping a replica as the primary", v("v-me", func(v *volume) { v.Replicas[1].State, v.Generation = outOfSync, 1 }), ""},
+		{"creating own replica", v("behind", func(v *volume) { v.Replicas[1].State = outOfSync }), ""},
+		{"attaching a foreign volume", v("foreign", attach("")), "not assigned"},
+		{"attaching a foreign volume to own machine", v("foreign", attach("m-me")), "not assigned"},
+		{"attaching with a replica out of sync", v("behind", attach("")), "not assigned"},
+		{"attaching a foreign machine's disk", v("v-other", attach("")), "not assigned"},
+		{"attaching for a foreign machine", v("v-other", attach("m-other")), "not assigned"},
+		{"attaching in the same epoch", v("idle", func(v *volume) { v.Attachment = &argonv1.Attachment{ServerId: "me"} }), "attachment"},
+		{"skipping epochs", v("v-me", func(v *volume) { attach("m-me")(v); v.Epoch = 1 << 60 }), "epoch"},
+		{"declaring own replica in sync", v("behind", func(v *volume) { v.Replicas[1].State = inSync }), "replicas"},
+		{"dropping a replica as a secondary", v("v-other", func(v *volume) { v.Replicas[1].State = outOfSync }), "replicas"},
+		{"ending a foreign attachment", v("v-other", func(v *volume) { v.Attachment = nil }), "attachment"},
+		{"adding own replica", v("foreign", func(v *volume) { v.Replicas = append(v.Replicas, &argonv1.Replica{Id: 2, ServerId: "me"}) }), "replicas"},
+		{"a foreign base", v("v-me", func(v *volume) { v.Base = &argonv1.Base{VolumeId: "foreign"} }), "base"},
+		{"removing own volume", v("v-me", func(v *volume) { v.Removing = true }), "removing"},
+		{"growing unasked", v("v-me", func(v *volume) { v.SizeBytes++ }), "size_bytes"},
+		{"deleting a snapshot", v("v-me", func(v *volume) { v.Snapshots = nil }), "snapshots"},
+		{"rolling back unasked", v("v-me", func(v *volume) { v.RollbackTo = 1 }), "rollback_to"},
+
+		{"beginning a checkpoint", c("c-me", begin), ""},
+		{"a checkpoint with another spec", c("c-me", func(c *checkpoint) { begin(c); c.Machine.Spec.VolumeIds = []string{"foreign"} }), "differs"},
+		{"a foreign checkpoint", c("c-other", begin), "not taking"},
+		{"claiming a snapshot", c("taking", func(c *checkpoint) { c.Snapshots = map[string]uint32{"v-other": 1} }), "claim snapshot"},
+		{"a foreign memory volume", c("taking", func(c *checkpoint) { c.MemoryVolumeId = "foreign" }), "memory_volume_id"},
+
+		{"copying a base image", i("base", addCopy), ""},
+		{"copying another image", i("unused", addCopy), "no volume"},
+		{"an image's checksum", i("base", func(i *image) { i.Sha256 = "00" }), "sha256"},
+		{"another server's copy", i("base", func(i *image) { i.Copies = nil }), "copies"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			changed, err := checkUpdate(st, "me", []named{tt.record})
+			switch {
+			case tt.refused == "" && (err != nil || len(changed) != 1):
+				t.Errorf("got %d changes, %v; want one", len(changed), err)
+			case tt.refused != "" && (!errors.Is(err, errDenied) || !strings.Contains(err.Error(), tt.refused)):
+				t.Errorf("got %v, want a refusal with %q", err, tt.refused)
+			}
+		})
+	}
+}
+
+func TestCheckUpdateRevisions(t *testing.T) {
+	st := fixture()
+	at := func(id string, revision int64) named {
+		return edit(&st.Servers, "other", func(s *server) { s.Meta.Id, s.Meta.Revision = id, revision })
+	}
+	for _, tt := range []struct {
+		name   string
+		record named
+		want   error
+	}{
+		{"older than the state", at("other", 6), catalog.ErrConflict},
+		{"newer than the state", at("other", 8), errStale},
+		{"a new record", at("new", 0), catalog.ErrNotFound},
+		{"unchanged, which must not cause conflicts for others", at("other", 7), nil},
+	} {
+		if changed, err := checkUpdate(st, "me", []named{tt.record}); !errors.Is(err, tt.want) || len(changed) > 0 {
+			t.Errorf("%s: got %d changes, %v; want none, %v", tt.name, len(changed), err, tt.want)
+		}
+	}
+}
+
+// An image is read without its source, and must not lose it when it is written back.
+func TestUpdateKeepsImageSource(t *testing.T) {
+	st := fixture()
+	changed, err := checkUpdate(st, "me", []named{edit(&st.Images, "base", func(i *image) {
+		i.Copies = append(i.Copies, &argonv1.ImageCopy{ServerId: "me"})
+	})})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, want := changed[0].(*image).GetSource(), st.Images.Get("base").GetSource(); got != want {
+		t.Errorf("source is %q, want %q", got, want)
+	}
+}

@@ -1,0 +1,181 @@
+package confined
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/time/rate"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// The write budget of one server at one voter, in bytes. It keeps a server from filling etcd's
+// history. A call counts as at least minWrite, and waits when the budget is used up.
+const (
+	writeRate  = 256 << 10 // per second
+	writeBurst = 16 << 20
+	minWrite   = 1 << 10
+)
+
+// maxViewLag is how long a view may have heard nothing from etcd before it is synchronised for a decision.
+const maxViewLag = 2 * time.Second
+
+// Backend is the catalog as one voter has it.
+type Backend struct {
+	Store *catalog.Store
+	// View holds the whole catalog. It is nil while the voter starts.
+	View *catalog.View
+	// Leases is the voter's own etcd member.
+	Leases etcdserverpb.LeaseServer
+	// StartKeys chooses the voter that starts the programs' etcd, unless one has been chosen.
+	StartKeys func(context.Context, *catalog.Store, *catalog.State) error
+}
+
+// Gateway serves the typed calls on a voter. Its exported fields are required. It is safe for
+// concurrent use and must not be copied.
+type Gateway struct {
+	// Backend returns the catalog, or an error with code Unavailable.
+	Backend func() (Backend, error)
+	// Caller returns the ID of the authenticated server that makes a call.
+	Caller func(context.Context) string
+	// Refused is called for each call that breaks a rule.
+	Refused func(serverID, method string, err error)
+
+	budgets sync.Map // server ID to *rate.Limiter
+}
+
+// LogRefusals returns a function for Gateway.Refused that logs at a bounded rate.
+func LogRefusals(log *slog.Logger) func(serverID, method string, err error) {
+	limit := rate.NewLimiter(1, 100)
+	return func(serverID, method string, err error) {
+		if limit.Allow() {
+			log.Warn("a server that never votes was refused at the catalog", "server", serverID, "method", method, "err", err)
+		}
+	}
+}
+
+// Register adds the typed calls to a gRPC server.
+func (g *Gateway) Register(s *grpc.Server) {
+	s.RegisterService(&grpc.ServiceDesc{
+		ServiceName: serviceName,
+		Methods: []grpc.MethodDesc{
+			unary(g, "GetRevision", call.getRevision),
+			unary(g, "GetCluster", call.getCluster),
+			unary(g, "ListSources", call.listSources),
+			unary(g, "GetRecord", call.getRecord),
+			unary(g, "GetFirstBoot", call.getFirstBoot),
+			unary(g, "ListEvents", call.listEvents),
+			unary(g, "UpdateRecords", call.updateRecords),
+			unary(g, "ReportUsage", call.reportUsage),
+			unary(g, "ReportVolumeStatus", call.reportVolumeStatus),
+			unary(g, "AppendEvents", call.appendEvents),
+			unary(g, "StartKeys", call.startKeys),
+			unary(g, "GrantLease", call.grantLease),
+		},
+		Streams: []grpc.StreamDesc{{StreamName: "RenewLease", Handler: g.renewLease, ClientStreams: true, ServerStreams: true}},
+	}, nil)
+}
+
+// unary adapts a handler to gRPC.
+func unary[Req, Res any](g *Gateway, method string, handle func(call, context.Context, *Req) (*Res, error)) grpc.MethodDesc {
+	handler := func(ctx context.Context, req any) (any, error) {
+		c, err := g.begin(ctx)
+		if err != nil {
+			return nil, err
+		}
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		res, err := handle(c, ctx, req.(*Req))
+		if errors.Is(err, errDenied) {
+			g.Refused(c.caller, method, err)
+		}
+		if err != nil {
+			return nil, toStatus(err)
+		}
+		return res, nil
+	}
+	info := &grpc.UnaryServerInfo{FullMethod: MethodPrefix + method}
+	return grpc.MethodDesc{
+		MethodName: method,
+		Handler: func(_ any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+			req := new(Req)
+			if err := decode(req); err != nil {
+				return nil, err
+			}
+			if intercept == nil {
+				return handler(ctx, req)
+			}
+			return intercept(ctx, req, info, handler)
+		},
+	}
+}
+
+// call is one typed call of one server.
+type call struct {
+	Backend
+	caller string
+	budget *rate.Limiter
+}
+
+func (g *Gateway) begin(ctx context.Context) (call, error) {
+	caller := g.Caller(ctx)
+	if caller == "" {
+		return call{}, status.Error(codes.Unauthenticated, "a server certificate is required")
+	}
+	backend, err := g.Backend()
+	if err != nil {
+		return call{}, err
+	}
+	budget, ok := g.budgets.Load(caller)
+	if !ok {
+		budget, _ = g.budgets.LoadOrStore(caller, rate.NewLimiter(writeRate, writeBurst))
+	}
+	return call{Backend: backend, caller: caller, budget: budget.(*rate.Limiter)}, nil
+}
+
+// spend takes a request out of the caller's budget. It counts as at least minBytes.
+func (c call) spend(ctx context.Context, req proto.Message, minBytes int) error {
+	if err := c.budget.WaitN(ctx, max(proto.Size(req), minBytes)); err != nil {
+		return status.Errorf(codes.Unavailable, "server %s has exceeded its write rate of %d bytes per second", c.caller, writeRate)
+	}
+	return nil
+}
+
+// state returns the voter's view of the catalog. If fresh is set, it includes every earlier write.
+func (c call) state(ctx context.Context, fresh bool) (*catalog.State, error) {
+	if c.View == nil || c.View.State() == nil {
+		return nil, status.Error(codes.Unavailable, "this voter has not read the catalog yet")
+	}
+	if fresh || c.View.Behind() > maxViewLag {
+		if err := c.View.Sync(ctx); err != nil {
+			return nil, fmt.Errorf("synchronise the voter's view: %w", err)
+		}
+	}
+	st := c.View.State()
+	if st.Of != "" {
+		return nil, status.Error(codes.Unavailable, catalog.ErrPart.Error())
+	}
+	return st, nil
+}
+
+// decide runs check on the voter's view. The view may lag behind the caller's, so a request is
+// only refused after check has failed on the newest records too.
+func (c call) decide(ctx context.Context, check func(*catalog.State) error) error {
+	st, err := c.state(ctx, false)
+	if err != nil || check(st) == nil {
+		return err
+	}
+	if st, err = c.state(ctx, true); err != nil {
+		return err
+	}
+	return check(st)
+}

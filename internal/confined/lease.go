@@ -1,0 +1,95 @@
+package confined
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	confinedv1 "github.com/argon-cluster/argon/api/argon/confined/v1"
+)
+
+// maxLeaseTTL is the longest lease that a cluster can be configured with.
+const maxLeaseTTL = time.Minute
+
+// grantLease creates the etcd lease itself, so the lease never holds any key but the caller's lease record.
+func (c call) grantLease(ctx context.Context, req *confinedv1.GrantLeaseRequest) (*confinedv1.GrantLeaseResponse, error) {
+	l := req.GetLease()
+	ttl := l.GetTtl().AsDuration()
+	switch {
+	case l.GetServerId() != c.caller:
+		return nil, denied("take the lease of server %.64q", l.GetServerId())
+	case ttl < time.Second || ttl > maxLeaseTTL:
+		return nil, denied("take a lease of %v (want 1s to %v)", ttl, maxLeaseTTL)
+	}
+	if err := checkReport(l, minWrite); err != nil {
+		return nil, err
+	}
+	if err := c.spend(ctx, req, minWrite); err != nil {
+		return nil, err
+	}
+	granted, err := c.Leases.LeaseGrant(ctx, &etcdserverpb.LeaseGrantRequest{TTL: int64(ttl / time.Second)})
+	if err != nil {
+		return nil, fmt.Errorf("grant a lease to server %s: %w", c.caller, err)
+	}
+	return &confinedv1.GrantLeaseResponse{LeaseId: granted.GetID()}, c.Store.PutLease(ctx, clientv3.LeaseID(granted.GetID()), l)
+}
+
+// renewLease hands the stream to etcd's own keep-alive handler.
+func (g *Gateway) renewLease(_ any, stream grpc.ServerStream) error {
+	c, err := g.begin(stream.Context())
+	if err != nil {
+		return err
+	}
+	return c.Leases.LeaseKeepAlive(&renewalServer{ServerStream: stream, gateway: g})
+}
+
+// renewalServer passes on the renewals of the caller's own lease. It checks a lease once per
+// stream, so a renewal costs the same as a direct one.
+type renewalServer struct {
+	grpc.ServerStream
+	gateway *Gateway
+	owned   clientv3.LeaseID
+}
+
+func (r *renewalServer) Recv() (*etcdserverpb.LeaseKeepAliveRequest, error) {
+	req := &confinedv1.RenewLeaseRequest{}
+	if err := r.RecvMsg(req); err != nil {
+		return nil, err
+	}
+	if id := clientv3.LeaseID(req.GetLeaseId()); id != r.owned {
+		if err := r.checkOwner(id); err != nil {
+			return nil, err
+		}
+		r.owned = id
+	}
+	return &etcdserverpb.LeaseKeepAliveRequest{ID: req.GetLeaseId()}, nil
+}
+
+func (r *renewalServer) Send(res *etcdserverpb.LeaseKeepAliveResponse) error {
+	return r.SendMsg(&confinedv1.RenewLeaseResponse{TtlSeconds: res.GetTTL()})
+}
+
+// checkOwner returns an error unless the caller's lease record is attached to the lease. It reads
+// the local member first, which needs no quorum but may not have a lease that was just granted.
+func (r *renewalServer) checkOwner(id clientv3.LeaseID) error {
+	c, err := r.gateway.begin(r.Context())
+	if err != nil {
+		return err
+	}
+	owned, err := c.Store.LeaseID(r.Context(), c.caller, clientv3.WithSerializable())
+	if err == nil && owned != id {
+		owned, err = c.Store.LeaseID(r.Context(), c.caller)
+	}
+	if err != nil {
+		return toStatus(err)
+	}
+	if owned != id {
+		return rpctypes.ErrGRPCLeaseNotFound
+	}
+	return nil
+}

@@ -1,0 +1,29 @@
+package record
+
+import (
+	"net/netip"
+	"regexp"
+	"strings"
+)
+
+// hostName matches a DNS name that can be used in a URL. It does not match wildcards.
+var hostName = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?$`)
+
+// ValidAddress reports whether a server can have an address: a unicast IP address, or a host name
+// outside argon.internal. Names in that domain state a certificate's role.
+func ValidAddress(address string) bool {
+	if ip, err := netip.ParseAddr(address); err == nil {
+		return ip.Zone() == "" && !ip.Unmap().IsUnspecified() && !ip.Unmap().IsMulticast()
+	}
+	return hostName.MatchString(address) && !strings.HasSuffix("."+strings.ToLower(address), ".argon.internal")
+}
+
+// SameAddress reports whether two server addresses are spellings of the same one.
+func SameAddress(a, b string) bool {
+	x, errX := netip.ParseAddr(a)
+	y, errY := netip.ParseAddr(b)
+	if errX == nil && errY == nil {
+		return x.Unmap() == y.Unmap()
+	}
+	return strings.EqualFold(a, b)
+}
