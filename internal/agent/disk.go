@@ -54,7 +54,7 @@ func (p *plan) planDisk() {
 	}
 }
 
-// ReplicaFound tells the agent of a replica on a disk that was added while it runs.
+// ReplicaFound records that a replica exists on this server, as on a disk that has just been added.
 func (a *Agent) ReplicaFound(volumeID string, replicaID uint32) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -157,7 +157,7 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 		switch n := unrecorded[d.GetName()]; {
 		case record.Disk(is, record.DiskName(d)) != nil:
 		case n > 0:
-			tell(d, argonv1.Severity_SEVERITY_WARNING, "disk-removed", fmt.Sprintf("is given up, but still holds replicas that the catalog does not know (%d): keep it if that data is needed", n))
+			tell(d, argonv1.Severity_SEVERITY_WARNING, "disk-removed", fmt.Sprintf("is no longer used, but still holds replicas that the catalog does not know (%d): keep it if that data is needed", n))
 		default:
 			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-removed", "is given up, and can be pulled")
 		}

@@ -22,7 +22,7 @@ func TestReplicasMadeAnewDiffer(t *testing.T) {
 	must(t, err)
 	seen := map[uint64]bool{}
 	for range 3 {
-		disks, err := s.openDisks("c", nil)
+		disks, err := s.openDisks(t.Context(), "c", nil, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
