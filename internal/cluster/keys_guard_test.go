@@ -4,7 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
+	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -14,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/contract"
 	"github.com/argon-cluster/argon/internal/keys"
 )
 
@@ -139,7 +144,8 @@ func TestConfinedServerReachesOnlyItsPrograms(t *testing.T) {
 func TestVoterLimitsRequestCost(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	c := newWorld(t).first().programClient("p")
+	voter := newWorld(t).first()
+	c := voter.programClient("p")
 	var each []clientv3.Op
 	for i := range 6 {
 		key := fmt.Sprint("big/", i)
@@ -185,4 +191,34 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 	if _, err := c.Get(ctx, "big/", clientv3.WithPrefix()); !errors.Is(err, keys.ErrResponseTooLarge) {
 		t.Errorf("range outside a transaction: got %v", err)
 	}
+	if page := voter.askSocket("p", "/kv/?prefix"); !strings.Contains(page, `"more":true`) {
+		t.Errorf("a listing by HTTP did not return a shorter page: %.200s", page)
+	}
+}
+
+// askSocket serves a container's socket for one GET request, and returns the response body.
+func (s *testServer) askSocket(programID, path string) string {
+	t := s.w.t
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	etcd := s.keys()
+	c := &contract.Contract{Keys: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: s.options.Log}
+	serving.Go(func() { _ = c.Serve(ctx, ln, contract.Copy{ProgramID: programID}) })
+	res, err := http.Get("http://" + ln.Addr().String() + path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	body, err := io.ReadAll(res.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(body)
 }
