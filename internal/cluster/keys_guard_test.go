@@ -1,10 +1,10 @@
 package cluster
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"strings"
@@ -145,6 +145,10 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	voter := newWorld(t).first()
+	// The keys of a program without a record would be swept.
+	if err := voter.member.Store().Programs.Create(ctx, &argonv1.Program{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
+		t.Fatal(err)
+	}
 	c := voter.programClient("p")
 	var each []clientv3.Op
 	for i := range 6 {
@@ -191,13 +195,16 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 	if _, err := c.Get(ctx, "big/", clientv3.WithPrefix()); !errors.Is(err, keys.ErrResponseTooLarge) {
 		t.Errorf("range outside a transaction: got %v", err)
 	}
-	if page := voter.askSocket("p", "/kv/?prefix"); !strings.Contains(page, `"more":true`) {
-		t.Errorf("a listing by HTTP did not return a shorter page: %.200s", page)
+	for path, want := range map[string]string{"/kv/?prefix": `"more":true`, "/kv/?prefix&watch": `"key":"big/5"`} {
+		if !voter.socketSays("p", path, want) {
+			t.Errorf("GET %s did not read in pages: no %s in the response", path, want)
+		}
 	}
 }
 
-// askSocket serves a container's socket for one GET request, and returns the response body.
-func (s *testServer) askSocket(programID, path string) string {
+// socketSays makes a GET request to a container's socket, and reports whether a line of the
+// response contains want.
+func (s *testServer) socketSays(programID, path, want string) bool {
 	t := s.w.t
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -211,14 +218,14 @@ func (s *testServer) askSocket(programID, path string) string {
 	etcd := s.keys()
 	c := &contract.Contract{Keys: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: s.options.Log}
 	serving.Go(func() { _ = c.Serve(ctx, ln, contract.Copy{ProgramID: programID}) })
-	res, err := http.Get("http://" + ln.Addr().String() + path)
+	res, err := (&http.Client{Timeout: patience}).Get("http://" + ln.Addr().String() + path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer res.Body.Close()
-	body, err := io.ReadAll(res.Body)
-	if err != nil {
-		t.Fatal(err)
+	for body := bufio.NewReader(res.Body); ; {
+		if line, err := body.ReadString('\n'); err != nil || strings.Contains(line, want) {
+			return strings.Contains(line, want)
+		}
 	}
-	return string(body)
 }

@@ -1,6 +1,8 @@
 package contract
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -105,11 +107,7 @@ func (d *desk) listKeys(w http.ResponseWriter, r *http.Request, prefix string) e
 	if query.Has("names") {
 		options = append(options, clientv3.WithKeysOnly())
 	}
-	res, err := d.keys.Get(r.Context(), first, append(options, clientv3.WithLimit(limit))...)
-	for errors.Is(err, keys.ErrResponseTooLarge) && limit > 1 { // return a shorter page
-		limit = max(limit/4, 1)
-		res, err = d.keys.Get(r.Context(), first, append(options, clientv3.WithLimit(limit))...)
-	}
+	res, err := d.getPage(r.Context(), first, limit, options...)
 	if err != nil {
 		return err
 	}
@@ -123,6 +121,16 @@ func (d *desk) listKeys(w http.ResponseWriter, r *http.Request, prefix string) e
 	}
 	reply(w, http.StatusOK, list)
 	return nil
+}
+
+// getPage reads up to limit keys, or fewer if that many do not fit in one response.
+func (d *desk) getPage(ctx context.Context, first string, limit int64, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	for ; ; limit = max(limit/4, 1) {
+		res, err := d.keys.Get(ctx, first, append(options, clientv3.WithLimit(limit))...)
+		if limit == 1 || !errors.Is(err, keys.ErrResponseTooLarge) {
+			return res, err
+		}
+	}
 }
 
 func (d *desk) putKey(w http.ResponseWriter, r *http.Request, key string) error {
@@ -197,6 +205,21 @@ func conditionsOf(r *http.Request, key string) ([]clientv3.Cmp, error) {
 	return all, nil
 }
 
+// writeSnapshot writes the keys from first to end, page by page, and returns their revision.
+func (d *desk) writeSnapshot(ctx context.Context, out *lines, first, end string) (revision int64, err error) {
+	for {
+		res, err := d.getPage(ctx, first, maxListed, clientv3.WithRange(end), clientv3.WithRev(revision))
+		if err != nil {
+			return 0, err
+		}
+		revision = cmp.Or(revision, res.Header.Revision)
+		if err := d.writeEntries(out, res.Kvs); err != nil || !res.More {
+			return revision, err
+		}
+		first = string(res.Kvs[len(res.Kvs)-1].Key) + "\x00"
+	}
+}
+
 // writeEntries writes one line for each key. All keys count as unread until the last is written.
 func (d *desk) writeEntries(out *lines, kvs []*mvccpb.KeyValue) error {
 	var size int64
@@ -218,20 +241,16 @@ func (d *desk) writeEntries(out *lines, kvs []*mvccpb.KeyValue) error {
 func (d *desk) watchKeys(w http.ResponseWriter, r *http.Request, key string) error {
 	query, ctx := r.URL.Query(), r.Context()
 	var options []clientv3.OpOption
+	end := ""
 	if query.Has("prefix") {
-		options = append(options, clientv3.WithPrefix())
+		options, end = append(options, clientv3.WithPrefix()), clientv3.GetPrefixRangeEnd(key)
 	}
 	out := lines{w: w}
 	since, err := strconv.ParseInt(query.Get("since"), 10, 64)
 	switch {
 	case query.Get("since") == "":
-		res, err := d.keys.Get(ctx, key, options...)
-		if err != nil {
-			return err
-		}
-		since = res.Header.Revision
-		if d.writeEntries(&out, res.Kvs) != nil {
-			return nil //nolint:nilerr // who asked has gone
+		if since, err = d.writeSnapshot(ctx, &out, max(key, "\x00"), end); err != nil {
+			return out.end(err)
 		}
 	case err != nil || since <= 0:
 		return badRequest("since=%s: give the revision of an earlier answer", query.Get("since"))
