@@ -2,7 +2,9 @@ package cli
 
 import (
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 )
 
 // This file edits lists for the add and remove flags of update commands (docs/decisions/0071).
@@ -29,7 +31,13 @@ func removeEntries[T any](list *[]T, flag string, values []string, names func(T)
 	for _, value := range values {
 		matches := func(entry T) bool { return slices.Contains(names(entry), value) }
 		if value == "" || !slices.ContainsFunc(before, matches) {
-			return fmt.Errorf("--%s %q: no such entry", flag, value)
+			var existing []string
+			for _, entry := range before {
+				if all := names(entry); len(all) > 0 && all[0] != "" {
+					existing = append(existing, all[0])
+				}
+			}
+			return noSuchEntry(flag, value, existing)
 		}
 		*list = slices.DeleteFunc(*list, matches)
 	}
@@ -40,11 +48,16 @@ func removeEntries[T any](list *[]T, flag string, values []string, names func(T)
 func removeKeys(m map[string]string, flag string, keys []string) error {
 	for _, key := range keys {
 		if _, ok := m[key]; !ok {
-			return fmt.Errorf("--%s %q: no such entry", flag, key)
+			return noSuchEntry(flag, key, slices.Sorted(maps.Keys(m)))
 		}
 	}
 	for _, key := range keys {
 		delete(m, key)
 	}
 	return nil
+}
+
+// noSuchEntry returns the error for a remove flag whose value is not among the existing entries.
+func noSuchEntry(flag, value string, existing []string) error {
+	return fmt.Errorf("--%s %q: no such entry (existing entries: %s)", flag, value, firstOf(strings.Join(existing, ", "), "none"))
 }

@@ -286,7 +286,7 @@ func (w *programWait) judge(v *argonv1.ProgramView, now time.Time) (bool, error)
 		return true, nil
 	}
 	if g.GetUpdatePaused() && (w.flags.timeout == 0 || w.fails(v, now)) {
-		return false, fmt.Errorf("program %s: %s; it was not rolled back, and continues if the copy becomes healthy (see `argon program logs %[1]s`, or run `argon program rollback %[1]s`)", w.name, g.GetProblem())
+		return false, fmt.Errorf("program %s: %s; it was not rolled back, and continues if the copy becomes healthy (see `argon program logs %[1]s`; to go back, choose a revision from `argon program history %[1]s` and run `argon program rollback %[1]s --to REVISION`)", w.name, g.GetProblem())
 	}
 	if looks := howProgramDoes(v); looks != w.looks {
 		w.looks, w.changed = looks, now
@@ -414,6 +414,15 @@ var programDetails = []column[*argonv1.ProgramView]{
 	{"pids limit", func(v *argonv1.ProgramView) cell {
 		return number(cmp.Or(v.GetProgram().GetSpec().GetCopy().GetContainer().GetPidsLimit(), container.DefaultPidsLimit))
 	}},
+	{"on update failure", func(v *argonv1.ProgramView) cell {
+		if action := v.GetProgram().GetSpec().GetOnUpdateFailure(); action != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED {
+			return plain(record.Word(action))
+		}
+		return plain("auto")
+	}},
+	{"update deadline", func(v *argonv1.ProgramView) cell {
+		return plain(formatDuration(programs.UpdateDeadline(v.GetProgram().GetSpec())))
+	}},
 	{"volumes", func(v *argonv1.ProgramView) cell {
 		var list []string
 		for _, volume := range v.GetProgram().GetSpec().GetVolumes() {
@@ -465,8 +474,18 @@ func (a *app) copyColumns() []column[*argonv1.MachineView] {
 		{"addresses", func(v view) cell { return plain(strings.Join(addressesOf(v.GetMachine()), ",")) }},
 		{"revision", func(v view) cell { return number(v.GetMachine().GetCopyOf().GetRevision()) }},
 		{"for", func(v view) cell { return plain(formatAge(a.now(), v.GetMachine().GetStatus().GetSince())) }},
-		{"reason", func(v view) cell { return plain(v.GetMachine().GetStatus().GetReason()) }},
+		{"reason", func(v view) cell { return plain(copyReason(v.GetMachine().GetStatus())) }},
 	}
+}
+
+// copyReason returns the reason for a copy's state, or else the error of a failed online resize.
+func copyReason(s *argonv1.MachineStatus) string {
+	for _, d := range s.GetDiskSizes() {
+		if d.GetError() != "" {
+			return cmp.Or(s.GetReason(), "online resize failed: "+d.GetError())
+		}
+	}
+	return s.GetReason()
 }
 
 // revisionColumns show what a program was. images are their names, by their ids.

@@ -153,7 +153,7 @@ or you run "argon program rollback". --on-update-failure overrides this. With
 		}
 		v, err := a.followProgram(ctx, c, args[0], revision, wait)
 		if err == nil && !wait.noWait {
-			err = awaitVolumeGrowth(ctx, c, volumes, v)
+			err = resizeVolumes(ctx, c, append(changedSizes(volumes, v), failedResizes(flags.volumes, v)...))
 		}
 		if err != nil {
 			return err
@@ -216,8 +216,8 @@ func (p *programFlags) add(a *app, cmd *cobra.Command) {
 	f.StringArrayVar(&p.networks, "network", nil, "be in this network, `NAME[,ip=IP]`; repeated (default: the one called default)")
 	f.Var(&p.memory, "memory", "for each copy; one that takes more is ended")
 	p.layer = wholeSize{bytes: container.DefaultLayerBytes, bare: "GiB"}
-	f.Var(&p.layer, "writable-layer", "limit the data that each copy can write outside its volumes")
-	f.Uint32Var(&p.pidsLimit, "pids-limit", container.DefaultPidsLimit, "limit each copy to `N` processes and threads")
+	f.Var(&p.layer, "writable-layer", "limit the data that each copy can write outside its volumes; 0 means the default")
+	f.Uint32Var(&p.pidsLimit, "pids-limit", container.DefaultPidsLimit, "limit each copy to `N` processes and threads, at least 32; 0 means the default")
 	f.Uint32Var(&p.cpus, "cpus", 0, "set so many processors aside for each copy, `N`")
 	f.Var(&p.cpuCap, "cpu-cap", "at most so much of the processors for each copy, such as 50% of one; 0: no limit")
 	f.Uint32Var(&p.cpuWeight, "cpu-weight", 0, "against others when processors are short, 1 to 10000; usual is 100")
@@ -475,6 +475,8 @@ func splitVolumeSpec(spec string) (name, path string, options []string, err erro
 	switch {
 	case name == "" || path == "":
 		err = errors.New("want NAME:PATH, such as dbdata:/var/lib/data")
+	case strings.ContainsAny(name[:1], "/.~"):
+		err = errors.New("a host directory cannot be mounted, because a copy may run on any server; give a volume name, such as dbdata:/var/lib/data")
 	case hasMode && mode != "ro" && mode != "rw":
 		err = fmt.Errorf("unknown mode %q (want ro or rw; other options follow a comma)", mode)
 	case slices.ContainsFunc(options, func(o string) bool { return strings.Contains(o, ":") && !strings.HasPrefix(o, "only-on=") }):

@@ -41,7 +41,7 @@ func (r *removeFlags) apply(s *argonv1.ProgramSpec) error {
 	return cmp.Or(
 		removeEntries(&s.Volumes, "remove-volume", r.volumes, func(v *argonv1.ProgramVolume) []string { return []string{v.GetName(), v.GetPath()} }),
 		removeEntries(&of.Ports, "unpublish", r.ports, func(p *argonv1.PublishedPort) []string {
-			return []string{portKey(p), strings.TrimSuffix(portKey(p), "/tcp")}
+			return []string{strings.TrimSuffix(portKey(p), "/tcp"), portKey(p), formatPorts([]*argonv1.PublishedPort{p})}
 		}),
 		removeEntries(&of.Networks, "remove-network", r.networks, func(n *argonv1.NetworkInterface) []string { return []string{n.GetNetworkId()} }),
 		removeEntries(&c.Environment, "remove-env", r.env, func(e string) []string { return []string{envKey(e)} }),
@@ -79,7 +79,7 @@ func editProgram(cmd *cobra.Command, args []string, flags *programFlags, remove 
 		n.NetworkId = cmp.Or(networks[n.GetNetworkId()], n.GetNetworkId())
 	}
 	if err := remove.apply(s); err != nil {
-		return fmt.Errorf("program %s: %w: see `argon program show %[1]s -o yaml`", args[0], err)
+		return fmt.Errorf("program %s: %w", args[0], err)
 	}
 	if err := flags.read(cmd, args, s); err != nil {
 		return err
@@ -103,6 +103,11 @@ func networkNamesByID(ctx context.Context, c *client.Client) (map[string]string,
 // awaitVolumeGrowth waits for the volumes whose size has changed since the program had the volumes
 // before, and returns the error of a failed resize. The controller starts these resizes itself.
 func awaitVolumeGrowth(ctx context.Context, c *client.Client, before []*argonv1.ProgramVolume, now *argonv1.ProgramView) error {
+	return resizeVolumes(ctx, c, changedSizes(before, now))
+}
+
+// changedSizes returns a request for each volume whose size differs from its size in before.
+func changedSizes(before []*argonv1.ProgramVolume, now *argonv1.ProgramView) []*argonv1.ResizeVolumeRequest {
 	var resizes []*argonv1.ResizeVolumeRequest
 	for _, v := range now.GetProgram().GetSpec().GetVolumes() {
 		resized := slices.ContainsFunc(before, func(old *argonv1.ProgramVolume) bool {
@@ -117,5 +122,26 @@ func awaitVolumeGrowth(ctx context.Context, c *client.Client, before []*argonv1.
 			}
 		}
 	}
-	return resizeVolumes(ctx, c, resizes)
+	return resizes
+}
+
+// failedResizes returns a request for each volume that a --volume flag gives a size for, and whose
+// online resize to that size has failed. Repeating a failed command must not report success only
+// because the spec already has the size.
+func failedResizes(volumeFlags []string, now *argonv1.ProgramView) []*argonv1.ResizeVolumeRequest {
+	var resizes []*argonv1.ResizeVolumeRequest
+	volumes, _ := parseProgramVolumes(volumeFlags) // the update has already parsed them
+	for _, v := range volumes {
+		for _, m := range now.GetCopies() {
+			name := programs.VolumeName(v, m.GetMachine().GetCopyOf().GetNumber())
+			failed := slices.ContainsFunc(m.GetMachine().GetStatus().GetDiskSizes(), func(d *argonv1.DiskSize) bool {
+				i := slices.Index(m.GetMachine().GetSpec().GetVolumeIds(), d.GetVolumeId())
+				return i >= 0 && i == slices.Index(m.GetVolumeNames(), name) && d.GetError() != "" && d.GetSizeBytes() == v.GetSizeBytes()
+			})
+			if failed {
+				resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: name, SizeBytes: v.GetSizeBytes()})
+			}
+		}
+	}
+	return resizes
 }

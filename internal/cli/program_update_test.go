@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -27,6 +28,8 @@ func TestParseVolumeModes(t *testing.T) {
 		"d:/data,class=a:ro":  "must directly follow the path",
 		"d:/data,ro=false":    "takes no value",
 		"d:/data,local=false": "takes no value",
+		"/srv/d:/data":        "host directory",
+		"./d:/data":           "host directory",
 		"d::ro":               "want NAME:PATH",
 	} {
 		list, err := parseProgramVolumes([]string{spec})
@@ -80,12 +83,14 @@ func TestProgramUpdateLists(t *testing.T) {
 		{"--volume a:/a:rw", "volumes", "a:/a:false:16"},
 		{"--remove-volume a", "volumes", ""},
 		{"--remove-volume /a --volume b:/a", "volumes", "b:/a:false:0"},
-		{"--volume b:/a", "error", "given twice"},
-		{"--remove-volume b", "error", `--remove-volume "b": no such entry`},
+		{"--volume b:/a", "error", "given twice: choose another path, or unmount the other volume with --remove-volume /a"},
+		{"--remove-volume b", "error", `--remove-volume "b": no such entry (existing entries: a)`},
 		{"--publish 8443:443", "ports", "8080:80,8443:443"},
 		{"--publish 8080:81", "ports", "8080:81"},
 		{"--publish 8080:81 --publish 8080:82", "error", "published twice"},
 		{"--unpublish 8080", "ports", ""},
+		{"--unpublish 8080:80", "ports", ""},
+		{"--unpublish 8080:81", "error", "no such entry (existing entries: 8080)"},
 		{"--unpublish 8080/udp", "error", "no such entry"},
 		{"--network shop", "networks", "default shop"},
 		{"--network default", "networks", "default"},
@@ -175,6 +180,44 @@ func TestWaitForSlowUpdate(t *testing.T) {
 		done, err := w.judge(v, start.Add(tt.waited))
 		if done || (err != nil) != (tt.wantErr != "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
 			t.Errorf("%s: judge = %v, %v, want error %q", tt.name, done, err, tt.wantErr)
+		}
+	}
+}
+
+// A failed online resize stays visible, and repeating the command checks it again.
+func TestFailedResizeIsReportedAgain(t *testing.T) {
+	status := &argonv1.MachineStatus{DiskSizes: []*argonv1.DiskSize{
+		{VolumeId: "id-a", SizeBytes: 2 << 30},
+		{VolumeId: "id-b", SizeBytes: 2 << 30, Error: "no resize2fs"},
+	}}
+	view := &argonv1.ProgramView{Copies: []*argonv1.MachineView{{
+		VolumeNames: []string{"a", "b-1"},
+		Machine: &argonv1.Machine{
+			CopyOf: &argonv1.CopyOf{Number: 1}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"id-a", "id-b"}}, Status: status,
+		},
+	}}}
+	for flag, want := range map[string]int{"b-{copy}:/b,size=2GiB": 1, "b-{copy}:/b": 0, "a:/a,size=2GiB": 0} {
+		if got := failedResizes([]string{flag}, view); len(got) != want {
+			t.Errorf("--volume %s: got resizes %v, want %d", flag, got, want)
+		}
+	}
+	if got := copyReason(status); !strings.Contains(got, "no resize2fs") {
+		t.Errorf("reason = %q, want the resize error", got)
+	}
+}
+
+func TestShowHasUpdateSettingsAndRoles(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.argon("", strings.Fields("program run p --image app --no-wait --update-deadline 30m --on-update-failure pause")...)
+	server := slices.Collect(a.state().Servers.Values())[0].GetMeta().GetName()
+	for command, want := range map[string]string{
+		"program show p":        "on update failure pause update deadline 30m",
+		"server show " + server: "allowed roles compute,store,vote",
+	} {
+		r := runArgon(a.dir, "", strings.Fields(command)...)
+		if !strings.Contains(strings.Join(strings.Fields(r.out), " "), want) {
+			t.Errorf("%s: want %q in:\n%s%s", command, want, r.out, r.err)
 		}
 	}
 }

@@ -48,7 +48,11 @@ func (a *app) removeConfirmed(ctx context.Context, c confirmFlag, kind, name str
 		err := remove(accepted)
 		detail := client.DetailOf(err)
 		if detail.GetReason() == argonv1.ErrorReason_ERROR_REASON_PROTECTED {
-			return fmt.Errorf("%s: switch it off with `%s`", describe(err), unprotectCommand(detail.GetKind(), detail.GetName()))
+			keep := ""
+			if kind == "machine" && detail.GetKind() == "volume" {
+				keep = ", or pass --keep-volumes"
+			}
+			return fmt.Errorf("%s: switch it off with `%s`%s", describe(err), unprotectCommand(detail.GetKind(), detail.GetName()), keep)
 		}
 		if accepted = detail.GetLosses(); len(accepted) == 0 {
 			return err

@@ -42,8 +42,9 @@ it asks, and shows nothing of what is typed. If that is one line, its end is no
 part of the secret.
 
 The copies of programs that use it are replaced, one after the other. If they do
-not become well, they go back to what it said before. Machines have the new one
-when they start next.`,
+not become healthy, a program without volumes is rolled back to the previous
+value, and the update of a program with volumes pauses (see "argon program
+update --help"). Machines have the new one when they start next.`,
 		Example: `  argon secret set db-password
   argon secret set tls-key --file server.key
   pwgen -s 32 1 | argon secret set db-password`,
@@ -166,13 +167,13 @@ func (a *app) secretRemoveCommand() *cobra.Command {
 func (a *app) secretRotateCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "rotate-key", Short: "Seal all secrets with another key",
-		Long: `Makes a new key, brings it to all servers, seals all secrets anew, and has the
-servers forget the old key. What secrets say stays the same, and programs run
-on.
+		Long: `Makes a new key, brings it to all servers with the vote role, seals all secrets
+anew, and has those servers forget the old key. What secrets say stays the same,
+and programs run on.
 
 It goes on by itself once it has begun, whatever fails: this command waits for
-it, and can be given again. All servers have to have the new key first: start
-those that are down, or remove them.
+it, and can be given again. All servers with the vote role need the new key
+first: start those that are down, or remove them.
 
 Copies of the catalog that were taken before can only be used with the old key,
 for their secrets. Keep the new one beside those that you take from now on.`,

@@ -176,6 +176,7 @@ var serverDetails = []column[*argonv1.ServerView]{
 		}
 		return plain(record.Word(v.GetServer().GetAcceleration()))
 	}},
+	{"allowed roles", func(v *argonv1.ServerView) cell { return plain(record.RoleList(record.Roles(v.GetServer()))) }},
 	{"still to leave", func(v *argonv1.ServerView) cell { return plain(strings.Join(v.GetDraining(), "; ")) }},
 	{"shutdown risks", func(v *argonv1.ServerView) cell { return cell{strings.Join(v.GetShutdownRisks(), "; "), yellow} }},
 	{"containment", func(v *argonv1.ServerView) cell { return plain(v.GetServer().GetContainment()) }},

@@ -45,7 +45,7 @@ cannot admit a voter.`,
 	cmd.Flags().DurationVar(&ttl, "ttl", time.Hour, "how long it can be used; at most 720h")
 	cmd.Flags().Uint32Var(&req.Servers, "servers", 1, "how many it lets join")
 	addRoles(cmd, &req.Roles)
-	cmd.Flags().Lookup("roles").Usage = "roles that a joining server may have: compute, store, vote (default all)"
+	cmd.Flags().Lookup("roles").Usage = "`ROLES` that a joining server may have: compute, store, vote (default all)"
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.GetServers() == 0 {
 			return usage(cmd, "--servers 0: give at least 1")

@@ -40,7 +40,11 @@ func (p Policy) check(host string, addr netip.Addr, port uint16) error {
 		}
 	}
 	endpoint := net.JoinHostPort(host, strconv.Itoa(int(port)))
-	return fmt.Errorf("%s has no public address outside the cluster and is %w: include it in `argon cluster set --import-allow LIST`", endpoint, ErrNotAllowed)
+	argument := endpoint
+	if _, err := parseEntry(endpoint); err != nil {
+		argument = "HOST:PORT" // a redirect can name any host, and the operator may paste this command
+	}
+	return fmt.Errorf("%s has no public address outside the cluster and is %w: if you trust it, run `argon cluster set --add-import-allow %s`", endpoint, ErrNotAllowed, argument)
 }
 
 // canonical removes the zone, and unwraps IPv4-mapped and NAT64 (RFC 6052) addresses.

@@ -50,7 +50,7 @@ func checkGroupMembers(st *catalog.State, g *argonv1.Program) error {
 	}
 	for _, member := range programs.GroupMembers(st, name) {
 		if !slices.Contains(allowed, member) {
-			return failure(reasonInUse, "program %s: program %s is in its messaging group: allow that with --allow-share %s, or first run `argon program update %s --share=`", name, member, member, member)
+			return failure(reasonInUse, "program %s: program %s is in its messaging group: first run `argon program update %s --share=` to make it leave, or keep it with --allow-share %s", name, member, member, member)
 		}
 	}
 	return nil

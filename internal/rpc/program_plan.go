@@ -209,8 +209,10 @@ func checkMounted(is resource, volumes []*argonv1.ProgramVolume) error {
 			return invalid("%s: volume %s at %q: give the path of a directory in it, such as /data", is, v.GetName(), v.GetPath())
 		case strings.Contains(at, ":"):
 			return invalid("%s: volume %s: mount path %q contains a colon: remove options such as :ro and :rw, and set readOnly for a read-only mount", is, v.GetName(), v.GetPath())
-		case seen[at] || seen[v.GetName()]:
-			return invalid("%s: volume %s, or %s, is given twice", is, v.GetName(), at)
+		case seen[v.GetName()]:
+			return invalid("%s: volume %s is given twice", is, v.GetName())
+		case seen[at]:
+			return invalid("%s: volume %s: mount path %s is given twice: choose another path, or unmount the other volume with --remove-volume %[3]s", is, v.GetName(), at)
 		case v.GetSizeBytes()%mib != 0 || v.GetSizeBytes() > volume.MaxSize:
 			return invalid("%s: volume %s: a size of %d bytes: give whole MiB, at most %s", is, v.GetName(), v.GetSizeBytes(), humanize.IBytes(volume.MaxSize))
 		case v.GetReplicas() > maxReplicas || v.GetLocal() && v.GetReplicas() > 1:

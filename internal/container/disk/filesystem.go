@@ -105,7 +105,7 @@ func (d *Disk) fileSystem() (fileSystem, error) {
 			return fileSystem{}, err
 		}
 		if d.opts.ReadOnly {
-			return fileSystem{}, errors.New("there is nothing on it to be read")
+			return fileSystem{}, errors.New("the volume is empty, and a read-only mount cannot create a file system: mount it read-write once")
 		}
 	}
 	i := slices.IndexFunc(all, func(kind fileSystem) bool { return kind.name == cmp.Or(d.opts.Make, ext4.name) })
