@@ -68,17 +68,16 @@ func layoutImage(from files, architecture string) (v1.Image, error) {
 	if err != nil {
 		return nil, fmt.Errorf("it is damaged: %w", err)
 	}
-	return img, nil
+	return img, checkManifest(img)
 }
 
 // layout is an image in one; what go-containerregistry makes the rest of.
 type layout struct {
 	files
 	manifest v1.Descriptor
+	// indexes counts the indexes that choose has read.
+	indexes int
 }
-
-// maxJSON bounds what is read at once, in bytes.
-const maxJSON = 8 << 20
 
 func (l *layout) read(name string) ([]byte, error) {
 	f, err := l.open(name)
@@ -86,9 +85,9 @@ func (l *layout) read(name string) ([]byte, error) {
 		return nil, fmt.Errorf("it is damaged: %w", err)
 	}
 	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, maxJSON))
+	data, err := readMetadata(f)
 	if err != nil {
-		return nil, fmt.Errorf("it is damaged: %w", err)
+		return nil, readError(err)
 	}
 	return data, nil
 }
@@ -112,6 +111,9 @@ const maxDepth = 3
 
 // choose finds the one image for an architecture in an index, or in those that it leads to.
 func (l *layout) choose(raw []byte, architecture string, depth int) (v1.Descriptor, error) {
+	if l.indexes++; l.indexes > maxIndexes {
+		return v1.Descriptor{}, ErrMetadataTooLarge
+	}
 	index, err := v1.ParseIndexManifest(bytes.NewReader(raw))
 	if err != nil {
 		return v1.Descriptor{}, fmt.Errorf("it is damaged: %w", err)

@@ -57,7 +57,7 @@ func (l limitedReader) Read(p []byte) (int, error) {
 
 // readError describes a failure to read a layer.
 func readError(err error) error {
-	if errors.Is(err, ErrTooLarge) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+	if errors.Is(err, ErrTooLarge) || errors.Is(err, ErrMetadataTooLarge) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	return fmt.Errorf("it is damaged: %w", err)

@@ -70,6 +70,9 @@ func Load(path string, o LoadOptions) (*Image, error) {
 		return nil, fmt.Errorf("image %s: %w", filepath.Base(path), err)
 	}
 	about, err := img.ConfigFile()
+	if err == nil && len(about.RootFS.DiffIDs) > maxLayers {
+		err = ErrMetadataTooLarge
+	}
 	if err == nil && about.Architecture != "" && about.Architecture != o.Architecture {
 		err = fmt.Errorf("it is for %s, not for %s", about.Architecture, o.Architecture)
 	}
@@ -172,6 +175,9 @@ func loadTar(file string, o LoadOptions) (v1.Image, error) {
 	case parts.has(indexName):
 		return layoutImage(parts, o.Architecture)
 	case parts.has("manifest.json"):
+		if err := checkDockerArchive(file); err != nil {
+			return nil, readError(err)
+		}
 		img, err := tarball.ImageFromPath(file, nil)
 		if err != nil {
 			return nil, fmt.Errorf("it is damaged: %w", err)

@@ -18,9 +18,14 @@ func Pull(ctx context.Context, reference string, transport http.RoundTripper) (*
 	if err != nil {
 		return nil, fmt.Errorf("%q names no image of a registry: %w", reference, err)
 	}
-	img, err := remote.Image(ref, remote.WithContext(ctx), remote.WithTransport(transport), remote.WithPlatform(v1.Platform{OS: "linux", Architecture: runtime.GOARCH}))
+	limited := &metadataTransport{next: transport}
+	img, err := remote.Image(ref, remote.WithContext(ctx), remote.WithTransport(limited), remote.WithPlatform(v1.Platform{OS: "linux", Architecture: runtime.GOARCH}))
+	if err == nil {
+		err = checkManifest(img) // img caches the manifest and the configuration
+	}
 	if err != nil {
 		return nil, fmt.Errorf("image %s: %w", reference, err)
 	}
+	limited.layers.Store(true)
 	return &Image{Image: img}, nil
 }

@@ -1,0 +1,123 @@
+package rootfs
+
+import (
+	"archive/tar"
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path"
+	"sync/atomic"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+)
+
+// The daemon parses an image's indexes, manifest and configuration in its own memory, where a
+// JSON document can take a hundred times its size.
+const (
+	// maxMetadataBytes is also the limit that registries apply to manifests.
+	maxMetadataBytes = 4 << 20
+	// maxMetadataValues limits the commas in a document, and so its array elements and fields.
+	maxMetadataValues = 50_000
+	// maxLayers is twice Docker's limit. The metadata is parsed again for each layer.
+	maxLayers = 256
+	// maxIndexes limits the indexes that are read to find an image in an OCI layout.
+	maxIndexes = 32
+)
+
+// ErrMetadataTooLarge means that an index, a manifest or a configuration exceeds a fixed limit.
+var ErrMetadataTooLarge = fmt.Errorf("image metadata is too large (limits: %d MiB and %d values per JSON document, %d layers, %d indexes)",
+	maxMetadataBytes>>20, maxMetadataValues, maxLayers, maxIndexes)
+
+// readMetadata reads a JSON document that is within the limits.
+func readMetadata(r io.Reader) ([]byte, error) {
+	data, err := io.ReadAll(io.LimitReader(r, maxMetadataBytes+1))
+	if err != nil {
+		return nil, err
+	}
+	if len(data) > maxMetadataBytes || bytes.Count(data, []byte(",")) > maxMetadataValues {
+		return nil, ErrMetadataTooLarge
+	}
+	return data, nil
+}
+
+// checkManifest applies the limits to the layers and the configuration of an OCI image.
+func checkManifest(img v1.Image) error {
+	m, err := img.Manifest()
+	if err != nil {
+		return err
+	}
+	if len(m.Layers) > maxLayers {
+		return ErrMetadataTooLarge
+	}
+	config, err := img.RawConfigFile()
+	if err == nil {
+		_, err = readMetadata(bytes.NewReader(config)) // the manifest may have embedded it
+	}
+	return err
+}
+
+// checkDockerArchive applies the limits to the files that package tarball reads into memory.
+func checkDockerArchive(file string) error {
+	data, err := readArchived(file, "manifest.json")
+	if err != nil {
+		return err
+	}
+	var images tarball.Manifest
+	if err := json.Unmarshal(data, &images); err != nil {
+		return fmt.Errorf("parse manifest.json: %w", err)
+	}
+	if len(images) != 1 {
+		return nil // package tarball rejects it
+	}
+	if len(images[0].Layers) > maxLayers {
+		return ErrMetadataTooLarge
+	}
+	_, err = readArchived(file, images[0].Config)
+	return err
+}
+
+// readArchived reads the first entry with this name, which is the entry that package tarball uses.
+func readArchived(file, name string) ([]byte, error) {
+	f, err := os.Open(file)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	for r := tar.NewReader(f); ; {
+		h, err := r.Next()
+		switch {
+		case err != nil:
+			return nil, fmt.Errorf("find %.200s: %w", name, err)
+		case path.Clean(h.Name) != path.Clean(name):
+		case h.Typeflag != tar.TypeReg:
+			return nil, fmt.Errorf("%.200s is not a regular file", name)
+		default:
+			return readMetadata(r)
+		}
+	}
+}
+
+// metadataTransport applies the limits to every response until layers is set.
+type metadataTransport struct {
+	next   http.RoundTripper
+	layers atomic.Bool
+}
+
+// RoundTrip implements http.RoundTripper.
+func (t *metadataTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	res, err := t.next.RoundTrip(req)
+	if err != nil || t.layers.Load() {
+		return res, err
+	}
+	defer res.Body.Close()
+	data, err := readMetadata(res.Body)
+	if err != nil {
+		return nil, err
+	}
+	res.Body = io.NopCloser(bytes.NewReader(data))
+	return res, nil
+}
