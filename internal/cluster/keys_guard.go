@@ -2,10 +2,12 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -126,20 +128,61 @@ func (g *keysGuard) number(ctx context.Context, programID string) (int64, error)
 	return number, err
 }
 
-// stream checks each message of a confined server's stream. The first message of a stream that
-// programs do not need, such as a snapshot, is denied.
-func (g *keysGuard) stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	serverID, confined := caller(ss.Context())
-	if !confined {
-		return handler(srv, ss)
-	}
+// stream limits the cost of watches, and checks each message of a confined server's stream. The
+// first message of a stream that programs do not need, such as a snapshot, is denied.
+func (g *keysGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	ctx, end := context.WithCancelCause(ss.Context())
 	defer end(nil)
-	err := handler(srv, scopedStream{endingStream{ss, ctx}, end, g, serverID})
-	if ctx.Err() != nil && ss.Context().Err() == nil {
+	guarded := ss
+	if serverID, confined := caller(ctx); confined {
+		guarded = scopedStream{endingStream{guarded, ctx}, end, g, serverID}
+	}
+	if info.FullMethod == etcdserverpb.Watch_Watch_FullMethodName {
+		guarded = watchStream{endingStream{guarded, ctx}, end, g, &keys.WatchCost{}}
+	}
+	err := handler(srv, guarded)
+	switch outer := ss.Context().Err(); {
+	case errors.Is(outer, rpctypes.ErrGRPCNoLeader): // ctx reports this as a cancellation
+		return outer
+	case outer == nil && ctx.Err() != nil:
 		return context.Cause(ctx)
 	}
 	return err
+}
+
+// watchStream applies a keys.WatchCost to a watch stream.
+type watchStream struct {
+	grpc.ServerStream
+	end   context.CancelCauseFunc
+	guard *keysGuard
+	cost  *keys.WatchCost
+}
+
+func (s watchStream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	r, _ := m.(*etcdserverpb.WatchRequest)
+	if r.GetCreateRequest() == nil {
+		return nil
+	}
+	server, err := s.guard.server()
+	if err == nil {
+		s.cost.Request(server.Backend(), r.GetCreateRequest())
+	}
+	return err
+}
+
+func (s watchStream) SendMsg(m any) error {
+	server, err := s.guard.server()
+	if r, ok := m.(*etcdserverpb.WatchResponse); ok && err == nil {
+		err = s.cost.Response(s.Context(), server.KV(), r)
+	}
+	if err != nil {
+		s.end(err) // otherwise etcd would keep the stream open and drop its events
+		return err
+	}
+	return s.ServerStream.SendMsg(m)
 }
 
 // scopedStream ends at the first message outside its server's scope, including an event of a

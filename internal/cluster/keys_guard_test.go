@@ -150,13 +150,14 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := voter.programClient("p")
-	var each []clientv3.Op
+	var each, rewrites []clientv3.Op
 	for i := range 6 {
 		key := fmt.Sprint("big/", i)
 		if _, err := c.Put(ctx, key, strings.Repeat("x", 1<<20)); err != nil {
 			t.Fatal(err)
 		}
 		each = append(each, clientv3.OpGet(key))
+		rewrites = append(rewrites, clientv3.OpPut(key, "", clientv3.WithIgnoreValue()))
 	}
 	repeat := func(n int, op clientv3.Op) (ops []clientv3.Op) {
 		for range n {
@@ -179,6 +180,7 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 		{"keys only", scan(clientv3.WithKeysOnly()), ""},
 		{"count only", scan(clientv3.WithCountOnly()), ""},
 		{"six values", each, tooLarge},
+		{"six values written again", rewrites, tooLarge},
 		{"whole range", scan(), tooLarge},
 		{"sorted range with a limit", scan(clientv3.WithFirstCreate()...), tooLarge},
 		{"nested", []clientv3.Op{clientv3.OpTxn(nil, scan(), nil)}, tooLarge},

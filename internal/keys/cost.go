@@ -52,7 +52,7 @@ func footprintOf(request any) *footprint {
 		case *etcdserverpb.RangeRequest:
 			f.reads = append(f.reads, r)
 		case *etcdserverpb.PutRequest:
-			if r.GetPrevKv() {
+			if r.GetPrevKv() || r.GetIgnoreValue() { // IgnoreValue writes the old value again
 				f.reads = append(f.reads, &etcdserverpb.RangeRequest{Key: r.GetKey()})
 			}
 		case *etcdserverpb.DeleteRangeRequest:

@@ -18,11 +18,13 @@ type Services struct {
 }
 
 // Services are for clients outside this process.
-func (s *Space) Services() Services {
+func (s *Space) Services() Services { return s.services(false) }
+
+func (s *Space) services(inProcess bool) Services {
 	return Services{
 		KV:    &kvServer{Space: s, outside: limitedKV{clientv3.RetryKVClient(s.etcd), s.budget}},
 		Lease: &leaseServer{Space: s, outside: clientv3.RetryLeaseClient(s.etcd)},
-		Watch: &watchServer{Space: s, outside: etcdserverpb.NewWatchClient(s.etcd.ActiveConnection())},
+		Watch: &watchServer{Space: s, outside: etcdserverpb.NewWatchClient(s.etcd.ActiveConnection()), inProcess: inProcess},
 	}
 }
 
@@ -31,7 +33,7 @@ const leaseTimeout = time.Second
 
 // Client uses them without a connection. It ends with ctx, or when it is closed.
 func (s *Space) Client(ctx context.Context) *clientv3.Client {
-	all := s.Services()
+	all := s.services(true)
 	c := clientv3.NewCtxClient(ctx, clientv3.WithZapLogger(zap.NewNop()))
 	c.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(all.KV), c)
 	c.Lease = clientv3.NewLeaseFromLeaseClient(adapter.LeaseServerToLeaseClient(all.Lease), c, leaseTimeout)

@@ -19,6 +19,8 @@ type watchServer struct {
 	etcdserverpb.UnimplementedWatchServer
 	*Space
 	outside etcdserverpb.WatchClient
+	// inProcess means that the client is etcd's own, which always reads (see boundedWatcher).
+	inProcess bool
 }
 
 func (w *watchServer) Watch(stream grpc.BidiStreamingServer[etcdserverpb.WatchRequest, etcdserverpb.WatchResponse]) error {
@@ -33,6 +35,11 @@ func (w *watchServer) Watch(stream grpc.BidiStreamingServer[etcdserverpb.WatchRe
 	outside, err := w.outside.Watch(ctx)
 	if err != nil {
 		return err
+	}
+	if !w.inProcess {
+		drained, stop := drain(outside, cancel, &w.budget.backlog)
+		defer stop()
+		outside = drained
 	}
 	translate := func(r *etcdserverpb.WatchRequest) error { return w.translate(r, count) }
 	return relay(stream, outside, translate, func(r *etcdserverpb.WatchResponse) {
