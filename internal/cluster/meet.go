@@ -37,6 +37,8 @@ const (
 	introducePause = 5 * time.Second
 	// introduceAtOnce bounds how many are under way.
 	introduceAtOnce = 8
+	// maxIntroduction bounds a response after decompression, in bytes. A confined server may send it.
+	maxIntroduction = 1 << 20
 )
 
 // remember keeps where the servers are for when the catalog can't be read.
@@ -169,7 +171,7 @@ func (m *Member) introduce(ctx context.Context, hostPort, serverID string) (*arg
 	}
 	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true}
 	defer transport.CloseIdleConnections()
-	c := argonv1connect.NewServerServiceClient(&http.Client{Transport: transport}, "https://"+hostPort)
+	c := argonv1connect.NewServerServiceClient(&http.Client{Transport: transport}, "https://"+hostPort, connect.WithReadMaxBytes(maxIntroduction))
 	res, err := c.Introduce(ctx, connect.NewRequest(&argonv1.IntroduceRequest{Self: id.self().proto()}))
 	if err != nil {
 		return nil, introductionError(hostPort, err)

@@ -12,12 +12,18 @@ import (
 	"sync"
 	"time"
 
+	"connectrpc.com/connect"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cork"
 )
+
+// maxPeerResponse bounds one message from another server after decompression, in bytes. That server
+// may be confined. Streams carry at most 1 MiB of data in a message.
+const maxPeerResponse = 8 << 20
 
 // peers reaches the other servers, with this server's certificate. Safe for
 // concurrent use.
@@ -97,7 +103,7 @@ func (p *peers) Machines(serverID string) (argonv1connect.MachineServiceClient, 
 	if err != nil {
 		return nil, err
 	}
-	return argonv1connect.NewMachineServiceClient(c.http, c.url), nil
+	return argonv1connect.NewMachineServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
 }
 
 // Programs implements rpc.Peers.
@@ -106,7 +112,7 @@ func (p *peers) Programs(serverID string) (argonv1connect.ProgramServiceClient, 
 	if err != nil {
 		return nil, err
 	}
-	return argonv1connect.NewProgramServiceClient(c.http, c.url), nil
+	return argonv1connect.NewProgramServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
 }
 
 // Volumes implements rpc.Peers.
@@ -115,7 +121,7 @@ func (p *peers) Volumes(serverID string) (argonv1connect.VolumeServiceClient, er
 	if err != nil {
 		return nil, err
 	}
-	return argonv1connect.NewVolumeServiceClient(c.http, c.url), nil
+	return argonv1connect.NewVolumeServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
 }
 
 // Servers implements rpc.Peers.
@@ -124,7 +130,7 @@ func (p *peers) Servers(serverID string) (argonv1connect.ServerServiceClient, er
 	if err != nil {
 		return nil, err
 	}
-	return argonv1connect.NewServerServiceClient(c.http, c.url), nil
+	return argonv1connect.NewServerServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
 }
 
 // Images implements rpc.Peers.
@@ -133,7 +139,7 @@ func (p *peers) Images(serverID string) (argonv1connect.ImageServiceClient, erro
 	if err != nil {
 		return nil, err
 	}
-	return argonv1connect.NewImageServiceClient(c.http, c.url), nil
+	return argonv1connect.NewImageServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
 }
 
 // dialData connects to a server's data port for one of the protocols, the first

@@ -1,0 +1,34 @@
+package cluster
+
+import (
+	"crypto/tls"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// The leader introduces itself to every lost server, including a compromised one.
+func TestIntroductionLimitsTheResponse(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	voter := w.first()
+	hostile := w.joinConfined(voter)
+	body, err := proto.Marshal(&argonv1.IntroduceResponse{Self: &argonv1.Whereabouts{ServerId: hostile.member.ID(), Name: strings.Repeat("x", 2<<20)}})
+	mustSucceed(t, err)
+	api := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/proto")
+		_, _ = w.Write(body)
+	}))
+	api.TLS = hostile.member.ServerTLS(tls.NoClientCert, "http/1.1")
+	api.StartTLS()
+	defer api.Close()
+	if _, err := voter.member.Meet(t.Context(), []string{api.Listener.Addr().String()}); connect.CodeOf(err) != connect.CodeResourceExhausted {
+		t.Errorf("got %v, want the response refused for its size", err)
+	}
+}

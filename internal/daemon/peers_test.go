@@ -1,0 +1,56 @@
+package daemon
+
+import (
+	"context"
+	"crypto/tls"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func TestPeersLimitResponses(t *testing.T) {
+	api := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// The zeros are compressed to a few kilobytes.
+		connect.NewUnaryHandler(r.URL.Path, func(context.Context, *connect.Request[argonv1.FetchImageRequest]) (*connect.Response[argonv1.FetchImageResponse], error) {
+			return connect.NewResponse(&argonv1.FetchImageResponse{Data: make([]byte, 9<<20)}), nil
+		}).ServeHTTP(w, r)
+	}))
+	api.EnableHTTP2 = true
+	api.StartTLS()
+	defer api.Close()
+	at := netip.MustParseAddrPort(api.Listener.Addr().String())
+	p := &peers{
+		server: func(string) *argonv1.Server {
+			return &argonv1.Server{Address: at.Addr().String(), ApiPort: uint32(at.Port())}
+		},
+		config: func(string, ...string) *tls.Config {
+			return api.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
+		},
+	}
+	defer p.close()
+	// The constructors fail only for an unknown server.
+	machines, _ := p.Machines("s")
+	programs, _ := p.Programs("s")
+	volumes, _ := p.Volumes("s")
+	servers, _ := p.Servers("s")
+	images, _ := p.Images("s")
+	ctx := t.Context()
+	for name, err := range map[string]error{
+		"machines": errorOf(machines.ListMachines(ctx, connect.NewRequest(&argonv1.ListMachinesRequest{}))),
+		"programs": errorOf(programs.ListPrograms(ctx, connect.NewRequest(&argonv1.ListProgramsRequest{}))),
+		"volumes":  errorOf(volumes.ListVolumes(ctx, connect.NewRequest(&argonv1.ListVolumesRequest{}))),
+		"servers":  errorOf(servers.ListServers(ctx, connect.NewRequest(&argonv1.ListServersRequest{}))),
+		"images":   errorOf(images.ListImages(ctx, connect.NewRequest(&argonv1.ListImagesRequest{}))),
+	} {
+		if connect.CodeOf(err) != connect.CodeResourceExhausted {
+			t.Errorf("%s: got %v, want the response refused for its size", name, err)
+		}
+	}
+}
+
+func errorOf[T any](_ T, err error) error { return err }
