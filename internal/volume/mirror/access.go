@@ -14,7 +14,7 @@ import (
 )
 
 // This file decides which server may use a replica (docs/decisions/0067). The decision is made once
-// per connection, so it costs nothing per request.
+// per connection, so it costs nothing per read or write.
 
 const (
 	// maxEpoch is far above any epoch that attachments reach, and far below overflow.
@@ -22,13 +22,16 @@ const (
 	// releaseGrace is how long a former primary keeps its connections. A primary releases the volume
 	// in the catalog first, and then tells the replicas that its session ended cleanly.
 	releaseGrace = 5 * time.Second
+	// sizeLookupTimeout bounds the wait for a record that allows a replica to grow.
+	sizeLookupTimeout = 10 * time.Second
 )
 
 // Peer is the authenticated server at the other end of a replica connection.
 type Peer struct {
 	ServerID string
 	// MayInspect allows the server to seal and inspect a replica of a volume that it has not
-	// attached, as `volume promote` does. It never allows reading or writing.
+	// attached, as `volume promote` does. It never allows reading or writing. A server without
+	// it is confined, and cannot grow a replica beyond the size in the volume's record either.
 	MayInspect bool
 }
 
@@ -40,11 +43,14 @@ func (s *Store) Serve(ctx context.Context, nc net.Conn, peer Peer) error {
 	ctx, hangUp := context.WithCancel(ctx)
 	defer hangUp()
 	return replica.Serve(ctx, nc, s.Replicas, func(hello context.Context, g wire.Greeting) (replica.Access, error) {
-		v, err := s.recordSince(hello, g.VolumeID, g.Epoch)
+		v, err := s.recentRecord(hello, g.VolumeID, func(v *argonv1.Volume) bool { return v.GetEpoch() >= g.Epoch })
 		if err != nil {
 			return replica.Access{}, fmt.Errorf("look up the attachment of volume %s: %w: %w", g.VolumeID, replica.ErrDenied, err)
 		}
 		access, err := accessTo(v, peer, g.Epoch)
+		if !peer.MayInspect {
+			access.CheckSize = func(size int64) error { return s.checkSize(ctx, g.VolumeID, size) }
+		}
 		if access.ReadWrite {
 			watching.Go(func() {
 				if s.awaitDetach(ctx, g.VolumeID, g.Epoch) && backoff.Sleep(ctx, releaseGrace) == nil {
@@ -71,12 +77,27 @@ func accessTo(v *argonv1.Volume, peer Peer, epoch uint64) (replica.Access, error
 	return replica.Access{}, fmt.Errorf("volume %s is not attached to server %s in epoch %d: %w", v.GetMeta().GetId(), peer.ServerID, epoch, replica.ErrDenied)
 }
 
-// recordSince returns a record of the volume that is recent enough to judge a claim to an epoch.
+// checkSize returns an error unless the volume has a size, or is to grow to it.
+func (s *Store) checkSize(ctx context.Context, volumeID string, size int64) error {
+	ctx, cancel := context.WithTimeout(ctx, sizeLookupTimeout)
+	defer cancel()
+	allows := func(v *argonv1.Volume) bool { return uint64(size) <= max(v.GetSizeBytes(), v.GetWantedBytes()) }
+	v, err := s.recentRecord(ctx, volumeID, allows)
+	if err != nil {
+		return fmt.Errorf("look up the size of volume %s: %w: %w", volumeID, replica.ErrDenied, err)
+	}
+	if !allows(v) {
+		return fmt.Errorf("grow a replica of volume %s to %d bytes, beyond the volume's size: %w", volumeID, size, replica.ErrDenied)
+	}
+	return nil
+}
+
+// recentRecord returns the view's record of the volume if that supports a peer's claim, and else the newest.
 // A new primary often connects before the view shows its attachment. The view and a quorum read then
 // race, because either may be stalled by the same failure that caused the failover.
-func (s *Store) recordSince(ctx context.Context, volumeID string, epoch uint64) (*argonv1.Volume, error) {
+func (s *Store) recentRecord(ctx context.Context, volumeID string, supports func(*argonv1.Volume) bool) (*argonv1.Volume, error) {
 	fromView := func() *argonv1.Volume {
-		if v := s.View.Volume(volumeID); v.GetEpoch() >= epoch {
+		if v := s.View.Volume(volumeID); supports(v) {
 			return v
 		}
 		return nil
@@ -89,7 +110,7 @@ func (s *Store) recordSince(ctx context.Context, volumeID string, epoch uint64) 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	watching.Go(func() {
-		if s.awaitView(ctx, volumeID, func(v *argonv1.Volume) bool { return v != nil && v.GetEpoch() >= epoch }) {
+		if s.awaitView(ctx, volumeID, func(v *argonv1.Volume) bool { return v != nil && supports(v) }) {
 			cancel()
 		}
 	})

@@ -225,3 +225,33 @@ func TestPromoteRefusesAnAbsurdEpoch(t *testing.T) {
 		t.Errorf("promoted into epoch %d", v.GetEpoch())
 	}
 }
+
+// A replica that outgrew its record would let a confined primary fill the disk and the memory of a voter.
+func TestConfinedPrimaryCannotOutgrowTheRecord(t *testing.T) {
+	for _, tt := range []struct {
+		name   string
+		verb   wire.Verb
+		wanted uint64 // in the catalog; the view has not seen it
+		grows  bool
+	}{
+		{"resize", wire.Resize, 0, false},
+		{"resync", wire.BeginSync, 0, false},
+		{"resize beyond the request", wire.Resize, 2 * testSize, false},
+		{"requested resize", wire.Resize, 4 * testSize, true},
+		{"resync after a requested resize", wire.BeginSync, 4 * testSize, true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			seen, current := attachedTo("a", 5), attachedTo("a", 5)
+			seen.SizeBytes, current.SizeBytes, current.WantedBytes = testSize, testSize, tt.wanted
+			nc := newGuardedReplica(t, seen, current).connect(mirror.Peer{ServerID: "a"})
+			if _, err := hello(nc, 5, 0); err != nil {
+				t.Fatal(err)
+			}
+			_, growErr := request(nc, wire.Header{Verb: tt.verb, Len: 4 * testSize}, nil)
+			_, writeErr := request(nc, wire.Header{Verb: wire.Write, Off: 3 * testSize, Len: 512, Generation: 1}, make([]byte, 512))
+			if (growErr == nil) != tt.grows || (writeErr == nil) != tt.grows {
+				t.Errorf("grow: %v; write beyond the old size: %v; want success = %v", growErr, writeErr, tt.grows)
+			}
+		})
+	}
+}

@@ -16,6 +16,9 @@ type Access struct {
 	Epoch uint64
 	// ReadWrite allows all requests. Without it, the connection ends after the reply to Hello.
 	ReadWrite bool
+	// CheckSize returns an error if the peer may not grow the replica to a size in bytes. It may
+	// block. Nil allows every size.
+	CheckSize func(size int64) error
 }
 
 // Authorizer returns the access of a connection's peer, given its greeting. It is called once,

@@ -75,11 +75,12 @@ func Serve(ctx context.Context, nc net.Conn, store Keeper, authorize Authorizer)
 // request passes from the network to the disk and back without waiting for
 // another goroutine (Schmidt et al. 2000, Leader/Followers).
 type serverConn struct {
-	nc      net.Conn
-	session *Session
-	slots   chan struct{} // one for each request that is not answered
-	turn    *turn.Turn
-	found   func(*Replica) // is told which one the holder wants
+	nc        net.Conn
+	session   *Session
+	slots     chan struct{} // one for each request that is not answered
+	turn      *turn.Turn
+	found     func(*Replica)    // is told which one the holder wants
+	checkSize func(int64) error // see Access
 
 	reading sync.Mutex // whose turn it is; guards in and err
 	in      *bufio.Reader
@@ -205,7 +206,7 @@ func (c *serverConn) seal(store Keeper, g wire.Greeting, join uint64, access Acc
 		session, info, err = r.Seal(g.Epoch)
 	}
 	if access.ReadWrite {
-		c.session = session
+		c.session, c.checkSize = session, access.CheckSize
 	}
 	return info, err
 }
@@ -395,6 +396,12 @@ func legal(h wire.Header) error {
 func (c *serverConn) carryOut(j *job) {
 	if j.done {
 		return
+	}
+	if grows := j.head.Verb == wire.Resize || j.head.Verb == wire.BeginSync; grows && c.checkSize != nil {
+		if err := c.checkSize(j.head.Len); err != nil {
+			j.judge(err)
+			return
+		}
 	}
 	if n := j.head.AnswerBytes(); n > 0 {
 		j.take(int(n))
