@@ -99,6 +99,13 @@ func (c call) listEvents(ctx context.Context, req *confinedv1.ListEventsRequest)
 	if err := c.spend(ctx, req, listCost); err != nil {
 		return nil, err
 	}
+	// A scan holds the event log in memory, and the caller can make that log large.
+	select {
+	case c.scanning <- struct{}{}:
+		defer func() { <-c.scanning }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 	limit := int(min(cmp.Or(req.GetLimit(), maxEvents), maxEvents))
 	events, err := c.Store.Events.List(ctx, limit, catalog.EventFilter{Kind: req.GetKind(), Name: req.GetSubjectName(), ServerID: c.caller})
 	return &confinedv1.ListEventsResponse{Events: events}, err

@@ -119,11 +119,16 @@ func (c checker) hardware(was, is, next *argonv1.Machine) error {
 	if h == nil {
 		return nil
 	}
-	allowed := disksOf(was)
+	allowed, known := disksOf(was), []*argonv1.Hardware{record.HardwareOf(was), was.GetAssignment().GetInForce()}
 	if cp := c.st.Checkpoints.Get(was.GetRun().GetResume().GetCheckpointId()); cp != nil {
-		for _, d := range record.HardwareAt(was, cp).GetDisks() {
+		saved := record.HardwareAt(was, cp)
+		known = append(known, saved)
+		for _, d := range saved.GetDisks() {
 			allowed = append(allowed, d.GetId())
 		}
+	}
+	if err := checkSize(h, known); err != nil {
+		return err
 	}
 	for _, d := range h.GetDisks() {
 		if !slices.Contains(allowed, d.GetId()) {
@@ -132,6 +137,23 @@ func (c checker) hardware(was, is, next *argonv1.Machine) error {
 	}
 	next.Assignment.InForce = h
 	return checkReport(h, maxPart)
+}
+
+// checkSize refuses a guest that is larger than all known hardware of its machine. The target of a
+// live migration, and a server that resumes a checkpoint, start a guest of the recorded size.
+func checkSize(h *argonv1.Hardware, known []*argonv1.Hardware) error {
+	var cpus uint32
+	var memory uint64
+	for _, k := range known {
+		cpus, memory = max(cpus, k.GetCpus(), k.GetMaxCpus()), max(memory, k.GetMemoryBytes(), k.GetMaxMemoryBytes())
+	}
+	switch {
+	case max(h.GetCpus(), h.GetMaxCpus()) > cpus:
+		return denied("give the guest more than %d CPUs", cpus)
+	case max(h.GetMemoryBytes(), h.GetMaxMemoryBytes(), h.GetBootMemoryBytes()) > memory:
+		return denied("give the guest more than %d bytes of memory", memory)
+	}
+	return nil
 }
 
 // disksOf returns the volumes that a machine has, and those that its guest still has.

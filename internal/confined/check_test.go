@@ -56,6 +56,9 @@ func fixture() *catalog.State {
 	}
 	st.Checkpoints.Put("taking", &checkpoint{Meta: meta("taking"), MachineId: "m-me", State: checkpointTaking, ServerId: "me"})
 	addMachine("stopped", &argonv1.Assignment{RanOn: "me"})
+	addMachine("sized", &argonv1.Assignment{ServerId: "me"})
+	st.Machines.Get("sized").Spec = &argonv1.MachineSpec{Cpus: 1, MaxCpus: 4, MemoryBytes: 100 << 20, MaxMemoryBytes: 400 << 20}
+	addMachine("shrunk", &argonv1.Assignment{ServerId: "me", InForce: &argonv1.Hardware{Cpus: 8, MemoryBytes: 800 << 20}})
 	addMachine("arriving", &argonv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{Id: "x", ToServerId: "me", Epoch: 2, Phase: copying}})
 	addMachine("leaving", &argonv1.Assignment{ServerId: "me", Migration: &argonv1.Migration{Id: "x", ToServerId: "other", Epoch: 2, Phase: copying}})
 	st.Volumes.Put("foreign", &volume{Meta: meta("foreign"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "other", inSync)}})
@@ -87,6 +90,7 @@ func TestCheckUpdate(t *testing.T) {
 		}
 	}
 	report := func(m *machine) { m.Status = &argonv1.MachineStatus{ServerId: "me", Epoch: 1, Starts: 1} }
+	guest := func(h *argonv1.Hardware) func(*machine) { return func(m *machine) { m.Assignment.InForce = h } }
 	handOver := func(m *machine) {
 		a := m.Assignment
 		a.ServerId, a.Epoch, a.Migration, a.LastMigration = a.Migration.ToServerId, a.Migration.Epoch, nil, &argonv1.MigrationReport{Id: "x"}
@@ -142,6 +146,13 @@ func TestCheckUpdate(t *testing.T) {
 		{"a foreign disk in the guest", m("m-me", func(m *machine) {
 			m.Assignment.InForce = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: "foreign"}}}
 		}), "add volume"},
+		{"a guest as large as its spec allows", m("sized", guest(&argonv1.Hardware{Cpus: 4, MaxCpus: 4, MemoryBytes: 400 << 20, MaxMemoryBytes: 400 << 20, BootMemoryBytes: 100 << 20})), ""},
+		{"a guest that was started before its spec shrank", m("shrunk", guest(&argonv1.Hardware{Cpus: 8, MemoryBytes: 800 << 20, Seed: true})), ""},
+		{"more CPUs for the guest", m("sized", guest(&argonv1.Hardware{Cpus: 5})), "CPUs"},
+		{"room for more CPUs", m("sized", guest(&argonv1.Hardware{MaxCpus: 5})), "CPUs"},
+		{"more memory for the guest", m("sized", guest(&argonv1.Hardware{MemoryBytes: 401 << 20})), "memory"},
+		{"room for more memory", m("sized", guest(&argonv1.Hardware{MaxMemoryBytes: 401 << 20})), "memory"},
+		{"more boot memory", m("sized", guest(&argonv1.Hardware{BootMemoryBytes: 401 << 20})), "memory"},
 		{"resuming from a foreign checkpoint", m("m-me", func(m *machine) { m.Run.Resume = &argonv1.Resume{CheckpointId: "c-other"} }), "run.resume"},
 		{"a missing part", m("m-me", func(m *machine) { m.Run = nil }), "remove a part"},
 		{"a foreign machine's status", m("m-other", report), "assigned elsewhere"},

@@ -50,7 +50,14 @@ type Gateway struct {
 	// Refused is called for each call that breaks a rule.
 	Refused func(serverID, method string, err error)
 
-	budgets sync.Map // server ID to *rate.Limiter
+	allowances sync.Map // server ID to *allowance
+}
+
+// allowance limits what one server can cost a voter.
+type allowance struct {
+	budget *rate.Limiter
+	// scanning holds a token while the event log is scanned for the server.
+	scanning chan struct{}
 }
 
 // LogRefusals returns a function for Gateway.Refused that logs at a bounded rate.
@@ -122,8 +129,8 @@ func unary[Req, Res any](g *Gateway, method string, handle func(call, context.Co
 // call is one typed call of one server.
 type call struct {
 	Backend
+	*allowance
 	caller string
-	budget *rate.Limiter
 }
 
 func (g *Gateway) begin(ctx context.Context) (call, error) {
@@ -135,11 +142,11 @@ func (g *Gateway) begin(ctx context.Context) (call, error) {
 	if err != nil {
 		return call{}, err
 	}
-	budget, ok := g.budgets.Load(caller)
+	a, ok := g.allowances.Load(caller)
 	if !ok {
-		budget, _ = g.budgets.LoadOrStore(caller, rate.NewLimiter(writeRate, writeBurst))
+		a, _ = g.allowances.LoadOrStore(caller, &allowance{budget: rate.NewLimiter(writeRate, writeBurst), scanning: make(chan struct{}, 1)})
 	}
-	return call{Backend: backend, caller: caller, budget: budget.(*rate.Limiter)}, nil
+	return call{Backend: backend, caller: caller, allowance: a.(*allowance)}, nil
 }
 
 // spend takes a request out of the caller's budget. It counts as at least minBytes.

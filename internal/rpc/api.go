@@ -3,6 +3,7 @@ package rpc
 import (
 	"log/slog"
 	"net/http"
+	"sync"
 
 	"connectrpc.com/connect"
 
@@ -23,6 +24,8 @@ type API struct {
 	log   *slog.Logger
 
 	freezes *freezes
+	// backups has the IDs of the confined servers that are receiving a copy of the catalog.
+	backups sync.Map
 }
 
 // New makes the API of a server.

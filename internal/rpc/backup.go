@@ -14,7 +14,14 @@ func (s clusterService) BackupCluster(ctx context.Context, _ *connect.Request[ar
 	if err != nil {
 		return err
 	}
-	return p.Members.Backup(ctx, scopeOf(ctx, p.View.State()).confined(), func(b []byte) error {
+	caller := scopeOf(ctx, p.View.State())
+	if caller.confined() { // A copy stays on this server's disk for as long as the caller takes to read it.
+		if _, busy := s.backups.LoadOrStore(caller.confinedTo, nil); busy {
+			return failure(reasonBusy, "copy the catalog: server %s is already receiving a copy", serverName(caller.st, caller.confinedTo))
+		}
+		defer s.backups.Delete(caller.confinedTo)
+	}
+	return p.Members.Backup(ctx, caller.confined(), func(b []byte) error {
 		return to.Send(&argonv1.BackupClusterResponse{Data: b})
 	})
 }

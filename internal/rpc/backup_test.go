@@ -1,0 +1,50 @@
+package rpc
+
+import (
+	"context"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// heldBackups sends the first part of each backup, and ends the backup when release is closed.
+type heldBackups struct {
+	Members
+	release chan struct{}
+}
+
+func (h heldBackups) Backup(ctx context.Context, _ bool, send func([]byte) error) error {
+	err := send([]byte("part"))
+	select {
+	case <-h.release:
+	case <-ctx.Done():
+	}
+	return err
+}
+
+// Each backup in progress keeps a copy of the catalog on the voter's disk.
+func TestConfinedServerGetsOneBackupAtATime(t *testing.T) {
+	w := confinedWorld(t)
+	held := heldBackups{w.parts.Members, make(chan struct{})}
+	w.parts.Members = held
+	b := w.as(serverB)
+	begin := func() (*connect.ServerStreamForClient[argonv1.BackupClusterResponse], error) {
+		stream, err := b.cluster.BackupCluster(t.Context(), connect.NewRequest(&argonv1.BackupClusterRequest{}))
+		w.must(err)
+		stream.Receive()
+		return stream, stream.Err()
+	}
+	first, err := begin()
+	w.must(err)
+	if _, err := begin(); err == nil {
+		t.Error("a second backup began during the first")
+	}
+	close(held.release)
+	for first.Receive() {
+	}
+	if _, err := begin(); err != nil {
+		t.Errorf("backup after the first has ended: %v", err)
+	}
+}
