@@ -96,6 +96,11 @@ func (p *Planner) makeCopy(g *argonv1.Program, place programs.Place) (problem st
 func (p *Planner) volumeFor(g *argonv1.Program, want *argonv1.ProgramVolume, place programs.Place) (*argonv1.Volume, error) {
 	v := programs.NewVolume(want, place.Number)
 	v.Meta.Id, v.Meta.Created = catalog.NewID(), timestamppb.New(p.now)
+	if g.GetSpec().GetCopy().GetContainer().GetBus() { // Its volume holds the messages of all programs.
+		storage := &argonv1.Storage{ServerLabels: map[string]string{record.RoleLabel: record.VoteRole}}
+		proto.Merge(storage, v.GetStorage())
+		v.Storage = storage
+	}
 	replicas := placement.Replicas{Count: int(v.GetReplicasWanted()), SizeBytes: v.GetSizeBytes(), Storage: v.GetStorage()}
 	if want.GetLocal() {
 		replicas.Never = p.notFor(g, place)

@@ -432,3 +432,22 @@ func TestTimedJob(t *testing.T) {
 		t.Errorf("what was missed long ago is begun: %v", g)
 	}
 }
+
+// A bus's volume holds the messages of all programs.
+func TestBusVolumeAvoidsConfinedServers(t *testing.T) {
+	g := webProgram()
+	g.Spec.Copies, g.Spec.Copy.Container.Bus = 1, true
+	g.Spec.Volumes = []*argonv1.ProgramVolume{{Name: "bus-web", Path: "/data", SizeBytes: gib}}
+	r := runs(t, g, "a", "b", "c")
+	r.Servers.Get("b").NeverVotes = true
+	r.pass(time.Second)
+	v := catalog.Named(&r.Volumes, "bus-web")
+	if got := record.ReplicaServers(v); len(got) != 2 || slices.Contains(got, "b") {
+		t.Fatalf("replicas are on %v, want a and c", got)
+	}
+	demoted := proto.CloneOf(r.Servers.Get(v.GetReplicas()[0].GetServerId()))
+	demoted.NeverVotes = true
+	if !record.Misplaced(demoted, v, v.GetReplicas()[0]) {
+		t.Error("a replica may stay on a server that has lost the vote role")
+	}
+}

@@ -101,10 +101,18 @@ func Takes(d *argonv1.Disk, want *argonv1.Storage) bool {
 	return Works(d) && !d.GetLeaving() && (want.GetClass() == "" || want.GetClass() == d.GetClass())
 }
 
+// RoleLabel is a server label that a volume can require. Every server with the vote role counts as
+// having it with the value VoteRole, and no other server does.
+const RoleLabel, VoteRole = "argon.role", "vote"
+
 // MayHold reports whether a server has the labels that replicas ask for.
 func MayHold(s *argonv1.Server, want *argonv1.Storage) bool {
 	for key, value := range want.GetServerLabels() {
-		if has, ok := s.GetMeta().GetLabels()[key]; !ok || has != value {
+		has, ok := s.GetMeta().GetLabels()[key]
+		if key == RoleLabel {
+			has, ok = VoteRole, !s.GetNeverVotes()
+		}
+		if !ok || has != value {
 			return false
 		}
 	}
