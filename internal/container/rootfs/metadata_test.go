@@ -40,6 +40,18 @@ func (b blobs) layout(descriptor string) []entry {
 	return files
 }
 
+// serve starts a registry that has one image.
+func (b blobs) serve(manifest string) *httptest.Server {
+	return httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", string(types.OCIManifestSchema1))
+		content, isBlob := b[strings.TrimPrefix(path.Base(r.URL.Path), "sha256:")]
+		if !isBlob {
+			content = manifest
+		}
+		_, _ = io.WriteString(w, content) // the client hangs up at its limit
+	}))
+}
+
 func array(element string, n int) string {
 	return "[" + strings.TrimSuffix(strings.Repeat(element+",", n), ",") + "]"
 }
@@ -70,14 +82,7 @@ func TestMetadataLimits(t *testing.T) {
 	} {
 		b := blobs{}
 		manifest := b.manifest(tt.config, tt.layers)
-		registry := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set("Content-Type", string(types.OCIManifestSchema1))
-			content, isBlob := b[strings.TrimPrefix(path.Base(r.URL.Path), "sha256:")]
-			if !isBlob {
-				content = manifest
-			}
-			_, _ = io.WriteString(w, content) // the client hangs up at its limit
-		}))
+		registry := b.serve(manifest)
 		_, pulled := rootfs.Pull(t.Context(), registry.Listener.Addr().String()+"/app:1", registry.Client().Transport)
 		registry.Close()
 		saved := entry{"manifest.json", `[{"Config":"c","Layers":` + array(`"l"`, tt.layers) + `}]`}
@@ -110,5 +115,19 @@ func TestMetadataLimitsCannotBeBypassed(t *testing.T) {
 		if err := loadArchive(t, files...); err == nil {
 			t.Errorf("%s was accepted", name)
 		}
+	}
+}
+
+func TestPulledLayersAreNotMetadata(t *testing.T) {
+	b := blobs{}
+	manifest := fmt.Sprintf(`{"schemaVersion":2,"config":%s,"layers":[%s]}`, b.add(types.OCIConfigJSON, "{}"), b.add(types.OCILayer, strings.Repeat(",", 5<<20)))
+	registry := b.serve(manifest)
+	defer registry.Close()
+	img, err := rootfs.Pull(t.Context(), registry.Listener.Addr().String()+"/app:1", registry.Client().Transport)
+	if err == nil {
+		err = img.Write(io.Discard)
+	}
+	if err != nil {
+		t.Error(err)
 	}
 }
