@@ -56,6 +56,30 @@ func (s *testServer) rejoin(at *testServer) error {
 	return err
 }
 
+// Admission checks that a server supports the networks and firewall rules that the cluster has.
+func TestRejoinWithNetworkAndFirewallRule(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	a, b := w.first(), w.join()
+	w.votes(a, a)
+	network := &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
+		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/16"}}},
+	}}
+	if err := a.member.Store().Networks.Create(t.Context(), network); err != nil {
+		t.Fatal(err)
+	}
+	rule := &argonv1.FirewallRule{Meta: &argonv1.Meta{Name: "closed"}, Spec: &argonv1.FirewallRuleSpec{NetworkId: network.GetMeta().GetId()}}
+	if err := a.member.Store().Firewall.Create(t.Context(), rule); err != nil {
+		t.Fatal(err)
+	}
+	b.down()
+	a.down()
+	a.recover("")
+	if err := b.rejoin(a); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // TestRecoverFromOwnEtcd loses two of three voters. The third goes on with what it
 // has; the others are refused when they come back, even though they are a majority
 // of what there was, until they rejoin.
