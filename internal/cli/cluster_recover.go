@@ -15,6 +15,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/daemon"
 )
@@ -170,6 +171,17 @@ func (a *app) recoverCluster(ctx context.Context, file string, f recoverFlags) (
 	return nil
 }
 
+// workloadCounts returns the numbers of virtual machines and of programs' copies.
+func workloadCounts(st *catalog.State) string {
+	copies := 0
+	for m := range st.Machines.Values() {
+		if m.GetCopyOf() != nil {
+			copies++
+		}
+	}
+	return english.Plural(st.Machines.Len()-copies, "machine", "") + ", " + english.Plural(copies, "program copy", "program copies")
+}
+
 // recoveryLines say what is about to happen.
 func recoveryLines(r *cluster.Recovery) []string {
 	st := r.State
@@ -177,7 +189,7 @@ func recoveryLines(r *cluster.Recovery) []string {
 		fmt.Sprintf("cluster %s (%s), incarnation %d", st.Cluster.GetName(), st.Cluster.GetId(), st.Cluster.GetIncarnation()),
 		fmt.Sprintf("records: %s, revision %d", r.Source, st.Revision),
 		fmt.Sprintf("they have %s (%s), %s, %s", english.Plural(st.Servers.Len(), "server", ""), strings.Join(r.ServerNames(), ", "),
-			english.Plural(st.Volumes.Len(), "volume", ""), english.Plural(st.Machines.Len(), "machine", "")),
+			english.Plural(st.Volumes.Len(), "volume", ""), workloadCounts(st)),
 	}
 	for _, err := range r.Skipped {
 		lines = append(lines, fmt.Sprintf("not usable: %v", err))

@@ -365,8 +365,8 @@ func (r *Recovery) Losses() []string {
 	}
 	for _, m := range byName(&r.State.Machines) {
 		if at := m.GetAssignment().GetServerId(); at != "" && at != r.id.ServerID {
-			lines = append(lines, fmt.Sprintf("machine %s was on server %s: what its guest had not written yet",
-				m.GetMeta().GetName(), cmp.Or(r.State.Servers.Get(at).GetMeta().GetName(), at)))
+			lines = append(lines, fmt.Sprintf("%s %s was on server %s: data that it had not written yet",
+				record.Noun(m), m.GetMeta().GetName(), cmp.Or(r.State.Servers.Get(at).GetMeta().GetName(), at)))
 		}
 	}
 	return lines

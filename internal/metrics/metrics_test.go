@@ -48,11 +48,15 @@ func shown(t *testing.T) (s *Server, served *Volumes, st *catalog.State) {
 	st.Machines.Put("M", &argonv1.Machine{
 		Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "S"}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PAUSED},
 	})
+	st.Machines.Put("C", &argonv1.Machine{
+		Meta: &argonv1.Meta{Name: "shop-1"}, CopyOf: &argonv1.CopyOf{Program: "shop", Number: 1},
+		Assignment: &argonv1.Assignment{ServerId: "S"}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
+	})
 	state := func() *catalog.State { return st }
 	s, served = New("v1", slog.New(slog.DiscardHandler)), NewVolumes(state)
 	s.Add(served, Parts{
 		ServerID: "S", State: state, Behind: func() time.Duration { return time.Second }, Events: func() int { return 3 },
-		Load: func() agent.Load { return agent.Load{Running: 1, Waiting: 2, Guests: 1, Machines: []string{"M"}} },
+		Load: func() agent.Load { return agent.Load{Running: 1, Waiting: 2, Guests: 1, Machines: []string{"M", "C"}} },
 	})
 	t.Cleanup(s.Lead(func() int { return 4 }))
 	return s, served, st
@@ -103,6 +107,8 @@ func TestWhatIsShown(t *testing.T) {
 		`argon_machines{state="paused"} 1`,
 		`argon_machines{state="running"} 0`,
 		`argon_machine_state{machine="web",state="paused"} 1`,
+		`argon_program_copies{state="running"} 1`,
+		`argon_program_copy_state{copy="shop-1",program="shop",state="running"} 1`,
 		`argon_agent_steps{state="waiting"} 2`,
 		`argon_events_waiting 3`,
 		`argon_catalog_revision 7`,

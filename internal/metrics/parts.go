@@ -30,6 +30,8 @@ var (
 	eventsWaiting = desc("argon_events_waiting", "Events that wait to be written to the catalog.")
 	guests        = desc("argon_guests", "Processes that run machines on this server.")
 	machines      = desc("argon_machines", "Machines that this server is to run, by their state.", "state")
+	copies        = desc("argon_program_copies", "Copies of programs that are assigned to this server, by state.", "state")
+	copyState     = desc("argon_program_copy_state", "1 for the current state of a program's copy on this server.", "program", "copy", "state")
 	machineState  = desc("argon_machine_state", "1 for the state that a machine of this server is in.", "machine", "state")
 	diskProblem   = desc("argon_disk_unusable", "1 while the server can't use the disk that its replicas are on.")
 	diskFree      = desc("argon_disk_free_bytes", "Free on the server's disks that work and are not given up.")
@@ -66,13 +68,18 @@ func (p Parts) Collect(out chan<- prometheus.Metric) {
 }
 
 func (p Parts) machines(st *catalog.State, load agent.Load, out chan<- prometheus.Metric) {
-	count := map[string]int{}
+	count, copyCount := map[string]int{}, map[string]int{}
 	for _, id := range load.Machines {
 		m := st.Machines.Get(id)
 		if m == nil || m.GetAssignment().GetServerId() != p.ServerID {
 			continue // it goes, or is on its way here
 		}
 		state := word(m.GetStatus().GetState())
+		if c := m.GetCopyOf(); c != nil {
+			copyCount[state]++
+			out <- gauge(copyState, 1, c.GetProgram(), m.GetMeta().GetName(), state)
+			continue
+		}
 		count[state]++
 		out <- gauge(machineState, 1, m.GetMeta().GetName(), state)
 	}
@@ -80,6 +87,7 @@ func (p Parts) machines(st *catalog.State, load agent.Load, out chan<- prometheu
 	for n := range argonv1.MachineState_name {
 		if state := argonv1.MachineState(n); state != argonv1.MachineState_MACHINE_STATE_UNSPECIFIED {
 			out <- gauge(machines, count[word(state)], word(state))
+			out <- gauge(copies, copyCount[word(state)], word(state))
 		}
 	}
 }
