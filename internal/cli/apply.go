@@ -58,6 +58,7 @@ done. Of a directory, those are read that end in .yaml or .yml.`,
 		if err != nil {
 			return err
 		}
+		a.warn(now.ignoredFields(wanted))
 		for _, s := range steps {
 			fmt.Fprintln(a.out, s)
 		}

@@ -31,10 +31,12 @@ type present struct {
 	names map[string]string
 	// auxiliary holds the names of volumes that are not disks, such as CDs and UEFI variables.
 	auxiliary map[string]bool
+	// volumes holds the volumes' records by name.
+	volumes map[string]*argonv1.Volume
 }
 
 func newPresent() *present {
-	return &present{map[string]proto.Message{}, map[string]int64{}, map[string]string{}, map[string]bool{}}
+	return &present{map[string]proto.Message{}, map[string]int64{}, map[string]string{}, map[string]bool{}, map[string]*argonv1.Volume{}}
 }
 
 func (p *present) add(kind string, meta *argonv1.Meta, as proto.Message) {
@@ -105,6 +107,7 @@ func (p *present) readVolumes(ctx context.Context, c *client.Client) error {
 			DeletionProtection: v.GetMeta().GetDeletionProtection(),
 			Labels:             v.GetMeta().GetLabels(),
 		})
+		p.volumes[v.GetMeta().GetName()] = v
 		p.auxiliary[v.GetMeta().GetName()] = v.GetMedium() != argonv1.Medium_MEDIUM_UNSPECIFIED
 	}
 	return err
