@@ -180,6 +180,8 @@ func volumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHe
 		return unavailable, fmt.Sprintf("no replica is in sync: if none can come back, `argon volume promote %s SERVER` trusts a stale one", name)
 	case alive == 0 && len(bad) > 0:
 		return degraded, fmt.Sprintf("in sync only on %s, whose disk failed or is missing: repair or reconnect that disk; it holds the only current data", strings.Join(slices.Concat(bad, away), ", "))
+	case alive == 0 && !slices.ContainsFunc(record.InSyncSet(v), func(r *argonv1.Replica) bool { return st.Servers.Has(r.GetServerId()) }):
+		return unavailable, "in sync only on a server that was removed: add its disk to another server with `argon disk add`, or remove the volume"
 	case alive == 0:
 		return unavailable, fmt.Sprintf("in sync only on %s: start that server", strings.Join(away, ", "))
 	case alive >= wanted:

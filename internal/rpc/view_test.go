@@ -41,6 +41,7 @@ func TestVolumeHealth(t *testing.T) {
 		"behind and down":   {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", inSync), replica("b", outOfSync)}}, degraded, "start server b"},
 		"too few":           {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", inSync)}}, degraded, "add servers"},
 		"all in sync away":  {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("a", inSync), replica("c", outOfSync)}}, unavailable, "start that server"},
+		"server removed":    {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("x", inSync)}}, unavailable, "argon disk add"},
 		"none in sync":      {[]string{"c"}, &argonv1.Volume{Epoch: 1, Replicas: replicas{replica("c", outOfSync)}}, unavailable, "promote"},
 		"removing":          {[]string{"a"}, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, ""},
 		"removing, waiting": {nil, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, "once a is back"},
