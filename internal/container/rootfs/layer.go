@@ -50,7 +50,7 @@ const (
 )
 
 func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
-	r, err := l.Uncompressed()
+	r, err := openLayer(l)
 	if err != nil {
 		return fmt.Errorf("it is damaged: %w", err)
 	}

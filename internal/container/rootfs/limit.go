@@ -1,10 +1,14 @@
 package rootfs
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/klauspost/compress/zstd"
 )
 
 // ErrTooLarge means that an image exceeds a limit on unpacking.
@@ -18,7 +22,32 @@ const (
 	// pathOverhead, so a layer can have about a million files.
 	maxPathBytes = 256 << 20
 	pathOverhead = 128
+	// maxZstdWindow limits the decoder's memory. It is the zstd tool's default limit.
+	maxZstdWindow = 128 << 20
+	zstdMagic     = "\x28\xb5\x2f\xfd"
 )
+
+// openLayer returns a layer's tar stream. It decodes zstd itself in order to limit the window.
+func openLayer(l v1.Layer) (io.ReadCloser, error) {
+	compressed, err := l.Compressed()
+	if err != nil {
+		return nil, err
+	}
+	input := bufio.NewReader(compressed)
+	if magic, _ := input.Peek(len(zstdMagic)); string(magic) != zstdMagic { // a read error recurs below
+		_ = compressed.Close()
+		return l.Uncompressed()
+	}
+	// With a concurrency of 1 the decoder has no goroutines, and need not be closed.
+	decoder, err := zstd.NewReader(input, zstd.WithDecoderMaxWindow(maxZstdWindow), zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true))
+	if err != nil {
+		return nil, errors.Join(err, compressed.Close())
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{decoder, compressed}, nil
+}
 
 // reserve accounts for size bytes on disk and for the inode that holds them.
 func (u *unpacker) reserve(size int64) error {
@@ -57,6 +86,9 @@ func (l limitedReader) Read(p []byte) (int, error) {
 
 // readError describes a failure to read a layer.
 func readError(err error) error {
+	if errors.Is(err, zstd.ErrWindowSizeExceeded) || errors.Is(err, zstd.ErrDecoderSizeExceeded) {
+		return fmt.Errorf("its zstd window exceeds %d MiB; compress it with a smaller window: %w", maxZstdWindow>>20, err)
+	}
 	if errors.Is(err, ErrTooLarge) || errors.Is(err, ErrMetadataTooLarge) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}

@@ -26,6 +26,17 @@ func TestUnpackStopsBombs(t *testing.T) {
 	}
 }
 
+func TestUnpackLimitsZstdWindow(t *testing.T) {
+	content := tarOf(t, entry{"f", "x"})
+	for windowLog, accepted := range map[byte]bool{23: true, 28: false} {
+		block := len(content)<<3 | 1 // the last block, not compressed
+		frame := append([]byte{0x28, 0xb5, 0x2f, 0xfd, 0, (windowLog - 10) << 3, byte(block), byte(block >> 8), byte(block >> 16)}, content...)
+		if _, err := unpack(t, imageOf(t, frame), 1<<20); (err == nil) != accepted || err != nil && !strings.Contains(err.Error(), "zstd window") {
+			t.Errorf("window of 2^%d bytes: got error %v", windowLog, err)
+		}
+	}
+}
+
 func TestLoadStopsCompressionBomb(t *testing.T) {
 	var compressed bytes.Buffer
 	w := gzip.NewWriter(&compressed)
