@@ -9,6 +9,8 @@ import (
 	"log/slog"
 	"net"
 	"net/url"
+	"runtime/debug"
+	"sync"
 	"time"
 
 	"github.com/nats-io/jwt/v2"
@@ -70,11 +72,31 @@ func Run(ctx context.Context, o Options) error {
 	}
 	defer b.nats.WaitForShutdown()
 	defer b.nats.Shutdown()
-	b.follow(ctx)
+	var guarding sync.WaitGroup
+	ready := make(chan struct{})
+	guarding.Go(func() { b.guard(ctx, sync.OnceFunc(func() { close(ready) })) })
+	select {
+	case <-ready:
+		b.follow(ctx)
+	case <-ctx.Done():
+	}
+	guarding.Wait()
 	if why := fatal(""); errors.As(context.Cause(ctx), &why) {
 		return why
 	}
 	return nil
+}
+
+// guard checks the definitions of streams and consumers until ctx ends. While it is
+// disconnected, none are accepted.
+func (b *bus) guard(ctx context.Context, ready func()) {
+	g := &guard{nats: b.nats, quota: quotaFor(debug.SetMemoryLimit(-1)), inFlight: map[string]forwarded{}}
+	for ctx.Err() == nil {
+		if err := g.run(ctx, ready); ctx.Err() == nil {
+			b.Log.Warn("failed to check stream definitions; reconnecting", "err", err)
+		}
+		_ = backoff.Sleep(ctx, redialEvery)
+	}
 }
 
 // fatal is what the nats-server can't go on with.
@@ -115,15 +137,18 @@ func (b *bus) start(giveUp func(why string)) (err error) {
 
 // describe says how much an account may keep. Nothing is kept in memory only.
 func (b *bus) describe(c *jwt.AccountClaims) {
-	if c.Subject != b.system {
-		c.Limits.JetStreamLimits = jwt.JetStreamLimits{DiskStorage: cmp.Or(b.Limit, jwt.NoLimit), Streams: jwt.NoLimit, Consumer: jwt.NoLimit}
+	if c.Subject == b.system {
+		divertDefinitions(c)
+		return
 	}
+	// The guard limits the number of streams and consumers.
+	c.Limits.JetStreamLimits = jwt.JetStreamLimits{DiskStorage: cmp.Or(b.Limit, jwt.NoLimit), Streams: jwt.NoLimit, Consumer: jwt.NoLimit}
 }
 
 // options are the nats-server's, with these connections to the servers.
 func (b *bus) options(links []*server.RemoteLeafOpts) *server.Options {
 	return &server.Options{
-		ServerName: b.Name, DontListen: true, NoSigs: true, NoLog: true,
+		ServerName: b.Name, DontListen: true, NoSigs: true, NoLog: true, CustomClientAuthentication: guardAuth{b},
 		HTTPHost: "127.0.0.1", HTTPPort: b.HealthPort,
 		TrustedOperators: []*jwt.OperatorClaims{jwt.NewOperatorClaims(b.accounts.trusted)}, AccountResolver: b.accounts, SystemAccount: b.system,
 		JetStream: true, JetStreamDomain: b.Name, StoreDir: b.Dir, JetStreamMaxStore: b.room, SyncAlways: true,

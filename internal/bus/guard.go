@@ -1,0 +1,212 @@
+package bus
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/jwt/v2"
+	"github.com/nats-io/nats-server/v2/server"
+)
+
+// Subjects in the bus's system account, which programs cannot reach.
+const (
+	apiPrefix       = "$JS.API."
+	uncheckedPrefix = "argon.unchecked."
+	checkedPrefix   = "argon.checked."
+	responsePrefix  = "argon.response."
+)
+
+const (
+	// maxInFlight limits the unanswered definitions of one account.
+	maxInFlight = 512
+	// responseTimeout is the time after which an unanswered request is forgotten.
+	responseTimeout = time.Minute
+)
+
+// divertDefinitions maps the requests that define streams and consumers to the guard. Every API
+// request passes through the system account, including those of mirrors and sources.
+func divertDefinitions(system *jwt.AccountClaims) {
+	for _, api := range []string{"STREAM.CREATE.>", "STREAM.UPDATE.>", "STREAM.RESTORE.>", "CONSUMER.CREATE.>", "CONSUMER.DURABLE.CREATE.>"} {
+		system.AddMapping(jwt.Subject(apiPrefix+api), jwt.WeightedMapping{Subject: jwt.Subject(uncheckedPrefix + api)})
+	}
+	system.AddMapping(checkedPrefix+">", jwt.WeightedMapping{Subject: apiPrefix + ">"})
+}
+
+// guardAuth admits the guard to the system account. A bus has no client port, and no other client.
+type guardAuth struct{ bus *bus }
+
+// Check implements server.Authentication.
+func (a guardAuth) Check(c server.ClientAuthentication) bool {
+	c.RegisterUser(&server.User{Account: a.bus.nats.SystemAccount()})
+	return true
+}
+
+// guard checks definitions before JetStream sees them. It uses no client library because it must
+// forward headers unchanged: they name the account, and another parser could read them differently.
+type guard struct {
+	nats  *server.Server
+	quota quota
+	conn  net.Conn
+	input *bufio.Reader
+	// inFlight has the forwarded requests by the subject of their response.
+	inFlight map[string]forwarded
+	lastID   uint64
+}
+
+type forwarded struct {
+	definition
+	account, reply string
+	sent           time.Time
+}
+
+type message struct {
+	subject, reply string
+	header, body   []byte
+}
+
+// run serves one connection until it fails or ctx ends. It calls ready once it is subscribed.
+func (g *guard) run(ctx context.Context, ready func()) error {
+	conn, err := g.nats.InProcessConn()
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	g.conn, g.input = conn, bufio.NewReader(conn)
+	if _, err := g.input.ReadString('\n'); err != nil { // INFO
+		return err
+	}
+	const hello = `CONNECT {"verbose":false,"pedantic":false,"headers":true}` + "\r\nSUB " + uncheckedPrefix + "> 1\r\nSUB " + responsePrefix + "> 2\r\nPING\r\n"
+	for _, err = io.WriteString(conn, hello); err == nil; {
+		err = g.next(ready)
+	}
+	return err
+}
+
+// next handles one operation from the nats-server.
+func (g *guard) next(ready func()) error {
+	line, err := g.input.ReadString('\n')
+	if err != nil {
+		return err
+	}
+	switch verb, args, _ := strings.Cut(strings.TrimSpace(line), " "); verb {
+	case "PING":
+		_, err = io.WriteString(g.conn, "PONG\r\n")
+	case "PONG":
+		ready()
+	case "-ERR":
+		err = errors.New(args)
+	case "MSG", "HMSG":
+		var m message
+		if m, err = readMessage(g.input, strings.Split(args, " "), verb == "HMSG"); err == nil {
+			err = g.handle(m)
+		}
+	}
+	return err
+}
+
+// readMessage reads the payload after "SUBJECT SID [REPLY] [HEADER_SIZE] SIZE".
+func readMessage(r io.Reader, args []string, hasHeader bool) (message, error) {
+	if !hasHeader {
+		args = append(args[:len(args)-1:len(args)-1], "0", args[len(args)-1])
+	}
+	if len(args) != 4 && len(args) != 5 {
+		return message{}, fmt.Errorf("invalid message arguments %.200q", args)
+	}
+	headerSize, headerErr := strconv.ParseUint(args[len(args)-2], 10, 24)
+	size, sizeErr := strconv.ParseUint(args[len(args)-1], 10, 24)
+	if headerErr != nil || sizeErr != nil || headerSize > size {
+		return message{}, fmt.Errorf("invalid message size in %.200q", args)
+	}
+	data := make([]byte, size+2) // with CRLF
+	m := message{subject: args[0], header: data[:headerSize], body: data[headerSize:size]}
+	if len(args) == 5 {
+		m.reply = args[2]
+	}
+	_, err := io.ReadFull(r, data)
+	return m, err
+}
+
+func (g *guard) handle(m message) error {
+	api, isRequest := strings.CutPrefix(m.subject, uncheckedPrefix)
+	if !isRequest {
+		request := g.inFlight[m.subject]
+		delete(g.inFlight, m.subject)
+		return g.publish(message{subject: request.reply, header: m.header, body: m.body})
+	}
+	request, err := g.admit(api, m)
+	if err != nil {
+		refusal := server.ApiError{Code: http.StatusBadRequest, ErrCode: uint16(server.JSBadRequestErr), Description: err.Error()}
+		body, err := json.Marshal(server.ApiResponse{Type: server.JSApiSystemResponseType, Error: &refusal})
+		if err != nil {
+			return err
+		}
+		return g.publish(message{subject: m.reply, body: body})
+	}
+	g.lastID++
+	m.subject, m.reply = checkedPrefix+api, fmt.Sprint(responsePrefix, g.lastID)
+	g.inFlight[m.reply] = request
+	return g.publish(m)
+}
+
+// admit returns the reason for refusing a request, if there is one.
+func (g *guard) admit(api string, m message) (forwarded, error) {
+	if size := len(m.header) + len(m.body); size > maxDefinitionBytes {
+		return forwarded{}, fmt.Errorf("the definition has %d bytes, and the limit is %d", size, maxDefinitionBytes)
+	}
+	account, err := requester(m.header)
+	if err != nil {
+		return forwarded{}, err
+	}
+	d, err := checkDefinition(api, m.body)
+	if err != nil {
+		return forwarded{}, err
+	}
+	now := time.Now()
+	maps.DeleteFunc(g.inFlight, func(_ string, f forwarded) bool { return now.Sub(f.sent) > responseTimeout })
+	var others []definition
+	for _, f := range g.inFlight {
+		if f.account == account {
+			others = append(others, f.definition)
+		}
+	}
+	if len(others) >= maxInFlight {
+		return forwarded{}, fmt.Errorf("%d definitions are already in progress; try again later", maxInFlight)
+	}
+	return forwarded{d, account, m.reply, now}, g.quota.check(g.nats, account, d, others)
+}
+
+// requester returns the account from the header that the nats-server adds to each API request.
+func requester(header []byte) (string, error) {
+	_, value, _ := bytes.Cut(header, []byte(server.ClientInfoHdr+":"))
+	value, _, _ = bytes.Cut(value, []byte("\r\n"))
+	var client server.ClientInfo
+	if bytes.Count(header, []byte(server.ClientInfoHdr)) != 1 || json.Unmarshal(value, &client) != nil {
+		return "", fmt.Errorf("the header %s is reserved", server.ClientInfoHdr)
+	}
+	return cmp.Or(client.Service, client.Account), nil
+}
+
+// publish sends m, unless it has no subject because nobody waits for it.
+func (g *guard) publish(m message) (err error) {
+	switch {
+	case m.subject == "":
+	case len(m.header) == 0:
+		_, err = fmt.Fprintf(g.conn, "PUB %s %s %d\r\n%s\r\n", m.subject, m.reply, len(m.body), m.body)
+	default:
+		_, err = fmt.Fprintf(g.conn, "HPUB %s %s %d %d\r\n%s%s\r\n", m.subject, m.reply, len(m.header), len(m.header)+len(m.body), m.header, m.body)
+	}
+	return err
+}

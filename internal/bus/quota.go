@@ -1,0 +1,129 @@
+package bus
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/nats-io/nats-server/v2/server"
+)
+
+// Limits on the streams and consumers of one account, which a bus keeps in memory.
+const (
+	// streamsPerUnit and consumersPerUnit apply for each memoryUnit of the bus's Go memory limit.
+	// A bus with 256 MiB has one unit.
+	streamsPerUnit, consumersPerUnit = 64, 256
+	memoryUnit                       = 200 << 20
+	// maxDefinitionBytes limits the request that defines a stream or consumer, with its headers.
+	maxDefinitionBytes = 16 << 10
+	// maxDefinitionTokens limits all subjects of a definition: each token is a node in a tree.
+	maxDefinitionTokens = 256
+	maxSources          = 32
+	// maxAPISubjectBytes keeps a forwarded request below the nats-server's limit on a protocol line.
+	maxAPISubjectBytes = 2048
+)
+
+// quota is the number of streams and consumers that one account may have.
+type quota struct{ streams, consumers int }
+
+// quotaFor returns the quota on a bus with the given Go memory limit.
+func quotaFor(memory int64) quota {
+	units := 1
+	if memory != math.MaxInt64 { // no limit is set
+		units = max(1, int(memory/memoryUnit))
+	}
+	return quota{units * streamsPerUnit, units * consumersPerUnit}
+}
+
+// definition identifies the stream or consumer that a request creates or updates.
+type definition struct {
+	stream     string
+	isConsumer bool
+	// consumer is empty if the nats-server may choose the name.
+	consumer string
+}
+
+// checkDefinition checks the size of a request. The subject has no "$JS.API." prefix.
+func checkDefinition(subject string, body []byte) (definition, error) {
+	tokens := strings.Split(strings.Replace(subject, "CONSUMER.DURABLE.CREATE.", "CONSUMER.CREATE.", 1), ".")
+	switch {
+	case len(subject) > maxAPISubjectBytes || len(tokens) < 3:
+		return definition{}, fmt.Errorf("the request's subject is invalid or longer than %d bytes", maxAPISubjectBytes)
+	case tokens[0] == "CONSUMER":
+		return checkConsumer(tokens[2], tokens[3:], body)
+	case tokens[1] == "RESTORE": // a snapshot contains definitions that cannot be checked here
+		return definition{}, errors.New("a bus does not restore stream snapshots; create the stream and publish its messages")
+	}
+	var config server.StreamConfig
+	if err := json.Unmarshal(body, &config); err != nil {
+		return definition{}, fmt.Errorf("parse stream definition: %w", err)
+	}
+	if len(config.Sources) > maxSources {
+		return definition{}, fmt.Errorf("a stream may have at most %d sources", maxSources)
+	}
+	return definition{stream: tokens[2]}, checkTokens(config.Subjects)
+}
+
+// checkConsumer checks a consumer's definition. rest is the request's subject after the stream name.
+func checkConsumer(stream string, rest []string, body []byte) (definition, error) {
+	var request server.CreateConsumerRequest
+	if err := json.Unmarshal(body, &request); err != nil {
+		return definition{}, fmt.Errorf("parse consumer definition: %w", err)
+	}
+	d, config := definition{stream: stream, isConsumer: true}, request.Config
+	if len(rest) > 0 && rest[0] == cmp.Or(config.Durable, config.Name) && !config.Direct && !config.Sourcing {
+		d.consumer = rest[0]
+	}
+	return d, checkTokens(append(config.FilterSubjects, config.FilterSubject, config.DeliverSubject))
+}
+
+func checkTokens(subjects []string) error {
+	n := 0
+	for _, subject := range subjects {
+		if subject != "" {
+			n += strings.Count(subject, ".") + 1
+		}
+	}
+	if n > maxDefinitionTokens {
+		return fmt.Errorf("the subjects have %d tokens in total, and the limit is %d; use wildcards", n, maxDefinitionTokens)
+	}
+	return nil
+}
+
+// check returns an error if d would exceed the account's quota. inFlight are the account's
+// unanswered requests. The nats-server's own limits do not fit: the consumer limit is per stream
+// and exempts consumers that a client marks as direct.
+func (q quota) check(s *server.Server, accountKey string, d definition, inFlight []definition) error {
+	account, err := s.LookupAccount(accountKey)
+	if err != nil {
+		return fmt.Errorf("look up account: %w", err)
+	}
+	usage := account.JetStreamUsage()
+	kind, used, limit := "streams", usage.Streams, q.streams
+	if d.isConsumer {
+		kind, used, limit = "consumers", usage.Consumers, q.consumers
+	}
+	seen := map[definition]bool{d: true}
+	for _, other := range inFlight {
+		if other.isConsumer == d.isConsumer && (!seen[other] || other.isConsumer && other.consumer == "") {
+			seen[other] = true
+			used++
+		}
+	}
+	if used < limit || exists(s, accountKey, d) {
+		return nil
+	}
+	return fmt.Errorf("a program may have at most %d %s on this bus; delete some, or give the bus more memory", limit, kind)
+}
+
+func exists(s *server.Server, accountKey string, d definition) bool {
+	account, err := s.JszAccount(&server.JSzOptions{Account: accountKey, Streams: true, Consumer: d.consumer != ""})
+	return err == nil && slices.ContainsFunc(account.Streams, func(stream server.StreamDetail) bool {
+		return stream.Name == d.stream && (!d.isConsumer ||
+			slices.ContainsFunc(stream.Consumer, func(c *server.ConsumerInfo) bool { return c.Name == d.consumer }))
+	})
+}
