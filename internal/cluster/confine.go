@@ -144,10 +144,18 @@ func caller(ctx context.Context) (serverID string, confined bool) {
 		return "", true
 	}
 	info, ok := p.AuthInfo.(grpctls.TLSInfo)
-	if !ok || len(info.State.PeerCertificates) == 0 {
+	if !ok {
 		return "", true
 	}
-	cert := info.State.PeerCertificates[0]
+	return peerServer(info.State)
+}
+
+// peerServer is caller for a TLS connection.
+func peerServer(state tls.ConnectionState) (serverID string, confined bool) {
+	if len(state.PeerCertificates) == 0 {
+		return "", true
+	}
+	cert := state.PeerCertificates[0]
 	who, err := identityOf(cert)
 	if err != nil {
 		return "", true

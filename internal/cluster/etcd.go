@@ -59,6 +59,8 @@ type etcdConfig struct {
 	quota int64
 	// guards say which servers may do what here; none: all may do everything.
 	guards []grpc.ServerOption
+	// limits returns the options that limit confined servers at the client port.
+	limits func(transport.TLSInfo) ([]grpc.ServerOption, error)
 	// services registers further gRPC services on the client port. May be nil.
 	services func(*grpc.Server)
 	// started is told of the member once it runs. May be nil.
@@ -86,6 +88,10 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 	if err != nil {
 		return nil, err
 	}
+	limits, err := c.limits(cfg.ClientTLSInfo)
+	if err != nil {
+		return nil, err
+	}
 	streams, stopping := context.WithCancel(context.WithoutCancel(ctx))
 	var started atomic.Pointer[etcdServer]
 	steering := newSteering(func() bool { s := started.Load(); return s != nil && s.leads() }, func(ctx context.Context) error {
@@ -94,10 +100,10 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 		}
 		return errJustStarted
 	})
-	cfg.GRPCAdditionalServerOptions = []grpc.ServerOption{
+	cfg.GRPCAdditionalServerOptions = append(limits,
 		grpc.ChainStreamInterceptor(endStreams(streams), steering.stream),
 		grpc.StaticStreamWindowSize(etcdWindow), grpc.StaticConnWindowSize(etcdWindow),
-	}
+	)
 	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.guards...)
 	queue := queueWrites()
 	if c.services != nil {

@@ -44,32 +44,43 @@ func (g *keysGuard) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo,
 	if err != nil {
 		return nil, err
 	}
-	var scope keys.Scope
-	serverID, confined := caller(ctx)
-	if confined {
-		if scope, err = g.authorize(ctx, serverID, req); err != nil {
-			return nil, err
-		}
+	serverID, confinedCert := caller(ctx)
+	scope, err := g.authorize(ctx, serverID, confinedCert, req)
+	if err != nil {
+		return nil, err
 	}
 	if err := keys.CheckCost(ctx, server.KV(), req); err != nil {
 		return nil, err
 	}
 	res, err := handler(ctx, req)
-	if leases, ok := res.(*etcdserverpb.LeaseLeasesResponse); ok && confined && err == nil {
+	if leases, ok := res.(*etcdserverpb.LeaseLeasesResponse); ok && scope != nil && err == nil {
 		scope.FilterLeases(leases)
 	}
 	return res, err
 }
 
-// authorize checks a message from or to a confined server, and returns the server's scope.
-func (g *keysGuard) authorize(ctx context.Context, serverID string, message any) (keys.Scope, error) {
+// confines reports whether a server is confined, by its record. A member of this etcd is not: it
+// has all the data, and may have to hand over its leadership.
+func (g *keysGuard) confines(serverID string, confinedCert bool) bool {
+	return g.confinement.confines(serverID, confinedCert) && !g.etcd.Load().hasMember(serverID)
+}
+
+// authorize checks a message from or to a server. It returns the server's scope, or nil if the
+// server is not confined.
+func (g *keysGuard) authorize(ctx context.Context, serverID string, confinedCert bool, message any) (keys.Scope, error) {
+	if !g.confines(serverID, confinedCert) {
+		return nil, nil
+	}
 	scope, err := g.scope(ctx, serverID)
 	if err != nil || scope.Check(message) == nil {
 		return scope, err
 	}
-	// The assignment, or the program's number, may be newer than what this voter has applied.
-	if err := g.catchUp(ctx); err != nil {
+	// The roles, the assignment or the program's number may be newer than what this voter has applied.
+	if err := g.catchUp(ctx); err != nil || !g.confines(serverID, confinedCert) {
 		return nil, err
+	}
+	if _, ok := message.(*etcdserverpb.MemberListRequest); ok {
+		return nil, errConfined // makes a former member delete its data; see followRecord
 	}
 	if scope, err = g.scope(ctx, serverID); err != nil {
 		return nil, err
@@ -133,10 +144,9 @@ func (g *keysGuard) number(ctx context.Context, programID string) (int64, error)
 func (g *keysGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	ctx, end := context.WithCancelCause(ss.Context())
 	defer end(nil)
-	guarded := ss
-	if serverID, confined := caller(ctx); confined {
-		guarded = scopedStream{endingStream{guarded, ctx}, end, g, serverID}
-	}
+	serverID, confinedCert := caller(ctx)
+	// Every stream is wrapped, because its server may lose the vote role while it is open.
+	var guarded grpc.ServerStream = scopedStream{endingStream{ss, ctx}, end, g, serverID, confinedCert}
 	if info.FullMethod == etcdserverpb.Watch_Watch_FullMethodName {
 		guarded = watchStream{endingStream{guarded, ctx}, end, g, &keys.WatchCost{}}
 	}
@@ -189,9 +199,10 @@ func (s watchStream) SendMsg(m any) error {
 // program that has left the server since the watch was created.
 type scopedStream struct {
 	grpc.ServerStream
-	end      context.CancelCauseFunc
-	guard    *keysGuard
-	serverID string
+	end          context.CancelCauseFunc
+	guard        *keysGuard
+	serverID     string
+	confinedCert bool
 }
 
 func (s scopedStream) RecvMsg(m any) error {
@@ -211,7 +222,7 @@ func (s scopedStream) SendMsg(m any) error {
 }
 
 func (s scopedStream) authorize(m any) error {
-	_, err := s.guard.authorize(s.Context(), s.serverID, m)
+	_, err := s.guard.authorize(s.Context(), s.serverID, s.confinedCert, m)
 	if err != nil {
 		s.end(err)
 	}

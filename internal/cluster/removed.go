@@ -83,7 +83,11 @@ func (c *confinement) knows(ctx context.Context, serverID string) bool {
 
 // isEtcdMember reports whether a server is a member of the catalog's etcd, as this voter knows it.
 func (c *confinement) isEtcdMember(serverID string) bool {
-	e := c.etcd.Load()
+	return c.etcd.Load().hasMember(serverID)
+}
+
+// hasMember reports whether a server is a member of this etcd. A nil etcd has no members.
+func (e *etcdServer) hasMember(serverID string) bool {
 	return e != nil && slices.ContainsFunc(e.etcd.Server.Cluster().Members(), func(m *membership.Member) bool { return m.Name == serverID })
 }
 

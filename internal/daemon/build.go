@@ -292,11 +292,12 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataPort {
 		},
 	}
 	return &dataPort{
-		config: s.member.ServerTLS(tls.RequireAndVerifyClientCert, wire.Protocol, network.ALPN, transport.ALPN, bus.ALPN),
-		allow:  m.allow,
-		barred: m.barred,
-		serve:  serve,
-		log:    s.Log,
+		config:  s.member.ServerTLS(tls.RequireAndVerifyClientCert, wire.Protocol, network.ALPN, transport.ALPN, bus.ALPN),
+		allow:   m.allow,
+		barred:  m.barred,
+		limited: func(serverID string) bool { return limitedServer(m.view.State(), serverID) },
+		serve:   serve,
+		log:     s.Log,
 	}
 }
 

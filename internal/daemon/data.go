@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/cork"
+	"github.com/argon-cluster/argon/internal/peerlimit"
 )
 
 // handshakeTimeout bounds how long a new connection may take to say who it is.
@@ -28,6 +29,9 @@ type dataPort struct {
 	// it, and returns soon after ctx ended.
 	serve map[string]func(ctx context.Context, conn *tls.Conn, serverID string)
 	log   *slog.Logger
+	// limited reports whether maxDataConnections applies to a server.
+	limited     func(serverID string) bool
+	connections peerlimit.Counter
 }
 
 // run serves until ctx ends and all connections are closed.
@@ -73,7 +77,13 @@ func (d *dataPort) dispatch(ctx context.Context, conn *tls.Conn) {
 		_ = conn.Close()
 		return
 	}
-	d.whileAllowed(ctx, state, func(ctx context.Context) { serve(ctx, conn, serverID) })
+	served := d.withinLimit(serverID, func() {
+		d.whileAllowed(ctx, state, func(ctx context.Context) { serve(ctx, conn, serverID) })
+	})
+	if !served {
+		d.log.Warn("a server has too many connections to the data port", "server", serverID, "limit", maxDataConnections)
+		_ = conn.Close()
+	}
 }
 
 // whileAllowed ends what is served to a server when that is removed: one that was broken into does

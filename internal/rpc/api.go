@@ -11,9 +11,9 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 )
 
-// maxMessage bounds one message, in bytes. Streams carry images in pieces of
+// MaxMessage bounds one message, in bytes. Streams carry images in pieces of
 // at most 1 MiB.
-const maxMessage = 4 << 20
+const MaxMessage = 4 << 20
 
 // vncPath is where browsers open a machine's display.
 const vncPath = "/vnc"
@@ -38,7 +38,7 @@ func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
 	options := []connect.HandlerOption{
 		connect.WithInterceptors(interceptor{a}),
-		connect.WithReadMaxBytes(maxMessage),
+		connect.WithReadMaxBytes(MaxMessage),
 	}
 	mux.Handle(argonv1connect.NewClusterServiceHandler(clusterService{a}, options...))
 	mux.Handle(argonv1connect.NewServerServiceHandler(serverService{a}, options...))

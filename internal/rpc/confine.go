@@ -192,13 +192,16 @@ func (s scope) redactServers(servers ...*argonv1.ServerView) {
 	}
 }
 
-// redactStatus replaces the warnings, which can name any object, with their number.
+// redactStatus removes the text that can name any object. Warnings are replaced with their number.
 func (s scope) redactStatus(res *argonv1.StatusResponse) {
 	if !s.confined() {
 		return
 	}
 	s.redactServers(res.GetServers()...)
 	res.AuthorityWaits = nil
+	if res.GetSurvivability().GetLimit() == argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS {
+		res.Survivability.Detail = "limited by the replicas of a volume or an image"
+	}
 	if n := len(res.GetWarnings()); n > 0 {
 		res.Warnings = []string{fmt.Sprintf("%s hidden on a server that never votes: run `argon status` on %s", english.Plural(n, "warning is", "warnings are"), votersNamed(s.st))}
 	}

@@ -255,3 +255,16 @@ func TestConfinedServerCannotForgeRecordsByForwarding(t *testing.T) {
 		t.Errorf("the call changed the catalog from revision %d to %d", before, after)
 	}
 }
+
+func TestConfinedStatusNamesNoVolume(t *testing.T) {
+	st := &catalog.State{}
+	for confinedTo, wantName := range map[string]bool{"": true, "B": false} {
+		limit := tolerance{st: st, zones: map[string]bool{}}
+		limit.addVolume(&argonv1.Volume{Meta: &argonv1.Meta{Name: "payroll"}, Epoch: 1})
+		res := &argonv1.StatusResponse{Survivability: limit.lowest}
+		scope{st, confinedTo}.redactStatus(res)
+		if got := res.GetSurvivability().GetDetail(); got == "" || strings.Contains(got, "payroll") != wantName {
+			t.Errorf("confined to %q: detail = %q, want the volume's name: %v", confinedTo, got, wantName)
+		}
+	}
+}

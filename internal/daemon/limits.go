@@ -1,0 +1,63 @@
+package daemon
+
+import (
+	"crypto/tls"
+	"net/http"
+
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/peerlimit"
+	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/rpc"
+)
+
+// The limits of one confined server at this server's ports (docs/decisions/0066).
+const (
+	// maxAPIConnections allows for a burst of first requests, each of which dials a connection.
+	maxAPIConnections = 1024
+	maxAPIRequests    = 4096
+	maxAPIBytes       = 256 << 20
+	// maxDataConnections covers replicas, NATS tunnels and forwarded ports.
+	maxDataConnections = 8192
+)
+
+// limitedServer reports whether a server is confined or has no record.
+func limitedServer(st *catalog.State, serverID string) bool {
+	return st == nil || !st.Servers.Has(serverID) || record.Confined(st.Servers.Get(serverID))
+}
+
+// newAPIServer returns the HTTP server of the API port.
+func (s *server) newAPIServer(handler http.Handler) *http.Server {
+	api := newHTTPServer(rpc.ForTLS(handler, s.identify), s.Log)
+	limits := &peerlimit.HTTP{
+		Limits:     peerlimit.Limits{Connections: maxAPIConnections, Requests: maxAPIRequests, Bytes: maxAPIBytes},
+		MaxMessage: rpc.MaxMessage,
+		Limited:    s.limitedPeer,
+	}
+	limits.Apply(api)
+	return api
+}
+
+func (s *server) limitedPeer(state tls.ConnectionState) (serverID string, limited bool) {
+	if len(state.PeerCertificates) == 0 {
+		return "", false
+	}
+	id, err := cluster.PeerIdentity(state)
+	if err != nil || id.Kind != cluster.KindServer {
+		return "", false
+	}
+	p := s.Parts()
+	return id.ID, p == nil || limitedServer(p.View.State(), id.ID)
+}
+
+// withinLimit runs serve, unless the server is limited and has too many connections to the data port.
+func (d *dataPort) withinLimit(serverID string, serve func()) bool {
+	if d.limited(serverID) {
+		if !d.connections.Acquire(serverID, 1, maxDataConnections) {
+			return false
+		}
+		defer d.connections.Release(serverID, 1)
+	}
+	serve()
+	return true
+}

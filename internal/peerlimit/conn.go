@@ -1,0 +1,170 @@
+package peerlimit
+
+import (
+	"encoding/binary"
+	"net"
+	"sync"
+
+	"golang.org/x/net/http2"
+)
+
+const (
+	prefaceBytes     = len(http2.ClientPreface)
+	frameHeaderBytes = 9
+)
+
+// conn counts the bytes that gRPC buffers for each stream of a connection. Interceptors cannot do
+// that alone: gRPC buffers a request before they run, and a response after they have returned. So
+// conn follows the HTTP/2 frame headers in both directions.
+type conn struct {
+	net.Conn
+	raw      net.Conn
+	port     *GRPC
+	serverID string
+	limited  func() bool
+	// in belongs to gRPC's reading goroutine, and out to its writing goroutine.
+	in, out frameScanner
+
+	mu sync.Mutex
+	// counted is set while the connection counts against Limits.Connections.
+	counted bool
+	// held has the buffered bytes of each limited stream. It is nil after Close.
+	held map[uint32]int
+}
+
+// connAddr lets GRPC.admit find the connection, which gRPC does not expose otherwise.
+type connAddr struct {
+	net.Addr
+	conn *conn
+}
+
+func (c *conn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
+
+// Read never reads past the end of a frame, so c.in describes the frame that gRPC is handling.
+func (c *conn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p[:min(len(p), c.in.next())])
+	if c.in.advance(p[:n]) {
+		switch c.in.kind() {
+		case http2.FrameData:
+			if !c.hold(c.in.stream(), c.in.remaining) {
+				return 0, ErrExceeded
+			}
+		case http2.FrameRSTStream:
+			c.end(c.in.stream())
+		}
+	}
+	return n, err
+}
+
+func (c *conn) Write(p []byte) (int, error) {
+	for rest := p; len(rest) > 0; {
+		n := min(len(rest), c.out.next())
+		if c.out.advance(rest[:n]) {
+			switch kind := c.out.kind(); {
+			case kind == http2.FrameData:
+				c.release(c.out.stream(), c.out.remaining)
+			case kind == http2.FrameRSTStream, kind == http2.FrameHeaders && c.out.flags().Has(http2.FlagHeadersEndStream):
+				c.end(c.out.stream())
+			}
+		}
+		rest = rest[n:]
+	}
+	return c.Conn.Write(p)
+}
+
+func (c *conn) Close() error {
+	c.mu.Lock()
+	for _, n := range c.held {
+		c.port.requests.Release(c.serverID, 1)
+		c.port.bytes.Release(c.serverID, n)
+	}
+	if c.counted {
+		c.port.connections.Release(c.serverID, 1)
+	}
+	c.held, c.counted = nil, false
+	c.mu.Unlock()
+	return c.Conn.Close()
+}
+
+// open starts to count a stream that holds n bytes, unless that exceeds one of the given limits.
+func (c *conn) open(stream uint32, n, maxRequests, maxBytes int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.held == nil || !c.port.requests.Acquire(c.serverID, 1, maxRequests) {
+		return false
+	}
+	if !c.port.bytes.Acquire(c.serverID, n, maxBytes) {
+		c.port.requests.Release(c.serverID, 1)
+		return false
+	}
+	c.held[stream] = n
+	return true
+}
+
+// hold counts n more bytes for a stream. Over the limit, it breaks the connection and returns false.
+func (c *conn) hold(stream uint32, n int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, ok := c.held[stream]; !ok {
+		return true
+	}
+	if !c.port.bytes.Acquire(c.serverID, n, c.port.Bytes) {
+		_ = c.raw.Close() // gRPC notices, drops its buffers and calls Close
+		return false
+	}
+	c.held[stream] += n
+	return true
+}
+
+func (c *conn) release(stream uint32, n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n = min(n, c.held[stream]); n > 0 {
+		c.held[stream] -= n
+		c.port.bytes.Release(c.serverID, n)
+	}
+}
+
+func (c *conn) end(stream uint32) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n, ok := c.held[stream]; ok {
+		delete(c.held, stream)
+		c.port.requests.Release(c.serverID, 1)
+		c.port.bytes.Release(c.serverID, n)
+	}
+}
+
+// frameScanner finds the frame headers in one direction of an HTTP/2 connection.
+type frameScanner struct {
+	header [frameHeaderBytes]byte
+	// filled is the length of an incomplete header.
+	filled int
+	// remaining is how much of the current payload has not been seen yet.
+	remaining int
+}
+
+// next returns the number of bytes to the end of the current header or payload.
+func (s *frameScanner) next() int {
+	if s.remaining > 0 {
+		return s.remaining
+	}
+	return frameHeaderBytes - s.filled
+}
+
+// advance consumes at most next() bytes, and reports whether they complete a header.
+func (s *frameScanner) advance(p []byte) bool {
+	if s.remaining > 0 {
+		s.remaining -= len(p)
+		return false
+	}
+	if s.filled += copy(s.header[s.filled:], p); s.filled < frameHeaderBytes {
+		return false
+	}
+	s.filled, s.remaining = 0, int(binary.BigEndian.Uint32(s.header[:])>>8)
+	return true
+}
+
+func (s *frameScanner) kind() http2.FrameType { return http2.FrameType(s.header[3]) }
+func (s *frameScanner) flags() http2.Flags    { return http2.Flags(s.header[4]) }
+func (s *frameScanner) stream() uint32        { return binary.BigEndian.Uint32(s.header[5:]) &^ (1 << 31) }

@@ -1,0 +1,158 @@
+package peerlimit
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+	"sync"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/tap"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// maxHeaderBytes replaces gRPC's default of 16 MiB.
+	maxHeaderBytes = 64 << 10
+	// messagePrefix is the length of the header that gRPC puts before each message.
+	messagePrefix = 5
+	// maxRunning is how many unary handlers run at once for one server; others wait. A response
+	// is only counted after it has been built.
+	maxRunning = 64
+	// priorityReserve is how many priority requests a server may have beyond Limits.Requests.
+	priorityReserve = 64
+)
+
+// Unavailable makes clients retry, at another server if they know one.
+var errRefused = status.Error(codes.Unavailable, ErrExceeded.Error())
+
+// GRPC limits the servers that call a gRPC server. Its exported fields are required.
+//
+// A new request is refused when its server has Requests in progress or holds half of Bytes. A
+// connection is closed when the requests that were admitted exceed Bytes.
+type GRPC struct {
+	Limits
+	// Peer returns the ID of a connection's peer, and a function that reports whether the limits
+	// apply to it. That can change while the connection is open.
+	Peer func(tls.ConnectionState) (serverID string, limited func() bool)
+	// Priority reports whether a method is still admitted when other requests are refused.
+	Priority func(method string) bool
+
+	usage
+	running sync.Map // server ID to a channel with one token for each running handler
+}
+
+// ServerOptions returns the options that apply the limits. They include the server's credentials,
+// and must precede other interceptors.
+func (g *GRPC) ServerOptions(config *tls.Config) []grpc.ServerOption {
+	return []grpc.ServerOption{
+		grpc.Creds(countingCredentials{credentials.NewTLS(config), g}), grpc.MaxHeaderListSize(maxHeaderBytes),
+		grpc.InTapHandle(g.admit), grpc.ChainUnaryInterceptor(g.unary), grpc.ChainStreamInterceptor(countStream),
+	}
+}
+
+type countingCredentials struct {
+	credentials.TransportCredentials
+	port *GRPC
+}
+
+func (c countingCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	secure, info, err := c.TransportCredentials.ServerHandshake(raw)
+	if err != nil {
+		return nil, nil, err
+	}
+	id, limited := c.port.Peer(info.(credentials.TLSInfo).State)
+	counted := limited()
+	if counted && !c.port.connections.Acquire(id, 1, c.port.Connections) {
+		return nil, nil, ErrExceeded // gRPC closes the connection
+	}
+	return &conn{
+		Conn: secure, raw: raw, port: c.port, serverID: id, limited: limited, counted: counted,
+		in: frameScanner{remaining: prefaceBytes}, held: map[uint32]int{},
+	}, info, nil
+}
+
+// request is a limited server's request in progress.
+type request struct {
+	conn   *conn
+	stream uint32
+}
+
+type requestKey struct{}
+
+// admit runs in the goroutine that reads the connection, directly after a request's headers.
+func (g *GRPC) admit(ctx context.Context, info *tap.Info) (context.Context, error) {
+	p, _ := peer.FromContext(ctx)
+	c := p.LocalAddr.(connAddr).conn
+	if !c.limited() {
+		return ctx, nil
+	}
+	maxRequests, maxBytes := g.Requests, g.Bytes/2
+	if g.Priority(info.FullMethodName) {
+		maxRequests, maxBytes = g.Requests+priorityReserve, g.Bytes
+	}
+	r := request{c, c.in.stream()}
+	if !c.open(r.stream, len(info.FullMethodName)+headerBytes(info.Header), maxRequests, maxBytes) {
+		return ctx, errRefused
+	}
+	return context.WithValue(ctx, requestKey{}, r), nil
+}
+
+func (g *GRPC) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	r, limited := ctx.Value(requestKey{}).(request)
+	if !limited {
+		return handler(ctx, req)
+	}
+	if !g.Priority(info.FullMethod) {
+		tokens, _ := g.running.LoadOrStore(r.conn.serverID, make(chan struct{}, maxRunning))
+		running := tokens.(chan struct{})
+		select {
+		case running <- struct{}{}:
+			defer func() { <-running }()
+		case <-ctx.Done():
+			return nil, status.FromContextError(ctx.Err()).Err()
+		}
+	}
+	res, err := handler(ctx, req)
+	if err == nil && !r.conn.hold(r.stream, wireSize(res)) {
+		return nil, errRefused
+	}
+	return res, err
+}
+
+func countStream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	if r, limited := ss.Context().Value(requestKey{}).(request); limited {
+		ss = countedStream{ss, r}
+	}
+	return handler(srv, ss)
+}
+
+// countedStream stops counting a message when the handler receives it, and starts when it sends one.
+type countedStream struct {
+	grpc.ServerStream
+	request
+}
+
+func (s countedStream) RecvMsg(m any) error {
+	err := s.ServerStream.RecvMsg(m)
+	if err == nil {
+		s.conn.release(s.stream, wireSize(m))
+	}
+	return err
+}
+
+func (s countedStream) SendMsg(m any) error {
+	if !s.conn.hold(s.stream, wireSize(m)) {
+		return errRefused
+	}
+	return s.ServerStream.SendMsg(m)
+}
+
+func wireSize(m any) int {
+	message, _ := m.(proto.Message)
+	return messagePrefix + proto.Size(message)
+}

@@ -1,0 +1,65 @@
+// Package peerlimit bounds the connections, requests and buffered bytes that one untrusted server
+// can hold at a port of another (docs/decisions/0066).
+package peerlimit
+
+import (
+	"errors"
+	"sync"
+)
+
+// ErrExceeded is returned when a server has reached one of its limits.
+var ErrExceeded = errors.New("this server has too many connections, requests or bytes in flight at its peer: try again later")
+
+// Counter counts one resource for each server. The zero value is ready, and safe for concurrent use.
+type Counter struct {
+	mu   sync.Mutex
+	used map[string]int
+}
+
+// Acquire adds n to a server's count, unless the count would then exceed limit.
+func (c *Counter) Acquire(serverID string, n, limit int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.used[serverID]+n > limit {
+		return false
+	}
+	if c.used == nil {
+		c.used = map[string]int{}
+	}
+	c.used[serverID] += n
+	return true
+}
+
+// Release subtracts n from a server's count.
+func (c *Counter) Release(serverID string, n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.used[serverID] <= n {
+		delete(c.used, serverID)
+		return
+	}
+	c.used[serverID] -= n
+}
+
+// Limits apply to each server at one port.
+type Limits struct {
+	Connections int
+	// Requests includes open streams.
+	Requests int
+	// Bytes counts requests that are in progress and responses that have not been sent yet.
+	Bytes int
+}
+
+// usage is what each server holds at one port.
+type usage struct{ connections, requests, bytes Counter }
+
+// headerBytes estimates the memory of a request's headers.
+func headerBytes(header map[string][]string) (n int) {
+	const overhead = 32 // per field, as in HPACK
+	for name, values := range header {
+		for _, value := range values {
+			n += len(name) + len(value) + overhead
+		}
+	}
+	return n
+}
