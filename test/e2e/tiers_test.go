@@ -32,7 +32,7 @@ var quickTier = []string{
 // longTier lists the tests that only `make test-long` runs.
 var longTier = []string{
 	// Installers and whole operating systems.
-	"TestDebian", "TestDebianInstaller", "TestOldHost", "TestOldSystem",
+	"TestDebian", "TestDebianInstaller", "TestOldHost", "TestOldSystem", "TestPostgres",
 	// Servers nested in an emulated machine.
 	"TestDisksOnDebian", "TestKeepersOnDebian", "TestVersion2Only",
 }

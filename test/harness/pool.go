@@ -157,9 +157,9 @@ func removeAll(ctx context.Context, s *devcluster.Server) error {
 	}{
 		{"address", nil},
 		{"firewall", nil},
-		{"program", []string{"--force"}},
-		{"machine", []string{"--force"}},
-		{"volume", nil},
+		{"program", []string{"--force", "--yes"}},
+		{"machine", []string{"--force", "--yes"}},
+		{"volume", []string{"--yes"}},
 		{"image", nil},
 		{"secret", nil},
 		{"network", nil},
