@@ -2,6 +2,7 @@ package rootfs_test
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -10,15 +11,20 @@ import (
 )
 
 func TestLoadRefusesTruncatedFiles(t *testing.T) {
-	self, err := os.ReadFile("/proc/self/exe")
+	// The test binary may be linked dynamically, which Load refuses first.
+	busybox, err := exec.LookPath("busybox")
+	if err != nil {
+		t.Skip("needs busybox, of the package busybox-static")
+	}
+	program, err := os.ReadFile(busybox)
 	if err != nil {
 		t.Fatal(err)
 	}
-	clear(self[40:48]) // e_shoff, e_shnum and e_shstrndx: no section headers, as after sstrip or UPX
-	clear(self[60:64])
+	clear(program[40:48]) // e_shoff, e_shnum and e_shstrndx: no section headers, as after sstrip or UPX
+	clear(program[60:64])
 	archive := tarOf(t, entry{"zeros", strings.Repeat("\x00", 1024)}, entry{"lost", "data"})
 	for want, data := range map[string][]byte{
-		"truncated":          self[:1<<20],
+		"truncated":          program[:len(program)/2],
 		"its end is missing": archive[:512+1024],
 	} {
 		path := filepath.Join(t.TempDir(), "image")
