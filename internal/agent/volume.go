@@ -126,7 +126,7 @@ func nextForVolume(st *catalog.State, v *argonv1.Volume, serverID string, seen v
 		return letGo, ""
 	case have.use == forUpkeep && want.use == forConnection:
 		return leave, "" // the same to the catalog: neither is for a machine
-	case have.use == forArrival && hasKey(guests, have.machineID) && want.use == unused:
+	case have.use == forArrival && hasKey(guests, have.machineID) && want.use == unused && !letGoOf(st, v.GetMeta().GetId(), have.machineID, guests):
 		return leave, "" // the guest is killed first
 	case have.use != unused && !takesUp(have, want) && (want.use != have.use || want.machineID != have.machineID):
 		return detach, ""

@@ -187,6 +187,12 @@ func TestNextForVolume(t *testing.T) {
 			},
 			seen: volumeSeen{attached: demand{use: forUpkeep}},
 		},
+		{
+			name: "a migrated guest releases a disk that is still on standby", step: detach,
+			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", placed(wantRunning)) },
+			seen:   volumeSeen{attached: demand{use: forArrival, machineID: "m"}},
+			guests: map[string]bool{"m": true},
+		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
