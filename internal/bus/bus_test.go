@@ -158,7 +158,8 @@ func TestBuses(t *testing.T) {
 		if err := w.Stop(); err != nil {
 			t.Fatal(err)
 		}
-		objects, err := js.CreateObjectStore(t.Context(), jetstream.ObjectStoreConfig{Bucket: "pictures"})
+		// Object subjects do not name the bus, so two buckets of one name would both answer a write.
+		objects, err := js.CreateObjectStore(t.Context(), jetstream.ObjectStoreConfig{Bucket: "pictures-" + name})
 		if err != nil {
 			t.Fatal(err)
 		}
