@@ -111,11 +111,15 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 	return u.put(at, h, content)
 }
 
-// inside refuses a path that leads out.
+// inside returns the clean relative form of a path. It rejects a path that leaves the image or is
+// too long.
 func inside(name string) (string, error) {
 	clean := path.Clean(strings.TrimLeft(name, "/"))
 	if clean == ".." || strings.HasPrefix(clean, "../") || strings.ContainsRune(clean, 0) {
 		return "", errors.New("the path leads out of the image")
+	}
+	if len(clean) > maxPathLength {
+		return "", errPathTooLong
 	}
 	return clean, nil
 }
@@ -243,6 +247,12 @@ func (u *unpacker) dir(name string) (string, error) {
 		todo = todo[1:]
 		if next == ".." || strings.HasPrefix(next, "../") {
 			next = "." // above the root is the root
+		}
+		if len(next) > maxPathLength { // symlinks can lengthen a path
+			return "", errPathTooLong
+		}
+		if err := u.ctx.Err(); err != nil {
+			return "", err
 		}
 		about, err := u.root.Lstat(next)
 		switch {

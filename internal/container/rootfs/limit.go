@@ -17,7 +17,12 @@ var ErrTooLarge = errors.New("the image is too large for this server")
 // errTooManyFiles means that the paths of one layer exceed maxPathBytes.
 var errTooManyFiles = errors.New("the layer has too many files or too long paths; split it into several layers")
 
+// errPathTooLong means that a path in an image exceeds maxPathLength.
+var errPathTooLong = fmt.Errorf("the path is longer than %d bytes", maxPathLength)
+
 const (
+	// maxPathLength is the kernel's PATH_MAX. Resolving a path takes time quadratic in its depth.
+	maxPathLength = 4096
 	// maxPathBytes limits the memory for the paths of one layer. Each costs its length plus
 	// pathOverhead, so a layer can have about a million files.
 	maxPathBytes = 256 << 20

@@ -13,6 +13,7 @@ import (
 	"path"
 	"path/filepath"
 	"runtime"
+	"strings"
 
 	"github.com/google/go-containerregistry/pkg/name"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -175,6 +176,9 @@ func loadTar(file string, o LoadOptions) (v1.Image, error) {
 	case parts.has(indexName):
 		return layoutImage(parts, o.Architecture)
 	case parts.has("manifest.json"):
+		if parts.links > maxLayers { // package tarball keeps the file open once for each link in a chain
+			return nil, ErrMetadataTooLarge
+		}
 		if err := checkDockerArchive(file); err != nil {
 			return nil, readError(err)
 		}
@@ -191,34 +195,37 @@ func loadTar(file string, o LoadOptions) (v1.Image, error) {
 type tarFiles struct {
 	file  string
 	parts map[string][2]int64
+	// links counts the symlinks and hard links.
+	links int
 }
 
 func (t tarFiles) has(name string) bool { _, ok := t.parts[name]; return ok }
 
-// maxParts bounds how many files are remembered: an archive of an image has few.
-const maxParts = 100_000
+// maxParts and maxPartName limit the memory of a scan. An image archive has few files, and their
+// names are short.
+const maxParts, maxPartName = 100_000, 256
 
 func scan(file string) (tarFiles, error) {
-	t := tarFiles{file, map[string][2]int64{}}
+	t := tarFiles{file: file, parts: map[string][2]int64{}}
 	f, err := os.Open(file)
 	if err != nil {
 		return t, err
 	}
 	defer f.Close()
-	var dataEnd int64 // of the last entry
+	var dataEnd int64 // of the last entry; 0 before the first
 	for r := tar.NewReader(f); ; {
 		h, err := r.Next()
-		if errors.Is(err, io.EOF) && len(t.parts) > 0 {
+		if errors.Is(err, io.EOF) && dataEnd > 0 {
 			return t, hasEnd(f, dataEnd)
 		}
-		if len(t.parts) == 0 && err != nil {
+		if dataEnd == 0 && err != nil {
 			return t, errors.New("it is none that is known: give an archive as `docker save` writes it, an OCI layout, a program, or a tarball or directory of files")
 		}
 		if err != nil {
 			return t, fmt.Errorf("it is damaged: %w", err)
 		}
 		if _, err := inside(h.Name); err != nil {
-			return t, fmt.Errorf("%s: %w", h.Name, err)
+			return t, fmt.Errorf("%.200s: %w", h.Name, err)
 		}
 		at, err := f.Seek(0, io.SeekCurrent)
 		if err != nil {
@@ -227,8 +234,12 @@ func scan(file string) (tarFiles, error) {
 		if dataEnd = at; h.Typeflag == tar.TypeReg && h.PAXRecords["GNU.sparse.size"]+h.PAXRecords["GNU.sparse.realsize"] == "" {
 			dataEnd += h.Size // the size of a sparse file is not its length in the archive
 		}
-		if len(t.parts) < maxParts {
-			t.parts[path.Clean(h.Name)] = [2]int64{at, h.Size}
+		if h.Typeflag == tar.TypeSymlink || h.Typeflag == tar.TypeLink {
+			t.links++
+		}
+		if name := path.Clean(h.Name); len(t.parts) < maxParts && len(name) <= maxPartName {
+			// The name can share its memory with a PAX header of 1 MiB.
+			t.parts[strings.Clone(name)] = [2]int64{at, h.Size}
 		}
 	}
 }

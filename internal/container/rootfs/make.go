@@ -40,11 +40,15 @@ func program(path, name, architecture string) (v1.Image, error) {
 
 // checkProgram finds out why a program can't run alone.
 func checkProgram(path, architecture string) error {
-	f, err := elf.Open(path)
+	file, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	f, err := readELF(file)
 	if err != nil {
 		return fmt.Errorf("it is a damaged program: %w", err)
 	}
-	defer f.Close()
 	switch made := machines[f.Machine]; {
 	case f.Type != elf.ET_EXEC && f.Type != elf.ET_DYN || f.Entry == 0:
 		return errors.New("it is a part of a program, not one that runs")

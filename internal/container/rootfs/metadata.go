@@ -26,6 +26,8 @@ const (
 	maxLayers = 256
 	// maxIndexes limits the indexes that are read to find an image in an OCI layout.
 	maxIndexes = 32
+	// maxMetadataResponses does the same for a registry. It includes tokens and redirects.
+	maxMetadataResponses = 2 * maxIndexes
 )
 
 // ErrMetadataTooLarge means that an index, a manifest or a configuration exceeds a fixed limit.
@@ -103,8 +105,9 @@ func readArchived(file, name string) ([]byte, error) {
 
 // metadataTransport applies the limits to every response until layers is set.
 type metadataTransport struct {
-	next   http.RoundTripper
-	layers atomic.Bool
+	next      http.RoundTripper
+	layers    atomic.Bool
+	responses atomic.Int32
 }
 
 // RoundTrip implements http.RoundTripper.
@@ -114,6 +117,9 @@ func (t *metadataTransport) RoundTrip(req *http.Request) (*http.Response, error)
 		return res, err
 	}
 	defer res.Body.Close()
+	if t.responses.Add(1) > maxMetadataResponses {
+		return nil, ErrMetadataTooLarge
+	}
 	data, err := readMetadata(res.Body)
 	if err != nil {
 		return nil, err

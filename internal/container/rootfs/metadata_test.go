@@ -131,3 +131,20 @@ func TestPulledLayersAreNotMetadata(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestPullLimitsNestedIndexes(t *testing.T) {
+	b := blobs{}
+	index := `{"manifests":[` + b.add(types.OCIManifestSchema1, b.manifest("{}", 0)) + `]}`
+	for range 100 {
+		index = `{"manifests":[` + b.add(types.OCIImageIndex, index) + `]}`
+	}
+	b["1"] = index
+	registry := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", string(types.OCIImageIndex))
+		_, _ = io.WriteString(w, b[strings.TrimPrefix(path.Base(r.URL.Path), "sha256:")])
+	}))
+	defer registry.Close()
+	if _, err := rootfs.Pull(t.Context(), registry.Listener.Addr().String()+"/app:1", registry.Client().Transport); !errors.Is(err, rootfs.ErrMetadataTooLarge) {
+		t.Errorf("got %v, want ErrMetadataTooLarge", err)
+	}
+}

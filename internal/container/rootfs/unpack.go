@@ -50,41 +50,64 @@ func Open(dir string) (Tree, error) {
 	return t, nil
 }
 
-// lockEvery is how often it is looked whether another image is unpacked.
+// lockEvery is the polling interval for an image's lock. Each image has its own lock, because a
+// hostile image can take hours to unpack.
 const lockEvery = 20 * time.Millisecond
 
 // Unpack unpacks an image to a directory, of which there is all or nothing. If it is there
 // already, that is the answer, also when another does the same just now. most bounds what it
 // may take, in bytes. Only root may read the directory above: programs in it may be setuid.
 func Unpack(ctx context.Context, img v1.Image, dir string, most int64) (Tree, error) {
-	parent, err := os.Open(filepath.Dir(dir))
-	if err != nil {
-		return Tree{}, fmt.Errorf("unpacking an image: %w", err)
-	}
-	defer parent.Close() // and with it the lock
+	part := dir + ".part"
 	for {
 		if t, err := Open(dir); err == nil {
 			return t, nil
 		}
-		err := unix.Flock(int(parent.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-		if err == nil {
-			break
-		}
-		if !errors.Is(err, unix.EWOULDBLOCK) {
+		lock, err := tryLockDir(part)
+		if err != nil {
 			return Tree{}, fmt.Errorf("unpacking an image: %w", err)
+		}
+		if lock != nil {
+			defer lock.Close()
+			return unpackLocked(ctx, img, dir, part, most)
 		}
 		select {
 		case <-ctx.Done():
-			return Tree{}, fmt.Errorf("waiting until another image is unpacked: %w", ctx.Err())
+			return Tree{}, fmt.Errorf("waiting until the image is unpacked: %w", ctx.Err())
 		case <-time.After(lockEvery):
 		}
 	}
-	if t, err := Open(dir); err == nil {
-		return t, nil
+}
+
+// tryLockDir creates a directory if necessary and locks it until the returned file is closed. It
+// returns nil if another caller holds the lock, or has just renamed or removed the directory.
+func tryLockDir(dir string) (*os.File, error) {
+	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
+		return nil, err
 	}
-	part := dir + ".part"
-	if err := os.RemoveAll(part); err != nil {
-		return Tree{}, fmt.Errorf("unpacking an image: %w", err)
+	f, err := os.Open(dir)
+	if err == nil {
+		if err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
+			var locked, current os.FileInfo
+			if locked, err = f.Stat(); err == nil {
+				current, err = os.Stat(dir)
+			}
+			if err == nil && os.SameFile(locked, current) {
+				return f, nil
+			}
+		}
+		_ = f.Close()
+	}
+	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.EWOULDBLOCK) {
+		return nil, nil
+	}
+	return nil, err
+}
+
+// unpackLocked unpacks an image to part, which the caller has locked, and renames part to dir.
+func unpackLocked(ctx context.Context, img v1.Image, dir, part string, most int64) (Tree, error) {
+	if t, err := Open(dir); err == nil {
+		return t, os.RemoveAll(part)
 	}
 	if err := unpackTo(ctx, img, part, most); err != nil {
 		return Tree{}, errors.Join(fmt.Errorf("unpacking an image: %w", err), os.RemoveAll(part))
@@ -97,7 +120,7 @@ func Unpack(ctx context.Context, img v1.Image, dir string, most int64) (Tree, er
 
 func unpackTo(ctx context.Context, img v1.Image, dir string, most int64) error {
 	tree := filepath.Join(dir, treeName)
-	if err := errors.Join(os.Mkdir(dir, 0o755), os.Mkdir(tree, 0o755)); err != nil {
+	if err := errors.Join(os.RemoveAll(tree), os.Mkdir(tree, 0o755)); err != nil { // a crash may have left one
 		return err
 	}
 	about, err := img.ConfigFile()
