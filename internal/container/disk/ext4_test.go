@@ -2,6 +2,7 @@ package disk_test
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -72,5 +73,35 @@ func TestExternalJournalIsRejected(t *testing.T) {
 	}
 	if err == nil || !strings.Contains(err.Error(), "external journal is not supported") {
 		t.Errorf("got %v, want an error about the external journal", err)
+	}
+}
+
+// A file system that has been grown covers the last sector, so a file's content can end up there.
+func TestFileContentIsNotTakenForFormatMark(t *testing.T) {
+	v := newVolume(t)
+	files, image := t.TempDir(), filepath.Join(t.TempDir(), "image")
+	write(t, filepath.Join(files, "precious"), []byte("data"))
+	if out, err := exec.Command("mkfs.ext4", "-q", "-d", files, image, fmt.Sprintf("%dk", size>>10)).CombinedOutput(); err != nil {
+		t.Fatalf("mkfs.ext4: %v: %s", err, out)
+	}
+	data, err := os.ReadFile(image)
+	if err != nil {
+		t.Fatal(err)
+	}
+	copy(data[size-512:], "argon: a file system is being made here")
+	client, err := nbdclient.Dial(t.Context(), v.socket, nbdclient.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for off := 0; off < len(data) && err == nil; off += 1 << 20 {
+		_, err = client.WriteAt(data[off:off+1<<20], int64(off))
+	}
+	if err := errors.Join(err, client.Close()); err != nil {
+		t.Fatal(err)
+	}
+	d, at := v.mount(t)
+	defer d.Close()
+	if _, err := os.Stat(filepath.Join(at, "precious")); err != nil {
+		t.Errorf("the volume was formatted: %v", err)
 	}
 }

@@ -95,12 +95,15 @@ func (d *Disk) fileSystem() (fileSystem, error) {
 		return fileSystem{}, err
 	}
 	all := []fileSystem{ext4, xfs}
-	if !bytes.HasPrefix(b.end, []byte(mark)) {
-		for _, kind := range all {
-			if string(b.head[kind.at:kind.at+int64(len(kind.magic))]) == kind.magic {
-				return kind, d.check(kind)
-			}
+	marked := bytes.HasPrefix(b.end, []byte(mark))
+	for _, kind := range all {
+		// If the file system covers the last sector, what looks like the mark is a file's content.
+		found := string(b.head[kind.at:kind.at+int64(len(kind.magic))]) == kind.magic
+		if found && (!marked || kind.size(b.head) > b.size-markSize) {
+			return kind, d.check(kind)
 		}
+	}
+	if !marked {
 		if err := d.isEmpty(b.size); err != nil {
 			return fileSystem{}, err
 		}
