@@ -25,6 +25,9 @@ const (
 	// (runtime/confine), below what systemd gives to nobody (UIDS-GIDS.md).
 	firstUser  = 0x7100_0000
 	userRanges = (0x8000_0000 - firstUser) / UsersEach
+	// sandboxRanges are the first ranges, which package sandbox uses. They keep their numbers,
+	// because containers that an earlier version started hold locks by number.
+	sandboxRanges = 256
 )
 
 // TakeUsers finds a range that no other container of this server has. It has it as long as
@@ -36,8 +39,9 @@ func TakeUsers(path, id string) (Users, *os.File, error) {
 	}
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(id)) // never fails
-	for i := range uint32(userRanges) {
-		n := (h.Sum32()%userRanges + i) % userRanges
+	const usable = userRanges - sandboxRanges
+	for i := range uint32(usable) {
+		n := sandboxRanges + (h.Sum32()%usable+i)%usable
 		err = unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: int64(n), Len: 1})
 		if err == nil {
 			return Users{First: firstUser + n*UsersEach}, f, nil

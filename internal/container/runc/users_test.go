@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -71,5 +72,20 @@ func TestFindUser(t *testing.T) {
 	}
 	if _, err := FindUser(root, "daemon"); err == nil {
 		t.Error("a user of the host's was found")
+	}
+}
+
+func TestUsersDoNotOverlapSandboxes(t *testing.T) {
+	const firstSandbox, sandboxes = 0x7100_0000, 1 << 24 // see package sandbox
+	path := filepath.Join(t.TempDir(), "users")
+	for id := range 500 {
+		u, held, err := TakeUsers(path, strconv.Itoa(id))
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = held.Close()
+		if u.First < firstSandbox+sandboxes || u.First >= 1<<31 {
+			t.Fatalf("container %d has the users from %#x", id, u.First)
+		}
 	}
 }
