@@ -365,6 +365,7 @@ func TestFormatsThatLie(t *testing.T) {
 		"vdi, more blocks":                   {lie32(vdi, 0x184, 1<<31), "damaged"},
 		"vdi, some more blocks":              {lie32(vdi, 0x184, 100), "truncated"},
 		"vdi, blocks of nothing":             {lie32(vdi, 0x178, 0), "damaged"},
+		"vdi, huge block map":                {lie32(vdi, 0x180, 1<<22), "its block map"},
 		"vdi, of nothing":                    {lie64(vdi, 0x170, 0), "empty"},
 		"vhdx, only a mark":                  {vhdx[:64<<10], "damaged or truncated"},
 		"vhdx, cut":                          {vhdx[:11*mib], "damaged or truncated"},

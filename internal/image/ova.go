@@ -23,6 +23,7 @@ const (
 	ovaEntries     = 64
 	ovaDescription = 4 << 20
 	ovaDisks       = 16
+	ovaItems       = 4096
 )
 
 // Hints are what a file says of the machine that its disk is from. Zero: it

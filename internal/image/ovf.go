@@ -94,6 +94,9 @@ func parseOVF(text []byte, files map[string]section, f io.ReaderAt) (*described,
 		return nil, refuse("the OVA describes %d machines: one that holds a single one can be imported", len(e.Systems))
 	}
 	hardware := e.Systems[0].Hardware
+	if len(hardware.Items)+len(hardware.Storage)+len(hardware.Ethernet) > ovaItems { // ordering the drives is quadratic
+		return nil, refuse("the OVA describes more than %d hardware items", ovaItems)
+	}
 	items := slices.Concat(hardware.Items, hardware.Storage, hardware.Ethernet)
 	var d described
 	for _, item := range items {

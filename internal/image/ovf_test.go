@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -103,4 +104,11 @@ func TestOnlyAnEmptyDisk(t *testing.T) {
 		t.Errorf("as an image: %v", err)
 	}
 	onlyFiles(t, s)
+}
+
+func TestOVFLimitsHardwareItems(t *testing.T) {
+	text := "<Envelope><VirtualSystem><VirtualHardwareSection>" + strings.Repeat("<Item/>", 5000) + "</VirtualHardwareSection></VirtualSystem></Envelope>"
+	if _, err := parseOVF([]byte(text), nil, nil); err == nil || !strings.Contains(err.Error(), "hardware items") {
+		t.Errorf("got %v, want an error about the number of hardware items", err)
+	}
 }

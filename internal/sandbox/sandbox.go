@@ -1,8 +1,8 @@
 // Package sandbox runs programs that parse untrusted input, such as qemu-img, without privileges.
 //
 // When the caller is root, the program runs as a user of its own, with an empty environment and
-// in new network, PID and IPC namespaces. It can use the files it is given and world-readable
-// files. When the caller is not root, the program runs as the caller.
+// in new network, PID and IPC namespaces. Its memory is limited. It can use the files it is given
+// and world-readable files. When the caller is not root, the program runs as the caller.
 package sandbox
 
 import (
@@ -17,11 +17,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The range of sandbox users starts directly above that of guests (package confine).
+// The range of sandbox users starts directly above that of guests (package confine). Containers
+// (package runc) skip it.
 const (
 	firstUser = 0x7100_0000
 	userCount = 1 << 24
 )
+
+// limitMemory is a shell script that runs its arguments with at most 2 GiB of data. The program
+// also becomes the OOM killer's first choice; it would otherwise inherit the daemon's protection.
+// Setting the limit fails only if the limit is lower already.
+const limitMemory = `ulimit -d 2097152 2>/dev/null; echo 1000 >/proc/self/oom_score_adj; exec "$@"`
 
 // Sandbox is a user ID and the files granted to it. It is not safe for concurrent use.
 type Sandbox struct {
@@ -80,6 +86,9 @@ func (s *Sandbox) Command(ctx context.Context, name string, args ...string) *exe
 	cmd.ExtraFiles = s.files
 	if s.id == 0 {
 		return cmd
+	}
+	if path, err := exec.LookPath(name); err == nil { // otherwise Start reports the missing program
+		cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", limitMemory, "sh", path}, args...)
 	}
 	cmd.Env, cmd.Dir = []string{}, "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: s.id, Gid: s.id}}
