@@ -68,14 +68,20 @@ func WireGuard(serverID string) string {
 // Mark begins the alias of each device that a server has made.
 func Mark(serverID string) string { return "argon server " + serverID + ", " }
 
-// way is the address by which what is for a network gets to another server; zero: there is none.
-func way(st *catalog.State, networkID, serverID string) netip.Addr {
-	s := st.Servers.Get(serverID)
+// way returns the tunnel endpoint at which one server reaches another in a network, or the zero
+// address if there is none. A server of the other address family has none: the kernel would refuse
+// its FDB entries, and that would stop the network for all workloads.
+func way(st *catalog.State, networkID, fromID, toID string) netip.Addr {
+	s := st.Servers.Get(toID)
 	if s != nil && st.Networks.Get(networkID).GetSpec().GetOverlay().GetEncrypted() {
-		return InnerAddress(serverID)
+		return InnerAddress(toID)
 	}
-	a, _ := netip.ParseAddr(s.GetAddress())
-	return a
+	local, _ := netip.ParseAddr(st.Servers.Get(fromID).GetAddress()) // a host name means IPv4
+	remote, _ := netip.ParseAddr(s.GetAddress())
+	if remote.Unmap().Is6() != local.Unmap().Is6() {
+		return netip.Addr{}
+	}
+	return remote.Unmap()
 }
 
 // peers are the servers that have machines in a network, or are about to, but for one. Who has

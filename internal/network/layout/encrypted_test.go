@@ -61,3 +61,26 @@ func TestEncrypted(t *testing.T) {
 		t.Errorf("the device of a is called %s and has address %s", WireGuard("a"), InnerAddress("a"))
 	}
 }
+
+// The kernel refuses a tunnel endpoint of the other address family, and one refused entry stops a
+// whole network. Any server can put such an address into its own record.
+func TestTunnelEndpointHasOwnAddressFamily(t *testing.T) {
+	for _, tt := range []struct{ own, other, want string }{
+		{"192.0.2.1", "192.0.2.2", "192.0.2.2"},
+		{"192.0.2.1", "::ffff:192.0.2.2", "192.0.2.2"},
+		{"192.0.2.1", "2001:db8::2", "invalid IP"},
+		{"2001:db8::1", "2001:db8::2", "2001:db8::2"},
+		{"2001:db8::1", "192.0.2.2", "invalid IP"},
+		{"2001:db8::1", "::ffff:192.0.2.2", "invalid IP"},
+		{"s1.example.org", "192.0.2.2", "192.0.2.2"},
+		{"s1.example.org", "2001:db8::2", "invalid IP"},
+	} {
+		st := catalog.NewState()
+		st.Servers.Put("own", &argonv1.Server{Address: tt.own})
+		st.Servers.Put("other", &argonv1.Server{Address: tt.other})
+		m := &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "other"}}
+		if got := member(st, "own", m, &argonv1.NetworkInterface{NetworkId: "n"}).At; got.String() != tt.want {
+			t.Errorf("from %s to %s: got endpoint %v, want %s", tt.own, tt.other, got, tt.want)
+		}
+	}
+}

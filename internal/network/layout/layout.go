@@ -239,7 +239,7 @@ func member(st *catalog.State, serverID string, m *argonv1.Machine, i *argonv1.N
 		is.Tap, is.BootURL = TapName(m.GetMeta().GetId(), i.GetMac()), m.GetSpec().GetBootUrl()
 	}
 	if is.Here = on == serverID; !is.Here {
-		is.At = way(st, i.GetNetworkId(), on)
+		is.At = way(st, i.GetNetworkId(), serverID, on)
 	}
 	return is
 }
