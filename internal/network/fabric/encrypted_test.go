@@ -205,3 +205,25 @@ func silent(t *testing.T, from, to *guest) {
 		t.Errorf("%s reaches %s: %v", from.Machine, to.Machine, err)
 	}
 }
+
+// TestEncryptedNetworkAdmitsOnlyItsPeers: a server that shares one encrypted network with another
+// server cannot send frames into that server's other encrypted networks.
+func TestEncryptedNetworkAdmitsOnlyItsPeers(t *testing.T) {
+	const at1, at2 = "192.0.2.1", "192.0.2.2"
+	s1, s2 := newServer(t, at1), newServer(t, at2)
+	networktest.Connect(s1.Host, networktest.End{Name: "eth0", Address: at1 + "/24"}, s2.Host, networktest.End{Name: "eth0", Address: at2 + "/24"})
+	web, far := newGuest(t, "web", "52:54:00:00:00:02", "10.7.0.2"), newGuest(t, "far", "52:54:00:00:00:04", "10.7.0.4")
+	web.starts(s1)
+	far.starts(s2)
+	where := map[*guest]string{web: at1, far: at2}
+	peer1, peer2 := s1.encrypts(t), s2.encrypts(t)
+	private := seenEncrypted(at1, where, peer2)
+	shared := layout.Network{ID: "shared", Number: private.Number + 1, Isolated: true, Encrypted: true, Peers: private.Peers}
+	s1.apply(private, shared)
+	s2.apply(seenEncrypted(at2, where, peer1))
+	reaches(t, far, web)
+
+	private.Peers = nil
+	s1.apply(private, shared)
+	silent(t, far, web)
+}

@@ -1,6 +1,9 @@
 package filter
 
 import (
+	"encoding/binary"
+	"fmt"
+
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 
@@ -13,7 +16,7 @@ const encrypters = layout.Prefix + "w"
 // onlyEncrypted keeps what encrypted networks send to other servers from every way but the
 // device that encrypts, whatever becomes of that, and takes nothing else for theirs. Nobody but
 // the tunnels uses that device.
-func onlyEncrypted(c *nftables.Conn, t *nftables.Table) {
+func onlyEncrypted(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
 	chain := func(name string, at *nftables.ChainHook) rules {
 		return rules{c, t, c.AddChain(&nftables.Chain{
 			Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: at, Priority: nftables.ChainPriorityFilter,
@@ -21,14 +24,46 @@ func onlyEncrypted(c *nftables.Conn, t *nftables.Table) {
 	}
 	inner := join(protocol(udp), port(layout.InnerPort))
 	chain("encrypted_out", nftables.ChainHookOutput).add(join(inner, not(to(encrypters)), drop))
-	chain("encrypted_in", nftables.ChainHookInput).add(
+	input := chain("encrypted_in", nftables.ChainHookInput)
+	input.add(
 		join(inner, not(from(encrypters)), drop),
 		join(not(from(encrypters)), accept),
-		join(inner, accept),
+	)
+	for _, n := range networks {
+		if !n.Encrypted {
+			continue
+		}
+		member, err := fromPeerOf(c, t, n)
+		if err != nil {
+			return err
+		}
+		input.add(join(inner, member, accept))
+	}
+	input.add(
 		join(protocol(icmp6), accept), // so that an operator can look whether it leads there
 		drop,
 	)
 	chain("encrypted_through", nftables.ChainHookForward).add(join(from(encrypters), drop), join(to(encrypters), drop))
+	return nil
+}
+
+// vni is the network identifier in the VXLAN header (RFC 7348), counted from the UDP header.
+var vni = place{transportHeader, 8 + 4, 3}
+
+// fromPeerOf matches the VXLAN packets of an encrypted network that come from a server with a
+// workload in that network. All encrypted networks share one WireGuard device, which authenticates
+// the source address but accepts any VNI from any peer.
+func fromPeerOf(c *nftables.Conn, t *nftables.Table, n layout.Network) (words, error) {
+	peers := &nftables.Set{Table: t, Name: fmt.Sprintf("peers%d", n.Number), KeyType: nftables.TypeIP6Addr}
+	var elements []nftables.SetElement
+	for _, p := range n.Peers {
+		elements = append(elements, nftables.SetElement{Key: p.Inner.AsSlice()})
+	}
+	if err := addSet(c, peers, elements); err != nil {
+		return nil, fmt.Errorf("add the peers of network %s: %w", n.Name, err)
+	}
+	inNetwork := words{vni.load(1), equals(binary.BigEndian.AppendUint32(nil, n.Number)[1:])}
+	return join(inNetwork, family(nftables.TableFamilyIPv6), sender(peers, source6.at, source6.size)), nil
 }
 
 // tunnels: it is for a port where servers take what is for networks.

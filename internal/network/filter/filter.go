@@ -59,12 +59,12 @@ func Apply(networks []layout.Network) error {
 			ownAddresses(c, table[nftables.TableFamilyBridge], networks),
 			closeClusterPorts(c, table[nftables.TableFamilyBridge], networks[0].Underlay), // all have the same
 			intoTunnels(c, table[nftables.TableFamilyINet], networks[0].Servers, networks[0].Underlay.Local),
+			onlyEncrypted(c, table[nftables.TableFamilyINet], networks),
 			ways(c, table[nftables.TableFamilyIPv4], networks))
 		if err != nil {
 			return fmt.Errorf("filter: %w", err)
 		}
 		dropForgedFrames(c, table[nftables.TableFamilyBridge])
-		onlyEncrypted(c, table[nftables.TableFamilyINet])
 		hostOnly(c, table[nftables.TableFamilyIPv4], networks)
 		if slices.ContainsFunc(networks, layout.Network.HasIPv6) { // this host may do without it
 			hostOnly(c, table[nftables.TableFamilyIPv6], networks)

@@ -54,7 +54,7 @@ func everyFeature() []layout.Network {
 	}
 	return []layout.Network{
 		overlay,
-		{Number: 2, Isolated: true, Subnets: prefixes("10.8.0.0/24")},
+		{Number: 2, Isolated: true, Subnets: prefixes("10.8.0.0/24"), Encrypted: true, Peers: []layout.Peer{{Inner: layout.InnerAddress("s2")}}},
 		{Number: 3, LAN: "br0", Members: []layout.Member{{MAC: mac, Tap: tap2, Here: true}}},
 	}
 }
