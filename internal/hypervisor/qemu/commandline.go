@@ -20,6 +20,10 @@ const openFor = 20 * time.Second
 // on, and stays, standing still, after it has powered itself off: then whoever
 // looks finds out that it was not a crash. noWayOut is Options.NoWayOut.
 func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
+	// Another server supplies the name, and QEMU would take KEY=VALUE for an option.
+	if strings.ContainsAny(s.Machine, "=,") {
+		return nil, fmt.Errorf("invalid machine type %.64q", s.Machine)
+	}
 	args := []string{
 		"-name", "guest=" + escape(s.Name),
 		"-nodefaults", "-no-user-config",

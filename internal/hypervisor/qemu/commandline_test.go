@@ -78,3 +78,14 @@ func TestProcessors(t *testing.T) {
 		}
 	}
 }
+
+// The machine type comes from the source of a migration, or from the server that took a checkpoint.
+func TestMachineTypeCannotSetOptions(t *testing.T) {
+	for name, valid := range map[string]bool{
+		"pc-i440fx-7.2": true, "pc-q35-rhel9.2.0": true, "firmware=/etc/passwd": false, "kernel=bzImage": false, "pc,accel=kvm": false,
+	} {
+		if _, err := commandLine(hypervisor.Spec{Machine: name}, false); (err == nil) != valid {
+			t.Errorf("machine type %q: got error %v, want valid=%v", name, err, valid)
+		}
+	}
+}
