@@ -171,7 +171,9 @@ func (m *Member) introduce(ctx context.Context, hostPort, serverID string) (*arg
 	}
 	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true}
 	defer transport.CloseIdleConnections()
-	c := argonv1connect.NewServerServiceClient(&http.Client{Transport: transport}, "https://"+hostPort, connect.WithReadMaxBytes(maxIntroduction))
+	// A redirect to an http URL would leave TLS, and could reach this server's loopback interface.
+	direct := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	c := argonv1connect.NewServerServiceClient(direct, "https://"+hostPort, connect.WithReadMaxBytes(maxIntroduction))
 	res, err := c.Introduce(ctx, connect.NewRequest(&argonv1.IntroduceRequest{Self: id.self().proto()}))
 	if err != nil {
 		return nil, introductionError(hostPort, err)

@@ -32,3 +32,19 @@ func TestIntroductionLimitsTheResponse(t *testing.T) {
 		t.Errorf("got %v, want the response refused for its size", err)
 	}
 }
+
+// A compromised server must not make the leader send requests to the leader's loopback interface.
+func TestIntroductionFollowsNoRedirects(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	voter := w.first()
+	internal := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the redirect was followed") }))
+	defer internal.Close()
+	api := httptest.NewUnstartedServer(http.RedirectHandler(internal.URL, http.StatusSeeOther))
+	api.TLS = w.joinConfined(voter).member.ServerTLS(tls.NoClientCert, "http/1.1")
+	api.StartTLS()
+	defer api.Close()
+	if _, err := voter.member.Meet(t.Context(), []string{api.Listener.Addr().String()}); err == nil {
+		t.Error("the introduction succeeded")
+	}
+}

@@ -74,6 +74,8 @@ func (p *peers) apiOf(s *argonv1.Server) *peerClient {
 		Protocols:           &protocols,
 		HTTP2:               &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: pingTimeout},
 	})}}
+	// A redirect to an http URL would leave TLS, and could reach this server's loopback interface.
+	c.http.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	if p.clients == nil {
 		p.clients = map[string]*peerClient{}
 	}

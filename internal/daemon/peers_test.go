@@ -14,25 +14,12 @@ import (
 )
 
 func TestPeersLimitResponses(t *testing.T) {
-	api := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	p := peersOf(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// The zeros are compressed to a few kilobytes.
 		connect.NewUnaryHandler(r.URL.Path, func(context.Context, *connect.Request[argonv1.FetchImageRequest]) (*connect.Response[argonv1.FetchImageResponse], error) {
 			return connect.NewResponse(&argonv1.FetchImageResponse{Data: make([]byte, 9<<20)}), nil
 		}).ServeHTTP(w, r)
 	}))
-	api.EnableHTTP2 = true
-	api.StartTLS()
-	defer api.Close()
-	at := netip.MustParseAddrPort(api.Listener.Addr().String())
-	p := &peers{
-		server: func(string) *argonv1.Server {
-			return &argonv1.Server{Address: at.Addr().String(), ApiPort: uint32(at.Port())}
-		},
-		config: func(string, ...string) *tls.Config {
-			return api.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
-		},
-	}
-	defer p.close()
 	// The constructors fail only for an unknown server.
 	machines, _ := p.Machines("s")
 	programs, _ := p.Programs("s")
@@ -54,3 +41,33 @@ func TestPeersLimitResponses(t *testing.T) {
 }
 
 func errorOf[T any](_ T, err error) error { return err }
+
+// A compromised server must not make its peers send requests to their own loopback interface.
+func TestPeersFollowNoRedirects(t *testing.T) {
+	internal := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the redirect was followed") }))
+	defer internal.Close()
+	p := peersOf(t, http.RedirectHandler(internal.URL, http.StatusSeeOther))
+	servers, _ := p.Servers("s")
+	if _, err := servers.ListServers(t.Context(), connect.NewRequest(&argonv1.ListServersRequest{})); err == nil {
+		t.Error("the call succeeded")
+	}
+}
+
+// peersOf returns peers for which handler serves the API of every server.
+func peersOf(t *testing.T, handler http.Handler) *peers {
+	api := httptest.NewUnstartedServer(handler)
+	api.EnableHTTP2 = true
+	api.StartTLS()
+	t.Cleanup(api.Close)
+	at := netip.MustParseAddrPort(api.Listener.Addr().String())
+	p := &peers{
+		server: func(string) *argonv1.Server {
+			return &argonv1.Server{Address: at.Addr().String(), ApiPort: uint32(at.Port())}
+		},
+		config: func(string, ...string) *tls.Config {
+			return api.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
+		},
+	}
+	t.Cleanup(p.close)
+	return p
+}
