@@ -247,7 +247,8 @@ func (a *Agent) decline(ctx context.Context, m *argonv1.Machine, why string) err
 		if now.GetAssignment().GetMigration() == nil || now.GetAssignment().GetMigration().GetId() != mig.GetId() {
 			return ErrOvertaken
 		}
-		workload.EndMigration(now.Assignment, a.View.State().Servers.Get(a.ServerID), a.Now(), why)
+		source := a.View.State().Servers.Get(now.GetAssignment().GetServerId()) // the target declines too
+		workload.EndMigration(now.Assignment, source, a.Now(), why)
 		return nil
 	})
 	if errors.Is(err, ErrOvertaken) || errors.Is(err, catalog.ErrNotFound) {

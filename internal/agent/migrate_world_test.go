@@ -238,6 +238,24 @@ func TestMigrationIsRefusedThere(t *testing.T) {
 	w.tells("machine-migration-failed")
 }
 
+// A refusal by the target counts as a failure of the source's drain, which otherwise retries forever.
+func TestRefusedMigrationCountsForTheDrain(t *testing.T) {
+	w := newWorld(t, "a", "b")
+	w.create(2, "a", "b")
+	from := w.runs(0).GetAssignment().GetServerId()
+	w.hosts[map[string]string{"a": "b", "b": "a"}[from]].hypervisor.Fail(errors.New("out of memory"))
+	drained, err := w.store.Servers.Update(t.Context(), from, func(s *argonv1.Server) error {
+		s.Drain = &argonv1.Drain{Since: timestamppb.Now()}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.until("the drain has seen the failure", func(st *catalog.State) bool {
+		return workload.FailedToLeave(drained, st.Machines.Get("m").GetAssignment()) != nil
+	})
+}
+
 // A migration is given up while a disk is being let go of: the guest goes on, and
 // is not started again.
 func TestGivenUpWhileDiskIsDetached(t *testing.T) {
