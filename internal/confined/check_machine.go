@@ -72,14 +72,26 @@ func (c checker) migration(was, is, next *argonv1.Machine) error {
 		if order.GetPhase() == preparing && requested.GetMigration().GetPhase() == copying {
 			next.Assignment.Migration.Phase = copying
 		}
-	case report.GetId() == order.GetId():
-		next.Assignment.Migration, next.Assignment.LastMigration = nil, report
-		if c.runs(was) && report.GetFailure() == "" && order.GetPhase() == copying && !order.GetCancel() {
-			next.Assignment.ServerId, next.Assignment.Epoch = order.GetToServerId(), order.GetEpoch()
-			next.Status.ServerId, next.Status.Epoch = order.GetToServerId(), order.GetEpoch()
+	case !describes(report, was.GetAssignment()):
+	case report.GetFailure() != "":
+		// A drain repeats a migration until a failure is reported for that drain.
+		if proto.Equal(report.GetDrainSince(), c.st.Servers.Get(report.GetFromServerId()).GetDrain().GetSince()) {
+			next.Assignment.Migration, next.Assignment.LastMigration = nil, report
 		}
+	case c.runs(was) && order.GetPhase() == copying && !order.GetCancel():
+		next.Assignment.Migration, next.Assignment.LastMigration = nil, report
+		next.Assignment.ServerId, next.Assignment.Epoch = order.GetToServerId(), order.GetEpoch()
+		next.Status.ServerId, next.Status.Epoch = order.GetToServerId(), order.GetEpoch()
 	}
 	return errors.Join(checkReport(report, maxPart), checkReport(requested.GetMigration(), maxPart))
+}
+
+// describes reports whether a report matches an assignment's migration. Drains and the CLI act on
+// these fields: a machine whose migration was cancelled stays on a drained server.
+func describes(report *argonv1.MigrationReport, a *argonv1.Assignment) bool {
+	order := a.GetMigration()
+	return report.GetId() == order.GetId() && report.GetFromServerId() == a.GetServerId() &&
+		report.GetToServerId() == order.GetToServerId() && report.GetCancelled() == order.GetCancel()
 }
 
 // run allows the changes of the desired state that follow from the guest's own behaviour: it powers
@@ -108,7 +120,8 @@ func (c checker) run(was, is, next *argonv1.Machine) {
 }
 
 // hardware lets the server record the guest's devices, and finish detaching the disks that an
-// operator has asked to detach. It cannot give the guest a volume that the machine does not have.
+// operator has asked to detach. It cannot give the guest a volume or a NIC that the machine
+// does not have.
 func (c checker) hardware(was, is, next *argonv1.Machine) error {
 	released := func(id string) bool {
 		return slices.Contains(was.GetRun().GetDetaching(), id) && !slices.Contains(is.GetRun().GetDetaching(), id)
@@ -127,7 +140,7 @@ func (c checker) hardware(was, is, next *argonv1.Machine) error {
 			allowed = append(allowed, d.GetId())
 		}
 	}
-	if err := checkSize(h, known); err != nil {
+	if err := errors.Join(checkSize(h, known), checkNICs(h, known)); err != nil {
 		return err
 	}
 	for _, d := range h.GetDisks() {
@@ -152,6 +165,23 @@ func checkSize(h *argonv1.Hardware, known []*argonv1.Hardware) error {
 		return denied("give the guest more than %d CPUs", cpus)
 	case max(h.GetMemoryBytes(), h.GetMaxMemoryBytes(), h.GetBootMemoryBytes()) > memory:
 		return denied("give the guest more than %d bytes of memory", memory)
+	}
+	return nil
+}
+
+// checkNICs refuses a NIC that no known hardware of the machine has. The target of a live migration
+// would connect it to user-mode networking, which bypasses the machine's networks and firewall.
+func checkNICs(h *argonv1.Hardware, known []*argonv1.Hardware) error {
+	macs := map[string]bool{}
+	for _, k := range known {
+		for _, d := range k.GetNetworks() {
+			macs[d.GetId()] = true
+		}
+	}
+	for _, d := range h.GetNetworks() {
+		if !macs[d.GetId()] {
+			return denied("add NIC %.64q to the guest", d.GetId())
+		}
 	}
 	return nil
 }

@@ -58,6 +58,7 @@ func fixture() *catalog.State {
 	addMachine("stopped", &argonv1.Assignment{RanOn: "me"})
 	addMachine("sized", &argonv1.Assignment{ServerId: "me"})
 	st.Machines.Get("sized").Spec = &argonv1.MachineSpec{Cpus: 1, MaxCpus: 4, MemoryBytes: 100 << 20, MaxMemoryBytes: 400 << 20}
+	st.Machines.Get("sized").Spec.Networks = []*argonv1.NetworkInterface{{Mac: "52:54:00:00:00:01"}}
 	addMachine("shrunk", &argonv1.Assignment{ServerId: "me", InForce: &argonv1.Hardware{Cpus: 8, MemoryBytes: 800 << 20}})
 	addMachine("arriving", &argonv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{Id: "x", ToServerId: "me", Epoch: 2, Phase: copying}})
 	addMachine("leaving", &argonv1.Assignment{ServerId: "me", Migration: &argonv1.Migration{Id: "x", ToServerId: "other", Epoch: 2, Phase: copying}})
@@ -93,8 +94,16 @@ func TestCheckUpdate(t *testing.T) {
 	guest := func(h *argonv1.Hardware) func(*machine) { return func(m *machine) { m.Assignment.InForce = h } }
 	handOver := func(m *machine) {
 		a := m.Assignment
-		a.ServerId, a.Epoch, a.Migration, a.LastMigration = a.Migration.ToServerId, a.Migration.Epoch, nil, &argonv1.MigrationReport{Id: "x"}
+		a.LastMigration = &argonv1.MigrationReport{Id: "x", FromServerId: a.ServerId, ToServerId: a.Migration.ToServerId}
+		a.ServerId, a.Epoch, a.Migration = a.Migration.ToServerId, a.Migration.Epoch, nil
 		m.Status.ServerId, m.Status.Epoch = a.ServerId, a.Epoch
+	}
+	decline := func(change func(*argonv1.MigrationReport)) named {
+		return m("arriving", func(m *machine) {
+			m.Assignment.Migration = nil
+			m.Assignment.LastMigration = &argonv1.MigrationReport{Id: "x", FromServerId: "other", ToServerId: "me", Failure: "out of memory"}
+			change(m.Assignment.LastMigration)
+		})
 	}
 	begin := func(c *checkpoint) {
 		c.State, c.ServerId, c.Epoch, c.Machine = checkpointTaking, "me", 1, proto.CloneOf(st.Machines.Get(c.MachineId))
@@ -136,6 +145,12 @@ func TestCheckUpdate(t *testing.T) {
 		{"own machine powers off", m("m-me", func(m *machine) { m.Run.Wanted = wantedStopped }), ""},
 		{"handing over as the source", m("leaving", handOver), ""},
 		{"handing over as the target", m("arriving", handOver), "assignment.server_id"},
+		{"declining as the target", decline(func(*argonv1.MigrationReport) {}), ""},
+		{"reporting success without a handover", decline(func(r *argonv1.MigrationReport) { r.Failure = "" }), "assignment.migration"},
+		{"reporting an operator's cancellation", decline(func(r *argonv1.MigrationReport) { r.Cancelled = true }), "assignment.migration"},
+		{"reporting another drain", decline(func(r *argonv1.MigrationReport) { r.DrainSince = timestamppb.Now() }), "assignment.migration"},
+		{"reporting another source", decline(func(r *argonv1.MigrationReport) { r.FromServerId = "me" }), "assignment.migration"},
+		{"reporting another target", decline(func(r *argonv1.MigrationReport) { r.ToServerId = "other" }), "assignment.migration"},
 		{"status as the target", m("arriving", report), "status"},
 		{"removing own machine", m("m-me", func(m *machine) { m.Run.Wanted = argonv1.Wanted_WANTED_REMOVED }), "run.wanted"},
 		{"own machine's spec", m("m-me", func(m *machine) { m.Spec.Cpus++ }), "spec.cpus"},
@@ -146,6 +161,8 @@ func TestCheckUpdate(t *testing.T) {
 		{"a foreign disk in the guest", m("m-me", func(m *machine) {
 			m.Assignment.InForce = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: "foreign"}}}
 		}), "add volume"},
+		{"a NIC of the machine in the guest", m("sized", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "52:54:00:00:00:01"}}})), ""},
+		{"another NIC in the guest", m("sized", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "52:54:00:00:00:02"}}})), "add NIC"},
 		{"a guest as large as its spec allows", m("sized", guest(&argonv1.Hardware{Cpus: 4, MaxCpus: 4, MemoryBytes: 400 << 20, MaxMemoryBytes: 400 << 20, BootMemoryBytes: 100 << 20})), ""},
 		{"a guest that was started before its spec shrank", m("shrunk", guest(&argonv1.Hardware{Cpus: 8, MemoryBytes: 800 << 20, Seed: true})), ""},
 		{"more CPUs for the guest", m("sized", guest(&argonv1.Hardware{Cpus: 5})), "CPUs"},
