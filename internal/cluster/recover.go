@@ -337,6 +337,9 @@ func (r *Recovery) fill(ctx context.Context, staged directory, c *argonv1.Cluste
 	if err := store.Succeed(ctx, c, authoritySecret, keyPEM, own); err != nil {
 		return err
 	}
+	if err := r.advanceGenerations(ctx, store); err != nil {
+		return err
+	}
 	if _, err := e.client.Delete(ctx, leaderKey); err != nil {
 		return fmt.Errorf("end the old leadership: %w", err)
 	}

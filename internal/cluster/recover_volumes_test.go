@@ -1,0 +1,61 @@
+package cluster
+
+import (
+	"bytes"
+	"log/slog"
+	"path/filepath"
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/layer"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+	"github.com/argon-cluster/argon/internal/volume/replica"
+	"github.com/argon-cluster/argon/internal/volume/wire"
+)
+
+// A primary advances the generation without a new epoch, so nothing tells a restored catalog that
+// the replicas have newer stamps. The same backup is restored twice.
+func TestRestoreOfAttachedVolumeKeepsChecksumsValid(t *testing.T) {
+	t.Parallel()
+	const size = layer.RegionSize
+	replicas, err := replica.Open(replica.Options{FS: layer.OS{}, Dir: t.TempDir(), ClusterID: "c", BootID: "b", Log: slog.New(slog.DiscardHandler)})
+	mustSucceed(t, err)
+	t.Cleanup(func() { _ = replicas.Close() })
+	mustSucceed(t, errorOf(replicas.Create(replica.CreateSpec{VolumeID: "v", ReplicaID: 1, Size: size})))
+	r, err := replicas.Get("v", 1)
+	mustSucceed(t, err)
+
+	w := newWorld(t)
+	s := w.first()
+	mustSucceed(t, s.member.Store().Volumes.Create(t.Context(), &argonv1.Volume{
+		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: size,
+		Replicas: []*argonv1.Replica{{Id: 1, ServerId: s.member.ID(), State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}},
+	}))
+	file := filepath.Join(t.TempDir(), "backup")
+	for restores := range 3 {
+		v, err := s.member.Store().Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
+			return errorOf(mirror.Take(v, volume.Holder{ServerID: s.member.ID()}, time.Now()))
+		})
+		mustSucceed(t, err)
+		session, _, err := r.Seal(v.GetEpoch())
+		mustSucceed(t, err)
+		data := bytes.Repeat([]byte{byte(restores + 1)}, size)
+		mustSucceed(t, session.WriteAt(data, 0, v.GetGeneration(), true))
+		if err := session.ReadVerified(data, 0); err != nil {
+			t.Errorf("read after %d restores: %v", restores, err)
+		}
+		if restores == 2 {
+			break
+		}
+		if restores == 0 {
+			s.backup(file)
+		}
+		// The primary rolls, writes, rolls again, and scrubs.
+		mustSucceed(t, session.WriteAt(data, 0, v.GetGeneration()+5, true))
+		mustSucceed(t, session.Sums(0, size, v.GetGeneration()+6, make([]wire.Sum, 1)))
+		s.down()
+		s.recover(file)
+	}
+}
