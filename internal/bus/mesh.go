@@ -21,6 +21,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/peerlimit"
 )
 
 const (
@@ -47,6 +48,8 @@ type MeshOptions struct {
 	TLS func() *tls.Config
 	// AllowPeer rejects a peer that TLS has authenticated but that may not have a route. It may be nil.
 	AllowPeer func(tls.ConnectionState) error
+	// Pending limits unauthenticated connections to Port. If it is nil, the Mesh has a limit of its own.
+	Pending *peerlimit.Pending
 	// Confined reports whether this server must use tunnels instead of routes. Nil means never.
 	Confined func() bool
 	// DialVoter opens a connection that a voter passes to ServeTunnel.
@@ -72,10 +75,17 @@ type Mesh struct {
 	// options are the options that nats was started with.
 	options *server.Options
 	etcd    *clientv3.Client
+	// stopRoutes closes Port.
+	stopRoutes func()
 }
 
 // NewMesh makes one. Nothing runs yet.
-func NewMesh(o MeshOptions) *Mesh { return &Mesh{MeshOptions: o, secret: rand.Text()} }
+func NewMesh(o MeshOptions) *Mesh {
+	if o.Pending == nil {
+		o.Pending = peerlimit.DefaultPending()
+	}
+	return &Mesh{MeshOptions: o, secret: rand.Text()}
+}
 
 // Client identifies a container.
 type Client struct {
@@ -207,6 +217,7 @@ func (m *Mesh) launch(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	address, port := net.JoinHostPort(m.Address, strconv.Itoa(Port)), &routePort{}
 	o := &server.Options{
 		// It needs a port for clients to connect with others. Nobody there has the secret.
 		ServerName: m.ServerID, Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true,
@@ -214,14 +225,19 @@ func (m *Mesh) launch(ctx context.Context) error {
 		NoSystemAccount: true, TrustedKeys: []string{known.trusted}, AccountResolver: known, CustomClientAuthentication: known,
 		Routes: routes,
 		Cluster: server.ClusterOpts{
-			Name: m.ClusterID, Host: m.Address, Port: Port, NoAdvertise: true, ConnectBackoff: true,
-			TLSConfig: m.routeTLS(), TLSTimeout: startTimeout.Seconds(),
+			Name: m.ClusterID, Host: "127.0.0.1", Port: server.RANDOM_PORT, Advertise: address, NoAdvertise: true, ConnectBackoff: true,
+			TLSConfig: port.observe(m.routeTLS()), TLSTimeout: startTimeout.Seconds(),
 		},
 		// For buses on this server. Nobody else has the secret.
 		LeafNode: server.LeafNodeOpts{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoAdvertise: true, Compression: uncompressed},
 	}
+	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
+	if err != nil {
+		return fmt.Errorf("open the NATS mesh port (is port %d of %s in use?): %w", Port, m.Address, err)
+	}
 	s, err := server.NewServer(o)
 	if err != nil {
+		_ = ln.Close()
 		return fmt.Errorf("make the nats-server: %w", err)
 	}
 	known.server = s
@@ -230,8 +246,10 @@ func (m *Mesh) launch(ctx context.Context) error {
 	if !s.ReadyForConnections(startTimeout) {
 		s.Shutdown()
 		s.WaitForShutdown()
-		return fmt.Errorf("the nats-server does not start: is port %d of %s in use?", Port, m.Address)
+		_ = ln.Close()
+		return fmt.Errorf("the nats-server did not start within %v", startTimeout)
 	}
+	m.stopRoutes = m.serveRoutes(ln, port, s.ClusterAddr().String())
 	m.nats, m.etcd, m.options = s, etcd, o.Clone()
 	return nil
 }
@@ -249,6 +267,7 @@ func (m *Mesh) stop() {
 		return
 	}
 	m.leave(m.etcd)
+	m.stopRoutes()
 	m.nats.Shutdown()
 	m.nats.WaitForShutdown()
 	m.nats = nil

@@ -18,6 +18,8 @@ import (
 
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/confined"
+	"github.com/argon-cluster/argon/internal/keys"
+	"github.com/argon-cluster/argon/internal/peerlimit"
 	"github.com/argon-cluster/argon/internal/record"
 )
 
@@ -101,11 +103,18 @@ type confinement struct {
 	view atomic.Pointer[catalog.View]
 	// etcd is the catalog's; nil until it has started.
 	etcd atomic.Pointer[etcdServer]
+	// pending limits unauthenticated connections to all ports of this server.
+	pending *peerlimit.Pending
+	// portLimits apply at each etcd's client port, and maxLeases to each program. Tests lower them.
+	portLimits peerlimit.Limits
+	maxLeases  int
 }
 
 // init prepares a zero confinement for use.
 func (c *confinement) init(log *slog.Logger) {
 	c.log = log
+	c.pending, c.maxLeases = peerlimit.DefaultPending(), keys.MaxLeasesAtVoter
+	c.portLimits = peerlimit.Limits{Connections: maxEtcdConnections, Requests: maxEtcdRequests, Bytes: maxEtcdBytes}
 	c.gateway = &confined.Gateway{
 		Backend: c.backend,
 		Caller:  func(ctx context.Context) string { id, _ := caller(ctx); return id },

@@ -23,6 +23,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/peerlimit"
 )
 
 const (
@@ -61,6 +62,8 @@ type etcdConfig struct {
 	guards []grpc.ServerOption
 	// limits returns the options that limit confined servers at the client port.
 	limits func(transport.TLSInfo) ([]grpc.ServerOption, error)
+	// pending limits unauthenticated connections to the peer port.
+	pending *peerlimit.Pending
 	// services registers further gRPC services on the client port. May be nil.
 	services func(*grpc.Server)
 	// started is told of the member once it runs. May be nil.
@@ -70,6 +73,8 @@ type etcdConfig struct {
 // etcdServer is the etcd in this process.
 type etcdServer struct {
 	etcd *embed.Etcd
+	// closePeers closes the peer port.
+	closePeers func()
 	// local and leases reach this member without a connection. They serve the typed calls.
 	local  *catalog.Store
 	leases etcdserverpb.LeaseServer
@@ -110,7 +115,7 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 		cfg.ServiceRegister = c.services
 		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, grpc.ChainUnaryInterceptor(queue))
 	}
-	e, err := embed.StartEtcd(cfg)
+	e, closePeers, err := startEmbedded(cfg, c.pending, log)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		stopping()
@@ -122,7 +127,7 @@ func startEtcd(ctx context.Context, c etcdConfig, log *slog.Logger) (*etcdServer
 		stopping()
 		return nil, fmt.Errorf("start etcd in %s: %w", c.data, err)
 	}
-	s := &etcdServer{etcd: e, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
+	s := &etcdServer{etcd: e, closePeers: closePeers, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
 	if c.services != nil {
 		s.local, s.leases = catalog.NewStore(localClient(streams, e.Server, queue)), v3rpc.NewQuotaLeaseServer(e.Server)
 	}
@@ -172,6 +177,7 @@ func (s *etcdServer) close() {
 		s.etcd.Server.HardStop()
 	}
 	s.etcd.Close()
+	s.closePeers()
 	<-s.done
 }
 

@@ -24,7 +24,13 @@ type keysGuard struct {
 	etcd atomic.Pointer[etcdServer]
 	// numbers caches keys.NumberOf by program ID.
 	numbers sync.Map
+	// budgets maps a server's ID to its *keys.ServerBudget.
+	budgets sync.Map
+	leases  keys.LeaseCount
 }
+
+// unlimitedContainers is the number of container budgets of a server that is not confined.
+const unlimitedContainers = 1 << 30
 
 func (g *keysGuard) options(self string) []grpc.ServerOption {
 	return append(g.confinement.membersOnly(self), grpc.ChainUnaryInterceptor(g.unary), grpc.ChainStreamInterceptor(g.stream))
@@ -51,6 +57,11 @@ func (g *keysGuard) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo,
 	}
 	if err := keys.CheckCost(ctx, server.KV(), req); err != nil {
 		return nil, err
+	}
+	if grant, ok := req.(*etcdserverpb.LeaseGrantRequest); ok && scope != nil {
+		if err := g.leases.Reserve(ctx, server, grant.GetID(), g.confinement.maxLeases); err != nil {
+			return nil, err
+		}
 	}
 	res, err := handler(ctx, req)
 	if leases, ok := res.(*etcdserverpb.LeaseLeasesResponse); ok && scope != nil && err == nil {
@@ -124,6 +135,23 @@ func (g *keysGuard) scope(ctx context.Context, serverID string) (keys.Scope, err
 	return scope, nil
 }
 
+// containers returns how many container budgets a server may use: one for each copy that is assigned
+// to it, and one more for a copy that has just arrived or left.
+func (g *keysGuard) containers(serverID string, confinedCert bool) int64 {
+	if !g.confines(serverID, confinedCert) {
+		return unlimitedContainers
+	}
+	n := int64(1)
+	if st := g.confinement.state(); st != nil {
+		for m := range st.MachinesOn(serverID) {
+			if m.GetCopyOf() != nil {
+				n++
+			}
+		}
+	}
+	return n
+}
+
 func (g *keysGuard) number(ctx context.Context, programID string) (int64, error) {
 	if number, ok := g.numbers.Load(programID); ok {
 		return number.(int64), nil
@@ -148,7 +176,13 @@ func (g *keysGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServe
 	// Every stream is wrapped, because its server may lose the vote role while it is open.
 	var guarded grpc.ServerStream = scopedStream{endingStream{ss, ctx}, end, g, serverID, confinedCert}
 	if info.FullMethod == etcdserverpb.Watch_Watch_FullMethodName {
-		guarded = watchStream{endingStream{guarded, ctx}, end, g, &keys.WatchCost{}}
+		budget, _ := g.budgets.LoadOrStore(serverID, &keys.ServerBudget{})
+		cost, err := budget.(*keys.ServerBudget).OpenStream(func() int64 { return g.containers(serverID, confinedCert) })
+		if err != nil {
+			return err
+		}
+		defer cost.Close()
+		guarded = watchStream{endingStream{guarded, ctx}, end, g, cost}
 	}
 	err := handler(srv, guarded)
 	switch outer := ss.Context().Err(); {
@@ -160,12 +194,12 @@ func (g *keysGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServe
 	return err
 }
 
-// watchStream applies a keys.WatchCost to a watch stream.
+// watchStream applies a keys.ServerStream to a watch stream.
 type watchStream struct {
 	grpc.ServerStream
 	end   context.CancelCauseFunc
 	guard *keysGuard
-	cost  *keys.WatchCost
+	cost  *keys.ServerStream
 }
 
 func (s watchStream) RecvMsg(m any) error {

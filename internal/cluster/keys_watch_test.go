@@ -75,7 +75,7 @@ func TestGuardedWatchReportsLossOfLeader(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	info := &grpc.StreamServerInfo{FullMethod: etcdserverpb.Watch_Watch_FullMethodName}
 	defer cancel()
-	err := new(keysGuard).stream(nil, endingStream{ctx: leaderless{ctx}}, info, func(_ any, ss grpc.ServerStream) error {
+	err := (&keysGuard{confinement: &confinement{}}).stream(nil, endingStream{ctx: leaderless{ctx}}, info, func(_ any, ss grpc.ServerStream) error {
 		cancel()
 		<-ss.Context().Done()
 		return ss.Context().Err()

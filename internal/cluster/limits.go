@@ -20,6 +20,9 @@ const (
 	maxEtcdBytes       = 256 << 20
 )
 
+// Pending returns the limit on unauthenticated connections that all ports of this server share.
+func (m *Member) Pending() *peerlimit.Pending { return m.confinement.pending }
+
 // limits returns the options that limit confined servers at an etcd's client port. They replace
 // etcd's own TLS credentials with equivalent ones.
 func (c *confinement) limits(info transport.TLSInfo) ([]grpc.ServerOption, error) {
@@ -29,12 +32,13 @@ func (c *confinement) limits(info transport.TLSInfo) ([]grpc.ServerOption, error
 		return nil, fmt.Errorf("load the certificates of etcd's client port: %w", err)
 	}
 	port := &peerlimit.GRPC{
-		Limits: peerlimit.Limits{Connections: maxEtcdConnections, Requests: maxEtcdRequests, Bytes: maxEtcdBytes},
+		Limits: c.portLimits,
 		Peer: func(state tls.ConnectionState) (string, func() bool) {
 			id, confinedCert := peerServer(state)
 			return id, func() bool { return c.limited(id, confinedCert) }
 		},
 		Priority: keepsLease,
+		Pending:  c.pending,
 	}
 	return port.ServerOptions(config), nil
 }

@@ -1,48 +1,93 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"net"
 	"strconv"
+	"strings"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	grpctls "google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
+// dialEtcd returns a connection with this server's certificate to a voter's etcd. Unlike the server's
+// own etcd client, it is never closed because a ping or a probe is answered late.
+func (s *testServer) dialEtcd(voter *testServer, port int) *grpc.ClientConn {
+	t := s.w.t
+	t.Helper()
+	creds := grpctls.NewTLS(s.member.creds.unconfinedClient())
+	conn, err := grpc.NewClient(net.JoinHostPort(voter.options.Address, strconv.Itoa(port)), grpc.WithTransportCredentials(creds))
+	mustSucceed(t, err)
+	t.Cleanup(func() { _ = conn.Close() })
+	return conn
+}
+
 func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 	t.Parallel()
+	// Two padded requests fit into half of the byte limit, with a wide margin on both sides.
+	const padding, maxBytes = 60 << 10, 300 << 10
 	w := newWorld(t)
-	voter := w.first()
+	voter := w.server()
+	voter.member.confinement.portLimits.Bytes = maxBytes
+	voter.create()
 	voter.keys() // starts the programs' etcd
 	confined := w.joinConfined(voter)
-	p, err := confined.member.running()
-	if err != nil {
-		t.Fatal(err)
+	served := func(ctx context.Context, conn *grpc.ClientConn) bool {
+		return status.Code(conn.Invoke(ctx, "/no/method", &etcdserverpb.StatusRequest{}, &etcdserverpb.StatusResponse{})) == codes.Unimplemented
 	}
-	id := voter.member.about()
-	for _, port := range []int{id.Ports.Etcd, KeysPort} {
-		served := 0
+	ports := []int{voter.options.Ports.Etcd, KeysPort}
+	for _, port := range ports {
+		var conns []*grpc.ClientConn
 		for range maxEtcdConnections + 1 {
-			conn, err := grpc.NewClient(net.JoinHostPort(id.Address, strconv.Itoa(port)), grpc.WithTransportCredentials(grpctls.NewTLS(p.creds.unconfinedClient())))
-			if err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(func() { _ = conn.Close() })
-			if status.Code(conn.Invoke(t.Context(), "/no/method", &etcdserverpb.StatusRequest{}, &etcdserverpb.StatusResponse{})) == codes.Unimplemented {
-				served++
+			if conn := confined.dialEtcd(voter, port); served(t.Context(), conn) {
+				conns = append(conns, conn)
+			} else {
+				_ = conn.Close()
 			}
 		}
-		if served == 0 || served > maxEtcdConnections {
-			t.Errorf("port %d served %d connections, want 1 to %d", port, served, maxEtcdConnections)
+		if len(conns) == 0 || len(conns) > maxEtcdConnections {
+			t.Errorf("port %d served %d connections, want 1 to %d", port, len(conns), maxEtcdConnections)
+		}
+		confined.works()
+		for _, conn := range conns {
+			_ = conn.Close()
 		}
 	}
-	confined.works()
+
+	confined.down() // its own requests would count too
+	for _, port := range ports {
+		conn := confined.dialEtcd(voter, port)
+		padded := metadata.AppendToOutgoingContext(t.Context(), "padding", strings.Repeat("0", padding))
+		w.until("the closed connections no longer count", func() error {
+			if !served(t.Context(), conn) {
+				return errNotYet
+			}
+			return nil
+		})
+		// A unary request whose message never arrives holds its headers. The voter admits the requests
+		// of one connection in order.
+		for held := range 3 {
+			if got, want := served(padded, conn), held < 2; got != want {
+				t.Errorf("port %d, %d padded requests held: served another = %v, want %v", port, held, got, want)
+			}
+			mustSucceed(t, errorOf(conn.NewStream(padded, &grpc.StreamDesc{ClientStreams: true}, etcdserverpb.KV_Range_FullMethodName)))
+		}
+		if !served(t.Context(), conn) {
+			t.Errorf("port %d refused a small request below the limit", port)
+		}
+		_, err := etcdserverpb.NewKVClient(conn).Range(t.Context(), &etcdserverpb.RangeRequest{Key: make([]byte, maxBytes)})
+		if status.Code(err) != codes.Unavailable {
+			t.Errorf("port %d, request over the byte limit: got %v, want a closed connection", port, err)
+		}
+	}
 }
 
 func TestDemotedServerLosesProgramsEtcd(t *testing.T) {

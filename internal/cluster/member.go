@@ -560,7 +560,7 @@ func (m *Member) etcdConfig(id *identity) etcdConfig {
 		peers:     id.ServerID + "=" + urlString(id.Address, id.Ports.Peer),
 		heartbeat: m.opts.Heartbeat, election: m.opts.Election, quota: m.opts.CatalogQuota,
 		guards: m.confinement.options(id.ServerID), started: &m.confinement.etcd,
-		services: m.confinement.gateway.Register, limits: m.confinement.limits,
+		services: m.confinement.gateway.Register, limits: m.confinement.limits, pending: m.confinement.pending,
 	}
 }
 

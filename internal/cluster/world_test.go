@@ -277,7 +277,13 @@ func (s *testServer) down() {
 // first makes the world's cluster.
 func (w *world) first() *testServer {
 	w.t.Helper()
-	s := w.server()
+	return w.server().create()
+}
+
+// create makes an unconfigured server the first one of a cluster.
+func (s *testServer) create() *testServer {
+	w := s.w
+	w.t.Helper()
 	_, err := s.member.Init(w.t.Context(), &argonv1.InitRequest{
 		ServerName: "s1", ClusterName: "test", Settings: &argonv1.Settings{VoterGrace: durationpb.New(time.Second)},
 	})

@@ -58,6 +58,9 @@ type allowance struct {
 	budget *rate.Limiter
 	// scanning holds a token while the event log is scanned for the server.
 	scanning chan struct{}
+	grants   *rate.Limiter
+	// renewals holds a token for each open renewal stream.
+	renewals chan struct{}
 }
 
 // LogRefusals returns a function for Gateway.Refused that logs at a bounded rate.
@@ -144,7 +147,10 @@ func (g *Gateway) begin(ctx context.Context) (call, error) {
 	}
 	a, ok := g.allowances.Load(caller)
 	if !ok {
-		a, _ = g.allowances.LoadOrStore(caller, &allowance{budget: rate.NewLimiter(writeRate, writeBurst), scanning: make(chan struct{}, 1)})
+		a, _ = g.allowances.LoadOrStore(caller, &allowance{
+			budget: rate.NewLimiter(writeRate, writeBurst), scanning: make(chan struct{}, 1),
+			grants: rate.NewLimiter(grantRate, grantBurst), renewals: make(chan struct{}, maxRenewalStreams),
+		})
 	}
 	return call{Backend: backend, caller: caller, allowance: a.(*allowance)}, nil
 }

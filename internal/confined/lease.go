@@ -9,12 +9,23 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	confinedv1 "github.com/argon-cluster/argon/api/argon/confined/v1"
 )
 
 // maxLeaseTTL is the longest lease that a cluster can be configured with.
 const maxLeaseTTL = time.Minute
+
+// These limits bound the live leases of one server at one voter: a lease ends within maxLeaseTTL
+// unless a stream renews it. A server normally has one lease and one stream. The limits leave room
+// for its retries, and for streams on connections that the voter does not know to be dead yet.
+const (
+	grantRate         = 2 // per second
+	grantBurst        = 64
+	maxRenewalStreams = 128
+)
 
 // grantLease creates the etcd lease itself, so the lease never holds any key but the caller's lease record.
 func (c call) grantLease(ctx context.Context, req *confinedv1.GrantLeaseRequest) (*confinedv1.GrantLeaseResponse, error) {
@@ -28,6 +39,9 @@ func (c call) grantLease(ctx context.Context, req *confinedv1.GrantLeaseRequest)
 	}
 	if err := checkReport(l, minWrite); err != nil {
 		return nil, err
+	}
+	if !c.grants.Allow() {
+		return nil, status.Errorf(codes.Unavailable, "server %s has exceeded its rate of %d new leases per second", c.caller, grantRate)
 	}
 	if err := c.spend(ctx, req, minWrite); err != nil {
 		return nil, err
@@ -44,6 +58,12 @@ func (g *Gateway) renewLease(_ any, stream grpc.ServerStream) error {
 	c, err := g.begin(stream.Context())
 	if err != nil {
 		return err
+	}
+	select {
+	case c.renewals <- struct{}{}:
+		defer func() { <-c.renewals }()
+	default:
+		return status.Errorf(codes.Unavailable, "server %s has too many lease renewal streams (limit: %d)", c.caller, maxRenewalStreams)
 	}
 	return c.Leases.LeaseKeepAlive(&renewalServer{ServerStream: stream, gateway: g})
 }

@@ -28,6 +28,8 @@ const size = 128 << 10
 type Conn struct {
 	net.Conn
 	in *bufio.Reader // one goroutine reads, as TLS sees to
+	// handshake replaces in until ReadAhead is called.
+	handshake io.Reader
 
 	mu   sync.Mutex
 	held []byte
@@ -40,6 +42,15 @@ func New(nc net.Conn) *Conn {
 	return &Conn{Conn: nc, in: bufio.NewReaderSize(nc, size)}
 }
 
+// NewDeferred is New for an untrusted peer. Until ReadAhead is called, the Conn has no read buffer
+// and reads from handshake, which must read from nc.
+func NewDeferred(nc net.Conn, handshake io.Reader) *Conn {
+	return &Conn{Conn: nonblock.New(nc), handshake: handshake}
+}
+
+// ReadAhead allocates the read buffer of a Conn from NewDeferred. It must not run during a Read.
+func (c *Conn) ReadAhead() { c.in, c.handshake = bufio.NewReaderSize(c.Conn, size), nil }
+
 // ErrCut: TCP has ended, and TLS had not: the process at the other end died, or
 // gave the connection up.
 var ErrCut = errors.New("the connection was cut")
@@ -47,8 +58,12 @@ var ErrCut = errors.New("the connection was cut")
 // Read reads ahead. crypto/tls takes the end of TCP for that of the stream
 // where it comes between two records; the stream's own end is TLS's
 // close_notify, which TLS reads and this does not see.
-func (c *Conn) Read(p []byte) (int, error) {
-	n, err := c.in.Read(p)
+func (c *Conn) Read(p []byte) (n int, err error) {
+	if c.in != nil {
+		n, err = c.in.Read(p)
+	} else {
+		n, err = c.handshake.Read(p)
+	}
 	if errors.Is(err, io.EOF) {
 		err = ErrCut
 	}
@@ -58,7 +73,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 // Buffered is how many bytes have arrived that were not read. Whoever reads may
 // ask.
 func (c *Conn) Buffered() int {
-	if c == nil {
+	if c == nil || c.in == nil {
 		return 0
 	}
 	return c.in.Buffered()

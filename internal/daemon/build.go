@@ -296,6 +296,7 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataPort {
 		allow:   m.allow,
 		barred:  m.barred,
 		limited: func(serverID string) bool { return limitedServer(m.view.State(), serverID) },
+		pending: s.member.Pending(),
 		serve:   serve,
 		log:     s.Log,
 	}

@@ -199,7 +199,7 @@ func (s *server) run(ctx context.Context) error {
 		select {
 		case <-s.listening:
 			s.Log.Info("serving", "address", s.ports.api.Addr().String())
-			return serve(ctx, s.newAPIServer(handler), tls.NewListener(s.ports.api, s.publicTLS()))
+			return serve(ctx, s.newAPIServer(handler), tls.NewListener(s.member.Pending().Listener(s.ports.api), s.publicTLS()))
 		case <-ctx.Done():
 			return nil
 		}

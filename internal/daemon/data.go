@@ -32,6 +32,8 @@ type dataPort struct {
 	// limited reports whether maxDataConnections applies to a server.
 	limited     func(serverID string) bool
 	connections peerlimit.Counter
+	// pending counts a connection until allow has accepted its peer.
+	pending *peerlimit.Pending
 }
 
 // run serves until ctx ends and all connections are closed.
@@ -53,25 +55,30 @@ func (d *dataPort) run(ctx context.Context, ln net.Listener) error {
 			}
 			continue
 		}
-		conns.Go(func() { d.dispatch(ctx, tls.Server(cork.New(conn), d.config)) })
+		pending := d.pending.Track(conn)
+		conns.Go(func() { d.dispatch(ctx, pending) })
 	}
 }
 
-func (d *dataPort) dispatch(ctx context.Context, conn *tls.Conn) {
+func (d *dataPort) dispatch(ctx context.Context, pending *peerlimit.PendingConn) {
+	corked := cork.NewDeferred(pending.Conn, pending)
+	conn := tls.Server(corked, d.config)
 	bounded, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	if err := conn.HandshakeContext(bounded); err != nil {
 		d.log.Debug("a connection to the data port failed", "peer", conn.RemoteAddr(), "err", err)
-		_ = conn.Close()
+		_ = pending.Close()
 		return
 	}
 	state := conn.ConnectionState()
 	serverID, err := d.allow(bounded, state)
 	if err != nil {
 		d.log.Warn("a connection to the data port was refused", "peer", conn.RemoteAddr(), "err", err)
-		_ = conn.Close()
+		_, _ = conn.Close(), pending.Close()
 		return
 	}
+	pending.Authenticated()
+	corked.ReadAhead()
 	serve := d.serve[state.NegotiatedProtocol]
 	if serve == nil {
 		_ = conn.Close()

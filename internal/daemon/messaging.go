@@ -31,6 +31,7 @@ func (s *server) newMesh(m *memberParts, clusterID string, keys func(context.Con
 		ServerID: m.serverID, ClusterID: clusterID, Address: s.Address, TLS: s.member.PeerTLS, Keys: keys, Log: s.Log,
 		AllowPeer: func(state tls.ConnectionState) error { return allowRoute(m.view.State(), state) },
 		Confined:  m.isConfined,
+		Pending:   s.member.Pending(),
 		DialVoter: func(ctx context.Context) (conn net.Conn, err error) {
 			err = m.tryVoters(func(voter *argonv1.Server) error {
 				tunnel, err := m.peers.dialData(ctx, voter.GetMeta().GetId(), bus.ALPN)

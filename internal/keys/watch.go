@@ -28,7 +28,7 @@ func (w *watchServer) Watch(stream grpc.BidiStreamingServer[etcdserverpb.WatchRe
 		return errWatchStreams
 	}
 	defer w.budget.watchStreams.Add(-1)
-	count := &watchCount{budget: w.budget, active: map[int64]bool{}}
+	count := newWatchCount(&w.budget.watches, func() int64 { return MaxWatches })
 	defer count.close()
 	ctx, cancel := outgoing(stream.Context())
 	defer cancel()

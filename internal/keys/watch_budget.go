@@ -9,9 +9,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// watchCount charges the watches of one stream to a container's budget.
+// watchCount charges the watches of one stream to the budget of a container or a server.
 type watchCount struct {
-	budget *budget
+	watches *Gauge
+	limit   func() int64
 
 	mu sync.Mutex
 	// pending has an entry for each create request that etcd has not answered, in order: nil, or
@@ -23,6 +24,10 @@ type watchCount struct {
 	closed  bool
 }
 
+func newWatchCount(watches *Gauge, limit func() int64) *watchCount {
+	return &watchCount{watches: watches, limit: limit, active: map[int64]bool{}}
+}
+
 // request charges a create request. Responses to such requests must keep their order, so a refused
 // request is not answered here: it becomes one for an empty range, which etcd refuses in its turn.
 func (c *watchCount) request(r *etcdserverpb.WatchCreateRequest, validKey []byte) {
@@ -32,7 +37,7 @@ func (c *watchCount) request(r *etcdserverpb.WatchCreateRequest, validKey []byte
 	switch {
 	case len(r.GetKey()) > maxWatchKeyBytes || len(r.GetRangeEnd()) > maxWatchKeyBytes:
 		refusal = errWatchKeyTooLong
-	case c.closed || !c.budget.watches.TryAdd(1, MaxWatches):
+	case c.closed || !c.watches.TryAdd(1, c.limit()):
 		refusal = errTooManyWatches
 	default:
 		c.charged++
@@ -42,11 +47,12 @@ func (c *watchCount) request(r *etcdserverpb.WatchCreateRequest, validKey []byte
 	}
 }
 
-// response releases the watch that a response ends.
+// response releases the watch that a response ends. etcd keeps a compacted watch in memory until the
+// client cancels it.
 func (c *watchCount) response(r *etcdserverpb.WatchResponse) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	ended := r.GetCanceled() && c.active[r.GetWatchId()]
+	ended := r.GetCanceled() && r.GetCompactRevision() == 0 && c.active[r.GetWatchId()]
 	if r.GetCreated() && len(c.pending) > 0 {
 		refusal := c.pending[0]
 		c.pending = c.pending[1:]
@@ -62,7 +68,7 @@ func (c *watchCount) response(r *etcdserverpb.WatchResponse) {
 	}
 	if ended {
 		c.charged--
-		c.budget.watches.Add(-1)
+		c.watches.Add(-1)
 	}
 }
 
@@ -70,7 +76,7 @@ func (c *watchCount) response(r *etcdserverpb.WatchResponse) {
 func (c *watchCount) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.budget.watches.Add(-c.charged)
+	c.watches.Add(-c.charged)
 	c.closed, c.charged = true, 0
 }
 

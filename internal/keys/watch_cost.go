@@ -19,6 +19,9 @@ import (
 // MaxCatchUpBytes is the history that a watch may load when it starts at an old revision.
 const MaxCatchUpBytes = 16 << 20
 
+// compactedRevision is a start revision that etcd reports as compacted.
+const compactedRevision = -1
+
 // ErrEventsTooLarge ends a watch stream whose next response would exceed MaxResponseBytes.
 var ErrEventsTooLarge = exhausted("watch response is larger than %d MiB: read the keys again and watch from their revision", MaxResponseBytes>>20)
 
@@ -36,8 +39,9 @@ type WatchCost struct {
 }
 
 // Request rewrites a create request before etcd sees it. A watch that would load more than
-// MaxCatchUpBytes is refused as compacted, which makes clients read the keys again.
-func (c *WatchCost) Request(history backend.Backend, r *etcdserverpb.WatchCreateRequest) {
+// MaxCatchUpBytes is refused as compacted, which makes clients read the keys again. Request returns
+// the bytes of history that etcd will load.
+func (c *WatchCost) Request(history backend.Backend, r *etcdserverpb.WatchCreateRequest) int {
 	c.mu.Lock()
 	c.pending = append(c.pending, r.GetPrevKv())
 	c.mu.Unlock()
@@ -45,13 +49,19 @@ func (c *WatchCost) Request(history backend.Backend, r *etcdserverpb.WatchCreate
 	// etcd keeps a function for each filter, including duplicates.
 	slices.Sort(r.Filters)
 	r.Filters = slices.Compact(r.Filters)
-	if r.GetStartRevision() > 0 && exceedsCatchUp(history, r) {
-		r.StartRevision = -1 // etcd reports a negative revision as compacted
+	if r.GetStartRevision() <= 0 {
+		return 0
 	}
+	loaded := catchUpBytes(history, r)
+	if loaded > MaxCatchUpBytes {
+		r.StartRevision = compactedRevision
+		return 0
+	}
+	return loaded
 }
 
-// exceedsCatchUp measures the changes that a watch starts with, without copying them.
-func exceedsCatchUp(history backend.Backend, r *etcdserverpb.WatchCreateRequest) bool {
+// catchUpBytes measures the changes that a watch starts with, without copying them.
+func catchUpBytes(history backend.Backend, r *etcdserverpb.WatchCreateRequest) int {
 	from := mvcc.RevToBytes(mvcc.Revision{Main: r.GetStartRevision()}, mvcc.NewRevBytes())
 	to := mvcc.RevToBytes(mvcc.Revision{Main: math.MaxInt64}, mvcc.NewRevBytes())
 	tx := history.ConcurrentReadTx()
@@ -66,7 +76,7 @@ func exceedsCatchUp(history backend.Backend, r *etcdserverpb.WatchCreateRequest)
 			total += len(encoded) + keyCost
 		}
 	}
-	return total > MaxCatchUpBytes
+	return total
 }
 
 // Response completes a response before it is sent, or returns ErrEventsTooLarge.

@@ -41,6 +41,8 @@ type GRPC struct {
 	Peer func(tls.ConnectionState) (serverID string, limited func() bool)
 	// Priority reports whether a method is still admitted when other requests are refused.
 	Priority func(method string) bool
+	// Pending counts connections until their TLS handshake, which must require a certificate, is done.
+	Pending *Pending
 
 	usage
 	running sync.Map // server ID to a channel with one token for each running handler
@@ -61,10 +63,13 @@ type countingCredentials struct {
 }
 
 func (c countingCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	secure, info, err := c.TransportCredentials.ServerHandshake(raw)
+	pending := c.port.Pending.Track(raw)
+	secure, info, err := c.TransportCredentials.ServerHandshake(pending)
 	if err != nil {
+		_ = pending.Close()
 		return nil, nil, err
 	}
+	pending.Authenticated()
 	id, limited := c.port.Peer(info.(credentials.TLSInfo).State)
 	counted := limited()
 	if counted && !c.port.connections.Acquire(id, 1, c.port.Connections) {

@@ -1,6 +1,7 @@
 package peerlimit
 
 import (
+	"context"
 	"crypto/tls"
 	"io"
 	"net"
@@ -21,11 +22,26 @@ type HTTP struct {
 	counted sync.Map // net.Conn to server ID
 }
 
-// Apply adds the limits to a server that has not started yet.
+type pendingKey struct{}
+
+// Apply adds the limits to a server that has not started yet. If the server's TLS listener wraps a
+// Pending.Listener, a connection stays pending unless it sends a request with a verified certificate.
 func (h *HTTP) Apply(s *http.Server) {
 	next := s.Handler
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(next, w, r) })
 	s.ConnState = h.connState
+	s.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
+		return context.WithValue(ctx, pendingKey{}, pendingOf(conn))
+	}
+}
+
+// pendingOf returns the PendingConn below a TLS connection, or nil.
+func pendingOf(conn net.Conn) *PendingConn {
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
+	pending, _ := conn.(*PendingConn)
+	return pending
 }
 
 // connState counts a connection when it first becomes active, which is after the TLS handshake.
@@ -39,6 +55,9 @@ func (h *HTTP) connState(conn net.Conn, state http.ConnState) {
 	secure, ok := conn.(*tls.Conn)
 	if _, counted := h.counted.Load(conn); !ok || counted || state != http.StateActive {
 		return
+	}
+	if pending := pendingOf(conn); pending != nil && len(secure.ConnectionState().VerifiedChains) > 0 {
+		pending.Authenticated()
 	}
 	id, limited := h.Limited(secure.ConnectionState())
 	if !limited {
@@ -54,6 +73,9 @@ func (h *HTTP) connState(conn net.Conn, state http.ConnState) {
 func (h *HTTP) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	id, limited := h.Limited(*r.TLS)
 	if !limited {
+		if pending, _ := r.Context().Value(pendingKey{}).(*PendingConn); pending != nil && len(r.TLS.VerifiedChains) == 0 {
+			pending.Charge(ConnectionBytes + h.requestBytes(r)) // a handler costs about as much as a connection
+		}
 		next.ServeHTTP(w, r)
 		return
 	}
@@ -62,10 +84,7 @@ func (h *HTTP) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 		return
 	}
 	defer h.requests.Release(id, 1)
-	size := len(r.RequestURI) + headerBytes(r.Header)
-	if compressed(r.Header) {
-		size += h.MaxMessage
-	}
+	size := h.requestBytes(r)
 	if !h.bytes.Acquire(id, size, h.Bytes) {
 		http.Error(w, ErrExceeded.Error(), http.StatusTooManyRequests)
 		return
@@ -76,6 +95,15 @@ func (h *HTTP) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 	r = r.WithContext(r.Context()) // a handler must not modify the original
 	r.Body = body
 	next.ServeHTTP(countedWriter{w, h, id}, r)
+}
+
+// requestBytes estimates the memory of a request before its body is read.
+func (h *HTTP) requestBytes(r *http.Request) int {
+	size := len(r.RequestURI) + headerBytes(r.Header)
+	if compressed(r.Header) {
+		size += h.MaxMessage
+	}
+	return size
 }
 
 // compressed reports whether a request may be larger in memory than on the wire.

@@ -43,6 +43,7 @@ func serveGRPC(t *testing.T) (dial func(id string) *grpc.ClientConn) {
 		Peer: func(s tls.ConnectionState) (string, func() bool) {
 			return s.ServerName, func() bool { return s.ServerName != "voter" }
 		},
+		Pending:  DefaultPending(),
 		Priority: func(method string) bool { return method == "/test/renew" },
 	}
 	handler := grpc.UnknownServiceHandler(func(_ any, ss grpc.ServerStream) error {

@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/peerlimit"
 )
 
 // MaxMessage bounds one message, in bytes. Streams carry images in pieces of
@@ -26,6 +27,8 @@ type API struct {
 	freezes *freezes
 	// backups has the IDs of the confined servers that are receiving a copy of the catalog.
 	backups sync.Map
+	// followers counts the FollowCatalog streams of each confined server.
+	followers peerlimit.Counter
 }
 
 // New makes the API of a server.

@@ -1,0 +1,133 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/confined"
+	"github.com/argon-cluster/argon/internal/keys"
+)
+
+// createWatch returns an error if the stream fails or etcd refuses the watch.
+func createWatch(stream etcdserverpb.Watch_WatchClient, r *etcdserverpb.WatchCreateRequest) error {
+	_ = stream.Send(&etcdserverpb.WatchRequest{RequestUnion: &etcdserverpb.WatchRequest_CreateRequest{CreateRequest: r}}) // Recv returns the reason.
+	res, err := stream.Recv()
+	if res.GetCanceled() {
+		return errors.New(res.GetCancelReason())
+	}
+	return err
+}
+
+// accepted calls try until it fails, at most limit+1 times. It returns the successes and the failure.
+func accepted(limit int, try func() error) (n int, err error) {
+	for ; n <= limit; n++ {
+		if err = try(); err != nil {
+			break
+		}
+	}
+	return n, err
+}
+
+// The confined server ignores its containers' budgets and talks to the voter directly.
+func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
+	t.Parallel()
+	const maxLeases, budgets = 3, 2 // one copy, and the spare budget
+	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	defer cancel()
+	w := newWorld(t)
+	voter := w.server()
+	voter.member.confinement.maxLeases = maxLeases
+	voter.create()
+	attacker := w.joinConfined(voter)
+	store := voter.member.Store()
+	mustSucceed(t, store.Programs.Create(ctx, &argonv1.Program{Meta: &argonv1.Meta{Id: "p", Name: "p"}}))
+	mustSucceed(t, store.Machines.Create(ctx, &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: "p-1", Name: "p-1"}, CopyOf: &argonv1.CopyOf{ProgramId: "p", Program: "p"},
+		Assignment: &argonv1.Assignment{ServerId: attacker.member.ID()},
+	}))
+	mustSucceed(t, voter.view.Sync(ctx))
+	program := voter.programClient("p")
+	attacker.down() // its own lease and streams would count too
+	catalogPort, keysPort := attacker.dialEtcd(voter, voter.options.Ports.Etcd), attacker.dialEtcd(voter, KeysPort)
+	key := []byte("data/p/keys/k")
+	check := func(what string, limit int, want string, try func() error) {
+		t.Helper()
+		if n, err := accepted(limit, try); n != limit || !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: %d were accepted, then %v; want %d, then %q", what, n, err, limit, want)
+		}
+	}
+
+	first, err := program.Put(ctx, "k", "")
+	mustSucceed(t, err)
+	for range 13 {
+		mustSucceed(t, errorOf(program.Put(ctx, "k", strings.Repeat("x", 1<<20))))
+	}
+	// The filter keeps the history from being delivered, as a stream that is not read would.
+	history := &etcdserverpb.WatchCreateRequest{
+		Key: key, StartRevision: first.Header.Revision, Filters: []etcdserverpb.WatchCreateRequest_FilterType{etcdserverpb.WatchCreateRequest_NOPUT},
+	}
+	const histories = budgets * keys.MaxBacklogBytes / (13 << 20)
+	watching, stopWatching := context.WithCancel(ctx)
+	defer stopWatching()
+	openStream := func(ctx context.Context) etcdserverpb.Watch_WatchClient {
+		stream, err := etcdserverpb.NewWatchClient(keysPort).Watch(ctx)
+		mustSucceed(t, err)
+		return stream
+	}
+	stream := openStream(watching)
+	check("watches of history", histories, rpctypes.ErrCompacted.Error(), func() error { return createWatch(stream, history) })
+	check("watch streams", budgets*keys.MaxWatchStreams-1, "too many watch streams", func() error {
+		return createWatch(openStream(watching), &etcdserverpb.WatchCreateRequest{Key: key})
+	})
+	check("watches", budgets*keys.MaxWatches-histories-(budgets*keys.MaxWatchStreams-1), "too many watches", func() error {
+		return createWatch(stream, &etcdserverpb.WatchCreateRequest{Key: key})
+	})
+	stopWatching()
+	w.until("closed streams release their budget", func() error {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		return createWatch(openStream(ctx), history)
+	})
+
+	// The program's first lease is granted elsewhere, as at another voter.
+	mustSucceed(t, errorOf(program.Grant(ctx, 600)))
+	all, err := voter.keys().Leases(ctx)
+	mustSucceed(t, err)
+	id := int64(all.Leases[0].ID)
+	grant := func() error {
+		id++
+		return errorOf(etcdserverpb.NewLeaseClient(keysPort).LeaseGrant(ctx, &etcdserverpb.LeaseGrantRequest{ID: id, TTL: 600}))
+	}
+	check("program leases", maxLeases-1, "too many leases", grant)
+	mustSucceed(t, errorOf(voter.keys().Revoke(ctx, all.Leases[0].ID)))
+	w.until("a revoked lease no longer counts", grant)
+
+	typed := confined.NewClient(catalogPort)
+	_, err = accepted(500, func() error {
+		return errorOf(typed.GrantLease(ctx, &argonv1.Lease{ServerId: attacker.member.ID(), Ttl: durationpb.New(time.Minute)}))
+	})
+	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "new leases per second") {
+		t.Errorf("server leases: got %v, want the rate limit", err)
+	}
+	own := voter.leaseOf(attacker.member.ID())
+	_, err = accepted(500, func() error {
+		renewals, err := typed.RenewLease(ctx)
+		mustSucceed(t, err)
+		_ = renewals.Send(&etcdserverpb.LeaseKeepAliveRequest{ID: int64(own)}) // Recv returns the reason.
+		return errorOf(renewals.Recv())
+	})
+	if !strings.Contains(fmt.Sprint(err), "too many lease renewal streams") {
+		t.Errorf("renewal streams: got %v, want the limit", err)
+	}
+}

@@ -1,0 +1,163 @@
+package peerlimit
+
+import (
+	"container/list"
+	"net"
+	"sync"
+	"sync/atomic"
+	"syscall"
+)
+
+const (
+	// ConnectionBytes estimates the memory of a connection before its peer has sent anything.
+	ConnectionBytes = 32 << 10
+	// maxPending lets 5,000 servers connect to three ports at the same instant.
+	maxPending = 16384
+	// fairShareBytes is how much one address may hold before its connections are closed first.
+	fairShareBytes = 64 * ConnectionBytes
+)
+
+// Pending bounds the connections whose peers have not authenticated, over all ports of a server.
+// Each counts as ConnectionBytes plus the bytes read from it. Pending is safe for concurrent use.
+//
+// A full Pending does not refuse new connections, because idle connections could then lock everybody
+// out. It closes the oldest instead, starting with those of addresses that exceeded a fair share.
+// One address may use the whole capacity while nobody else needs it.
+type Pending struct {
+	maxBytes int
+
+	mu        sync.Mutex
+	bytes     int
+	byAddress map[string]int
+	// fair and excess hold *PendingConn, oldest first.
+	fair, excess list.List
+}
+
+// NewPending returns a Pending with capacity for the given number of idle connections.
+func NewPending(connections int) *Pending {
+	return &Pending{maxBytes: connections * ConnectionBytes, byAddress: map[string]int{}}
+}
+
+// DefaultPending returns a Pending that leaves at least half of the process's file descriptors free.
+func DefaultPending() *Pending {
+	var files syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
+		return NewPending(maxPending)
+	}
+	return NewPending(int(min(files.Cur/2, maxPending)))
+}
+
+// Track counts a new connection until the result is closed or marked as authenticated.
+func (p *Pending) Track(conn net.Conn) *PendingConn {
+	address, _, _ := net.SplitHostPort(conn.RemoteAddr().String()) // peers without an IP address share ""
+	c := &PendingConn{Conn: conn, pending: p, address: address}
+	p.mu.Lock()
+	c.enqueue(&p.fair)
+	p.mu.Unlock()
+	c.Charge(ConnectionBytes)
+	return c
+}
+
+// Listener returns a listener whose connections are tracked. They have the type *PendingConn.
+func (p *Pending) Listener(ln net.Listener) net.Listener { return pendingListener{ln, p} }
+
+type pendingListener struct {
+	net.Listener
+	pending *Pending
+}
+
+func (l pendingListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return l.pending.Track(conn), nil
+}
+
+// PendingConn is a connection that a Pending may close until Authenticated is called.
+type PendingConn struct {
+	net.Conn
+	pending *Pending
+	address string
+	// removed is set when the connection no longer counts.
+	removed atomic.Bool
+
+	// These fields are guarded by pending.mu.
+	bytes   int
+	queue   *list.List
+	element *list.Element
+}
+
+// Read counts the bytes that it returns.
+func (c *PendingConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.Charge(n)
+	return n, err
+}
+
+// Close stops counting the connection, and closes it.
+func (c *PendingConn) Close() error {
+	c.release()
+	return c.Conn.Close()
+}
+
+// Authenticated stops counting the connection. The caller applies the limits of its peer from then on.
+func (c *PendingConn) Authenticated() { c.release() }
+
+// Charge counts n more bytes for the connection. That may close it, or others.
+func (c *PendingConn) Charge(n int) {
+	if n <= 0 || c.removed.Load() {
+		return
+	}
+	for _, evicted := range c.charge(n) {
+		_ = evicted.Conn.Close() // its owner sees an error and cleans up
+	}
+}
+
+func (c *PendingConn) charge(n int) (evicted []*PendingConn) {
+	p := c.pending
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if c.removed.Load() {
+		return nil
+	}
+	c.bytes += n
+	p.bytes += n
+	p.byAddress[c.address] += n
+	if c.queue == &p.fair && p.byAddress[c.address] > fairShareBytes {
+		p.fair.Remove(c.element)
+		c.enqueue(&p.excess)
+	}
+	for p.bytes > p.maxBytes {
+		oldest := p.excess.Front()
+		if oldest == nil {
+			oldest = p.fair.Front()
+		}
+		victim := oldest.Value.(*PendingConn)
+		victim.remove()
+		evicted = append(evicted, victim)
+	}
+	return evicted
+}
+
+func (c *PendingConn) release() {
+	c.pending.mu.Lock()
+	defer c.pending.mu.Unlock()
+	c.remove()
+}
+
+// enqueue appends the connection to a queue. The caller holds pending.mu.
+func (c *PendingConn) enqueue(queue *list.List) { c.queue, c.element = queue, queue.PushBack(c) }
+
+// remove stops counting the connection. The caller holds pending.mu.
+func (c *PendingConn) remove() {
+	if c.removed.Swap(true) {
+		return
+	}
+	p := c.pending
+	c.queue.Remove(c.element)
+	p.bytes -= c.bytes
+	if p.byAddress[c.address] -= c.bytes; p.byAddress[c.address] == 0 {
+		delete(p.byAddress, c.address)
+	}
+}

@@ -1,0 +1,28 @@
+package rpc
+
+import (
+	"context"
+	"net/http/httptest"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+)
+
+func TestConfinedServerHasFewCatalogStreams(t *testing.T) {
+	w := confinedWorld(t)
+	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), serverB))
+	voter.EnableHTTP2 = true
+	voter.StartTLS()
+	defer voter.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	for i := range maxFollowStreams + 1 {
+		stream := argonv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx)
+		defer func() { _, _ = stream.CloseRequest(), stream.CloseResponse() }()
+		_ = stream.Send(&argonv1.FollowCatalogRequest{}) // Receive returns the reason.
+		if _, err := stream.Receive(); (err == nil) != (i < maxFollowStreams) {
+			t.Errorf("stream %d: got %v; the limit is %d", i+1, err, maxFollowStreams)
+		}
+	}
+}
