@@ -319,8 +319,8 @@ func (t *Tree) sweep() error {
 			return fmt.Errorf("looking for processes from before: %w", err)
 		}
 		for _, e := range entries {
-			if e.IsDir() && !slices.Contains(names, e.Name()) {
-				names = append(names, e.Name())
+			if name := strings.TrimSuffix(e.Name(), ioSuffix); e.IsDir() && !slices.Contains(names, name) {
+				names = append(names, name)
 			}
 		}
 	}

@@ -170,8 +170,15 @@ func pidsFiles(l Limits, d Dirs, has bool) []limitFile {
 const rounds = 100
 
 // Kill kills all that is in the group, also what is stopped, was forked or is
-// forking.
+// forking. It kills the processes of the I/O group too.
 func (g *Group) Kill() error {
+	return errors.Join(g.kill(), notGone(g.ioGroup().kill()))
+}
+
+// ioGroup returns the I/O group, which exists in one hierarchy at most.
+func (g *Group) ioGroup() *Group { return &Group{tree: g.tree, name: g.name + ioSuffix} }
+
+func (g *Group) kill() error {
 	if g.tree.dirs.V2 != "" {
 		return write(filepath.Join(g.tree.dirs.V2, g.name), "cgroup.kill", "1")
 	}
@@ -264,7 +271,7 @@ func (g *Group) End() error {
 // remove removes the group's directories and reports whether all are gone.
 func (g *Group) remove() bool {
 	all := true
-	for _, dir := range g.dirs() {
+	for _, dir := range append(g.dirs(), g.ioGroup().dirs()...) {
 		err := os.Remove(dir)
 		all = all && (err == nil || errors.Is(err, os.ErrNotExist))
 	}
@@ -273,7 +280,7 @@ func (g *Group) remove() bool {
 
 // empty reports whether nothing in the group runs.
 func (g *Group) empty() bool {
-	for _, dir := range g.dirs() {
+	for _, dir := range append(g.dirs(), g.ioGroup().dirs()...) {
 		pids, err := processes(dir)
 		if err != nil && notGone(err) != nil {
 			return false

@@ -12,7 +12,8 @@ const (
 	// DefaultPidsLimit is the default limit on a container's processes and threads.
 	DefaultPidsLimit = 2048
 	// helperTasks is added to the cgroup's limit for the threads of the keeper, the maker and runc,
-	// and volumeTasks for each process that may serve a mount. They share the container's cgroup.
+	// and volumeTasks for each process that may serve a mount. With cgroup v1 they share the
+	// container's pids cgroup.
 	helperTasks, volumeTasks = 64, 32
 )
 

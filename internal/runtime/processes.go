@@ -143,7 +143,7 @@ func (s *Processes) spawn(p Process, one *process) (_ *exec.Cmd, err error) {
 	}
 	start := cmd.Start
 	if one.group != nil {
-		cmd.Env = append(cmd.Environ(), cgroup.DevicesVariable+"="+one.group.Devices())
+		cmd.Env = append(cmd.Environ(), cgroup.DevicesVariable+"="+one.group.Devices(), cgroup.IOVariable+"="+one.group.IODir())
 		start = func() error { return one.group.Start(cmd.SysProcAttr, cmd.Start) }
 	}
 	if err := s.opts.Thread.Do(start); err != nil {

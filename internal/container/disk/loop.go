@@ -80,7 +80,7 @@ func (l *looped) serve() error {
 	cmd := exec.Command(serve[0], args...)
 	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = l.opts.Log, l.opts.Log, []*os.File{end} // fuseFD
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Unshareflags: unix.CLONE_NEWNS}
-	if err := startFlusher(cmd); err != nil {
+	if err := l.opts.IOGroup.Start(func() error { return startFlusher(cmd) }); err != nil {
 		return errors.Join(fmt.Errorf("showing it as a file: %w", err), unix.Unmount(at, unix.MNT_DETACH))
 	}
 	l.server = cmd
@@ -101,7 +101,7 @@ func (l *looped) serve() error {
 func startFlusher(cmd *exec.Cmd) error {
 	runtime.LockOSThread() // what the thread is, its children are
 	defer runtime.UnlockOSThread()
-	// Some containers don't allow it (CAP_SYS_RESOURCE): there it can come to a halt.
+	// This needs CAP_SYS_RESOURCE. Without it, only the I/O cgroup protects the program.
 	if unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0) == nil {
 		defer func() { _ = unix.Prctl(unix.PR_SET_IO_FLUSHER, 0, 0, 0, 0) }()
 	}

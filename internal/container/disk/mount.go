@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/cgroup"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbddevice"
 )
 
@@ -21,6 +22,9 @@ type Options struct {
 	// Serve is a program that calls Serve, and its arguments before that one's. A socket
 	// needs it where the kernel has no NBD.
 	Serve []string
+	// IOGroup is the cgroup in which Serve runs. Nil means the caller's, which must then have no
+	// memory limit in common with the volume's writers.
+	IOGroup *cgroup.IOGroup
 	// Devices are the kernel's own for NBD; nil: it has none. Whoever kills this process calls
 	// nbddevice.Release.
 	Devices *nbddevice.Devices

@@ -20,6 +20,7 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/cgroup"
 	"github.com/argon-cluster/argon/internal/container"
 	"github.com/argon-cluster/argon/internal/container/disk"
 	"github.com/argon-cluster/argon/internal/container/link"
@@ -39,6 +40,8 @@ type maker struct {
 	serve []string
 	// devices are the kernel's own for volumes; nil: it has none.
 	devices *nbddevice.Devices
+	// ioGroup is the cgroup of the processes that serve volumes.
+	ioGroup *cgroup.IOGroup
 	log     io.Writer
 }
 
@@ -108,7 +111,10 @@ func (m *made) files() []*os.File {
 
 // make makes the container up to its program's first instruction.
 func (k *maker) make(dir string, stdout, stderr *os.File) (_ *made, _ *mounts, err error) {
-	k.findDevices()
+	if err := k.prepareVolumes(); err != nil {
+		return nil, nil, err
+	}
+	defer k.ioGroup.Close()
 	if err := ownSystem(); err != nil {
 		return nil, nil, err
 	}
@@ -131,6 +137,10 @@ func (k *maker) make(dir string, stdout, stderr *os.File) (_ *made, _ *mounts, e
 		return nil, nil, err
 	}
 	m, err := k.begin(mounts.placed, stdout, stderr)
+	if err == nil {
+		// From here on this process only serves volumes: writeback waits for it to reconnect an NBD device.
+		err = k.ioGroup.Enter()
+	}
 	if err != nil {
 		mounts.close(k.log)
 		return nil, nil, err

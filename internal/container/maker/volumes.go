@@ -29,19 +29,22 @@ type mounts struct {
 	disks  []*disk.Disk
 }
 
-// findDevices looks for the kernel's NBD, while the host can be seen.
-func (k *maker) findDevices() {
-	owner := os.Getenv(cgroup.DevicesVariable)
-	if owner == "" || !slices.ContainsFunc(k.spec.Mounts, func(m container.Mount) bool {
+// prepareVolumes opens the I/O cgroup and the kernel's NBD driver, if the container has volumes.
+// The host's /sys must still be visible.
+func (k *maker) prepareVolumes() (err error) {
+	if !slices.ContainsFunc(k.spec.Mounts, func(m container.Mount) bool {
 		about, err := os.Stat(m.Source)
 		return err == nil && about.Mode()&os.ModeSocket != 0
 	}) {
-		return
+		return nil
 	}
-	var err error
-	if k.devices, err = nbddevice.Open(owner); err != nil && !errors.Is(err, os.ErrNotExist) {
-		fmt.Fprintln(k.log, "the kernel's NBD can't be used:", err)
+	if owner := os.Getenv(cgroup.DevicesVariable); owner != "" {
+		if k.devices, err = nbddevice.Open(owner); err != nil && !errors.Is(err, os.ErrNotExist) {
+			fmt.Fprintln(k.log, "the kernel's NBD can't be used:", err)
+		}
 	}
+	k.ioGroup, err = cgroup.OpenIOGroup(os.Getenv(cgroup.IOVariable))
+	return err
 }
 
 // placeMounts puts the container's mounts there, once its volumes are served.
@@ -91,7 +94,7 @@ func (k *maker) place(all *mounts, m container.Mount, at string, ns *os.File) er
 
 func (k *maker) mountVolume(m container.Mount, at string) (*disk.Disk, error) {
 	return disk.Mount(disk.Options{
-		Source: m.Source, Serve: append([]string{"/proc/self/exe"}, k.serve...), Devices: k.devices,
+		Source: m.Source, Serve: append([]string{"/proc/self/exe"}, k.serve...), Devices: k.devices, IOGroup: k.ioGroup,
 		At: at, ReadOnly: m.ReadOnly, Make: m.FileSystem, Log: k.log,
 		First: func(dir string) error { return k.giveVolume(dir, m.Target) },
 	})

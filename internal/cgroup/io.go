@@ -1,0 +1,93 @@
+package cgroup
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+// A process that serves a block device must not share a memory limit with the device's writers.
+// At the limit, the kernel makes each allocation wait for the writeback of the cgroup's dirty
+// pages, and that writeback waits for the process. So each Group can have a sibling without a
+// memory limit, its I/O group, which is killed and removed with it (docs/decisions/0043).
+
+// IOVariable is the environment variable that gives a process the result of [Group.IODir].
+const IOVariable = "ARGON_IO_CGROUP"
+
+// ioSuffix follows the name of a Group in the name of its I/O group.
+const ioSuffix = "@io"
+
+// IODir returns the directory of the I/O group in the hierarchy that limits memory, or "" if
+// memory is not limited. [OpenIOGroup] creates the directory.
+func (g *Group) IODir() string {
+	switch dirs := g.tree.dirs; {
+	case dirs.V1[memory] != "":
+		return filepath.Join(dirs.V1[memory], g.name+ioSuffix)
+	case g.tree.memory:
+		return filepath.Join(dirs.V2, g.name+ioSuffix)
+	}
+	return ""
+}
+
+// IOGroup moves the calling process between its Group and that Group's I/O group. It keeps working
+// after the cgroup file system is hidden. A nil IOGroup moves nothing.
+type IOGroup struct {
+	// io and home are the cgroup.procs files of the I/O group and of the Group.
+	io, home *os.File
+}
+
+// OpenIOGroup creates and opens the I/O group at dir. It returns nil if dir is empty.
+func OpenIOGroup(dir string) (*IOGroup, error) {
+	if dir == "" {
+		return nil, nil
+	}
+	if err := mkdir(dir); err != nil {
+		return nil, err
+	}
+	io, err := os.OpenFile(filepath.Join(dir, "cgroup.procs"), os.O_WRONLY, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open I/O cgroup: %w", err)
+	}
+	home, err := os.OpenFile(filepath.Join(strings.TrimSuffix(dir, ioSuffix), "cgroup.procs"), os.O_WRONLY, 0)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("open own cgroup: %w", err), io.Close())
+	}
+	return &IOGroup{io, home}, nil
+}
+
+// Enter moves the calling process into the I/O group.
+func (g *IOGroup) Enter() error {
+	if g == nil {
+		return nil
+	}
+	return moveSelf(g.io)
+}
+
+// Start calls start inside the I/O group, so that all memory of a new process is charged there.
+// The caller must not start other processes at the same time.
+func (g *IOGroup) Start(start func() error) error {
+	if g == nil {
+		return start()
+	}
+	if err := moveSelf(g.io); err != nil {
+		return err
+	}
+	return errors.Join(start(), moveSelf(g.home))
+}
+
+// Close closes the files. It moves no process.
+func (g *IOGroup) Close() error {
+	if g == nil {
+		return nil
+	}
+	return errors.Join(g.io.Close(), g.home.Close())
+}
+
+func moveSelf(procs *os.File) error {
+	if _, err := procs.WriteString("0"); err != nil {
+		return fmt.Errorf("move to another cgroup: %w", err)
+	}
+	return nil
+}
