@@ -151,7 +151,7 @@ func (a *app) programRollBackCommand() *cobra.Command {
 	}
 	f := addFormat(cmd)
 	wait.add(cmd)
-	cmd.Flags().Uint32Var(&req.To, "to", 0, "the `REVISION` to go back to (default: the last one)")
+	cmd.Flags().Uint32Var(&req.To, "to", 0, "the `REVISION` to go back to (default: the latest that did not fail)")
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
 		if _, err := client.Call(ctx, c.Programs.RollBackProgram, req); err != nil {
@@ -286,7 +286,7 @@ func (w *programWait) judge(v *argonv1.ProgramView, now time.Time) (bool, error)
 		return true, nil
 	}
 	if g.GetUpdatePaused() && (w.flags.timeout == 0 || w.fails(v, now)) {
-		return false, fmt.Errorf("program %s: %s; it was not rolled back, and continues if the copy becomes healthy (see `argon program logs %[1]s`; to go back, choose a revision from `argon program history %[1]s` and run `argon program rollback %[1]s --to REVISION`)", w.name, g.GetProblem())
+		return false, fmt.Errorf("program %s: %s; it was not rolled back, and continues if the copy becomes healthy (see `argon program logs %[1]s`; to go back, run `argon program rollback %[1]s`)", w.name, g.GetProblem())
 	}
 	if looks := howProgramDoes(v); looks != w.looks {
 		w.looks, w.changed = looks, now

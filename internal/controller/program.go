@@ -206,17 +206,25 @@ func (p *Planner) spare(g *argonv1.Program, copies []*argonv1.Machine) int {
 
 // replaceCopy makes a copy what its program is now.
 func (p *Planner) replaceCopy(g *argonv1.Program, m *argonv1.Machine) (problem string) {
+	misplaced := p.misplaced(g, m)
+	if misplaced && record.Running(m) {
+		if why := p.nowhere(m); why != "" {
+			p.wait()
+			return fmt.Sprintf("copy %d cannot move to a server with the required zone and labels: %s", m.GetCopyOf().GetNumber(), why)
+		}
+	}
 	next := proto.CloneOf(m)
 	a, err := p.updateCopy(g, next)
 	if err != nil {
 		p.wait()
 		return fmt.Sprintf("copy %d can't be replaced: %v", m.GetCopyOf().GetNumber(), err)
 	}
-	if m.GetCopyOf().GetRevision() >= g.GetRestart() && programs.Same(m.GetSpec(), next.GetSpec()) { // such as when an update is given up
+	mayKeepRunning := !misplaced && m.GetCopyOf().GetRevision() >= g.GetRestart()
+	if mayKeepRunning && programs.Same(m.GetSpec(), next.GetSpec()) { // such as when an update is given up
 		p.putCopy(a, next, fmt.Sprintf("is what it was, as revision %d", g.GetRevision()))
 		return ""
 	}
-	if m.GetCopyOf().GetRevision() >= g.GetRestart() && programs.Hears(m.GetSpec(), next.GetSpec()) {
+	if mayKeepRunning && programs.Hears(m.GetSpec(), next.GetSpec()) {
 		message := fmt.Sprintf("is told of the secrets of revision %d", g.GetRevision())
 		p.putCopy(a, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-told", message))
 		return ""
@@ -228,6 +236,12 @@ func (p *Planner) replaceCopy(g *argonv1.Program, m *argonv1.Machine) (problem s
 	message := fmt.Sprintf("is replaced by revision %d", g.GetRevision())
 	p.putCopy(a, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-replaced", message))
 	return ""
+}
+
+// misplaced reports whether a copy is on a server that lacks its program's zone or labels.
+func (p *Planner) misplaced(g *argonv1.Program, m *argonv1.Machine) bool {
+	server := p.st.Servers.Get(m.GetAssignment().GetServerId())
+	return server != nil && !programs.Suits(g, server)
 }
 
 // away reports whether a copy is of a server that is lost: nobody can do anything about it.

@@ -19,10 +19,7 @@ import (
 // handleFailedUpdate rolls back or pauses a program's update if a new copy has failed, and reports
 // whether it did either. problem is any other problem of the program.
 func (p *Planner) handleFailedUpdate(g *argonv1.Program, copies []*argonv1.Machine, problem string) bool {
-	good := len(g.GetHistory()) - 1
-	for good >= 0 && g.GetHistory()[good].GetFailure() != "" {
-		good--
-	}
+	good := programs.LastGood(g)
 	if good < 0 || !g.GetUpdating() || g.GetRestart() == g.GetRevision() || g.GetWanted() != argonv1.Wanted_WANTED_RUNNING {
 		return false
 	}

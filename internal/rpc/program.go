@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/placement"
 	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/workload/programs"
 )
@@ -72,9 +73,11 @@ func (s programService) SetProgram(ctx context.Context, req *connect.Request[arg
 // RollBackProgram answers once the change is recorded.
 func (s programService) RollBackProgram(ctx context.Context, req *connect.Request[argonv1.RollBackProgramRequest]) (*connect.Response[argonv1.RollBackProgramResponse], error) {
 	view, err := s.change(ctx, req.Msg, func(st *catalog.State, g *argonv1.Program) error {
-		i := len(g.GetHistory()) - 1
+		i := programs.LastGood(g)
 		if to := req.Msg.GetTo(); to != 0 {
 			i = slices.IndexFunc(g.GetHistory(), func(r *argonv1.ProgramRevision) bool { return r.GetRevision() == to })
+		} else if i < 0 && len(g.GetHistory()) > 0 {
+			return failure(reasonUnsuitable, "all earlier revisions of %s failed: choose one from `argon program history %s` with --to", resource{"program", req.Msg.GetName()}, req.Msg.GetName())
 		}
 		if i < 0 {
 			return failure(reasonUnsuitable, "%s has no such revision: see `argon program history %s`", resource{"program", req.Msg.GetName()}, req.Msg.GetName())
@@ -88,20 +91,31 @@ func (s programService) RollBackProgram(ctx context.Context, req *connect.Reques
 func become(st *catalog.State, g *argonv1.Program, spec *argonv1.ProgramSpec, now *timestamppb.Timestamp) error {
 	old := proto.CloneOf(g.GetSpec())
 	g.Spec = proto.CloneOf(spec)
-	if g.GetUpdatePaused() && !proto.Equal(old, spec) {
-		g.UpdatePaused, g.Problem = false, "" // the controller judges the update again
-	}
-	if err := planProgram(st, g); err != nil || programs.Alike(old, g.GetSpec()) {
+	if err := planProgram(st, g); err != nil {
 		return err
 	}
-	revise(g, old, now)
+	if !programs.Alike(old, g.GetSpec()) || !programs.SamePlacement(old, g.GetSpec()) {
+		revise(g, old, now)
+	} else if g.GetUpdatePaused() && !proto.Equal(old, spec) {
+		g.UpdatePaused, g.Problem = false, "" // the controller judges the update again
+	}
 	return nil
 }
 
 // revise has a program's copies become what its spec is now, instead of what it was.
 func revise(g *argonv1.Program, old *argonv1.ProgramSpec, now *timestamppb.Timestamp) {
-	g.History = append(g.History, &argonv1.ProgramRevision{Revision: g.GetRevision(), Spec: old, Since: now})
-	g.History = g.History[max(0, len(g.History)-keptRevisions):]
+	replaced := &argonv1.ProgramRevision{Revision: g.GetRevision(), Spec: old, Since: now}
+	if g.GetUpdatePaused() {
+		replaced.Failure, g.Problem = cmp.Or(g.GetProblem(), "update paused"), ""
+	}
+	g.History = append(g.History, replaced)
+	for len(g.History) > keptRevisions {
+		oldest := 0
+		if programs.LastGood(g) == 0 { // a rollback needs it
+			oldest = 1
+		}
+		g.History = slices.Delete(g.History, oldest, oldest+1)
+	}
 	g.Revision++
 	g.Updating, g.UpdatePaused = true, false
 }
@@ -309,7 +323,7 @@ func programView(st *catalog.State, g *argonv1.Program) *argonv1.ProgramView {
 	})
 	for _, m := range copies {
 		v.Copies = append(v.Copies, machineView(st, m))
-		if record.Well(m) {
+		if record.Well(m) && placement.Alive(st, m.GetAssignment().GetServerId()) { // a lost server cannot update the status
 			v.Well++
 		}
 		if g.GetSpec().GetJob() == nil {

@@ -36,10 +36,8 @@ func GroupMembers(st *catalog.State, owner string) (names []string) {
 
 // rollbackTarget returns the spec that a failure of the update in progress restores, or nil.
 func rollbackTarget(g *argonv1.Program) *argonv1.ProgramSpec {
-	for _, r := range slices.Backward(g.GetHistory()) {
-		if g.GetUpdating() && r.GetFailure() == "" {
-			return r.GetSpec()
-		}
+	if i := LastGood(g); g.GetUpdating() && i >= 0 {
+		return g.GetHistory()[i].GetSpec()
 	}
 	return nil
 }

@@ -2,6 +2,7 @@ package programs
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -37,4 +38,19 @@ func RolledBack(current, previous *argonv1.ProgramSpec) *argonv1.ProgramSpec {
 	s.UpdateDeadline, s.OnUpdateFailure = proto.CloneOf(current.GetUpdateDeadline()), current.GetOnUpdateFailure()
 	s.AllowShare = slices.Clone(current.GetAllowShare())
 	return s
+}
+
+// LastGood returns the index of the latest revision in a program's history that did not fail, or -1.
+func LastGood(g *argonv1.Program) int {
+	for i, r := range slices.Backward(g.GetHistory()) {
+		if r.GetFailure() == "" {
+			return i
+		}
+	}
+	return -1
+}
+
+// SamePlacement reports whether two specs require the same zone and server labels.
+func SamePlacement(a, b *argonv1.ProgramSpec) bool {
+	return a.GetZone() == b.GetZone() && maps.Equal(a.GetServerLabels(), b.GetServerLabels())
 }

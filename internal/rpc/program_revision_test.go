@@ -1,0 +1,72 @@
+package rpc
+
+import (
+	"fmt"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+func specWithCommand(command string) *argonv1.ProgramSpec {
+	return &argonv1.ProgramSpec{Copies: 1, Copy: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app", Command: []string{command}}}}
+}
+
+func TestRollbackSkipsFailedRevisions(t *testing.T) {
+	w := newWorld(t)
+	withKeys(w)
+	for _, failures := range []int{2, keptRevisions + 2} {
+		name := fmt.Sprint("db", failures)
+		created, err := call(t, w.programs.CreateProgram, &argonv1.CreateProgramRequest{Name: name, Spec: specWithCommand("good")})
+		w.must(err)
+		for i := range failures {
+			_, err := call(t, w.programs.SetProgram, &argonv1.SetProgramRequest{Name: name, Spec: specWithCommand(fmt.Sprint("bad", i))})
+			w.must(err)
+			_, err = w.store.Programs.Update(t.Context(), created.GetProgram().GetProgram().GetMeta().GetId(), func(g *argonv1.Program) error {
+				g.UpdatePaused, g.Problem = true, "update paused: exit status 1"
+				return nil
+			})
+			w.must(err)
+			w.must(w.view.Sync(t.Context()))
+		}
+		res, err := call(t, w.programs.RollBackProgram, &argonv1.RollBackProgramRequest{Name: name})
+		w.must(err)
+		g := res.GetProgram().GetProgram()
+		if got := g.GetSpec().GetCopy().GetContainer().GetCommand()[0]; got != "good" || g.GetProblem() != "" || len(g.GetHistory()) > keptRevisions {
+			t.Errorf("after %d failed updates: command %q, problem %q, %d revisions kept", failures, got, g.GetProblem(), len(g.GetHistory()))
+		}
+	}
+}
+
+func TestPlacementChangeStartsUpdate(t *testing.T) {
+	w := newWorld(t)
+	withKeys(w)
+	labels := map[string]string{"disk": "fast"}
+	w.changeServer("A", func(s *argonv1.Server) { s.Meta.Labels, s.Zone = labels, "east" })
+	spec := specWithCommand("serve")
+	_, err := call(t, w.programs.CreateProgram, &argonv1.CreateProgramRequest{Name: "web", Spec: spec})
+	w.must(err)
+	for i, change := range []func(){func() { spec.ServerLabels = labels }, func() { spec.Zone = "east" }} {
+		change()
+		res, err := call(t, w.programs.SetProgram, &argonv1.SetProgramRequest{Name: "web", Spec: spec})
+		w.must(err)
+		if g := res.GetProgram().GetProgram(); int(g.GetRevision()) != i+2 || !g.GetUpdating() {
+			t.Errorf("change %d started no update: %v", i, g)
+		}
+	}
+}
+
+func TestCopyOnLostServerIsNotCounted(t *testing.T) {
+	w := newWorld(t)
+	g := &argonv1.Program{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "web"}, Spec: specWithCommand("serve"), Wanted: argonv1.Wanted_WANTED_RUNNING}
+	w.runs("web-1", func(m *argonv1.Machine) { m.CopyOf = &argonv1.CopyOf{ProgramId: g.GetMeta().GetId(), Number: 1} })
+	w.must(w.view.Sync(t.Context()))
+	st := w.view.State().Clone()
+	if got := programView(st, g).GetWell(); got != 1 {
+		t.Errorf("%d healthy copies, want 1", got)
+	}
+	st.Leases.Delete("A")
+	if got := programView(st, g).GetWell(); got != 0 {
+		t.Errorf("%d healthy copies after the server's lease expired, want 0", got)
+	}
+}
