@@ -43,11 +43,14 @@ type Options struct {
 	Dir string
 	// Link is the address that leads to the socket LinkName, and Accounts the socket AccountsName.
 	Link, Accounts string
-	// Limit is how much each account may keep, in bytes; 0: as much as there is room.
+	// Limit is how much each account may keep, in bytes; 0: three quarters of the usable space.
 	Limit int64
 	// HealthPort: see the constant; -1: any, 0: none.
 	HealthPort int
 	Log        *slog.Logger
+
+	// adjust lets tests change a bus before it serves clients. It may be nil.
+	adjust func(*bus)
 }
 
 // bus keeps the messages of all accounts: a nats-server with JetStream, which has a connection
@@ -58,8 +61,13 @@ type bus struct {
 	system   string
 	accounts *accounts
 	// room is how much may be kept, in bytes.
-	room int64
-	nats *server.Server
+	room  int64
+	nats  *server.Server
+	quota quota
+	// gates is where the nats-server connects in order to reach Link.
+	gates net.Listener
+	// budgets has a *budget for the key of each account that has been linked.
+	budgets sync.Map
 }
 
 // Run is the program of a bus. It keeps messages until ctx ends. What it acknowledges is on the disk.
@@ -72,7 +80,17 @@ func Run(ctx context.Context, o Options) error {
 	}
 	defer b.nats.WaitForShutdown()
 	defer b.nats.Shutdown()
+	var err error
+	if b.gates, err = new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0"); err != nil {
+		return fmt.Errorf("listen for the links of accounts: %w", err)
+	}
+	defer b.gates.Close()
+	if b.adjust != nil {
+		b.adjust(b)
+	}
 	var guarding sync.WaitGroup
+	guarding.Go(func() { b.serveGates(ctx) })
+	guarding.Go(func() { b.measureAccounts(ctx) })
 	ready := make(chan struct{})
 	guarding.Go(func() { b.guard(ctx, sync.OnceFunc(func() { close(ready) })) })
 	select {
@@ -90,7 +108,7 @@ func Run(ctx context.Context, o Options) error {
 // guard checks the definitions of streams and consumers until ctx ends. While it is
 // disconnected, none are accepted.
 func (b *bus) guard(ctx context.Context, ready func()) {
-	g := &guard{nats: b.nats, quota: quotaFor(debug.SetMemoryLimit(-1)), inFlight: map[string]forwarded{}}
+	g := &guard{nats: b.nats, quota: b.quota, inFlight: map[string]forwarded{}}
 	for ctx.Err() == nil {
 		if err := g.run(ctx, ready); ctx.Err() == nil {
 			b.Log.Warn("failed to check stream definitions; reconnecting", "err", err)
@@ -127,6 +145,7 @@ func (b *bus) start(giveUp func(why string)) (err error) {
 	if b.room, err = roomIn(b.Dir); err != nil {
 		return err
 	}
+	b.quota = quotaFor(debug.SetMemoryLimit(-1), cmp.Or(b.Limit, b.room/4*3))
 	if b.nats, err = server.NewServer(b.options(nil)); err != nil {
 		return fmt.Errorf("make the nats-server: %w", err)
 	}
@@ -152,7 +171,10 @@ func (b *bus) options(links []*server.RemoteLeafOpts) *server.Options {
 		HTTPHost: "127.0.0.1", HTTPPort: b.HealthPort,
 		TrustedOperators: []*jwt.OperatorClaims{jwt.NewOperatorClaims(b.accounts.trusted)}, AccountResolver: b.accounts, SystemAccount: b.system,
 		JetStream: true, JetStreamDomain: b.Name, StoreDir: b.Dir, JetStreamMaxStore: b.room, SyncAlways: true,
-		LeafNode: server.LeafNodeOpts{ReconnectInterval: redialEvery, Remotes: links},
+		// A gate keeps clients below this limit. It applies to messages that the bus sends to its own streams.
+		StreamMaxBufferedSize: 2 * maxQueuedBytes,
+		MaxPending:            maxBatchBytes, // also the default size of a batched direct get
+		LeafNode:              server.LeafNodeOpts{ReconnectInterval: redialEvery, Remotes: links},
 	}
 }
 
@@ -204,9 +226,10 @@ func (b *bus) link(accounts []string) error {
 		if err != nil {
 			return err
 		}
+		b.budgets.LoadOrStore(key, &budget{bus: b, name: account, key: key})
 		links = append(links, &server.RemoteLeafOpts{
 			LocalAccount: key, Compression: uncompressed,
-			URLs: []*url.URL{{Scheme: "nats-leaf", User: url.User(key), Host: b.Link}},
+			URLs: []*url.URL{{Scheme: "nats-leaf", User: url.User(key), Host: b.gates.Addr().String()}},
 		})
 	}
 	if err := b.nats.ReloadOptions(b.options(links)); err != nil {

@@ -28,7 +28,7 @@ func these(accounts ...string) chan []string {
 }
 
 // busAt runs a bus beside a server, until the returned function is called.
-func busAt(t *testing.T, mesh *bus.Mesh, name, dir string, accounts <-chan []string) (end func()) {
+func busAt(t *testing.T, mesh *bus.Mesh, name, dir string, accounts <-chan []string, changes ...func(*bus.Options)) (end func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -67,6 +67,9 @@ func busAt(t *testing.T, mesh *bus.Mesh, name, dir string, accounts <-chan []str
 	o := bus.Options{
 		Name: name, Dir: dir, Link: links.Addr().String(), Accounts: told.Addr().String(), Limit: busLimit,
 		Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
+	}
+	for _, change := range changes {
+		change(&o)
 	}
 	run(func() error { return bus.Run(ctx, o) })
 	end = sync.OnceFunc(func() { cancel(); running.Wait() })

@@ -12,7 +12,6 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"strconv"
 	"strings"
 	"time"
 
@@ -125,17 +124,16 @@ func readMessage(r io.Reader, args []string, hasHeader bool) (message, error) {
 	if len(args) != 4 && len(args) != 5 {
 		return message{}, fmt.Errorf("invalid message arguments %.200q", args)
 	}
-	headerSize, headerErr := strconv.ParseUint(args[len(args)-2], 10, 24)
-	size, sizeErr := strconv.ParseUint(args[len(args)-1], 10, 24)
-	if headerErr != nil || sizeErr != nil || headerSize > size {
-		return message{}, fmt.Errorf("invalid message size in %.200q", args)
+	headerSize, size, err := parseSizes(args)
+	if err != nil {
+		return message{}, err
 	}
 	data := make([]byte, size+2) // with CRLF
 	m := message{subject: args[0], header: data[:headerSize], body: data[headerSize:size]}
 	if len(args) == 5 {
 		m.reply = args[2]
 	}
-	_, err := io.ReadFull(r, data)
+	_, err = io.ReadFull(r, data)
 	return m, err
 }
 
@@ -148,8 +146,7 @@ func (g *guard) handle(m message) error {
 	}
 	request, err := g.admit(api, m)
 	if err != nil {
-		refusal := server.ApiError{Code: http.StatusBadRequest, ErrCode: uint16(server.JSBadRequestErr), Description: err.Error()}
-		body, err := json.Marshal(server.ApiResponse{Type: server.JSApiSystemResponseType, Error: &refusal})
+		body, err := errorResponse(err)
 		if err != nil {
 			return err
 		}
@@ -159,6 +156,12 @@ func (g *guard) handle(m message) error {
 	m.subject, m.reply = checkedPrefix+api, fmt.Sprint(responsePrefix, g.lastID)
 	g.inFlight[m.reply] = request
 	return g.publish(m)
+}
+
+// errorResponse encodes the reason for a refusal as a JetStream response.
+func errorResponse(reason error) ([]byte, error) {
+	refusal := server.ApiError{Code: http.StatusBadRequest, ErrCode: uint16(server.JSBadRequestErr), Description: reason.Error()}
+	return json.Marshal(server.ApiResponse{Type: server.JSApiSystemResponseType, Error: &refusal})
 }
 
 // admit returns the reason for refusing a request, if there is one.

@@ -3,9 +3,12 @@ package bus
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"iter"
 	"net"
+	"sync"
 
 	"github.com/nats-io/jwt/v2"
 	"github.com/nats-io/nats-server/v2/server"
@@ -47,8 +50,29 @@ func (m *Mesh) ServeLinks(ctx context.Context, ln net.Listener) error {
 		if err != nil {
 			return fmt.Errorf("connect a bus to the nats-server: %w", err)
 		}
-		return relay(ctx, conn, leaf, m.asLeaf)
+		return m.relayLink(ctx, conn, leaf)
 	})
+}
+
+// relayLink relays one account's link. It closes the link if the bus falls too far behind; the bus
+// then reconnects, and the messages in between are lost without an acknowledgement.
+func (m *Mesh) relayLink(ctx context.Context, bus, leaf net.Conn) error {
+	var filling sync.WaitGroup
+	defer filling.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	input := newBacklog(maxInputBacklog)
+	filling.Go(func() {
+		defer cancel()
+		if err := input.fill(leaf); errors.Is(err, errBacklogFull) {
+			m.Log.Warn("a program sent messages faster than a bus stored them; resetting its link", "limit", maxInputBacklog)
+		}
+	})
+	upstream := struct {
+		io.Reader
+		io.WriteCloser
+	}{input, leaf}
+	return relay(ctx, bus, upstream, m.asLeaf)
 }
 
 // ServeAccounts tells a bus which accounts there are until ctx ends, and closes the listener.

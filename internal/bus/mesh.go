@@ -221,7 +221,7 @@ func (m *Mesh) launch(ctx context.Context) error {
 	o := &server.Options{
 		// It needs a port for clients to connect with others. Nobody there has the secret.
 		ServerName: m.ServerID, Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true,
-		MaxPending: maxPendingBytes, MaxSubTokens: maxSubjectTokens,
+		MaxPayload: maxPayloadBytes, MaxPending: maxPendingBytes, MaxSubTokens: maxSubjectTokens,
 		NoSystemAccount: true, TrustedKeys: []string{known.trusted}, AccountResolver: known, CustomClientAuthentication: known,
 		Routes: routes,
 		Cluster: server.ClusterOpts{

@@ -18,6 +18,12 @@ const (
 	// A bus with 256 MiB has one unit.
 	streamsPerUnit, consumersPerUnit = 64, 256
 	memoryUnit                       = 200 << 20
+	// subjectsPerUnit and idBytesPerUnit limit the memory that stored messages use; see budget.
+	subjectsPerUnit, idBytesPerUnit = 100_000, 16 << 20
+	// outputBytesPerUnit limits the deliveries that JetStream has loaded and not yet sent.
+	outputBytesPerUnit = 64 << 20
+	// maxAckPending and maxWaiting limit a consumer's unacknowledged messages and pull requests.
+	maxAckPending, maxWaiting = 4096, 512
 	// maxDefinitionBytes limits the request that defines a stream or consumer, with its headers.
 	maxDefinitionBytes = 16 << 10
 	// maxDefinitionTokens limits all subjects of a definition: each token is a node in a tree.
@@ -27,16 +33,21 @@ const (
 	maxAPISubjectBytes = 2048
 )
 
-// quota is the number of streams and consumers that one account may have.
-type quota struct{ streams, consumers int }
+var errAckPending = fmt.Errorf("max_ack_pending must be between 1 and %d", maxAckPending)
+
+// quota is what one account may have.
+type quota struct {
+	streams, consumers, subjects, idBytes, outputBytes int
+	storageBytes                                       uint64
+}
 
 // quotaFor returns the quota on a bus with the given Go memory limit.
-func quotaFor(memory int64) quota {
+func quotaFor(memory, storageBytes int64) quota {
 	units := 1
 	if memory != math.MaxInt64 { // no limit is set
 		units = max(1, int(memory/memoryUnit))
 	}
-	return quota{units * streamsPerUnit, units * consumersPerUnit}
+	return quota{units * streamsPerUnit, units * consumersPerUnit, units * subjectsPerUnit, units * idBytesPerUnit, units * outputBytesPerUnit, uint64(storageBytes)}
 }
 
 // definition identifies the stream or consumer that a request creates or updates.
@@ -65,7 +76,35 @@ func checkDefinition(subject string, body []byte) (definition, error) {
 	if len(config.Sources) > maxSources {
 		return definition{}, fmt.Errorf("a stream may have at most %d sources", maxSources)
 	}
-	return definition{stream: tokens[2]}, checkTokens(config.Subjects)
+	return definition{stream: tokens[2]}, cmp.Or(checkTokens(config.Subjects), checkStream(config))
+}
+
+// checkStream refuses the settings with which a stream would escape the limits on messages.
+func checkStream(config server.StreamConfig) error {
+	if n := config.ConsumerLimits.MaxAckPending; n < 0 || n > maxAckPending { // consumers inherit it
+		return errAckPending
+	}
+	for _, subject := range config.Subjects {
+		if config.NoAck && server.SubjectsCollide(subject, "$JS.>") || strings.HasPrefix(subject, "$JS.") || strings.HasPrefix(subject, "$JSC.") {
+			return fmt.Errorf("subject %q overlaps with JetStream's own subjects", subject)
+		}
+	}
+	var transforms []server.SubjectTransformConfig
+	if config.SubjectTransform != nil {
+		transforms = append(transforms, *config.SubjectTransform)
+	}
+	for _, source := range append(config.Sources, config.Mirror) {
+		if source != nil {
+			transforms = append(transforms, source.SubjectTransforms...)
+		}
+	}
+	if config.RePublish != nil {
+		transforms = append(transforms, server.SubjectTransformConfig{Destination: config.RePublish.Destination})
+	}
+	if slices.ContainsFunc(transforms, func(t server.SubjectTransformConfig) bool { return len(t.Destination) > maxSubjectBytes }) {
+		return fmt.Errorf("the destination of a subject transform may have at most %d bytes", maxSubjectBytes)
+	}
+	return nil
 }
 
 // checkConsumer checks a consumer's definition. rest is the request's subject after the stream name.
@@ -75,6 +114,14 @@ func checkConsumer(stream string, rest []string, body []byte) (definition, error
 		return definition{}, fmt.Errorf("parse consumer definition: %w", err)
 	}
 	d, config := definition{stream: stream, isConsumer: true}, request.Config
+	switch {
+	case config.AckPolicy != server.AckNone && (config.MaxAckPending < 0 || config.MaxAckPending > maxAckPending):
+		return d, errAckPending
+	case config.MaxWaiting > maxWaiting:
+		return d, fmt.Errorf("max_waiting may be at most %d", maxWaiting)
+	case len(config.DeliverSubject) > maxSubjectBytes:
+		return d, fmt.Errorf("the deliver subject may have at most %d bytes", maxSubjectBytes)
+	}
 	if len(rest) > 0 && rest[0] == cmp.Or(config.Durable, config.Name) && !config.Direct && !config.Sourcing {
 		d.consumer = rest[0]
 	}

@@ -19,7 +19,7 @@ func TestDefinitionLimits(t *testing.T) {
 	p, q := connect(t, serve(t, mesh, "p")), connect(t, serve(t, mesh, "q"))
 	for _, c := range []*nats.Conn{p, q} {
 		try(t, "create a stream", func(ctx context.Context) error {
-			_, err := jetStream(t, c).CreateStream(ctx, jetstream.StreamConfig{Name: "S", Subjects: []string{"s.>"}})
+			_, err := jetStream(t, c).CreateStream(ctx, jetstream.StreamConfig{Name: "S", Subjects: []string{"s.>"}, AllowDirect: true})
 			return err
 		})
 	}
@@ -46,6 +46,12 @@ func TestDefinitionLimits(t *testing.T) {
 		"second document": {"STREAM.CREATE.C", `{"name":"C"}{"subjects":["c` + deep + `"]}`, "parse stream definition"},
 		"many sources":    {"STREAM.CREATE.D", `{"name":"D","sources":[` + strings.Repeat(`{"name":"S"},`, 32) + `{"name":"S"}]}`, "at most 32 sources"},
 		"restore":         {"STREAM.RESTORE.E", `{"config":{"name":"E"}}`, "does not restore"},
+		"unlimited acks":  {"CONSUMER.CREATE.S", `{"stream_name":"S","config":{"ack_policy":"explicit","max_ack_pending":-1}}`, "between 1 and 4096"},
+		"inherited acks":  {"STREAM.CREATE.G", `{"name":"G","consumer_limits":{"max_ack_pending":5000}}`, "between 1 and 4096"},
+		"many pulls":      {"CONSUMER.CREATE.S", `{"stream_name":"S","config":{"max_waiting":513}}`, "at most 512"},
+		"long transform":  {"STREAM.CREATE.H", `{"name":"H","subject_transform":{"src":"H","dest":"` + strings.Repeat("x", 257) + `"}}`, "at most 256 bytes"},
+		"own subjects":    {"STREAM.CREATE.I", `{"name":"I","no_ack":true,"subjects":["*.ACK.>"]}`, "own subjects"},
+		"large batch":     {"DIRECT.GET.S", `{"seq":1,"batch":1000,"max_bytes":1000000000}`, "max_bytes may be at most"},
 		"memory storage":  {"STREAM.CREATE.F", `{"name":"F","storage":"memory"}`, "insufficient memory"},
 	} {
 		t.Run(name, func(t *testing.T) { expect(t, p, tc.api, tc.body, tc.want) })

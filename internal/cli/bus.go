@@ -56,7 +56,7 @@ take more at a time.`,
 	f := addFormat(cmd)
 	wait.add(cmd)
 	cmd.Flags().Var(&size, "size", "how much it can keep (default 10GiB)")
-	cmd.Flags().Var(&limit, "limit", "how much of it one program can have (default: all)")
+	cmd.Flags().Var(&limit, "limit", "the most that one program can store (default: two thirds of --size)")
 	cmd.Flags().Uint32Var(&volume.Replicas, "replicas", 2, "on so many servers, `N`")
 	cmd.Flags().Var(&memory, "memory", "for its process")
 	cmd.Flags().StringVar(&req.Spec.Zone, "zone", "", "run it only on servers of this `ZONE`")

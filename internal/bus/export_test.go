@@ -1,0 +1,24 @@
+package bus
+
+import "github.com/nats-io/nats-server/v2/server"
+
+// Limits that tests compare with.
+const (
+	MaxQueuedBytes  = maxQueuedBytes
+	MaxInputBacklog = maxInputBacklog
+)
+
+// SetQuota lowers the limits on stored messages, so that a test reaches them quickly.
+func (o *Options) SetQuota(subjects, idBytes int, storageBytes uint64) {
+	o.adjust = func(b *bus) {
+		b.quota.subjects, b.quota.idBytes, b.quota.storageBytes = subjects, idBytes, storageBytes
+	}
+}
+
+// SendServer sends the bus's nats-server to a channel once it runs.
+func (o *Options) SendServer(to chan<- *server.Server) {
+	o.adjust = func(b *bus) { to <- b.nats }
+}
+
+// KeyOf returns the key of an account.
+var KeyOf = keyOf

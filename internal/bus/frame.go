@@ -1,0 +1,64 @@
+package bus
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+)
+
+// frame is one operation of the NATS leaf node protocol.
+type frame struct {
+	verb string
+	// raw is the whole operation, as it was received.
+	raw []byte
+	// subject, reply, header and body are set for messages only.
+	subject, reply string
+	header, body   []byte
+}
+
+// readFrame reads one operation. A message has the form
+// "LMSG|HMSG SUBJECT [REPLY | + REPLY QUEUE... | '|' QUEUE...] [HEADER_SIZE] SIZE".
+func readFrame(r *bufio.Reader) (frame, error) {
+	line, err := r.ReadString('\n')
+	if err != nil {
+		return frame{}, err
+	}
+	verb, rest, _ := strings.Cut(strings.TrimRight(line, "\r\n"), " ")
+	if verb != "LMSG" && verb != "HMSG" {
+		return frame{verb: verb, raw: []byte(line)}, nil
+	}
+	args := strings.FieldsFunc(rest, func(c rune) bool { return c == ' ' || c == '\t' || c == '\r' })
+	if n := len(args); verb == "LMSG" && n > 0 {
+		args = append(args[:n-1], "0", args[n-1])
+	}
+	if len(args) < 3 {
+		return frame{}, fmt.Errorf("invalid message arguments %.200q", line)
+	}
+	headerSize, size, err := parseSizes(args)
+	if err != nil {
+		return frame{}, err
+	}
+	f := frame{verb: verb, subject: args[0], raw: make([]byte, len(line)+size+2)} // with CRLF
+	switch {
+	case len(args) == 4:
+		f.reply = args[1]
+	case len(args) > 4 && args[1] == "+":
+		f.reply = args[2]
+	}
+	payload := f.raw[copy(f.raw, line):]
+	f.header, f.body = payload[:headerSize], payload[headerSize:size]
+	_, err = io.ReadFull(r, payload)
+	return f, err
+}
+
+// parseSizes parses the last two arguments of a message: the size of the header and the total size.
+func parseSizes(args []string) (header, total int, err error) {
+	headerSize, headerErr := strconv.ParseUint(args[len(args)-2], 10, 24)
+	size, sizeErr := strconv.ParseUint(args[len(args)-1], 10, 24)
+	if headerErr != nil || sizeErr != nil || headerSize > size {
+		return 0, 0, fmt.Errorf("invalid message size in %.200q", args)
+	}
+	return int(headerSize), int(size), nil
+}
