@@ -43,8 +43,8 @@ func descendants(pid string) (pids []string) {
 func TestVolumeUnderMemoryPressure(t *testing.T) {
 	h := newHost(t)
 	_, socket := newVolume(t)
-	s := shell("for i in 1 2 3; do dd if=/dev/zero of=/data/x bs=1M count=44 || exit; done; sync -d /data/x")
-	s.ID, s.Root, s.Limits = "a", h.root, cgroup.Limits{MemoryBytes: 48 << 20}
+	s := shell("dd if=/dev/zero of=/dev/shm/x bs=1M count=56; for i in 1 2; do dd if=/dev/zero of=/data/x bs=1M count=44 || exit; done; sync -d /data/x")
+	s.ID, s.Root, s.Limits = "a", h.root, cgroup.Limits{MemoryBytes: 100 << 20}
 	s.Mounts = []container.Mount{{Source: socket, Target: "/data"}}
 	c, err := h.Create(t.Context(), s)
 	if err != nil {
@@ -71,8 +71,8 @@ func TestVolumeUnderMemoryPressure(t *testing.T) {
 	if err := c.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	// cgroup v1 does not throttle writers, and may kill one instead.
-	if exit := wait(t, c); exit.Code != 0 && !exit.OutOfMemory {
+	// cgroup v1 does not throttle writers, and may kill one or the keeper instead.
+	if exit := wait(t, c); exit.Code != 0 && !exit.OutOfMemory && exit.Signal != "SIGKILL" {
 		t.Errorf("exit: %+v: %s", exit, h.log(t, "a"))
 	}
 	for _, root := range []string{"/sys/fs/cgroup", "/sys/fs/cgroup/memory"} {
