@@ -56,13 +56,19 @@ func runCluster(b *testing.B, n int) {
 	defer cancel()
 	settings := &argonv1.Settings{}
 	if n > 1000 { // as docs/operations.md advises
-		settings.Lease = durationpb.New(*lease)
+		settings.Lease = durationpb.New(6 * time.Second)
 		spareCollections(b)
 	}
-	harness.Binary(b) // not while leases need the processors
+	if *lease != 0 {
+		settings.Lease = durationpb.New(*lease)
+	}
+	if wanted("real") {
+		harness.Binary(b) // not while leases need the processors
+	}
 	began := time.Now()
 	w, err := sim.Start(ctx, sim.Options{
 		Dir: b.TempDir(), Network: "127.77.2.", Servers: n, Agents: min(50, 50_000/n), Voters: *voters, Settings: settings,
+		Confined: *confine, Unshared: *unshared,
 		Log: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.Level(*level)})),
 	})
 	must(b, err)

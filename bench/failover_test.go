@@ -2,9 +2,12 @@ package bench_test
 
 import (
 	"flag"
+	"slices"
 	"testing"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -15,7 +18,7 @@ var rounds = flag.Int("rounds", 20, "how often a server is killed")
 // QEMU runs on another one, until the guest's first answer, and, for
 // comparison, how long the guest takes to boot when nothing is wrong.
 func BenchmarkFailover(b *testing.B) {
-	c := harness.Up(b, devcluster.Options{Servers: 3})
+	c := failoverCluster(b)
 	s := c.S(1)
 	c.Argon(s, "image", "import", "tiny", harness.TinyImage(b))
 	c.Argon(s, "machine", "create", "m", "--image", "tiny", "--memory", "128MiB", "--replicas", "3", "--publish", "8080:80")
@@ -24,9 +27,16 @@ func BenchmarkFailover(b *testing.B) {
 	answered := func(after int) { c.Eventually("the guest answers", func() bool { return len(w.Reports()) > after }) }
 	answered(0)
 
+	observer := func(host *devcluster.Server) *devcluster.Server {
+		if *confine {
+			return s // A confined server has only a part of the catalog.
+		}
+		return host
+	}
+
 	var elsewhere, back []time.Duration
 	for range *rounds {
-		c.Healthy(home, "m")
+		c.Healthy(observer(home), "m")
 		killed := time.Now()
 		must(b, home.Kill(b.Context()))
 		next := guestElsewhere(b, c, home)
@@ -35,11 +45,45 @@ func BenchmarkFailover(b *testing.B) {
 		back = append(back, time.Since(killed))
 		must(b, w.Err())
 		must(b, home.Start(b.Context()))
-		c.Healthy(next, "m")
+		c.Healthy(observer(next), "m")
 		home = next
 	}
 	report(b, "SIGKILL of all of a server's processes → QEMU runs elsewhere", elsewhere)
 	report(b, "… → the guest has booted and answers over HTTP", back)
+}
+
+// failoverCluster starts three servers that run machines. With -confined they lack the vote role,
+// and s1 to s3 are voters that run no machines. s1 keeps the store role, which an image import needs.
+func failoverCluster(b *testing.B) *harness.Cluster {
+	if !*confine {
+		return harness.Up(b, devcluster.Options{Servers: 3})
+	}
+	const voters = 3
+	c := harness.Up(b, devcluster.Options{Servers: voters + 3, Unformed: true})
+	ctx, first := b.Context(), c.S(1)
+	_, err := client.Call(ctx, c.API(first).Cluster.Init, &argonv1.InitRequest{
+		ClusterName: "dev", ServerName: first.Name, Settings: &argonv1.Settings{Balance: argonv1.Balance_BALANCE_OFF},
+	})
+	must(b, err)
+	for i, s := range c.Servers()[1:] {
+		token, err := client.Call(ctx, c.API(first).Cluster.CreateToken, &argonv1.CreateTokenRequest{})
+		must(b, err)
+		join := &argonv1.JoinRequest{Address: first.Address, Token: token.GetToken(), ServerName: s.Name, Witness: i+1 < voters}
+		if !join.GetWitness() {
+			join.Roles = []argonv1.Role{argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE}
+		}
+		_, err = client.Call(ctx, c.API(s).Cluster.Join, join)
+		must(b, err)
+		c.Alive(first, s)
+	}
+	c.Eventually("s1 to s3 vote", func() bool {
+		status, _ := c.Status(first)
+		return voters == len(slices.DeleteFunc(status.GetServers(), func(v *argonv1.ServerView) bool {
+			return v.GetServer().GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER
+		}))
+	})
+	c.Argon(first, "server", "set", first.Name, "--roles", "store,vote")
+	return c
 }
 
 // guestElsewhere waits for a guest's process on another server than home.

@@ -24,8 +24,10 @@ var (
 	largest  = flag.Int("largest", 5000, "servers of the largest cluster that BenchmarkScale and BenchmarkCluster make up")
 	level    = flag.Int("level", int(slog.LevelError), "what BenchmarkCluster logs; 0: all but details")
 	steps    = flag.String("steps", "rest,leader,loss,rack,restart,join,real", "what BenchmarkCluster does; or stall; or faults, with several voters")
-	lease    = flag.Duration("lease", 6*time.Second, "the lease of BenchmarkCluster's largest cluster")
+	lease    = flag.Duration("lease", 0, "lease TTL in BenchmarkCluster; 0 means the default TTL, or 6s above 1,000 servers")
 	voters   = flag.Int("voters", 1, "voters of BenchmarkCluster")
+	confine  = flag.Bool("confined", false, "run the workloads of BenchmarkCluster and BenchmarkFailover on servers without the vote role")
+	unshared = flag.Bool("unshared", false, "give each server of BenchmarkCluster its own connections, as confined servers have")
 	profiles = flag.String("profiles", "", "a directory for CPU profiles of BenchmarkCluster's steps")
 )
 

@@ -291,6 +291,27 @@ func (p *parts) authority(ctx context.Context) (*authority, error) {
 	return p.authorityOf(ctx, c.GetCaCertificatePem())
 }
 
+// issueCredentials generates a key and a certificate for a server.
+func (p *parts) issueCredentials(ctx context.Context, s *argonv1.Server, now time.Time) (*credentials, error) {
+	ca, err := p.authority(ctx)
+	if err != nil {
+		return nil, err
+	}
+	key, request, err := newRequest()
+	if err != nil {
+		return nil, err
+	}
+	cert, err := ca.issueServer(request, s, "", now)
+	if err != nil {
+		return nil, err
+	}
+	keyPEM, err := encodeKey(key)
+	if err != nil {
+		return nil, err
+	}
+	return newCredentials(encodeCertificate(ca.cert), encodeCertificate(cert), keyPEM)
+}
+
 // authorityOf reads an authority's key; it is kept nowhere but in the catalog.
 func (p *parts) authorityOf(ctx context.Context, certPEM string) (*authority, error) {
 	return findAuthority(certPEM, func(name string) ([]byte, error) { return p.store.GetSecret(ctx, name) })

@@ -145,6 +145,8 @@ type Tenant struct {
 	// Client and Store are of the cluster's catalog.
 	Client *clientv3.Client
 	Store  *catalog.Store
+	// Typed makes the calls of a confined server. It is nil for other servers.
+	Typed *confined.Client
 	// Settings are the cluster's, and Servers how many it has.
 	Settings *argonv1.Settings
 	Servers  int
@@ -154,8 +156,9 @@ type Tenant struct {
 // KeepLeaseOf is KeepLease for a server that is no Member, as a simulated one. onRenewed
 // is told instants on boottime.Now's clock.
 func KeepLeaseOf(ctx context.Context, t Tenant, onRenewed func(until time.Duration)) {
+	typed := func() *confined.Client { return t.Typed }
 	k := &leaseKeeper{
-		client: t.Client, leases: etcdserverpb.NewLeaseClient(t.Client.ActiveConnection()),
+		client: t.Client, leases: confinableLeases{etcdserverpb.NewLeaseClient(t.Client.ActiveConnection()), typed}, typed: typed,
 		store: t.Store, lease: &leaseState{}, boottime: boottime.Now, now: time.Now, log: t.Log,
 		times: timesOf(t.Settings), onRenewed: onRenewed, record: &argonv1.Lease{ServerId: t.ServerID, RunId: catalog.NewID()},
 		trouble: logLimiter{log: t.Log, about: "the server's lease is not held; trying again"},
@@ -215,7 +218,7 @@ type leaseKeeper struct {
 
 func (m *Member) keeper(p *parts, times leaseTimes, onRenewed func(until time.Duration)) *leaseKeeper {
 	return &leaseKeeper{
-		client: p.client, leases: confinableLeases{etcdserverpb.NewLeaseClient(p.client.ActiveConnection()), p}, typed: p.typedCalls,
+		client: p.client, leases: confinableLeases{etcdserverpb.NewLeaseClient(p.client.ActiveConnection()), p.typedCalls}, typed: p.typedCalls,
 		store: p.store, lease: &m.lease, boottime: m.opts.Boottime, now: m.opts.Now, log: m.opts.Log,
 		times: times, onRenewed: onRenewed, record: &argonv1.Lease{ServerId: p.id.ServerID, RunId: m.runID},
 		trouble: logLimiter{log: m.opts.Log, about: "the server's lease is not held; trying again"},

@@ -498,6 +498,20 @@ func (m *Member) NewClient() (*clientv3.Client, error) {
 	return newEtcdClient(p.creds, p.client.Endpoints(), &m.servers)
 }
 
+// NewClientFor is NewClient for a simulated server. The client presents a new certificate that is
+// issued for that server, so voters treat its requests according to the server's roles.
+func (m *Member) NewClientFor(ctx context.Context, s *argonv1.Server) (*clientv3.Client, error) {
+	p, err := m.running()
+	if err != nil {
+		return nil, err
+	}
+	creds, err := p.issueCredentials(ctx, s, m.opts.Now())
+	if err != nil {
+		return nil, fmt.Errorf("issue a certificate for server %s: %w", s.GetMeta().GetId(), err)
+	}
+	return newEtcdClient(creds, p.client.Endpoints(), &m.servers)
+}
+
 // Server reads this server's record.
 func (m *Member) Server(ctx context.Context) (*argonv1.Server, error) {
 	p, err := m.running()

@@ -12,6 +12,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+
+	"github.com/argon-cluster/argon/internal/confined"
 )
 
 // This file renews a lease once. The client's own keep-alive does not tell when it sent.
@@ -155,12 +157,12 @@ func (r *renewals) renew(leases etcdserverpb.LeaseClient, id clientv3.LeaseID, t
 // confinableLeases renews with the typed call while this server is confined.
 type confinableLeases struct {
 	etcdserverpb.LeaseClient
-	parts *parts
+	typed func() *confined.Client
 }
 
 // LeaseKeepAlive implements etcdserverpb.LeaseClient.
 func (l confinableLeases) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (etcdserverpb.Lease_LeaseKeepAliveClient, error) {
-	if typed := l.parts.typedCalls(); typed != nil {
+	if typed := l.typed(); typed != nil {
 		return typed.RenewLease(ctx)
 	}
 	return l.LeaseClient.LeaseKeepAlive(ctx, opts...)

@@ -119,40 +119,44 @@ func (w *World) Join(ctx context.Context, n int) error {
 	if err != nil {
 		return err
 	}
-	ids := make([]string, n)
+	admitted := make([]*argonv1.Server, n)
 	var g errgroup.Group
-	for i := range ids {
+	for i := range admitted {
 		g.Go(func() (err error) {
-			ids[i], err = w.admit(ctx, token, len(w.servers)+i)
+			admitted[i], err = w.admit(ctx, token, len(w.servers)+i)
 			return err
 		})
 	}
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	for _, id := range ids {
-		if _, err := w.add(id, catalog.NewState(), false); err != nil {
+	var ids []string
+	for _, r := range admitted {
+		id, st := r.GetMeta().GetId(), catalog.NewState()
+		st.Servers.Put(id, r)
+		if _, err := w.add(id, st, false); err != nil {
 			return err
 		}
+		ids = append(ids, id)
 	}
 	w.Restore(ids...)
 	return w.allLive(ctx, ids)
 }
 
-// admit returns the id of the n-th server.
-func (w *World) admit(ctx context.Context, token string, n int) (string, error) {
+// admit returns the record of the n-th server.
+func (w *World) admit(ctx context.Context, token string, n int) (*argonv1.Server, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	res, err := w.firstVoter().member.Admit(ctx, &argonv1.AdmitRequest{
-		Token: token, CertificateRequest: request, Server: madeServer(&argonv1.Meta{Name: ID("s", n)}, n, w.opts.Servers),
-	})
-	return res.GetServer().GetMeta().GetId(), err
+	candidate := madeServer(&argonv1.Meta{Name: ID("s", n)}, n, w.opts.Servers)
+	candidate.NeverVotes = w.opts.Confined
+	res, err := w.firstVoter().member.Admit(ctx, &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: candidate})
+	return res.GetServer(), err
 }
 
 // MakeRelay has a server take the place of a relay, if there are any.

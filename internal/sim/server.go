@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/boottime"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/confined"
 	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
@@ -26,6 +27,7 @@ type server struct {
 	id    string
 	cli   *clientv3.Client
 	store *catalog.Store
+	typed *confined.Client // nil unless the server is confined
 	actor actor
 
 	// stop ends the run that there is, which is life. up: others reach it.
@@ -62,7 +64,7 @@ func (s *server) start() {
 	renewed := s.actor.start(ctx)
 	s.loops.Go(func() {
 		cluster.KeepLeaseOf(ctx, cluster.Tenant{
-			ServerID: s.id, Client: s.cli, Store: s.store, Settings: s.w.opts.Settings, Servers: s.w.opts.Servers, Log: s.w.opts.Log,
+			ServerID: s.id, Client: s.cli, Store: s.store, Typed: s.typed, Settings: s.w.opts.Settings, Servers: s.w.opts.Servers, Log: s.w.opts.Log,
 		}, func(until time.Duration) {
 			if was := time.Duration(s.until.Load()); was != 0 {
 				s.w.renewals.note(was - boottime.Now())

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -86,10 +89,33 @@ func TestLeaderIsLost(t *testing.T) {
 	}
 }
 
-// start makes a world with three voters.
+// Machines fail over between confined servers, whose clients have no direct access to etcd.
+func TestConfinedFailover(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute) // only detects a hang
+	defer cancel()
+	settings := &argonv1.Settings{Lease: durationpb.New(4 * time.Second), Balance: argonv1.Balance_BALANCE_OFF}
+	w := start(ctx, t, Options{Servers: 4, Voters: 1, Confined: true, Settings: settings})
+	if err := w.Join(ctx, 1); err != nil {
+		t.Fatal(err)
+	}
+	for id, s := range w.servers {
+		if _, err := s.cli.Get(ctx, "any"); status.Code(err) != codes.PermissionDenied {
+			t.Errorf("direct read by server %s: got %v, want PermissionDenied", id, err)
+		}
+	}
+	w.Kill(ID("s", 0))
+	if _, err := w.Until(ctx, "all machines run", Tally.Up); err != nil {
+		t.Fatal(err)
+	}
+	if err := w.Check(); err != nil {
+		t.Error(err)
+	}
+}
+
+// start makes a world, by default with three voters.
 func start(ctx context.Context, t *testing.T, o Options) *World {
 	t.Helper()
-	o.Dir, o.Network, o.Voters = t.TempDir(), fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256)), 3
+	o.Dir, o.Network, o.Voters = t.TempDir(), fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256)), cmp.Or(o.Voters, 3)
 	o.Heartbeat, o.Election = 150*time.Millisecond, 1500*time.Millisecond
 	o.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	w, err := Start(ctx, o)

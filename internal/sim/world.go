@@ -33,6 +33,12 @@ type Options struct {
 	Servers, Voters int
 	// Agents is how many of the servers run the real agent, evenly among them; the others have stand-ins.
 	Agents int
+	// Confined removes the vote role from all simulated servers except the relays, which need it.
+	// Each confined server has its own certificate and connections, and uses the typed calls.
+	Confined bool
+	// Unshared gives the other simulated servers their own certificates and connections too, for a
+	// comparison with Confined. Both options need two file descriptors per server and voter.
+	Unshared bool
 	// Settings are the cluster's. Nothing is scrubbed.
 	Settings *argonv1.Settings
 	// Heartbeat and Election are as in cluster.Options.
@@ -64,6 +70,9 @@ type World struct {
 	end     context.CancelFunc
 
 	clients []*clientv3.Client
+	// shared is the client that the next server shares, and sharers counts the servers that share any.
+	shared  *clientv3.Client
+	sharers int
 	// quiet: servers write nothing by themselves.
 	quiet    atomic.Bool
 	renewals renewals
@@ -106,6 +115,9 @@ func (w *World) begin(ctx context.Context) error {
 	w.settle()
 	step("voters")
 	st := MadeUp(w.opts.Servers, networkSize)
+	for i := catalog.RelaysWanted(w.opts.Servers + w.opts.Voters); i < w.opts.Servers; i++ {
+		st.Servers.Get(ID("s", i)).NeverVotes = w.opts.Confined
+	}
 	if err := fill(ctx, w.store(), st); err != nil {
 		return err
 	}
@@ -201,23 +213,12 @@ func (w *World) tellVolumes(ctx context.Context, st *catalog.State) error {
 
 // add makes a server that is not started yet, with what a state has on it.
 func (w *World) add(id string, st *catalog.State, realAgent bool) (*server, error) {
-	n := len(w.servers)
-	if n/sharing >= len(w.clients) {
-		var cli *clientv3.Client
-		var err error
-		as(w.running, serversPart, func() { cli, err = w.anyVoter().member.NewClient() })
-		if err != nil {
-			return nil, err
-		}
-		cli.SetEndpoints(w.endpoints()...)
-		w.clients = append(w.clients, cli)
-	}
-	cli := w.clients[n/sharing]
-	store, err := catalog.Open(w.running, cli)
+	s := &server{w: w, id: id, nudge: make(chan struct{}, 1)}
+	var err error
+	as(w.running, serversPart, func() { err = w.connect(s, st.Servers.Get(id)) })
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("connect server %s to the catalog: %w", id, err)
 	}
-	s := &server{w: w, id: id, cli: cli, store: store, nudge: make(chan struct{}, 1)}
 	if realAgent {
 		s.actor = newHost(s, st)
 	} else {
@@ -262,7 +263,7 @@ func (w *World) endServers() {
 	for _, cli := range w.clients {
 		_ = cli.Close()
 	}
-	w.servers, w.clients, w.guests.at = nil, nil, nil
+	w.servers, w.clients, w.shared, w.guests.at = nil, nil, nil, nil
 }
 
 // Close ends everything.
