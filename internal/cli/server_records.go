@@ -69,13 +69,17 @@ func (a *app) serverRemoveCommand() *cobra.Command {
 		Short: "Remove servers from the cluster",
 		Long: `Removes servers from the cluster. Refused while one that is alive has machines
 or replicas: drain it first. One that is lost is removed if nothing is lost with
-it; --force says what would be, and removes it all the same.`,
+it; --force says what would be, and removes it all the same.
+
+--force also removes a running server without the vote role, such as a
+compromised server. Its certificate is revoked at once, and the command waits
+until its lease has expired.`,
 		Example: `  argon server drain s4 --evacuate && argon server rm s4
   argon server rm s4 --force   # it burned down`,
 		Args:              takesSome("NAME"),
 		ValidArgsFunction: a.completeEach(serverNames),
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "remove a lost server with what only it had")
+	cmd.Flags().BoolVar(&force, "force", false, "remove a lost or non-voting server, even if data is lost")
 	sure.add(cmd)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return a.forEach(args, "server %s removed", func(name string) error {
@@ -98,7 +102,11 @@ func (a *app) confirmRemoval(ctx context.Context, c *client.Client, sure confirm
 		return err
 	}
 	costs := res.GetServer().GetRemovalCosts()
-	if len(costs) == 0 || res.GetServer().GetAlive() {
+	alive, confined := res.GetServer().GetAlive(), record.Confined(res.GetServer().GetServer())
+	if alive && confined {
+		costs = append(costs, "the server is running: its certificate is revoked, and its workloads are stopped")
+	}
+	if len(costs) == 0 || alive && !confined {
 		return nil // nothing to ask, or it will be refused
 	}
 	if err := a.confirm(ctx, sure, append([]string{"with server " + name + " goes what it has:"}, costs...), name); err != nil {

@@ -20,6 +20,10 @@ import (
 // This file: a server that was removed gets nothing from a voter's etcds, whatever its certificate says, and
 // also on streams that it has opened before. The refusal is how it finds out (docs/decisions/0053).
 
+// RevokedSerial replaces the certificate serial number in the record of a server that is being removed
+// by force. The server is then refused everywhere, as if it had no record.
+const RevokedSerial = "revoked"
+
 // errDismissed is that refusal.
 var errDismissed = status.Error(codes.PermissionDenied, ErrRemoved.Error())
 
@@ -63,7 +67,7 @@ func (c *confinement) belongs(ctx context.Context, serverID string) error {
 func (c *confinement) knows(ctx context.Context, serverID string) bool {
 	st := c.state()
 	if st != nil && st.Servers.Has(serverID) {
-		return true
+		return st.Servers.Get(serverID).GetCertificateSerial() != RevokedSerial
 	}
 	e := c.etcd.Load()
 	if e == nil || serverID == "" {

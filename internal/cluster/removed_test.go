@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // A server that was removed reads nothing, writes nothing and keeps no lease alive, and finds out why.
@@ -67,5 +69,22 @@ func TestRemovedServer(t *testing.T) {
 	b.open()
 	if err := b.member.Start(ctx); !errors.Is(err, ErrRemoved) {
 		t.Errorf("at its next start: %v", err)
+	}
+}
+
+// A server whose certificate was revoked is refused while it still has a record, so its lease expires.
+func TestRevokedServer(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	w := newWorld(t)
+	voter := w.first()
+	hostile := w.joinConfined(voter)
+	_, err := voter.member.Store().Servers.Update(ctx, hostile.member.ID(), func(s *argonv1.Server) error {
+		s.CertificateSerial = RevokedSerial
+		return nil
+	})
+	mustSucceed(t, errors.Join(err, voter.view.Sync(ctx)))
+	if _, err := hostile.member.Store().Revision(ctx); !errors.Is(err, errDismissed) {
+		t.Errorf("got %v, want %v", err, errDismissed)
 	}
 }

@@ -48,6 +48,11 @@ func (s serverService) RemoveServer(ctx context.Context, req *connect.Request[ar
 	if err != nil {
 		return nil, err
 	}
+	if req.Msg.GetForce() {
+		if err := p.evict(ctx, req.Msg); err != nil {
+			return nil, err
+		}
+	}
 	err = p.change(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		return planServerRemoval(st, txn, req.Msg)
 	})

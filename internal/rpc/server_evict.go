@@ -1,0 +1,42 @@
+package rpc
+
+import (
+	"context"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/placement"
+	"github.com/argon-cluster/argon/internal/record"
+)
+
+// evict prepares the forced removal of a confined server that is alive. A compromised server neither
+// stops nor drains, so evict revokes its certificate and waits for its lease to expire. Deleting the
+// record at once would start its workloads elsewhere while they may still run.
+//
+// Other servers are left unchanged. If ctx ends early, the certificate stays revoked, and the removal
+// can be repeated.
+func (p *Parts) evict(ctx context.Context, req *argonv1.RemoveServerRequest) error {
+	var id string
+	err := p.change(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		id = ""
+		s, ok := byName(&st.Servers, req.GetName())
+		if !ok || !record.Confined(s) || s.GetMemberId() != 0 || !placement.Alive(st, s.GetMeta().GetId()) {
+			return nil
+		}
+		if err := unchanged("server", s.GetMeta(), req); err != nil {
+			return err
+		}
+		id, s = s.GetMeta().GetId(), proto.CloneOf(s)
+		s.CertificateSerial = cluster.RevokedSerial
+		txn.Put(s)
+		return nil
+	})
+	if err != nil || id == "" {
+		return err
+	}
+	_, err = p.await(ctx, func(st *catalog.State) bool { return !placement.Alive(st, id) })
+	return err
+}

@@ -1,0 +1,41 @@
+package rpc
+
+import (
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster"
+)
+
+// A compromised server keeps its lease, and must be removable anyway.
+func TestForcedRemovalOfLiveConfinedServer(t *testing.T) {
+	w := newWorld(t)
+	_, err := w.store.Servers.Update(t.Context(), "B", func(s *argonv1.Server) error {
+		s.NeverVotes, s.VoterRole, s.MemberId = true, argonv1.VoterRole_VOTER_ROLE_CLIENT, 0
+		return nil
+	})
+	w.must(err)
+	removed := make(chan error, 1)
+	go func() {
+		_, err := call(t, w.servers.RemoveServer, &argonv1.RemoveServerRequest{Name: "b", Force: true})
+		removed <- err
+	}()
+	revoked := func(st *catalog.State) bool {
+		return st.Servers.Get("B").GetCertificateSerial() == cluster.RevokedSerial
+	}
+	for changed := w.view.Changed(); !revoked(w.view.State()); changed = w.view.Changed() {
+		select {
+		case <-changed:
+		case err := <-removed:
+			t.Fatalf("the removal ended while the server had its lease: %v", err)
+		}
+	}
+	_, err = w.etcd.Client("lease").Delete(t.Context(), "/argon/state/lease/B") // the lease expires
+	w.must(err)
+	w.must(<-removed)
+	w.must(w.view.Sync(t.Context()))
+	if w.view.State().Servers.Has("B") {
+		t.Error("the server still has a record")
+	}
+}
