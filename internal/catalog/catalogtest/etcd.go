@@ -58,7 +58,13 @@ func StartEtcd(t testing.TB) (*Etcd, *clientv3.Client) {
 	e := &Etcd{t: t, cfg: *cfg, cut: map[string]bool{}, conns: map[string][]*conn{}}
 	e.Start()
 	t.Cleanup(e.Stop)
-	return e, e.Client("etcd")
+	cli := e.Client("etcd")
+	// etcd reports ready before it has set up its client listener. That setup reads os.Stderr,
+	// which races with testing.M.Run if the caller is a TestMain, so wait for a served request.
+	if _, err := cli.Get(context.Background(), "ready"); err != nil {
+		t.Fatalf("wait for etcd: %v", err)
+	}
+	return e, cli
 }
 
 // Client makes a client that ends with the test. Each name is one address of
