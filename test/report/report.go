@@ -17,6 +17,8 @@ const (
 	slowSeconds = 10
 	// excerptLines is how much of a failed test's output the summary repeats.
 	excerptLines = 6
+	// raceHeader starts a report of the race detector.
+	raceHeader = "WARNING: DATA RACE\n"
 )
 
 // event is one line of `go test -json`; see `go doc cmd/test2json`.
@@ -89,6 +91,12 @@ func (r *report) add(e event) {
 }
 
 func (r *report) pass(id testID, seconds float64) {
+	// The testing package does not fail an example that races. It fails only the package, whose
+	// output lacks the race report.
+	if slices.Contains(r.output[id], raceHeader) {
+		r.fail(id)
+		return
+	}
 	delete(r.output, id)
 	if id.name == "" {
 		fmt.Fprintf(r.out, "ok   %6.1fs %s\n", seconds, id)

@@ -34,6 +34,14 @@ func TestRun(t *testing.T) {
 			wantErr: "tests failed", wantOut: "failed: internal/x TestB\n    panic: test timed out",
 		},
 		{
+			name: "a race in an example prints the race",
+			events: []event{
+				pass, output("ExampleB", "WARNING: DATA RACE"), output("ExampleB", "Read at 0x1"),
+				{Action: "pass", Package: pkg, Test: "ExampleB"}, {Action: "fail", Package: pkg},
+			},
+			wantErr: "tests failed", wantOut: "failed: internal/x ExampleB\n    WARNING: DATA RACE\n    Read at 0x1",
+		},
+		{
 			name:    "build failure",
 			events:  []event{pass, {Action: "build-output", Output: "undefined: y\n"}, {Action: "fail", Package: pkg}},
 			wantErr: "tests failed", wantOut: "undefined: y",
