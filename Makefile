@@ -31,6 +31,10 @@ CI_NEEDS    := gcc=gcc /usr/include/stdlib.h=libc6-dev mmdebstrap=mmdebstrap fak
 	tpm2=tpm2-tools efibootmgr=efibootmgr
 CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph=ceph-common rbd=ceph-common nbdkit=nbdkit
 
+# The compiler and the linters use less CPU time with a larger heap. Tests keep Go's defaults.
+build within build-race lint proto-check generate: export GOGC := 400
+build within build-race lint proto-check generate: export GOMEMLIMIT := 3GiB
+
 .PHONY: help
 help: ## what can be made
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | sort | expand -t 16
@@ -68,7 +72,7 @@ needs-ci:
 needs-ceph: ## Ceph and nbdkit, which make bench compares with if they are there
 	@scripts/need.sh $(CEPH_NEEDS)
 
-$(GUEST): $(wildcard test/guest/*)
+$(GUEST): $(wildcard test/guest/* test/guest/counter/*)
 	@mkdir -p $(@D)
 	test/guest/tiny.sh $@
 
