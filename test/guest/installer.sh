@@ -30,16 +30,15 @@ initial() { # initial FOLDER OUTPUT: packs an initial file system, with busybox 
 }
 
 mkdir -p "$work"/{guest,boot,setup,cd}
-cp "$here/tiny-init" "$work/guest/init"
-cp "$here/tiny-lease" "$work/guest/lease"
+"$here/workload.sh" "$work/guest"
 "$here/modules.sh" "$work/debian" "$work/guest/modules" "${disks[@]}" e1000 e1000e 8139cp pcnet32 ne2k-pci af_packet button evdev
 initial "$work/guest" "$work/boot/initrd.img"
 cp "$work"/debian/boot/vmlinuz-* "$work/boot/vmlinuz"
-"$here/disk.sh" "$work/disk" "$work/boot" 32 vmlinuz initrd.img "console=ttyS0 quiet panic=1 mitigations=off no_timer_check" 1
+"$here/disk.sh" "$work/disk" "$work/boot" 32 vmlinuz initrd.img "console=ttyS0 quiet panic=1 mitigations=off no_timer_check cryptomgr.notests nokaslr" 1
 
 cp "$here/setup-init" "$work/setup/init"
 "$here/modules.sh" "$work/debian" "$work/setup/modules" "${disks[@]}" sr_mod isofs
 initial "$work/setup" "$work/cd/setup.img"
 cp "$work/boot/vmlinuz" "$work/cd/vmlinuz"
 gzip -1 <"$work/disk" >"$work/cd/disk.gz"
-"$here/cd.sh" "$output" "$work/cd" vmlinuz setup.img "console=ttyS0 quiet panic=1 mitigations=off no_timer_check"
+"$here/cd.sh" "$output" "$work/cd" vmlinuz setup.img "console=ttyS0 quiet panic=1 mitigations=off no_timer_check cryptomgr.notests nokaslr"

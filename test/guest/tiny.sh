@@ -26,8 +26,7 @@ mkdir -p "$init"/{bin,dev,etc,proc,run,sys,www}
 busybox=$work/debian/bin/busybox
 [[ -e $busybox ]] || busybox=$work/debian/usr/bin/busybox
 cp "$busybox" "$init/bin/busybox"
-cp "$here/tiny-init" "$init/init"
-cp "$here/tiny-lease" "$init/lease"
+"$here/workload.sh" "$init"
 ln -s ../bin/busybox "$init/bin/sh"
 
 "$here/modules.sh" "$work/debian" "$init/modules" virtio_pci virtio_blk virtio_net virtio_mem af_packet button evdev efivarfs
@@ -38,4 +37,4 @@ mkdir "$boot"
 cp "$work"/debian/boot/vmlinuz-* "$boot/vmlinuz"
 
 "$here/disk.sh" "$output" "$boot" 24 vmlinuz initrd.img \
-	"console=ttyS0 quiet panic=1 mitigations=off random.trust_cpu=on no_timer_check" 1
+	"console=ttyS0 quiet panic=1 mitigations=off random.trust_cpu=on no_timer_check cryptomgr.notests nokaslr" 1

@@ -38,7 +38,7 @@ cp "${tools[@]:0:2}" "$work/tools/bin"
 "$here/packages.sh" "$work/debian" shim-signed grub-efi-amd64-signed
 cat >"$work/grub.cfg" <<'CFG'
 search --file /vmlinuz --set root
-linux /vmlinuz console=ttyS0 quiet panic=1 mitigations=off random.trust_cpu=on no_timer_check
+linux /vmlinuz console=ttyS0 quiet panic=1 mitigations=off random.trust_cpu=on no_timer_check cryptomgr.notests nokaslr
 initrd /initrd.img
 boot
 CFG

@@ -93,6 +93,9 @@ func buildGuest(t testing.TB, script, image string, args ...string) {
 	}
 }
 
+// watchInterval is shorter than one count of the guest. Each request costs an emulated guest a fork.
+const watchInterval = 50 * time.Millisecond
+
 // Watcher asks a counting guest for its count all the time, through the
 // published port on several servers, and keeps what was acknowledged: a count
 // that the guest told was on its disk, fsynced, before.
@@ -149,7 +152,7 @@ func (w *Watcher) loop(ctx context.Context) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(20 * time.Millisecond):
+		case <-time.After(watchInterval):
 		}
 	}
 }

@@ -37,7 +37,8 @@ func TestRun(t *testing.T) {
 			name: "a race in an example prints the race",
 			events: []event{
 				pass, output("ExampleB", "WARNING: DATA RACE"), output("ExampleB", "Read at 0x1"),
-				{Action: "pass", Package: pkg, Test: "ExampleB"}, {Action: "fail", Package: pkg},
+				{Action: "pass", Package: pkg, Test: "ExampleB"},
+				{Action: "fail", Package: pkg},
 			},
 			wantErr: "tests failed", wantOut: "failed: internal/x ExampleB\n    WARNING: DATA RACE\n    Read at 0x1",
 		},
