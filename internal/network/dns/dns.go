@@ -67,7 +67,7 @@ func Begin(now func() layout.Network) (io.Closer, error) {
 		if err != nil {
 			return nil, errors.Join(err, s.Close())
 		}
-		s.serve(&dns.Server{Listener: netutil.LimitListener(streams, streamsAtOnce), Handler: s})
+		s.serve(&dns.Server{Listener: netutil.LimitListener(streams, streamsAtOnce), Handler: s, DecorateReader: limitQueries})
 	}
 	return s, nil
 }
@@ -98,7 +98,11 @@ func (s *service) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	n := s.now()
 	reply := answer(n, q)
 	if reply == nil {
-		reply = s.askOthers(w, q)
+		if forwarded := s.forward(w.RemoteAddr().Network(), q); forwarded != nil {
+			_, _ = w.Write(forwarded) // the client retries
+			return
+		}
+		reply = new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)
 	}
 	_ = w.WriteMsg(reply) // who hears nothing asks again
 }
@@ -183,24 +187,22 @@ func reversed(name string) (netip.Addr, bool) {
 	return a, err == nil && (four && a.Is4() || six && a.Is6() && len(parts) == 32)
 }
 
-// askOthers has this host's resolvers answer.
-func (s *service) askOthers(w dns.ResponseWriter, q *dns.Msg) *dns.Msg {
-	failed := new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)
+// forward returns the reply of this host's resolvers in wire format, or nil if there is none.
+func (s *service) forward(network string, q *dns.Msg) []byte {
 	select {
 	case s.asking <- struct{}{}:
 		defer func() { <-s.asking }()
 	default:
-		return failed
+		return nil
 	}
 	config, err := dns.ClientConfigFromFile(resolvers)
 	if err != nil {
-		return failed
+		return nil
 	}
-	client := &dns.Client{Net: w.RemoteAddr().Network(), Timeout: patience}
 	for _, server := range config.Servers {
-		if reply, _, err := client.Exchange(q, net.JoinHostPort(server, config.Port)); err == nil {
+		if reply, err := exchange(network, net.JoinHostPort(server, config.Port), q); err == nil {
 			return reply
 		}
 	}
-	return failed
+	return nil
 }

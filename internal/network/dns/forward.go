@@ -1,0 +1,56 @@
+package dns
+
+import (
+	"errors"
+	"net"
+	"time"
+
+	"github.com/miekg/dns"
+)
+
+// Name compression lets a message take 500 times its size in memory once it is parsed: a HIP record
+// (RFC 8005) can hold thousands of pointers to one long name. Queries are therefore limited in size,
+// and the resolvers' replies, whose content a workload can also choose, are never parsed.
+
+// maxQueryBytes limits a query over TCP. Package dns limits a query over UDP to 512 bytes.
+const maxQueryBytes = 1024
+
+var errQueryTooLarge = errors.New("DNS query is too large")
+
+// queryLimiter ends a TCP connection that sends a query of more than maxQueryBytes.
+type queryLimiter struct{ dns.Reader }
+
+func limitQueries(r dns.Reader) dns.Reader { return queryLimiter{r} }
+
+// ReadTCP implements dns.Reader.
+func (l queryLimiter) ReadTCP(conn net.Conn, timeout time.Duration) ([]byte, error) {
+	query, err := l.Reader.ReadTCP(conn, timeout)
+	if len(query) > maxQueryBytes {
+		return nil, errQueryTooLarge
+	}
+	return query, err
+}
+
+// exchange sends a query to a resolver and returns the reply in wire format.
+func exchange(network, resolver string, q *dns.Msg) ([]byte, error) {
+	conn, err := dns.DialTimeout(network, resolver, patience)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	if edns := q.IsEdns0(); edns != nil {
+		conn.UDPSize = edns.UDPSize()
+	}
+	if err := conn.SetDeadline(time.Now().Add(patience)); err != nil {
+		return nil, err
+	}
+	if err := conn.WriteMsg(q); err != nil {
+		return nil, err
+	}
+	for {
+		var header dns.Header
+		if reply, err := conn.ReadMsgHeader(&header); err != nil || header.Id == q.Id {
+			return reply, err
+		}
+	}
+}

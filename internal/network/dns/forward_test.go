@@ -1,0 +1,72 @@
+package dns
+
+import (
+	"bytes"
+	"io"
+	"net"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/network/networktest"
+)
+
+func TestLargeQueryIsNotParsed(t *testing.T) {
+	server, machine := networktest.NewHost(t), networktest.NewHost(t)
+	networktest.Connect(server, networktest.End{Name: shop.Bridge(), Address: "10.7.0.1/24"}, machine, networktest.End{Name: "eth0", Address: "10.7.0.2/24"})
+	shop := shop
+	shop.Subnets = shop.Subnets[:1]
+	var s io.Closer
+	server.Do(func() (err error) {
+		s, err = Begin(func() layout.Network { return shop })
+		return err
+	})
+	defer s.Close()
+	for padding, want := range map[int]bool{600: true, 2000: false} {
+		query := new(dns.Msg).SetQuestion("db.", dns.TypeA).SetEdns0(dns.DefaultMsgSize, false)
+		query.IsEdns0().Option = []dns.EDNS0{&dns.EDNS0_PADDING{Padding: make([]byte, padding)}}
+		var conn net.Conn
+		machine.Do(func() (err error) {
+			conn, err = net.Dial("tcp", "10.7.0.1:53")
+			return err
+		})
+		_, _, err := (&dns.Client{Timeout: 20 * time.Second}).ExchangeWithConn(query, &dns.Conn{Conn: conn})
+		if (err == nil) != want {
+			t.Errorf("query with %d bytes of padding: %v, want answered=%v", padding, err, want)
+		}
+		_ = conn.Close()
+	}
+}
+
+// The resolver sends a reply with the wrong ID, and then a compressed reply of more than 512 bytes.
+func TestExchangeReturnsReplyUnparsed(t *testing.T) {
+	query := new(dns.Msg).SetQuestion("example.org.", dns.TypeA).SetEdns0(dns.DefaultMsgSize, false)
+	reply := new(dns.Msg).SetReply(query)
+	reply.Compress = true
+	for i := range byte(50) {
+		reply.Answer = append(reply.Answer, &dns.A{Hdr: dns.RR_Header{Name: "example.org.", Rrtype: dns.TypeA}, A: net.IPv4(192, 0, 2, i)})
+	}
+	want, err := reply.Pack()
+	if err != nil {
+		t.Fatal(err)
+	}
+	resolver, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	defer resolver.Close()
+	serving.Go(func() {
+		if _, client, err := resolver.ReadFrom(make([]byte, dns.MinMsgSize)); err == nil {
+			_, _ = resolver.WriteTo(append([]byte{^want[0]}, want[1:]...), client)
+			_, _ = resolver.WriteTo(want, client)
+		}
+	})
+	if got, err := exchange("udp", resolver.LocalAddr().String(), query); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("got %d bytes and %v, want the resolver's %d bytes", len(got), err, len(want))
+	}
+}
