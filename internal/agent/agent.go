@@ -310,7 +310,7 @@ func (a *Agent) tell(ctx context.Context, e *argonv1.Event) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), eventTimeout)
 	defer cancel()
-	e.ServerId = a.ServerID
+	e.ServerId, e.Message = a.ServerID, sanitize(e.GetMessage())
 	if err := a.Store.Events.Append(ctx, e); err != nil {
 		a.Log.Warn("an event could not be recorded", "reason", e.GetReason(), "subject", e.GetSubjectName(), "err", err)
 	}

@@ -115,12 +115,13 @@ func (a *Agent) setClock(ctx context.Context, g *guest, talker hypervisor.Talker
 		}
 		return
 	}
-	severity, reason, message := argonv1.Severity_SEVERITY_INFO, "machine-clock-set", "its clock, which stood still since %s, was set"
+	since := after.since.UTC().Format("2006-01-02 15:04:05 MST")
+	severity, reason, message := argonv1.Severity_SEVERITY_INFO, "machine-clock-set", fmt.Sprintf("its clock, which stood still since %s, was set", since)
 	if err != nil {
 		severity, reason = argonv1.Severity_SEVERITY_WARNING, "machine-clock-behind"
-		message = "its clock stood still since %s, and could not be set: " + err.Error() + ": set it from inside, or install the guest agent"
+		message = fmt.Sprintf("its clock stood still since %s, and could not be set: %v: set it from inside, or install the guest agent", since, err)
 	}
-	a.tell(ctx, record.MachineEvent(after.machine, severity, reason, fmt.Sprintf(message, after.since.UTC().Format("2006-01-02 15:04:05 MST"))))
+	a.tell(ctx, record.MachineEvent(after.machine, severity, reason, message))
 }
 
 // waitsAgain asks the hypervisor: what was noted of the guest may be of before it went on.

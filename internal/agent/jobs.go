@@ -102,7 +102,7 @@ func (a *Agent) finish(key, step string, err error, cancelled bool) {
 		r := retry{step: step, failures: a.jobs.failed[key].failures + 1, err: err}
 		r.at = a.Now().Add(Pause(r.failures))
 		a.jobs.failed[key] = r
-		a.Log.Warn("a step failed; it is tried again", "object", key, "step", step, "failures", r.failures, "err", err)
+		a.Log.Warn("a step failed; it is tried again", "object", key, "step", sanitize(step), "failures", r.failures, "err", sanitize(err.Error()))
 	}
 	a.nudge()
 }

@@ -126,7 +126,7 @@ const processHalted = "its process was stopped by a signal"
 func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) bool {
 	old := m.GetStatus()
 	next := &argonv1.MachineStatus{
-		State: o.state, ServerId: serverID, Epoch: m.GetAssignment().GetEpoch(), Reason: o.reason,
+		State: o.state, ServerId: serverID, Epoch: m.GetAssignment().GetEpoch(), Reason: sanitize(o.reason),
 		Acceleration: accelerationOf(o.acceleration), MachineType: o.machineType, Starts: old.GetStarts(), Since: old.GetSince(),
 		Guest:        o.guest,
 		LimitsDetail: o.limits, DevicesDetail: o.devices, Unwell: o.unwell, DiskSizes: o.diskSizes,

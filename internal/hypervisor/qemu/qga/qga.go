@@ -40,7 +40,8 @@ type Error struct {
 	Desc  string `json:"desc"`
 }
 
-func (e *Error) Error() string { return e.Desc }
+// Error returns the start of the description, which the guest chooses.
+func (e *Error) Error() string { return fmt.Sprintf("%.256s", e.Desc) }
 
 // Client talks with one agent, one command after the other.
 type Client struct {

@@ -172,3 +172,9 @@ type deafConn struct{ net.Conn }
 
 func (deafConn) Write(p []byte) (int, error) { return len(p), nil }
 func (deafConn) SetDeadline(time.Time) error { return nil }
+
+func TestErrorTextIsLimited(t *testing.T) {
+	if text := (&Error{Desc: strings.Repeat("x", maxAnswer)}).Error(); len(text) > 1<<10 {
+		t.Errorf("the error has %d bytes", len(text))
+	}
+}
