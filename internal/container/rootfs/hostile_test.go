@@ -18,8 +18,10 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/types"
+	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/container/rootfs"
+	"github.com/argon-cluster/argon/internal/host"
 )
 
 func TestLongPathsAreRejected(t *testing.T) {
@@ -156,5 +158,26 @@ func TestLoadDoesNotRetainTarHeaders(t *testing.T) {
 	defer img.Close()
 	if retained := heap() - before; retained > files*padding/2 {
 		t.Errorf("the loaded image retains %d bytes", retained)
+	}
+}
+
+// Each of two concurrent images fits in half of the free space, but together they exceed it.
+func TestConcurrentUnpacksLeaveFreeSpace(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	dir := t.TempDir()
+	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", host.KeepFree+16<<20)); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	img := imageOf(t, tarOf(t, entry{"a", strings.Repeat("x", 7<<20)}))
+	second := stalled{img, func() {
+		if _, err := rootfs.Unpack(t.Context(), img, filepath.Join(dir, "first"), plenty); err != nil {
+			t.Errorf("unpack the first image: %v", err)
+		}
+	}}
+	if _, err := rootfs.Unpack(t.Context(), second, filepath.Join(dir, "second"), plenty); err == nil || !strings.Contains(err.Error(), "free disk space") {
+		t.Errorf("got %v, want an error about free disk space", err)
 	}
 }

@@ -28,6 +28,7 @@ type unpacker struct {
 	left int64
 	// unread is how many more bytes of decompressed layers may be read.
 	unread int64
+	space  *spaceGuard
 	// pathBytes is the memory that the paths of the current layer use.
 	pathBytes int
 	// made are the paths of this layer: what it hides is of the layers below.
@@ -56,7 +57,7 @@ func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 	}
 	defer r.Close()
 	sum := sha256.New()
-	c := checked{io.TeeReader(limitedReader{u.ctx, r, &u.unread}, sum), func() []byte { return sum.Sum(nil) }}
+	c := checked{io.TeeReader(limitedReader{u.ctx, guardedReader{r, u.space}, &u.unread}, sum), func() []byte { return sum.Sum(nil) }}
 	u.made, u.dirs, u.pathBytes = map[string]bool{}, map[string]string{}, 0
 	for t := tar.NewReader(c); ; {
 		h, err := t.Next()

@@ -60,7 +60,7 @@ func (u *unpacker) reserve(size int64) error {
 		return ErrTooLarge
 	}
 	u.left -= perFile + max(0, size)
-	return nil
+	return u.space.use(perFile)
 }
 
 // remember accounts for a path that stays in memory until the layer is unpacked.
@@ -94,7 +94,7 @@ func readError(err error) error {
 	if errors.Is(err, zstd.ErrWindowSizeExceeded) || errors.Is(err, zstd.ErrDecoderSizeExceeded) {
 		return fmt.Errorf("its zstd window exceeds %d MiB; compress it with a smaller window: %w", maxZstdWindow>>20, err)
 	}
-	if errors.Is(err, ErrTooLarge) || errors.Is(err, ErrMetadataTooLarge) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+	if errors.Is(err, ErrTooLarge) || errors.Is(err, errLowSpace) || errors.Is(err, ErrMetadataTooLarge) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	return fmt.Errorf("it is damaged: %w", err)

@@ -153,7 +153,11 @@ func spooled(path, dir string, limit int64) (_ *os.File, err error) {
 	if err := os.Remove(to.Name()); err != nil {
 		return nil, err
 	}
-	if _, err := io.Copy(to, limitedReader{context.Background(), r, &limit}); err != nil {
+	space, err := newSpaceGuard(filepath.Dir(to.Name()))
+	if err != nil {
+		return nil, err
+	}
+	if _, err := io.Copy(to, limitedReader{context.Background(), guardedReader{r, space}, &limit}); err != nil {
 		return nil, err
 	}
 	return to, nil

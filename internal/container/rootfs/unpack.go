@@ -123,6 +123,10 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, most int64) error {
 	if err := errors.Join(os.RemoveAll(tree), os.Mkdir(tree, 0o755)); err != nil { // a crash may have left one
 		return err
 	}
+	space, err := newSpaceGuard(dir)
+	if err != nil {
+		return err
+	}
 	about, err := img.ConfigFile()
 	if err != nil {
 		return fmt.Errorf("it is damaged: %w", err)
@@ -139,7 +143,7 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, most int64) error {
 		return err
 	}
 	defer root.Close()
-	u := &unpacker{ctx: ctx, root: root, left: most, unread: most}
+	u := &unpacker{ctx: ctx, root: root, left: most, unread: most, space: space}
 	for i, l := range layers {
 		if err := u.layer(l, about.RootFS.DiffIDs[i]); err != nil {
 			return fmt.Errorf("layer %d of %d: %w", i+1, len(layers), err)

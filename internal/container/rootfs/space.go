@@ -1,0 +1,54 @@
+package rootfs
+
+import (
+	"errors"
+	"io"
+
+	"github.com/argon-cluster/argon/internal/host"
+)
+
+// errLowSpace means that half of the disk space that was free when unpacking began is used.
+var errLowSpace = errors.New("too little free disk space to unpack the image; free some, or wait until other images are unpacked")
+
+// spaceCheckBytes is how much is written between two checks of the free space.
+const spaceCheckBytes = 1 << 20
+
+// spaceGuard stops unpacking when half of the space that was free at the start is used. Unlike a
+// byte limit, it also counts concurrent unpacks and metadata such as extended attributes.
+type spaceGuard struct {
+	dir       string
+	floor     uint64
+	unchecked int
+}
+
+func newSpaceGuard(dir string) (*spaceGuard, error) {
+	free, _, err := host.FreeIn(dir)
+	return &spaceGuard{dir: dir, floor: free / 2}, err
+}
+
+// use notes that n bytes are about to be written.
+func (g *spaceGuard) use(n int) error {
+	if g.unchecked += n; g.unchecked < spaceCheckBytes {
+		return nil
+	}
+	g.unchecked = 0
+	free, _, err := host.FreeIn(g.dir)
+	if err == nil && free <= g.floor {
+		return errLowSpace
+	}
+	return err
+}
+
+// guardedReader reads data that will be written to the guard's file system.
+type guardedReader struct {
+	r     io.Reader
+	space *spaceGuard
+}
+
+func (g guardedReader) Read(p []byte) (int, error) {
+	n, err := g.r.Read(p)
+	if spaceErr := g.space.use(n); spaceErr != nil {
+		return 0, spaceErr
+	}
+	return n, err
+}
