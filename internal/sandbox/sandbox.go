@@ -12,6 +12,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"slices"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -88,7 +89,7 @@ func (s *Sandbox) Command(ctx context.Context, name string, args ...string) *exe
 		return cmd
 	}
 	if path, err := exec.LookPath(name); err == nil { // otherwise Start reports the missing program
-		cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", limitMemory, "sh", path}, args...)
+		cmd.Path, cmd.Args = "/bin/sh", slices.Concat([]string{"sh", "-c", limitMemory, "sh"}, noNewPrivs(), []string{path}, args)
 	}
 	cmd.Env, cmd.Dir = []string{}, "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: s.id, Gid: s.id}}
@@ -97,6 +98,16 @@ func (s *Sandbox) Command(ctx context.Context, name string, args ...string) *exe
 		cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWNET | unix.CLONE_NEWPID | unix.CLONE_NEWIPC
 	}
 	return cmd
+}
+
+// noNewPrivs returns a command prefix that keeps a program from gaining privileges through setuid
+// programs, or nil if util-linux's setpriv is not installed. Package exec cannot set no_new_privs.
+func noNewPrivs() []string {
+	path, err := exec.LookPath("setpriv")
+	if err != nil {
+		return nil
+	}
+	return []string{path, "--no-new-privs"}
 }
 
 // canCreateNamespaces reports whether this process has CAP_SYS_ADMIN. Root in a container may not.
