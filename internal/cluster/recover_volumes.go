@@ -18,7 +18,7 @@ const (
 	volumesPerTxn = 100
 )
 
-// restoredGeneration returns a generation above all that a volume has used since its record was
+// restoredGeneration returns a generation above every generation that a volume has used since its record was
 // saved. The time in microseconds covers earlier restores of the same backup (docs/decisions/0072).
 func restoredGeneration(saved uint64, now time.Time) uint64 {
 	if saved >= maxGeneration {

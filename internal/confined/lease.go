@@ -19,7 +19,7 @@ import (
 const maxLeaseTTL = time.Minute
 
 // These limits bound the live leases of one server at one voter: a lease ends within maxLeaseTTL
-// unless a stream renews it. A server normally has one lease and one stream. The limits leave room
+// unless a stream renews it. A server normally has one lease and one stream. The limits allow
 // for its retries, and for streams on connections that the voter does not know to be dead yet.
 const (
 	grantRate         = 2 // per second

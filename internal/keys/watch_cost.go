@@ -67,9 +67,15 @@ func catchUpBytes(history backend.Backend, r *etcdserverpb.WatchCreateRequest) i
 	tx := history.ConcurrentReadTx()
 	tx.RLock()
 	defer tx.RUnlock()
-	_, changes := tx.UnsafeRange(schema.Key, from, to, 0)
+	revisions, changes := tx.UnsafeRange(schema.Key, from, to, 0)
 	total := 0
-	for _, encoded := range changes {
+	var newest []byte
+	for i, encoded := range changes {
+		// After a commit, etcd's cached read buffer repeats changes that are already in the file.
+		if bytes.Compare(revisions[i], newest) <= 0 {
+			continue
+		}
+		newest = revisions[i]
 		// The key is the first field of an encoded KeyValue, after a tag of one byte.
 		key, _ := protowire.ConsumeBytes(encoded[min(1, len(encoded)):])
 		if order := bytes.Compare(key, r.GetKey()); order == 0 || order > 0 && bytes.Compare(key, r.GetRangeEnd()) < 0 {
