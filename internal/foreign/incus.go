@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/dustin/go-humanize"
+	yamlv3 "gopkg.in/yaml.v3"
 	"sigs.k8s.io/yaml"
 
 	"github.com/argon-cluster/argon/internal/image"
@@ -69,7 +70,7 @@ func (m *Machine) readIncusIndex(from io.Reader) error {
 		Config    struct{ Container, Instance *incusInstance }
 	}
 	text, err := io.ReadAll(io.LimitReader(from, maxDescription))
-	switch err := cmp.Or(err, yaml.Unmarshal(text, &index)); {
+	switch err := cmp.Or(err, unmarshalWithoutAliases(text, &index)); {
 	case err != nil:
 		return fmt.Errorf("its index can't be read: %w", err)
 	case index.Type != "virtual-machine":
@@ -80,6 +81,23 @@ func (m *Machine) readIncusIndex(from io.Reader) error {
 	instance := cmp.Or(index.Config.Container, index.Config.Instance, &incusInstance{})
 	m.takeIncus(instance)
 	return onlyX86(instance.Architecture)
+}
+
+// unmarshalWithoutAliases decodes YAML that has no aliases. Incus writes none, and each alias would
+// cost a copy of its value in memory.
+func unmarshalWithoutAliases(text []byte, to any) error {
+	var document yamlv3.Node
+	if err := yamlv3.Unmarshal(text, &document); err != nil {
+		return err
+	}
+	if hasAlias(&document) {
+		return errors.New("YAML aliases are not supported")
+	}
+	return yaml.Unmarshal(text, to)
+}
+
+func hasAlias(n *yamlv3.Node) bool {
+	return n.Kind == yamlv3.AliasNode || slices.ContainsFunc(n.Content, hasAlias)
 }
 
 func (m *Machine) takeIncus(i *incusInstance) {
