@@ -157,25 +157,29 @@ func TestServerWithItsPart(t *testing.T) {
 	for i := range 6 {
 		called(t, last.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: fmt.Sprint("v", i), SizeBytes: 1 << 20, Replicas: 1}, any1)
 	}
-	all := called(t, last.Volumes.ListVolumes, &argonv1.ListVolumesRequest{}, any1).GetVolumes()
-	var own []string
-	for _, v := range all {
-		name := v.GetVolume().GetMeta().GetName()
-		if name == "here" || slices.ContainsFunc(v.GetVolume().GetReplicas(), func(r *argonv1.Replica) bool {
-			return r.GetServerId() == status.GetServer().GetMeta().GetId()
-		}) {
-			own = append(own, name)
+	// own asks a server for the volumes that concern the fourth one.
+	own := func(s *realServer) (names []string) {
+		all := called(t, s.Volumes.ListVolumes, &argonv1.ListVolumesRequest{}, any1).GetVolumes()
+		for _, v := range all {
+			name := v.GetVolume().GetMeta().GetName()
+			if name == "here" || slices.ContainsFunc(v.GetVolume().GetReplicas(), func(r *argonv1.Replica) bool {
+				return r.GetServerId() == status.GetServer().GetMeta().GetId()
+			}) {
+				names = append(names, name)
+			}
 		}
-	}
-	if len(all) != 8 || len(own) == 8 {
-		t.Errorf("of %d volumes %q concern the fourth server", len(all), own)
+		if len(all) != 8 || len(names) == 8 {
+			t.Fatalf("of %d volumes %q concern the fourth server", len(all), names)
+		}
+		return names
 	}
 	// It holds everything while a call of its own needs that, and for a minute or two where
-	// the voters were too busy to tell it anything.
+	// the voters were too busy to tell it anything. The controller may move a replica meanwhile,
+	// so the expected list is read again each time.
 	deadline := time.Now().Add(4 * time.Minute)
-	for got := volumesKnown(t, last); !slices.Equal(got, own); got = volumesKnown(t, last) {
+	for got, want := volumesKnown(t, last), own(last); !slices.Equal(got, want); got, want = volumesKnown(t, last), own(first) {
 		if time.Now().After(deadline) {
-			t.Fatalf("the fourth server knows the volumes %q, want %q", got, own)
+			t.Fatalf("the fourth server knows the volumes %q, want %q", got, want)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
