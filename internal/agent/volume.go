@@ -212,7 +212,16 @@ func keepsUp(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeS
 	if a != nil && placement.Alive(st, a.GetServerId()) {
 		return a.GetServerId() == serverID // our own crashed run
 	}
-	return (work || a != nil || !record.Clean(v)) && keeper(st, v) == serverID
+	return (work || a != nil || !record.Clean(v) && !waitsAfterRestore(st, v)) && keeper(st, v) == serverID
+}
+
+// waitsAfterRestore reports whether an idle volume stays detached although it is unclean. After a catalog
+// restore the first replica to be reachable may be stale, and attaching would make it the source before the
+// operator can promote another. A replica that is surplus, or whose server was removed, ends the wait: it
+// can leave the in-sync set only through an attachment.
+func waitsAfterRestore(st *catalog.State, v *argonv1.Volume) bool {
+	removed := func(r *argonv1.Replica) bool { return !st.Servers.Has(r.GetServerId()) }
+	return record.JustRestored(v) && len(v.GetReplicas()) <= int(v.GetReplicasWanted()) && !slices.ContainsFunc(v.GetReplicas(), removed)
 }
 
 // hasWork reports whether a volume's record has something that only a holder can

@@ -6,6 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // threeServers is a cluster of the servers a, b and c; c has no lease. Volume
@@ -216,6 +217,9 @@ func attachedNowhere(change func(*argonv1.Volume)) func(*catalog.State, *argonv1
 }
 
 func TestWhoKeepsUp(t *testing.T) {
+	restored := func(_ *catalog.State, v *argonv1.Volume) {
+		v.Clean, v.ReplicasWanted, v.EqualBefore, v.Generation = false, 2, 7, 7+record.RestoreGap
+	}
 	behind := func(st *catalog.State, v *argonv1.Volume) {
 		st.Leases.Put("c", &argonv1.Lease{})
 		v.Replicas = append(v.Replicas, &argonv1.Replica{Id: 3, ServerId: "c", State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC})
@@ -237,6 +241,19 @@ func TestWhoKeepsUp(t *testing.T) {
 		}, ""},
 		{"left unclean", func(_ *catalog.State, v *argonv1.Volume) { v.Clean = false }, "b"},
 		{"never attached", func(_ *catalog.State, v *argonv1.Volume) { v.Clean, v.Epoch = false, 0 }, ""},
+		{"restored", restored, ""},
+		{"restored, with a surplus replica", func(st *catalog.State, v *argonv1.Volume) {
+			restored(st, v)
+			v.ReplicasWanted = 1
+		}, "b"},
+		{"restored, and a server was removed", func(st *catalog.State, v *argonv1.Volume) {
+			restored(st, v)
+			st.Servers.Delete("a")
+		}, "b"},
+		{"restored long ago, left unclean", func(st *catalog.State, v *argonv1.Volume) {
+			restored(st, v)
+			v.EqualBefore = v.GetGeneration()
+		}, "b"},
 		{"its holder is lost", func(_ *catalog.State, v *argonv1.Volume) {
 			v.Clean, v.Attachment = false, &argonv1.Attachment{ServerId: "c"}
 		}, "b"},

@@ -360,6 +360,10 @@ func (r *Recovery) Losses() []string {
 		lines = append(lines, "cloud-init data, secret values, and the commands and environment variables of workloads: a non-voting server's "+
 			"copy does not have them. Workloads that had a command or variables are stopped until you set these again")
 	}
+	if slices.ContainsFunc(byName(&r.State.Volumes), func(v *argonv1.Volume) bool { return len(v.GetReplicas()) > 1 }) {
+		lines = append(lines, "writes that a replica missed after these records: it still counts as in sync, and may overwrite newer replicas. "+
+			`Read "Stale replicas after a restore" in docs/operations.md before you start this server`)
+	}
 	if r.id == nil {
 		return append(lines, "whatever is only on servers that do not come back")
 	}

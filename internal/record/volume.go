@@ -55,6 +55,16 @@ func BeingRemoved(r *argonv1.Replica) bool {
 // equal: it never was attached, or its last attachment has ended in order.
 func Clean(v *argonv1.Volume) bool { return v.GetClean() || v.GetEpoch() == 0 }
 
+// RestoreGap is the least by which a catalog restore raises a volume's generation. It is more generations
+// than a volume uses between a backup and its restore.
+const RestoreGap = 1 << 32
+
+// JustRestored reports whether an unclean volume's record comes from a restored catalog, and its replicas
+// have not been known to be equal since.
+func JustRestored(v *argonv1.Volume) bool {
+	return !Clean(v) && v.GetGeneration() >= v.GetEqualBefore()+RestoreGap
+}
+
 // ScrubPending reports whether a scrub of a volume was asked for and has not finished.
 func ScrubPending(v *argonv1.Volume) bool {
 	return v.GetScrub().GetWanted() > v.GetScrub().GetFinished()

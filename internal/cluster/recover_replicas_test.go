@@ -1,0 +1,226 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/layer"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+	"github.com/argon-cluster/argon/internal/volume/replica"
+	"github.com/argon-cluster/argon/internal/volume/wire"
+)
+
+// The replicas of a mirroredVolume. The stale one drops out after the backup, and misses a write.
+const staleReplica, currentReplica, noReplica uint32 = 1, 2, 0
+
+// mirroredVolume is a volume with two real replicas, whose record is in a test server's catalog.
+// It is the catalog, view and dialer of its own attachments.
+type mirroredVolume struct {
+	t           *testing.T
+	server      *testServer
+	id          string
+	replicas    map[uint32]*replica.Replica
+	unreachable atomic.Uint32
+	resynced    chan struct{}
+	attachment  *mirror.Attachment
+}
+
+func newMirroredVolume(t *testing.T, s *testServer, id string) *mirroredVolume {
+	t.Helper()
+	m := &mirroredVolume{t: t, server: s, id: id, replicas: map[uint32]*replica.Replica{}, resynced: make(chan struct{}, 1)}
+	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: layer.RegionSize}
+	for _, n := range []uint32{staleReplica, currentReplica} {
+		store, err := replica.Open(replica.Options{FS: layer.OS{}, Dir: t.TempDir(), ClusterID: "c", BootID: "b", Log: slog.New(slog.DiscardHandler)})
+		mustSucceed(t, err)
+		t.Cleanup(func() { _ = store.Close() })
+		info, err := store.Create(replica.CreateSpec{VolumeID: id, ReplicaID: n, Size: layer.RegionSize})
+		mustSucceed(t, err)
+		m.replicas[n], err = store.Get(id, n)
+		mustSucceed(t, err)
+		v.Replicas = append(v.Replicas, &argonv1.Replica{
+			Id: n, ServerId: fmt.Sprint("s", n), Incarnation: info.Incarnation, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC,
+		})
+	}
+	mustSucceed(t, s.member.Store().Volumes.Create(t.Context(), v))
+	return m
+}
+
+func (m *mirroredVolume) UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error) {
+	return m.server.member.Store().Volumes.Update(ctx, id, change)
+}
+
+func (m *mirroredVolume) GetVolume(ctx context.Context, id string) (*argonv1.Volume, error) {
+	return m.server.member.Store().Volumes.Get(ctx, id)
+}
+
+func (*mirroredVolume) Volume(string) *argonv1.Volume        { return nil }
+func (*mirroredVolume) ServerAlive(string) bool              { return true }
+func (*mirroredVolume) VolumeChanged(string) <-chan struct{} { return nil }
+
+func (m *mirroredVolume) Dial(_ context.Context, _ *argonv1.Volume, r *argonv1.Replica, epoch uint64) (mirror.Link, wire.Info, error) {
+	if m.unreachable.Load() == r.GetId() {
+		return nil, wire.Info{}, errors.New("unreachable")
+	}
+	session, info, err := m.replicas[r.GetId()].Seal(epoch)
+	if err != nil {
+		return nil, wire.Info{}, err
+	}
+	return mirror.NewLocalLink(session), info, nil
+}
+
+// attach attaches the volume while one replica, or noReplica, is unreachable.
+func (m *mirroredVolume) attach(unreachable uint32) {
+	m.t.Helper()
+	m.unreachable.Store(unreachable)
+	v, err := m.GetVolume(m.t.Context(), m.id)
+	mustSucceed(m.t, err)
+	config := mirror.DefaultConfig()
+	config.Patience, config.DropAfter = time.Hour, 0
+	if unreachable != noReplica {
+		config.Patience = 0
+	}
+	m.attachment, err = mirror.Attach(m.t.Context(), mirror.Options{
+		VolumeID: m.id, Holder: volume.Holder{ServerID: "primary"}, Epoch: v.GetEpoch(),
+		Catalog: m, View: m, Dialer: m, Config: config, Log: slog.New(slog.DiscardHandler),
+		Note: func(n volume.Note) {
+			if n.Reason == "replica-in-sync" {
+				m.resynced <- struct{}{}
+			}
+		},
+	})
+	mustSucceed(m.t, err)
+	m.t.Cleanup(m.attachment.Abandon)
+	m.await(m.attachment.Ready())
+}
+
+func (m *mirroredVolume) await(event <-chan struct{}) {
+	m.t.Helper()
+	select {
+	case <-event:
+	case <-m.attachment.Done():
+		m.t.Fatalf("%s: the attachment ended: %v", m.id, m.attachment.Err())
+	}
+}
+
+// detach waits until both replicas are in sync, and detaches the volume.
+func (m *mirroredVolume) detach() {
+	m.t.Helper()
+	if m.attachment.Counters().Left > 0 {
+		m.unreachable.Store(noReplica)
+		m.await(m.resynced)
+	}
+	mustSucceed(m.t, m.attachment.Detach(m.t.Context()))
+}
+
+// session replaces the replica's session with a new one in the same epoch.
+func (m *mirroredVolume) session(id uint32) *replica.Session {
+	m.t.Helper()
+	session, _, err := m.replicas[id].Seal(m.replicas[id].Info().SealedEpoch)
+	mustSucceed(m.t, err)
+	return session
+}
+
+// writeWithoutStaleReplica has a write acknowledged by the current replica alone, and ends the attachment.
+func (m *mirroredVolume) writeWithoutStaleReplica(data []byte) {
+	m.t.Helper()
+	m.unreachable.Store(staleReplica)
+	m.session(staleReplica)
+	done := make(chan error, 1)
+	m.attachment.Submit(&volume.Request{Op: volume.OpWrite, Len: int64(len(data)), Data: data, Done: func(err error) { done <- err }})
+	mustSucceed(m.t, <-done)
+	mustSucceed(m.t, m.attachment.Detach(m.t.Context()))
+}
+
+func (m *mirroredVolume) promote(id uint32) {
+	m.t.Helper()
+	info := m.replicas[id].Info()
+	mustSucceed(m.t, errorOf(m.UpdateVolume(m.t.Context(), m.id, func(v *argonv1.Volume) error {
+		return mirror.Promote(v, mirror.Member{ID: id, Incarnation: info.Incarnation}, info.SealedEpoch, time.Now())
+	})))
+}
+
+// A replica drops out after the backup, so the restored in-sync set is stale. Whichever replica becomes
+// the source, the other must end up equal to it.
+func TestRestoreWithStaleInSyncSet(t *testing.T) {
+	t.Parallel()
+	written, lost := bytes.Repeat([]byte{1}, layer.RegionSize), make([]byte, layer.RegionSize)
+	type testCase struct {
+		name                  string
+		unreachable, promoted uint32
+		want                  []byte
+	}
+	s := newWorld(t).first()
+	volumes := map[*mirroredVolume]testCase{}
+	var detached []*mirroredVolume
+	for _, atBackup := range []string{"new", "detached", "attached"} {
+		for _, tt := range []testCase{
+			{"current-first", staleReplica, noReplica, written},
+			{"current-promoted", noReplica, currentReplica, written},
+			// The limit that "Restoring an older catalog" in docs/volumes.md describes.
+			{"stale-first", currentReplica, noReplica, lost},
+			{"both-reachable", noReplica, noReplica, lost},
+		} {
+			m := newMirroredVolume(t, s, atBackup+"-"+tt.name)
+			volumes[m] = tt
+			if atBackup != "new" {
+				m.attach(noReplica)
+			}
+			if atBackup == "detached" {
+				m.detach()
+			}
+			if atBackup != "attached" {
+				detached = append(detached, m)
+			}
+		}
+	}
+	file := filepath.Join(t.TempDir(), "backup")
+	s.backup(file)
+	for _, m := range detached {
+		m.attach(noReplica)
+	}
+	for m := range volumes {
+		m.writeWithoutStaleReplica(written)
+	}
+	s.down()
+	r, err := PrepareRecovery(t.Context(), RecoverOptions{Dir: s.options.Dir, File: file})
+	mustSucceed(t, err)
+	if losses := strings.Join(r.Losses(), "\n"); !strings.Contains(losses, "may overwrite newer replicas") {
+		t.Errorf("the restore does not warn of stale replicas:\n%s", losses)
+	}
+	mustSucceed(t, r.Close())
+	s.recover(file)
+
+	for m, tt := range volumes {
+		if v, err := m.GetVolume(t.Context(), m.id); err != nil || !record.JustRestored(v) {
+			t.Errorf("%s is not recognised as restored: %v, %v", m.id, v, err)
+		}
+		if tt.promoted != noReplica {
+			m.promote(tt.promoted)
+		}
+		m.attach(tt.unreachable)
+	}
+	for m, tt := range volumes {
+		if tt.promoted != noReplica {
+			m.await(m.resynced)
+		}
+		m.detach()
+		for id := range m.replicas {
+			got := make([]byte, len(written))
+			mustSucceed(t, m.session(id).ReadVerified(got, 0))
+			if !bytes.Equal(got, tt.want) {
+				t.Errorf("%s: in-sync replica %d holds %d, want %d", m.id, id, got[0], tt.want[0])
+			}
+		}
+	}
+}
