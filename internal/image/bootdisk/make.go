@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+	"syscall"
 
 	"github.com/argon-cluster/argon/internal/guestinit/order"
 )
@@ -111,18 +112,28 @@ func writeLinux(disk *os.File, l linux, ramdisk []byte, size int64) (int64, erro
 // perFile is what a file needs beside its content, in bytes, and what a file system has for each.
 const perFile = 8192
 
-// roomFor is how large a file system has to be that holds a tree, with some room.
+// roomFor is how large a file system has to be that holds a tree, with some room. The content of a
+// file with hard links counts once, as mkfs.ext4 stores it once.
 func roomFor(tree string) (int64, error) {
 	size := int64(0)
+	linked := map[uint64]bool{} // by inode number
 	err := filepath.WalkDir(tree, func(_ string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
 		about, err := d.Info()
-		if err == nil {
-			size += perFile + about.Size()
+		if err != nil {
+			return err
 		}
-		return err
+		size += perFile
+		if stat, ok := about.Sys().(*syscall.Stat_t); ok && !d.IsDir() && stat.Nlink > 1 {
+			if linked[stat.Ino] {
+				return nil
+			}
+			linked[stat.Ino] = true
+		}
+		size += about.Size()
+		return nil
 	})
 	if err != nil {
 		return 0, fmt.Errorf("measuring the image's files: %w", err)
