@@ -94,7 +94,7 @@ func (s *service6) serve() {
 		if n < questionAt {
 			continue
 		}
-		question, err := dhcpv6.MessageFromBytes(buf[questionAt:n])
+		question, err := parse6(buf[questionAt:n])
 		if err != nil {
 			continue // it is no DHCP
 		}

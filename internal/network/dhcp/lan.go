@@ -15,6 +15,7 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
@@ -101,6 +102,7 @@ func BeginAt(device string, now func() layout.Network) (io.Closer, error) {
 // serveAt ends when the file is closed.
 func serveAt(f io.ReadWriter, lan int, at *net.Interface, now func() layout.Network) {
 	buf := make([]byte, 1<<16)
+	limiter := rate.NewLimiter(requestsPerSecond, requestBurst)
 	for {
 		n, err := f.Read(buf)
 		if errors.Is(err, unix.ENETDOWN) {
@@ -108,6 +110,9 @@ func serveAt(f io.ReadWriter, lan int, at *net.Interface, now func() layout.Netw
 		}
 		if err != nil {
 			return
+		}
+		if !limiter.Allow() {
+			continue
 		}
 		question, err := parse(buf[:n])
 		if err != nil {
