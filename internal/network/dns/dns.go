@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
-	"golang.org/x/net/netutil"
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/address"
@@ -30,9 +29,9 @@ const (
 	// anew under the same name has another address.
 	lifetime = 5
 	// atOnce bounds the questions of one network that are under way elsewhere.
-	atOnce = 64
+	atOnce = 512
 	// streamsAtOnce bounds the TCP connections of one network.
-	streamsAtOnce = 64
+	streamsAtOnce = 128
 	// lastWords is how long answers under way may take when a network goes.
 	lastWords = time.Second
 	// resolvers is where this host says whom it asks.
@@ -43,14 +42,19 @@ const (
 
 // service is that of one network.
 type service struct {
-	now     func() layout.Network
-	asking  chan struct{}
-	servers []*dns.Server
+	now      func() layout.Network
+	forwards *slots
+	streams  *slots
+	servers  []*dns.Server
+}
+
+func newService(now func() layout.Network) *service {
+	return &service{now: now, forwards: newSlots(atOnce, forwardsPerWorkload), streams: newSlots(streamsAtOnce, streamsPerWorkload)}
 }
 
 // Begin answers at a network's gateway (gateway.Begin).
 func Begin(now func() layout.Network) (io.Closer, error) {
-	s := &service{now: now, asking: make(chan struct{}, atOnce)}
+	s := newService(now)
 	// Only who is in the network gets here, not who has a way to the gateway's address.
 	only := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var err error
@@ -67,7 +71,7 @@ func Begin(now func() layout.Network) (io.Closer, error) {
 		if err != nil {
 			return nil, errors.Join(err, s.Close())
 		}
-		s.serve(&dns.Server{Listener: netutil.LimitListener(streams, streamsAtOnce), Handler: s, DecorateReader: limitQueries})
+		s.serve(&dns.Server{Listener: streamListener{streams, s}, Handler: s, MaxTCPQueries: queriesPerStream, DecorateReader: limitQueries})
 	}
 	return s, nil
 }
@@ -98,7 +102,7 @@ func (s *service) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	n := s.now()
 	reply := answer(n, q)
 	if reply == nil {
-		if forwarded := s.forward(w.RemoteAddr().Network(), q); forwarded != nil {
+		if forwarded := s.forward(workloadAt(n, w.RemoteAddr()), w.RemoteAddr().Network(), q); forwarded != nil {
 			_, _ = w.Write(forwarded) // the client retries
 			return
 		}
@@ -188,13 +192,11 @@ func reversed(name string) (netip.Addr, bool) {
 }
 
 // forward returns the reply of this host's resolvers in wire format, or nil if there is none.
-func (s *service) forward(network string, q *dns.Msg) []byte {
-	select {
-	case s.asking <- struct{}{}:
-		defer func() { <-s.asking }()
-	default:
+func (s *service) forward(workload, network string, q *dns.Msg) []byte {
+	if !s.forwards.acquire(workload) {
 		return nil
 	}
+	defer s.forwards.release(workload)
 	config, err := dns.ClientConfigFromFile(resolvers)
 	if err != nil {
 		return nil

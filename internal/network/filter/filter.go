@@ -158,7 +158,7 @@ func ownAddresses(c *nftables.Conn, t *nftables.Table, networks []layout.Network
 	if err != nil {
 		return err
 	}
-	flood, err := floods(c, t)
+	flood, err := floods(c, t, networks, host)
 	if err != nil {
 		return err
 	}

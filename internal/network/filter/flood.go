@@ -1,11 +1,15 @@
 package filter
 
 import (
+	"errors"
 	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/network/address"
+	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
 // Everybody in a network has work with who asks for an address. A machine may ask for so many in
@@ -15,23 +19,57 @@ const (
 	questionsAtOnce = 400
 )
 
-// floods drops what a machine asks beyond that, by ARP and by neighbour discovery (RFC 4861).
-func floods(c *nftables.Conn, t *nftables.Table) ([]words, error) {
-	asked := &nftables.Set{
-		Table: t, Name: "asked", Dynamic: true, HasTimeout: true, Timeout: time.Minute, KeyType: nftables.TypeIFName,
-	}
-	if err := c.AddSet(asked, nil); err != nil {
+// The daemon answers DNS queries, DHCP requests and router solicitations. These limits apply to each
+// workload's NIC, in packets, so that a flood neither fills the shared sockets nor costs the daemon CPU time.
+const (
+	dnsPerSecond, dnsBurst   = 1000, 2000
+	dhcpPerSecond, dhcpBurst = 20, 50
+)
+
+// floods returns rules that drop a workload's packets above the limits for ARP and neighbour
+// discovery (RFC 4861), for DHCP and router solicitations, and for DNS at the gateway. DHCP is not
+// limited where unmanaged holds: a workload on such a bridged network may be its DHCP server or relay.
+func floods(c *nftables.Conn, t *nftables.Table, networks []layout.Network, unmanaged words) ([]words, error) {
+	tooManyARP, errARP := overRate(c, t, "asked", questions, questionsAtOnce)
+	tooManyDHCP, errDHCP := overRate(c, t, "dhcp_rate", dhcpPerSecond, dhcpBurst)
+	tooManyDNS, errDNS := overRate(c, t, "dns_rate", dnsPerSecond, dnsBurst)
+	if err := errors.Join(errARP, errDHCP, errDNS); err != nil {
 		return nil, err
 	}
-	more := words{
+	dns := rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: "dns_limit"})}
+	for _, n := range networks {
+		for _, p := range n.Subnets {
+			if n.LAN == "" {
+				dns.add(join(destination(address.Gateway(p)), tooManyDNS, drop))
+			}
+		}
+	}
+	limitDNS := words{&expr.Verdict{Kind: expr.VerdictJump, Chain: dns.chain.Name}}
+	return []words{
+		join(etherType(unix.ETH_P_ARP), tooManyARP, drop),
+		join(protocol(icmp6), message(question), tooManyARP, drop),
+		join(protocol(icmp6), message(routerSolicitation), tooManyDHCP, drop),
+		join(protocol(udp), port(53), limitDNS),
+		join(protocol(tcp), port(53), limitDNS),
+		join(protocol(udp), port(67), not(unmanaged), tooManyDHCP, drop),
+		join(protocol(udp), port(547), not(unmanaged), tooManyDHCP, drop),
+	}, nil
+}
+
+// overRate adds a set with a token bucket for each device, and returns a condition that holds when
+// the packet's device exceeds the rate.
+func overRate(c *nftables.Conn, t *nftables.Table, name string, perSecond uint64, burst uint32) (words, error) {
+	buckets := &nftables.Set{
+		Table: t, Name: name, Dynamic: true, HasTimeout: true, Timeout: time.Minute, KeyType: nftables.TypeIFName,
+	}
+	if err := c.AddSet(buckets, nil); err != nil {
+		return nil, err
+	}
+	return words{
 		&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1},
 		&expr.Dynset{
-			SrcRegKey: 1, SetName: asked.Name, SetID: asked.ID, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: time.Minute,
-			Exprs: []expr.Any{&expr.Limit{Type: expr.LimitTypePkts, Rate: questions, Unit: expr.LimitTimeSecond, Burst: questionsAtOnce, Over: true}},
+			SrcRegKey: 1, SetName: buckets.Name, SetID: buckets.ID, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: time.Minute,
+			Exprs: []expr.Any{&expr.Limit{Type: expr.LimitTypePkts, Rate: perSecond, Unit: expr.LimitTimeSecond, Burst: burst, Over: true}},
 		},
-	}
-	return []words{
-		join(etherType(unix.ETH_P_ARP), more, drop),
-		join(protocol(icmp6), message(question), more, drop),
 	}, nil
 }

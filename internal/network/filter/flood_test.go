@@ -2,6 +2,7 @@ package filter
 
 import (
 	"bytes"
+	"errors"
 	"net"
 	"sync/atomic"
 	"testing"
@@ -9,6 +10,8 @@ import (
 
 	"github.com/mdlayher/packet"
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
 // TestFlood: a machine that asks for addresses all the time is heard by its neighbours now and
@@ -63,4 +66,56 @@ func TestFlood(t *testing.T) {
 func listenAt(t *testing.T, w *world) string {
 	listen(t, w.db, "10.7.0.3:7")
 	return "10.7.0.3:7"
+}
+
+func TestGatewayServicesAreRateLimited(t *testing.T) {
+	w := newWorld(t)
+	w.apply()
+	for _, tc := range []struct {
+		address          string
+		perSecond, burst int
+	}{
+		{"10.7.0.1:53", dnsPerSecond, dnsBurst},
+		{"10.7.0.1:67", dhcpPerSecond, dhcpBurst},
+	} {
+		var service net.PacketConn
+		w.server.Do(func() (err error) {
+			service, err = net.ListenPacket("udp4", tc.address)
+			return err
+		})
+		defer service.Close()
+		raw, err := service.(*net.UDPConn).SyscallConn()
+		if err == nil {
+			_ = raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 32<<20) })
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		send := func(from *networktest.Host, payload byte, count int) {
+			from.Do(func() error {
+				conn, err := net.Dial("udp4", tc.address)
+				if err != nil {
+					return err
+				}
+				for i := 0; i < count && err == nil; i++ {
+					_, err = conn.Write([]byte{payload})
+				}
+				return errors.Join(err, conn.Close())
+			})
+		}
+		const flood, other = 1, 2
+		began := time.Now()
+		send(w.machine, flood, 10*tc.burst)
+		send(w.db, other, 1)
+		_ = service.SetReadDeadline(time.Now().Add(30 * time.Second))
+		var received [3]int
+		for payload := []byte{0}; received[other] == 0; received[payload[0]]++ {
+			if _, _, err := service.ReadFrom(payload); err != nil {
+				t.Fatalf("%s: read the other workload's packet: %v", tc.address, err)
+			}
+		}
+		if allowed := tc.burst + int(time.Since(began).Seconds()+1)*tc.perSecond; received[flood] > allowed {
+			t.Errorf("%s: received %d packets, want at most %d", tc.address, received[flood], allowed)
+		}
+	}
 }

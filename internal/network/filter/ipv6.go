@@ -28,10 +28,11 @@ var (
 
 // The messages of neighbour discovery.
 const (
-	routerHere = 134
-	question   = 135
-	reply      = 136
-	redirect   = 137
+	routerSolicitation = 133
+	routerHere         = 134
+	question           = 135
+	reply              = 136
+	redirect           = 137
 )
 
 // ownAddresses6 makes a chain that lets through what machines may say in IPv6, and nothing

@@ -1,0 +1,83 @@
+package dns
+
+import (
+	"io"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/network/networktest"
+)
+
+func TestOneWorkloadCannotHoldAllConnections(t *testing.T) {
+	server, machine := networktest.NewHost(t), networktest.NewHost(t)
+	networktest.Connect(server, networktest.End{Name: shop.Bridge(), Address: "10.7.0.1/24"}, machine, networktest.End{Name: "eth0", Address: "10.7.0.2/24"})
+	machine.Do(networktest.End{Name: "eth0", Address: "10.7.0.3/24"}.Up)
+	shop := shop
+	shop.Subnets = shop.Subnets[:1]
+	var s io.Closer
+	server.Do(func() (err error) {
+		s, err = Begin(func() layout.Network { return shop })
+		return err
+	})
+	defer s.Close()
+	// query leaves its connection open.
+	query := func(source string) error {
+		var conn net.Conn
+		machine.Do(func() (err error) {
+			conn, err = net.DialTCP("tcp", &net.TCPAddr{IP: net.ParseIP(source)}, &net.TCPAddr{IP: net.ParseIP("10.7.0.1"), Port: 53})
+			return err
+		})
+		t.Cleanup(func() { _ = conn.Close() })
+		_, _, err := (&dns.Client{Timeout: 20 * time.Second}).ExchangeWithConn(new(dns.Msg).SetQuestion("db.", dns.TypeA), &dns.Conn{Conn: conn})
+		return err
+	}
+	held := 0
+	for held < streamsAtOnce && query("10.7.0.2") == nil {
+		held++
+	}
+	if held < streamsPerWorkload || held == streamsAtOnce {
+		t.Fatalf("one workload holds %d connections, want %d", held, streamsPerWorkload)
+	}
+	if err := query("10.7.0.3"); err != nil {
+		t.Errorf("query of another workload: %v", err)
+	}
+}
+
+func TestForwardingSlots(t *testing.T) {
+	s := newService(func() layout.Network { return shop })
+	take := func(source string) (n int) {
+		for s.forwards.acquire(workloadAt(shop, &net.UDPAddr{IP: net.ParseIP(source)})) {
+			n++
+		}
+		return n
+	}
+	for _, tc := range []struct {
+		source string
+		want   int
+	}{
+		{"10.7.0.2", forwardsPerWorkload},
+		{"fd07::2", 0}, // the same workload
+		{"fe80::2", forwardsPerWorkload},
+		{"fe80::3", 0}, // unassigned addresses share one budget
+		{"10.7.0.3", forwardsPerWorkload},
+	} {
+		if got := take(tc.source); got != tc.want {
+			t.Errorf("%s got %d slots, want %d", tc.source, got, tc.want)
+		}
+	}
+	s.forwards.release("web")
+	if got := take("fd07::2"); got != 1 {
+		t.Errorf("got %d slots after one was released", got)
+	}
+}
+
+func TestSlotsLimitTheTotal(t *testing.T) {
+	s := newSlots(2, 1)
+	if !s.acquire("a") || !s.acquire("b") || s.acquire("c") {
+		t.Error("want exactly two of three workloads to get a slot")
+	}
+}
