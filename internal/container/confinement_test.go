@@ -89,3 +89,12 @@ func TestProcessesAreLimited(t *testing.T) {
 		t.Error("two users started 180 processes")
 	}
 }
+
+// The kernel has one pool of pseudo-terminals for all containers.
+func TestTerminalsAreLimited(t *testing.T) {
+	h := newHost(t)
+	wait(t, h.run(t, shell("busybox grep devpts /proc/mounts")))
+	if got := h.log(t, "a"); !strings.Contains(got, "max=256") {
+		t.Errorf("the container printed %q", got)
+	}
+}
