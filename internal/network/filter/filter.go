@@ -51,6 +51,9 @@ func Apply(networks []layout.Network) error {
 	for _, f := range families {
 		table[f] = afresh(c, f, len(networks) > 0)
 	}
+	if len(networks) == 0 {
+		removeConntrackLimit(c)
+	}
 	if err := firewall(c, networks); err != nil {
 		return fmt.Errorf("filter: %w", err)
 	}
@@ -75,6 +78,11 @@ func Apply(networks []layout.Network) error {
 	}
 	if err := c.Flush(); err != nil {
 		return fmt.Errorf("filter: replace the tables called %s: %w", tableName, err)
+	}
+	if len(networks) > 0 {
+		if err := limitConntrack(); err != nil {
+			return fmt.Errorf("filter: limit tracked connections: %w", err)
+		}
 	}
 	return nil
 }

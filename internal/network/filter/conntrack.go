@@ -1,0 +1,91 @@
+package filter
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+)
+
+// The host and its workloads share one connection tracking table, and the kernel drops the host's
+// new connections when that table is full. So each workload address may fill only a part of it.
+
+const (
+	// conntrackTable is never replaced, unlike the other tables, because its sets hold the counts.
+	conntrackTable = "argon_connections"
+	conntrackMax   = "/proc/sys/net/netfilter/nf_conntrack_max"
+	// conntrackShare is the inverse of the part that one address may fill.
+	conntrackShare = 4
+	// conntrackBuckets splits an address's count by flow hash, because the kernel walks all of a
+	// count's connections when it adds one.
+	conntrackBuckets = 128
+	// conntrackSetSize has space for all buckets of 8,192 addresses.
+	conntrackSetSize = 8192 * conntrackBuckets
+)
+
+// limitConntrack limits each workload address to its share of the connection tracking table.
+func limitConntrack() error {
+	text, err := os.ReadFile(conntrackMax)
+	if err != nil {
+		return err
+	}
+	entries, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 32)
+	if err != nil || entries == 0 { // zero means that the table has no limit
+		return err
+	}
+	return limitConnections(uint32(entries) / conntrackShare)
+}
+
+// limitConnections drops a new connection from an address that has about limit tracked connections.
+// It does nothing on a kernel without the nft_connlimit or nft_hash module.
+func limitConnections(limit uint32) error {
+	c, err := nftables.New()
+	if err != nil {
+		return err
+	}
+	t := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: conntrackTable})
+	r := rules{c, t, c.AddChain(&nftables.Chain{
+		Table: t, Name: "limit", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookPrerouting, Priority: nftables.ChainPriorityMangle,
+	})}
+	c.FlushChain(r.chain)
+	for _, f := range []struct {
+		family  nftables.TableFamily
+		address nftables.SetDatatype
+		source  place
+	}{
+		{nftables.TableFamilyIPv4, nftables.TypeIPAddr, place{networkHeader, 12, 4}},
+		{nftables.TableFamilyIPv6, nftables.TypeIP6Addr, source6},
+	} {
+		counts := &nftables.Set{
+			Table: t, Name: "by_" + f.address.Name, Dynamic: true, Size: conntrackSetSize, Concatenation: true,
+			KeyType: nftables.MustConcatSetType(nftables.TypeIFName, f.address, nftables.TypeMark),
+		}
+		if err := c.AddSet(counts, nil); err != nil {
+			return err
+		}
+		const key = unix.NFT_REG32_00
+		r.add(join(from(bridges), family(f.family), tracking(expr.CtKeySTATE, expr.CtStateBitNEW), words{
+			&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: key},
+			f.source.load(key + 4),
+			&expr.Hash{Type: expr.HashTypeSym, Modulus: conntrackBuckets, DestRegister: key + 4 + f.source.size/4},
+			&expr.Dynset{
+				SrcRegKey: key, SetName: counts.Name, SetID: counts.ID, Operation: unix.NFT_DYNSET_OP_ADD,
+				Exprs: []expr.Any{&expr.Connlimit{Count: max(1, limit/conntrackBuckets), Flags: expr.NFT_CONNLIMIT_F_INV}},
+			},
+		}, drop))
+	}
+	if err := c.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
+		return fmt.Errorf("update table %s: %w", conntrackTable, err)
+	}
+	return nil
+}
+
+// removeConntrackLimit deletes the table. It adds it first, because deleting a missing table fails.
+func removeConntrackLimit(c *nftables.Conn) {
+	c.DelTable(c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: conntrackTable}))
+}
