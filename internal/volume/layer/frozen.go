@@ -117,6 +117,13 @@ func (v *View) ReadVerified(p []byte, off int64) error {
 	if err := v.ReadAt(p, off); err != nil {
 		return err
 	}
+	return v.verify(p, off, false)
+}
+
+// MatchesRecorded returns volume.ErrDamaged unless every region of p has a recorded checksum and matches it.
+func (v *View) MatchesRecorded(p []byte, off int64) error { return v.verify(p, off, true) }
+
+func (v *View) verify(p []byte, off int64, mustBeRecorded bool) error {
 	size := v.f.geometry().region
 	for at := int64(0); at < int64(len(p)); at += size {
 		part := p[at:min(at+size, int64(len(p)))]
@@ -125,7 +132,7 @@ func (v *View) ReadVerified(p []byte, off int64) error {
 		if err != nil {
 			return err
 		}
-		if out.State == wire.SumDiffers {
+		if out.State == wire.SumDiffers || mustBeRecorded && out.State != wire.SumSame {
 			return fmt.Errorf("snapshot %d, region %d, at %d: %w", v.id, region, off+at, volume.ErrDamaged)
 		}
 	}

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/volume/replica"
@@ -24,6 +26,8 @@ const (
 	releaseGrace = 5 * time.Second
 	// sizeLookupTimeout bounds the wait for a record that allows a replica to grow.
 	sizeLookupTimeout = 10 * time.Second
+	// confinedMemory bounds the buffers of one confined server's requests to all replicas here, in bytes.
+	confinedMemory = 512 << 20
 )
 
 // Peer is the authenticated server at the other end of a replica connection.
@@ -50,6 +54,8 @@ func (s *Store) Serve(ctx context.Context, nc net.Conn, peer Peer) error {
 		access, err := accessTo(v, peer, g.Epoch)
 		if !peer.MayInspect {
 			access.CheckSize = func(size int64) error { return s.checkSize(ctx, g.VolumeID, size) }
+			budget, _ := s.budgets.LoadOrStore(peer.ServerID, semaphore.NewWeighted(confinedMemory))
+			access.Memory = budget.(*semaphore.Weighted)
 		}
 		if access.ReadWrite {
 			watching.Go(func() {

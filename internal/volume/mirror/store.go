@@ -36,6 +36,7 @@ type Store struct {
 	Log  *slog.Logger
 
 	remotes sync.Map // *Remote by the server's id
+	budgets sync.Map // *semaphore.Weighted by the ID of a confined server
 }
 
 var (

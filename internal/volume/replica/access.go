@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
@@ -19,6 +21,9 @@ type Access struct {
 	// CheckSize returns an error if the peer may not grow the replica to a size in bytes. It may
 	// block. Nil allows every size.
 	CheckSize func(size int64) error
+	// Memory bounds the buffers of the peer's unanswered requests, in bytes. All connections of a
+	// peer share it, and it is at least volume.MaxRequest. Nil means no limit.
+	Memory *semaphore.Weighted
 }
 
 // Authorizer returns the access of a connection's peer, given its greeting. It is called once,

@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/argon-cluster/argon/internal/cork"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/turn"
@@ -56,6 +58,7 @@ func Serve(ctx context.Context, nc net.Conn, store Keeper, authorize Authorizer)
 	if err := c.hello(ctx, store, authorize); err != nil || c.session == nil {
 		return err
 	}
+	c.awaitMemory = func(n int64) error { return c.memory.Acquire(ctx, n) }
 	c.turn = turn.New(c.giveTurn)
 	defer c.turn.Stop()
 	c.depth, c.started = volume.Depth(), 1
@@ -75,12 +78,14 @@ func Serve(ctx context.Context, nc net.Conn, store Keeper, authorize Authorizer)
 // request passes from the network to the disk and back without waiting for
 // another goroutine (Schmidt et al. 2000, Leader/Followers).
 type serverConn struct {
-	nc        net.Conn
-	session   *Session
-	slots     chan struct{} // one for each request that is not answered
-	turn      *turn.Turn
-	found     func(*Replica)    // is told which one the holder wants
-	checkSize func(int64) error // see Access
+	nc          net.Conn
+	session     *Session
+	slots       chan struct{} // one for each request that is not answered
+	turn        *turn.Turn
+	found       func(*Replica)      // is told which one the holder wants
+	checkSize   func(int64) error   // see Access
+	memory      *semaphore.Weighted // see Access
+	awaitMemory func(n int64) error // ends with the connection's context
 
 	reading sync.Mutex // whose turn it is; guards in and err
 	in      *bufio.Reader
@@ -114,12 +119,14 @@ type job struct {
 	pool *sync.Pool
 	buf  *[]byte // what data is in, from the pool
 	done bool
+	// reserved is what the job holds of the peer's memory budget, in bytes.
+	reserved int64
 }
 
 // Buffers for payloads, most of which are small.
 var (
 	smallPayloads = sync.Pool{New: func() any { b := make([]byte, atOnce); return &b }}
-	largePayloads = sync.Pool{New: func() any { b := make([]byte, 1<<20); return &b }}
+	largePayloads = sync.Pool{New: func() any { b := make([]byte, largePayload); return &b }}
 )
 
 // take makes room for n bytes; the largest are not kept.
@@ -206,7 +213,7 @@ func (c *serverConn) seal(store Keeper, g wire.Greeting, join uint64, access Acc
 		session, info, err = r.Seal(g.Epoch)
 	}
 	if access.ReadWrite {
-		c.session, c.checkSize = session, access.CheckSize
+		c.session, c.checkSize, c.memory = session, access.CheckSize, access.Memory
 	}
 	return info, err
 }
@@ -374,9 +381,14 @@ func (c *serverConn) next(j *job) error {
 		return err
 	}
 	j.done = false
+	if err := c.reserve(j); err != nil {
+		return err
+	}
 	if n := j.head.Payload; n > 0 {
 		j.take(int(n))
-		_, err = io.ReadFull(c.in, j.data)
+		if _, err = io.ReadFull(c.in, j.data); err != nil {
+			c.unreserve(j)
+		}
 	}
 	return err
 }
@@ -387,7 +399,7 @@ func legal(h wire.Header) error {
 	if h.Verb.Carries() {
 		payload = h.Len
 	}
-	if h.Verb == wire.Hello || h.Status != wire.OK || int64(h.Payload) != payload || h.AnswerBytes() > volume.MaxRequest {
+	if h.Verb == wire.Hello || h.Status != wire.OK || int64(h.Payload) != payload || bufferBytes(h) > volume.MaxRequest {
 		return fmt.Errorf("request of verb %d for %d bytes with a payload of %d: %w", h.Verb, h.Len, h.Payload, wire.ErrFrame)
 	}
 	return nil
@@ -433,6 +445,7 @@ func (c *serverConn) answer(j *job, more bool) {
 		c.check(c.send())
 	}
 	j.release()
+	c.unreserve(j)
 }
 
 // flush sends the answers that wait for more.

@@ -3,6 +3,7 @@ package replica
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -24,9 +25,13 @@ func (s *Session) PrepareSnapshot() error {
 // Snapshot keeps the content as it is under an id, in a generation. If that was
 // done already and nothing was written since, it does nothing; an older snapshot
 // of this id loses its name. What was not flushed is not durable in the snapshot
-// either, until the next Flush.
+// either, until the next Flush. It returns ErrInUse instead of replacing the base of a clone.
 func (s *Session) Snapshot(id uint32, generation uint64) error {
 	return s.alone(func(r *Replica) error {
+		exists := slices.ContainsFunc(r.Snapshots(), func(s SnapshotInfo) bool { return s.ID == id })
+		if exists && r.store.needed(r.Info().VolumeID, id) {
+			return fmt.Errorf("replace snapshot %d: %w", id, ErrInUse)
+		}
 		err := r.files.Snapshot(id, generation)
 		if errors.Is(err, layer.ErrTooMany) {
 			return fmt.Errorf("%w: %w", volume.ErrTooManySnapshots, err)

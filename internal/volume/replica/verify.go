@@ -90,7 +90,10 @@ func (s *Session) ReadSnapshotVerified(id uint32, p []byte, off int64) error {
 }
 
 // Repair makes whole regions of a snapshot what they once were, p, and makes that
-// durable. volume.ErrDamaged: what is damaged is the base's.
+// durable. volume.ErrDamaged: what is damaged is the base's, or p cannot be verified.
+//
+// Clones belong to other workloads, and every snapshot may share blocks with their base. If the
+// volume has a clone here, p must therefore match the checksums that this replica has recorded.
 func (s *Session) Repair(id uint32, p []byte, off int64) error {
 	r := s.r
 	r.upkeep.Lock()
@@ -99,6 +102,9 @@ func (s *Session) Repair(id uint32, p []byte, off int64) error {
 		v, _, _, err := r.snapshotRegions(id, off, int64(len(p)))
 		if err == nil {
 			err = r.haveRoom(int64(len(p)))
+		}
+		if err == nil && r.store.needed(r.Info().VolumeID, 0) {
+			err = v.MatchesRecorded(p, off)
 		}
 		if err != nil {
 			return err

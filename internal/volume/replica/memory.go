@@ -1,0 +1,44 @@
+package replica
+
+import "github.com/argon-cluster/argon/internal/volume/wire"
+
+// largePayload is the size of the larger pooled buffers, in bytes.
+const largePayload = 1 << 20
+
+// bufferBytes returns the size of the buffer that a request needs.
+func bufferBytes(h wire.Header) int64 {
+	switch h.Verb {
+	case wire.Revert: // It reads the whole range to verify it.
+		return h.Len
+	case wire.Sums: // It reads one region at a time.
+		return max(h.AnswerBytes(), wire.Grain)
+	}
+	return max(int64(h.Payload), h.AnswerBytes())
+}
+
+// reserve waits until the peer's memory budget has room for a request. No more is read from the
+// connection meanwhile.
+func (c *serverConn) reserve(j *job) error {
+	if c.memory == nil || j.head.Verb == wire.Ping {
+		return nil
+	}
+	n := int64(atOnce) // Pooled buffers count with their full size.
+	if need := bufferBytes(j.head); need > atOnce {
+		n = max(need, largePayload)
+	}
+	if !c.memory.TryAcquire(n) {
+		c.flush()
+		if err := c.awaitMemory(n); err != nil {
+			return err
+		}
+	}
+	j.reserved = n
+	return nil
+}
+
+func (c *serverConn) unreserve(j *job) {
+	if j.reserved > 0 {
+		c.memory.Release(j.reserved)
+		j.reserved = 0
+	}
+}
