@@ -3,6 +3,7 @@ package wire
 import (
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/argon-cluster/argon/internal/volume"
 )
@@ -160,13 +161,18 @@ func StatusOf(err error) Status {
 	return Broken
 }
 
-// Err is what an answer means that is not OK; text is its payload.
-func (h Header) Err(text []byte) error {
+// maxErrorText bounds the text of a replica's error, in bytes.
+const maxErrorText = 1024
+
+// Err is what an answer means that is not OK. The primary stores the payload in the volume's record,
+// so it is truncated and made valid UTF-8: a record that cannot be stored would stall all writes.
+func (h Header) Err(payload []byte) error {
+	text := strings.ToValidUTF8(string(payload[:min(len(payload), maxErrorText)]), "?")
 	switch meaning := meanings[h.Status]; {
 	case h.Status == Sealed:
 		return &SealedError{Epoch: h.Generation}
 	case meaning != nil:
 		return fmt.Errorf("%s: %w", text, meaning)
 	}
-	return errors.New(string(text))
+	return errors.New(text)
 }

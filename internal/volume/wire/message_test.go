@@ -1,0 +1,18 @@
+package wire
+
+import (
+	"strings"
+	"testing"
+	"unicode/utf8"
+)
+
+// The primary stores a replica's error in the volume's record.
+func TestErrorTextFitsInARecord(t *testing.T) {
+	for _, status := range []Status{Broken, Damaged} {
+		for _, payload := range []string{"\xff\xfe", strings.Repeat("€", 1<<20)} {
+			if text := (Header{Status: status}).Err([]byte(payload)).Error(); !utf8.ValidString(text) || len(text) > 2048 {
+				t.Errorf("status %d: got %d bytes: %.20q", status, len(text), text)
+			}
+		}
+	}
+}
