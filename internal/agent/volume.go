@@ -49,6 +49,8 @@ type volumeSeen struct {
 	yields bool
 	// leaves: its machine is about to run on another server.
 	leaves bool
+	// overdue: a machine here has waited for releaseTimeout for a confined server to release it.
+	overdue bool
 }
 
 // volumeStep is what to do next with a volume.
@@ -136,10 +138,10 @@ func nextForVolume(st *catalog.State, v *argonv1.Volume, serverID string, seen v
 		if !allowed {
 			return leave, "this server waits for its lease"
 		}
-		if why := barred(st, v, serverID, want); why != "" {
+		if why := barred(st, v, serverID, want, seen.overdue); why != "" {
 			return leave, why
 		}
-		if makesWay(st, v) && v.GetAttachment().GetServerId() != serverID {
+		if makesWay(st, v) && v.GetAttachment().GetServerId() != serverID && !seen.overdue {
 			return askFor, ""
 		}
 		return attach, ""
@@ -156,8 +158,8 @@ func takesUp(have, want demand) bool {
 // barred says why a volume can't be attached on this server now; empty if it
 // can. It may be taken over from nobody, from this server's own crashed run,
 // from a server that is lost, and from one whose machine was placed here; not
-// from a server that is alive and uses it.
-func barred(st *catalog.State, v *argonv1.Volume, serverID string, want demand) string {
+// from a server that is alive and uses it, unless its release is overdue.
+func barred(st *catalog.State, v *argonv1.Volume, serverID string, want demand, overdue bool) string {
 	name := v.GetMeta().GetName()
 	if v.GetRemoving() {
 		return fmt.Sprintf("volume %s is being removed", name)
@@ -169,7 +171,7 @@ func barred(st *catalog.State, v *argonv1.Volume, serverID string, want demand) 
 		return fmt.Sprintf("volume %s is local to server %s, and can be attached there only", name, st.Servers.Get(home).GetMeta().GetName())
 	}
 	a := v.GetAttachment()
-	if a == nil || a.GetServerId() == serverID || !placement.Alive(st, a.GetServerId()) {
+	if a == nil || overdue || a.GetServerId() == serverID || !placement.Alive(st, a.GetServerId()) {
 		return ""
 	}
 	if want.use == forMachine && a.GetMachineId() == want.machineID {

@@ -38,6 +38,8 @@ type volume struct {
 	unclean error
 	// yielded is when it made way for a user on another server.
 	yielded time.Time
+	// blockedSince is when a machine here began to wait for a confined server to release it.
+	blockedSince time.Time
 	// reported is when its status was written down last.
 	reported time.Time
 }
@@ -58,6 +60,24 @@ func (v *volume) see(now time.Time) volumeSeen {
 		s.ready, s.over = closed(v.attachment.Ready()), closed(v.attachment.Done())
 	}
 	return s
+}
+
+// releaseTimeout is how long a confined server has to end its maintenance of a volume that a machine
+// needs. Taking the volume over is safe at any time, but costs a resync.
+const releaseTimeout = 30 * time.Second
+
+// releaseOverdue tracks how long a confined server has kept the volume from a machine here, and
+// reports whether that has lasted for releaseTimeout.
+func (v *volume) releaseOverdue(st *catalog.State, rec *argonv1.Volume, serverID string, want demand, now time.Time) bool {
+	a := rec.GetAttachment()
+	if want.use != forMachine || a.GetServerId() == serverID || !record.Revocable(a, st.Servers.Get(a.GetServerId())) {
+		v.blockedSince = time.Time{}
+		return false
+	}
+	if v.blockedSince.IsZero() {
+		v.blockedSince = now
+	}
+	return now.Sub(v.blockedSince) >= releaseTimeout
 }
 
 func closed(c <-chan struct{}) bool {
@@ -108,6 +128,7 @@ func (p *plan) planVolume(id string, v *argonv1.Volume, local *volume, guests ma
 		seen.leaves = seen.leaves || a.leaves(m.GetMeta().GetId())
 	}
 	want := demandFor(p.st, v, a.ServerID, seen, guests)
+	seen.overdue = local.releaseOverdue(p.st, v, a.ServerID, want, p.now)
 	var step volumeStep
 	step, local.why = nextForVolume(p.st, v, a.ServerID, seen, want, guests, p.allowed)
 	j := job{step: fmt.Sprint(step, want)}

@@ -3,6 +3,7 @@ package agent
 import (
 	"strings"
 	"testing"
+	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -418,6 +419,36 @@ func TestNextForImage(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			if got := nextForImage(tt.image, "a", tt.here, tt.source, tt.use); got != tt.want {
 				t.Errorf("next is %v, want %v", got, tt.want)
+			}
+		})
+	}
+}
+
+func TestMachineTakesVolumeFromConfinedServer(t *testing.T) {
+	forM := demand{use: forMachine, machineID: "m"}
+	for _, tt := range []struct {
+		name        string
+		confined    bool
+		attachment  *argonv1.Attachment
+		want        demand
+		first, late volumeStep
+	}{
+		{"maintenance", true, &argonv1.Attachment{ServerId: "b"}, forM, askFor, attach},
+		{"a claimed connection", true, &argonv1.Attachment{ServerId: "b", Connected: true}, forM, leave, attach},
+		{"another machine", true, &argonv1.Attachment{ServerId: "b", MachineId: "other"}, forM, leave, leave},
+		{"no machine waits", true, &argonv1.Attachment{ServerId: "b"}, demand{use: forConnection}, askFor, askFor},
+		{"a voter's maintenance", false, &argonv1.Attachment{ServerId: "b"}, forM, askFor, askFor},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			st, v := threeServers()
+			st.Servers.Get("b").NeverVotes, v.Attachment = tt.confined, tt.attachment
+			var local volume
+			for i, want := range []volumeStep{tt.first, tt.late} {
+				now := time.Unix(1, 0).Add(time.Duration(i) * releaseTimeout)
+				seen := volumeSeen{overdue: local.releaseOverdue(st, v, "a", tt.want, now)}
+				if step, why := nextForVolume(st, v, "a", seen, tt.want, nil, true); step != want {
+					t.Errorf("pass %d: next is %v (%q), want %v", i, step, why, want)
+				}
 			}
 		})
 	}

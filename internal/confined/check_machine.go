@@ -143,6 +143,10 @@ func (c checker) hardware(was, is, next *argonv1.Machine) error {
 	if err := errors.Join(checkSize(h, known), checkNICs(h, known)); err != nil {
 		return err
 	}
+	// The target of a live migration passes the model to QEMU, which reads CPU options after a comma.
+	if model := h.GetProcessorModel(); model != "" && record.ProcessorModels()[model] == 0 {
+		return denied("use the unknown CPU model %.64q", model)
+	}
 	for _, d := range h.GetDisks() {
 		if !slices.Contains(allowed, d.GetId()) {
 			return denied("add volume %.64q to the guest", d.GetId())

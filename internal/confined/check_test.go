@@ -165,6 +165,8 @@ func TestCheckUpdate(t *testing.T) {
 		{"another NIC in the guest", m("sized", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "52:54:00:00:00:02"}}})), "add NIC"},
 		{"a guest as large as its spec allows", m("sized", guest(&argonv1.Hardware{Cpus: 4, MaxCpus: 4, MemoryBytes: 400 << 20, MaxMemoryBytes: 400 << 20, BootMemoryBytes: 100 << 20})), ""},
 		{"a guest that was started before its spec shrank", m("shrunk", guest(&argonv1.Hardware{Cpus: 8, MemoryBytes: 800 << 20, Seed: true})), ""},
+		{"a known CPU model", m("sized", guest(&argonv1.Hardware{ProcessorModel: "EPYC-Rome"})), ""},
+		{"CPU options in the model", m("sized", guest(&argonv1.Hardware{ProcessorModel: "host,+vmx"})), "CPU model"},
 		{"more CPUs for the guest", m("sized", guest(&argonv1.Hardware{Cpus: 5})), "CPUs"},
 		{"room for more CPUs", m("sized", guest(&argonv1.Hardware{MaxCpus: 5})), "CPUs"},
 		{"more memory for the guest", m("sized", guest(&argonv1.Hardware{MemoryBytes: 401 << 20})), "memory"},
@@ -252,5 +254,19 @@ func TestUpdateKeepsImageSource(t *testing.T) {
 	}
 	if got, want := changed[0].(*image).GetSource(), st.Images.Get("base").GetSource(); got != want {
 		t.Errorf("source is %q, want %q", got, want)
+	}
+}
+
+func TestMachineTakesOverConfinedMaintenance(t *testing.T) {
+	for _, confined := range []bool{true, false} {
+		st := fixture()
+		st.Servers.Get("other").NeverVotes = confined
+		st.Volumes.Get("v-me").Attachment = &argonv1.Attachment{ServerId: "other"}
+		_, err := checkUpdate(st, "me", []named{edit(&st.Volumes, "v-me", func(v *volume) {
+			v.Epoch, v.Generation, v.Attachment = v.Epoch+1, v.Generation+1, &argonv1.Attachment{ServerId: "me", MachineId: "m-me"}
+		})})
+		if (err == nil) != confined {
+			t.Errorf("primary confined = %v: got %v", confined, err)
+		}
 	}
 }

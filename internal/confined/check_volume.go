@@ -80,7 +80,7 @@ func (c checker) attach(was, is, next *argonv1.Volume) error {
 		return denied("attach a volume that is not assigned to this server")
 	}
 	inUse := old != nil && old.GetServerId() != c.caller && c.st.Leases.Has(old.GetServerId())
-	if inUse && (!forMachine || old.GetMachineId() != machineID) {
+	if inUse && (!forMachine || old.GetMachineId() != machineID && !record.Revocable(old, c.st.Servers.Get(old.GetServerId()))) {
 		return denied("take over a volume from server %s, which is alive", old.GetServerId())
 	}
 	next.Epoch, next.Clean = was.GetEpoch()+1, false

@@ -73,6 +73,12 @@ func ScrubPending(v *argonv1.Volume) bool {
 // Growing reports whether a volume is to become larger than it is.
 func Growing(v *argonv1.Volume) bool { return v.GetWantedBytes() > v.GetSizeBytes() }
 
+// Revocable reports whether a machine may take over an attachment that its primary does not release.
+// A confined server has no use for a volume other than machines and maintenance.
+func Revocable(a *argonv1.Attachment, primary *argonv1.Server) bool {
+	return a != nil && a.GetMachineId() == "" && Confined(primary)
+}
+
 // ForUpkeep reports whether a volume is attached for its own sake, and nobody uses it.
 func ForUpkeep(a *argonv1.Attachment) bool {
 	return a != nil && a.GetMachineId() == "" && !a.GetConnected()
