@@ -123,10 +123,14 @@ func (c call) updateRecords(ctx context.Context, req *confinedv1.UpdateRecordsRe
 		}
 		update = append(update, r)
 	}
+	var conflict error // Newer records cannot resolve a conflict, so decide need not read them.
 	err := c.decide(ctx, func(st *catalog.State) (err error) {
-		changed, err = checkUpdate(st, c.caller, update)
+		if changed, err = checkUpdate(st, c.caller, update); errors.Is(err, catalog.ErrConflict) {
+			conflict, err = err, nil
+		}
 		return err
 	})
+	err = cmp.Or(err, conflict)
 	if errors.Is(err, errStale) {
 		err = denied("update a record at a revision that it never had")
 	}

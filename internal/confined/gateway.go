@@ -51,6 +51,7 @@ type Gateway struct {
 	Refused func(serverID, method string, err error)
 
 	allowances sync.Map // server ID to *allowance
+	sync       sharedSync
 }
 
 // allowance limits what one server can cost a voter.
@@ -133,6 +134,7 @@ func unary[Req, Res any](g *Gateway, method string, handle func(call, context.Co
 type call struct {
 	Backend
 	*allowance
+	sync   *sharedSync
 	caller string
 }
 
@@ -152,7 +154,7 @@ func (g *Gateway) begin(ctx context.Context) (call, error) {
 			grants: rate.NewLimiter(grantRate, grantBurst), renewals: make(chan struct{}, maxRenewalStreams),
 		})
 	}
-	return call{Backend: backend, caller: caller, allowance: a.(*allowance)}, nil
+	return call{Backend: backend, caller: caller, allowance: a.(*allowance), sync: &g.sync}, nil
 }
 
 // spend takes a request out of the caller's budget. It counts as at least minBytes.
@@ -169,7 +171,7 @@ func (c call) state(ctx context.Context, fresh bool) (*catalog.State, error) {
 		return nil, status.Error(codes.Unavailable, "this voter has not read the catalog yet")
 	}
 	if fresh || c.View.Behind() > maxViewLag {
-		if err := c.View.Sync(ctx); err != nil {
+		if err := c.sync.do(ctx, c.View.Sync); err != nil {
 			return nil, fmt.Errorf("synchronise the voter's view: %w", err)
 		}
 	}
