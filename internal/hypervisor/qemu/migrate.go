@@ -250,7 +250,7 @@ func (g *guest) settled(ctx context.Context) (hypervisor.Transfer, error) {
 		}
 		select {
 		case <-ctx.Done():
-			return hypervisor.Transfer{}, fmt.Errorf("guest %s: its state was sent, but it does not leave: %w", g.id, ctx.Err())
+			return hypervisor.Transfer{}, fmt.Errorf("guest %s: wait for the end of the finish-migrate state: %w", g.id, ctx.Err())
 		case <-time.After(time.Millisecond):
 		}
 	}
@@ -278,10 +278,26 @@ func (g *guest) StopSending(ctx context.Context) error {
 			cancelled = true
 			continue
 		}
+		if m.Status == "cancelling" {
+			if err := g.wakeCancelled(ctx); err != nil {
+				return err
+			}
+		}
 		if err := g.awaitNews(ctx); err != nil {
 			return fmt.Errorf("guest %s: waiting until it sends nothing more: %w", g.id, err)
 		}
 	}
+}
+
+// wakeCancelled works around a race in QEMU 7.2 (migration_maybe_pause in migration/migration.c).
+// If a cancellation arrives just before the pre-switchover state is set, the migration thread waits
+// for migrate-continue anyway, and the guest stays stopped for good.
+func (g *guest) wakeCancelled(ctx context.Context) error {
+	err := g.executeWith(ctx, "migrate-continue", map[string]any{"state": "cancelling"}, nil)
+	if refused := (*qmp.Error)(nil); errors.As(err, &refused) {
+		return nil // The cancellation has completed meanwhile.
+	}
+	return err
 }
 
 // goOnAfter makes a guest go on whose transfer came to nothing. QEMU does that
@@ -289,6 +305,10 @@ func (g *guest) StopSending(ctx context.Context) error {
 func (g *guest) goOnAfter(ctx context.Context, m *migration) error {
 	if m.Status != "failed" && m.Status != "cancelled" {
 		return nil
+	}
+	// QEMU reports a failure before it has changed the guest's run state.
+	if _, err := g.settled(ctx); err != nil {
+		return err
 	}
 	s, err := g.Status(ctx)
 	if err != nil || s.State != hypervisor.Left && s.Reason != hypervisor.ByRequest {

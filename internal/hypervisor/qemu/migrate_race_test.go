@@ -1,0 +1,93 @@
+package qemu
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
+)
+
+// monitorState is the migration status and the run state of a scripted QEMU.
+type monitorState struct{ migration, run string }
+
+// monitorStep says that a command changes the state.
+type monitorStep struct {
+	command string
+	next    monitorState
+}
+
+// serveScript answers QMP commands until conn is closed, and returns the final state. It changes
+// the state after it has answered the command of the next step.
+func serveScript(conn net.Conn, state monitorState, steps []monitorStep) monitorState {
+	fmt.Fprintln(conn, `{"QMP":{}}`)
+	for in := json.NewDecoder(conn); ; {
+		var request struct {
+			Execute string
+			ID      json.RawMessage
+		}
+		if in.Decode(&request) != nil {
+			return state
+		}
+		result := "{}"
+		switch request.Execute {
+		case "query-migrate-capabilities":
+			result = "[]"
+		case "query-migrate":
+			result = fmt.Sprintf(`{"status":%q}`, state.migration)
+		case "query-status":
+			result = fmt.Sprintf(`{"status":%q}`, state.run)
+		}
+		fmt.Fprintf(conn, `{"return":%s,"id":%s}`+"\n", result, request.ID)
+		if len(steps) > 0 && steps[0].command == request.Execute {
+			state, steps = steps[0].next, steps[1:]
+		}
+	}
+}
+
+// These races last microseconds in a real QEMU, so a script replays them.
+func TestStopSendingResumesGuestDespiteRaces(t *testing.T) {
+	for _, tt := range []struct {
+		name  string
+		start monitorState
+		steps []monitorStep
+	}{
+		{"cancelled just before pre-switchover", monitorState{"active", "finish-migrate"}, []monitorStep{
+			{"migrate_cancel", monitorState{"cancelling", "finish-migrate"}},
+			{"migrate-continue", monitorState{"cancelled", "running"}},
+		}},
+		{"failure reported before the run state changes", monitorState{"failed", "finish-migrate"}, []monitorStep{
+			{"query-status", monitorState{"failed", "postmigrate"}},
+			{"cont", monitorState{"failed", "running"}},
+		}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				ours, theirs := net.Pipe()
+				var final monitorState
+				var serving sync.WaitGroup
+				serving.Go(func() { final = serveScript(theirs, tt.start, tt.steps) })
+				client, err := qmp.New(ctx, ours, nil)
+				if err != nil {
+					t.Fatal(err)
+				}
+				g := &guest{runState: semaphore.NewWeighted(alone), qmp: client, dialling: make(chan struct{}, 1)}
+				err = g.StopSending(ctx)
+				_ = ours.Close()
+				serving.Wait()
+				if err != nil || final.run != "running" {
+					t.Errorf("StopSending returned %v and left the guest in state %s, want running", err, final.run)
+				}
+			})
+		})
+	}
+}
