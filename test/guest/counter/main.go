@@ -59,7 +59,7 @@ func run(device string) error {
 		report := fmt.Appendf(nil, "count %d\nfound %d\nboot %s\ntime %d\nstall %d\n",
 			n, found, bytes.TrimSpace(bootID), now.Unix(), stall.Milliseconds())
 		if err := publish(report); err != nil {
-			log.Print(err) // A test may have filled the guest's memory for a moment.
+			return err
 		}
 		if now.Unix() != last.Unix() {
 			fmt.Println("count", n)
