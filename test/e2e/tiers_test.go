@@ -35,6 +35,8 @@ var longTier = []string{
 	"TestDebian", "TestDebianInstaller", "TestOldHost", "TestOldSystem", "TestPostgres",
 	// Servers nested in an emulated machine.
 	"TestDisksOnDebian", "TestKeepersOnDebian", "TestVersion2Only",
+	// Variants of guest hardware, addressing and disk formats. They boot many emulated guests, which CI has no time for.
+	"TestHardwareChanges", "TestIPv6Only", "TestMachineTransfer", "TestUEFI",
 }
 
 // clusters holds the idle clusters that tests share.
