@@ -66,6 +66,7 @@ func TestContainerLimits(t *testing.T) {
 		"connections": testConnectionLimit, "requests": testRequestLimit, "request size": testRequestSize,
 		"input": testInputLimit, "long stream": testLongStream, "unread responses": testBacklog, "unread events": testSlowWatcher,
 		"watches": testWatchLimit, "watch streams": testWatchStreamLimit, "leases": testLeaseLimit,
+		"request complexity": testRequestComplexity,
 	} {
 		t.Run(name, func(t *testing.T) {
 			test(t, serve(t, etcd, name, 1))
@@ -125,6 +126,32 @@ func testRequestSize(t *testing.T, s *socket) {
 		if code := statusOf(t, s.send(tt.request)); code != tt.want {
 			t.Errorf("%s: status %d, want %d", tt.name, code, tt.want)
 		}
+	}
+}
+
+func testRequestComplexity(t *testing.T, s *socket) {
+	const want, many = "too complex", 2000
+	c := s.etcd()
+	wide, deep := &etcdserverpb.TxnRequest{}, &etcdserverpb.TxnRequest{}
+	for range many {
+		wide.Compare = append(wide.Compare, &etcdserverpb.Compare{})
+	}
+	for range 100 {
+		deep = &etcdserverpb.TxnRequest{Success: []*etcdserverpb.RequestOp{{Request: &etcdserverpb.RequestOp_RequestTxn{RequestTxn: deep}}}}
+	}
+	for name, txn := range map[string]*etcdserverpb.TxnRequest{"wide": wide, "deep": deep} {
+		if _, err := etcdserverpb.NewKVClient(c.ActiveConnection()).Txn(t.Context(), txn); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s transaction: %v", name, err)
+		}
+	}
+	stream := openWatchStream(t, c)
+	create := &etcdserverpb.WatchCreateRequest{Key: []byte("k"), Filters: make([]etcdserverpb.WatchCreateRequest_FilterType, many)}
+	must(t, stream.Send(&etcdserverpb.WatchRequest{RequestUnion: &etcdserverpb.WatchRequest_CreateRequest{CreateRequest: create}}))
+	if res, err := stream.Recv(); err == nil {
+		t.Errorf("watch with %d filters: %v", many, res)
+	}
+	if code, text, _ := s.ask("POST", "/v3/kv/txn", `{"compare":[`+strings.Repeat("{},", many)+`{}]}`); code != http.StatusBadRequest || !strings.Contains(text, want) {
+		t.Errorf("wide transaction in JSON: %d %s", code, text)
 	}
 }
 

@@ -31,3 +31,11 @@ func TestCatchUpCountsEachChangeOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestWatchKeepsOnlyKnownFilters(t *testing.T) {
+	r := &etcdserverpb.WatchCreateRequest{Filters: []etcdserverpb.WatchCreateRequest_FilterType{7, 1, -3, 0, 1, 2}}
+	new(WatchCost).Request(nil, r)
+	if len(r.Filters) != 2 || r.Filters[0] != etcdserverpb.WatchCreateRequest_NOPUT || r.Filters[1] != etcdserverpb.WatchCreateRequest_NODELETE {
+		t.Errorf("filters: %v", r.Filters)
+	}
+}
