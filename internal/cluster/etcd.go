@@ -280,7 +280,7 @@ const (
 // newEtcdClient makes a client of etcd that survives the loss of servers. servers counts
 // those of the cluster, and may be nil.
 func newEtcdClient(creds *credentials, endpoints []string, servers *atomic.Int64) (*clientv3.Client, error) {
-	config := creds.unconfinedClient() // The endpoints may include confined servers, which must not pose as etcd.
+	config := creds.unconfinedClient() // A confined server must not pose as etcd.
 	silence := &silenceWatch{config: config, servers: servers, silent: silentFor, answers: answersWithin}
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints:            endpoints,

@@ -32,6 +32,8 @@ type Identity struct {
 	Serial string
 	// Expires is when the certificate ends.
 	Expires time.Time
+	// Confined is set for the certificate of a server without the vote role.
+	Confined bool
 }
 
 const (
@@ -69,7 +71,7 @@ func identityOf(cert *x509.Certificate) (Identity, error) {
 		if u.Scheme != identityScheme || id == "" || !slices.Contains([]Kind{KindServer, KindClient, KindMonitor}, kind) {
 			continue
 		}
-		who := Identity{Kind: kind, ID: id, Serial: serialOf(cert), Expires: cert.NotAfter}
+		who := Identity{Kind: kind, ID: id, Serial: serialOf(cert), Expires: cert.NotAfter, Confined: kind == KindServer && confinedBy(cert)}
 		if joined := u.Query().Get(joinedWith); kind == KindServer && joined != "" {
 			who.Serial = joined
 		}

@@ -80,6 +80,9 @@ func (m *Member) learn(news whereabouts) error {
 		return err
 	}
 	m.opts.Log.Info("a server of this cluster has shown where it is", "server", news.Name, "address", news.Address)
+	if news.Confined {
+		return nil // It is not an etcd endpoint, so there is nothing to reconnect to.
+	}
 	if m.parts != nil {
 		m.parts.client.SetEndpoints(m.endpointsLocked()...)
 	}
@@ -126,6 +129,7 @@ func (m *Member) Introduce(who Identity, req *argonv1.IntroduceRequest) (*argonv
 	if who.Kind != KindServer || who.ID != caller.ServerID || !record.ValidAddress(caller.Address) {
 		return nil, fmt.Errorf("server %q at %q: only a server says where it is, and only of itself", caller.ServerID, caller.Address)
 	}
+	caller.Confined = who.Confined
 	if err := m.learn(caller); err != nil {
 		return nil, err
 	}
@@ -183,6 +187,7 @@ func (m *Member) introduce(ctx context.Context, hostPort, serverID string) (*arg
 	if there.Address, _, err = net.SplitHostPort(hostPort); err != nil || there.ServerID != who.ID {
 		return nil, fmt.Errorf("at %s answers server %s, and says that it is %s", hostPort, who.ID, there.ServerID)
 	}
+	there.Confined = who.Confined
 	return res.Msg, m.learn(there)
 }
 

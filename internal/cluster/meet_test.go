@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
@@ -47,4 +48,33 @@ func TestIntroductionFollowsNoRedirects(t *testing.T) {
 	if _, err := voter.member.Meet(t.Context(), []string{api.Listener.Addr().String()}); err == nil {
 		t.Error("the introduction succeeded")
 	}
+}
+
+// A voter's other ports have the same certificate as its catalog, so an endpoint that a confined
+// server chooses could lead catalog requests to them.
+func TestConfinedServerIsNoEtcdEndpoint(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	voter := w.first()
+	hostile := w.joinConfined(voter)
+	want := []string{urlString(voter.options.Address, voter.options.Ports.Etcd)}
+	check := func(after string) {
+		t.Helper()
+		if got := voter.member.about().Endpoints; !slices.Equal(got, want) {
+			t.Errorf("after %s: got endpoints %v, want %v", after, got, want)
+		}
+	}
+	w.until("the voter remembers both servers", func() error {
+		if len(voter.member.about().Servers) < 2 {
+			return errNotYet
+		}
+		return nil
+	})
+	check("the join")
+	_, err := hostile.member.Meet(t.Context(), []string{voter.options.Address})
+	mustSucceed(t, err)
+	check("the confined server's introduction")
+	_, err = voter.member.Meet(t.Context(), []string{hostile.options.Address})
+	mustSucceed(t, err)
+	check("the voter's introduction")
 }

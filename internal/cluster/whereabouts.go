@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/record"
 )
 
 // whereabouts is where a server is reached, as server.json keeps it for the time
@@ -15,6 +16,8 @@ type whereabouts struct {
 	Ports    Ports  `json:"ports"`
 	// Votes: it keeps the catalog.
 	Votes bool `json:"votes,omitempty"`
+	// Confined is set for a server without the vote role, according to its record or certificate.
+	Confined bool `json:"confined,omitempty"`
 }
 
 // maxRemembered bounds how many servers that do not vote are remembered.
@@ -40,15 +43,18 @@ func whereaboutsOf(s *argonv1.Server) whereabouts {
 	return whereabouts{
 		ServerID: s.GetMeta().GetId(), Name: s.GetMeta().GetName(), Address: s.GetAddress(),
 		Ports: Ports{API: int(s.GetApiPort()), Data: int(s.GetDataPort()), Peer: int(s.GetPeerPort()), Etcd: int(s.GetEtcdPort())},
-		Votes: s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER,
+		Votes: s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER, Confined: record.Confined(s),
 	}
 }
 
-// endpointsOf are the places to look for etcd.
+// endpointsOf are the places to look for etcd. They exclude confined servers: one could name, or
+// relay to, another port of a voter, such as the programs' etcd, which has the same certificate.
 func endpointsOf(servers []whereabouts) []string {
-	urls := make([]string, len(servers))
-	for i, s := range servers {
-		urls[i] = urlString(s.Address, s.Ports.Etcd)
+	var urls []string
+	for _, s := range servers {
+		if s.Votes || !s.Confined {
+			urls = append(urls, urlString(s.Address, s.Ports.Etcd))
+		}
 	}
 	return urls
 }
@@ -62,7 +68,7 @@ func learned(known []whereabouts, news whereabouts) (all []whereabouts, changed 
 		news.Votes = false
 		return append(slices.Clone(known), news), true
 	}
-	news.Votes = known[i].Votes
+	news.Votes = known[i].Votes && !news.Confined
 	if known[i] == news {
 		return known, false
 	}

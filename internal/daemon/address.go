@@ -14,7 +14,7 @@ func (s *server) Introduce(who rpc.Caller, req *argonv1.IntroduceRequest) (*argo
 	if who.Kind != rpc.Server {
 		return nil, fmt.Errorf("%s is no server", who.ID)
 	}
-	return s.member.Introduce(cluster.Identity{Kind: cluster.KindServer, ID: who.ID, Serial: who.Serial}, req)
+	return s.member.Introduce(cluster.Identity{Kind: cluster.KindServer, ID: who.ID, Serial: who.Serial, Confined: who.ConfinedCert}, req)
 }
 
 // Meet implements rpc.Local.

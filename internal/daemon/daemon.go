@@ -245,7 +245,7 @@ func (s *server) identify(state tls.ConnectionState) (rpc.Caller, error) {
 	if err != nil {
 		return rpc.Caller{}, err
 	}
-	c := rpc.Caller{Kind: rpc.Client, ID: id.ID, Serial: id.Serial, Expires: id.Expires}
+	c := rpc.Caller{Kind: rpc.Client, ID: id.ID, Serial: id.Serial, Expires: id.Expires, ConfinedCert: id.Confined}
 	switch id.Kind {
 	case cluster.KindServer:
 		c.Kind = rpc.Server

@@ -22,6 +22,8 @@ type Caller struct {
 	Serial string
 	// Expires is when the certificate does.
 	Expires time.Time
+	// ConfinedCert is set if the certificate is that of a server without the vote role.
+	ConfinedCert bool `json:"-"`
 	// By is the server that hands the call on, and vouches for who made it; nil: it
 	// came from them.
 	By *Caller `json:"-"`
