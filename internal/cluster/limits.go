@@ -10,6 +10,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/confined"
 	"github.com/argon-cluster/argon/internal/peerlimit"
+	"github.com/argon-cluster/argon/internal/protolimit"
 )
 
 // The limits of one confined server at the client port of each etcd (docs/decisions/0066). A server
@@ -40,7 +41,7 @@ func (c *confinement) limits(info transport.TLSInfo) ([]grpc.ServerOption, error
 		Priority: keepsLease,
 		Pending:  c.pending,
 	}
-	return port.ServerOptions(config), nil
+	return append(port.ServerOptions(config), protolimit.Default.GRPCOption()), nil
 }
 
 // limited reports whether a server is confined or has been removed.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -16,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/protolimit"
 )
 
 // dialEtcd returns a connection with this server's certificate to a voter's etcd. Unlike the server's
@@ -44,6 +46,14 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 		return status.Code(conn.Invoke(ctx, "/no/method", &etcdserverpb.StatusRequest{}, &etcdserverpb.StatusResponse{})) == codes.Unimplemented
 	}
 	ports := []int{voter.options.Ports.Etcd, KeysPort}
+	tooComplex := &etcdserverpb.TxnRequest{Compare: slices.Repeat([]*etcdserverpb.Compare{{}}, int(protolimit.Default)+1)}
+	for _, port := range ports {
+		conn := confined.dialEtcd(voter, port)
+		if _, err := etcdserverpb.NewKVClient(conn).Txn(t.Context(), tooComplex); !strings.Contains(status.Convert(err).Message(), "too complex") {
+			t.Errorf("port %d decoded a request with too many elements: %v", port, err)
+		}
+		_ = conn.Close()
+	}
 	for _, port := range ports {
 		var conns []*grpc.ClientConn
 		for range maxEtcdConnections + 1 {

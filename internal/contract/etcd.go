@@ -13,8 +13,6 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/encoding/proto"
 
 	"github.com/argon-cluster/argon/internal/keys"
 )
@@ -22,8 +20,7 @@ import (
 // newEtcd is etcd's API for one program: all that clients use. What changes the members,
 // the users or the upkeep of an etcd is not there.
 func newEtcd(space *keys.Space, client *clientv3.Client) http.Handler {
-	s := grpc.NewServer(grpc.MaxRecvMsgSize(MaxMessageBytes), grpc.StreamInterceptor(releaseMessages),
-		grpc.ForceServerCodecV2(boundedCodec{encoding.GetCodecV2(proto.Name)}))
+	s := grpc.NewServer(grpc.MaxRecvMsgSize(MaxMessageBytes), grpc.StreamInterceptor(releaseMessages), maxElements.GRPCOption())
 	services := space.Services()
 	etcdserverpb.RegisterKVServer(s, services.KV)
 	etcdserverpb.RegisterLeaseServer(s, services.Lease)

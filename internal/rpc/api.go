@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/peerlimit"
+	"github.com/argon-cluster/argon/internal/protolimit"
 )
 
 // MaxMessage bounds one message, in bytes. Streams carry images in pieces of
@@ -42,6 +43,7 @@ func (a *API) Handler() http.Handler {
 	options := []connect.HandlerOption{
 		connect.WithInterceptors(interceptor{a}),
 		connect.WithReadMaxBytes(MaxMessage),
+		protolimit.Default.ConnectOption(),
 	}
 	mux.Handle(argonv1connect.NewClusterServiceHandler(clusterService{a}, options...))
 	mux.Handle(argonv1connect.NewServerServiceHandler(serverService{a}, options...))

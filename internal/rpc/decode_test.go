@@ -1,0 +1,24 @@
+package rpc
+
+import (
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/protolimit"
+)
+
+// Admit needs no certificate, and a request is decoded before its token is checked.
+func TestComplexRequestIsRefusedBeforeDecoding(t *testing.T) {
+	body := `{"unknown":[` + strings.Repeat("{},", int(protolimit.Default)) + `{}]}`
+	req := httptest.NewRequest(http.MethodPost, argonv1connect.ClusterServiceAdmitProcedure, strings.NewReader(body))
+	req.Header.Set("Content-Type", "application/json")
+	res := httptest.NewRecorder()
+	New(&fakeLocal{}, slog.New(slog.DiscardHandler)).Handler().ServeHTTP(res, req)
+	if !strings.Contains(res.Body.String(), "too complex") {
+		t.Errorf("got status %d and body %s, want a refusal of the request's complexity", res.Code, res.Body)
+	}
+}
