@@ -119,7 +119,8 @@ func (o *office) answers() (from []string) {
 			unix.SetsockoptTimeval(socket, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 300_000}),
 			unix.Bind(socket, &unix.SockaddrLinklayer{Protocol: arp, Ifindex: device.Index}),
 			unix.Sendto(socket, ask, 0, &unix.SockaddrLinklayer{Protocol: arp, Ifindex: device.Index, Halen: 6, Addr: [8]byte{255, 255, 255, 255, 255, 255}}))
-		for buf := make([]byte, 100); err == nil; {
+		// A read with SO_RCVTIMEO is not restarted after a signal (signal(7)).
+		for buf := make([]byte, 100); err == nil || errors.Is(err, unix.EINTR); {
 			var n int
 			if n, _, err = unix.Recvfrom(socket, buf, 0); err == nil && n >= 28 && buf[7] == 2 && slices.Equal(buf[14:18], o.site.AsSlice()) {
 				from = append(from, net.HardwareAddr(buf[8:14]).String())
