@@ -66,7 +66,7 @@ func TestContainerLimits(t *testing.T) {
 		"connections": testConnectionLimit, "requests": testRequestLimit, "request size": testRequestSize,
 		"input": testInputLimit, "long stream": testLongStream, "unread responses": testBacklog, "unread events": testSlowWatcher,
 		"watches": testWatchLimit, "watch streams": testWatchStreamLimit, "leases": testLeaseLimit,
-		"request complexity": testRequestComplexity,
+		"request complexity": testRequestComplexity, "key length": testKeyLength,
 	} {
 		t.Run(name, func(t *testing.T) {
 			test(t, serve(t, etcd, name, 1))
@@ -152,6 +152,28 @@ func testRequestComplexity(t *testing.T, s *socket) {
 	}
 	if code, text, _ := s.ask("POST", "/v3/kv/txn", `{"compare":[`+strings.Repeat("{},", many)+`{}]}`); code != http.StatusBadRequest || !strings.Contains(text, want) {
 		t.Errorf("wide transaction in JSON: %d %s", code, text)
+	}
+}
+
+func testKeyLength(t *testing.T, s *socket) {
+	const want = "key is longer than 1024 bytes"
+	c, ctx, longest := s.etcd(), t.Context(), strings.Repeat("k", 1024)
+	_, err := c.Put(ctx, longest, "v")
+	must(t, err)
+	_, err = c.Get(ctx, longest+"\x00", clientv3.WithFromKey()) // the next page of a listing
+	must(t, err)
+	if code, text, _ := s.ask("POST", "/queue/"+longest, "task"); code >= http.StatusBadRequest {
+		t.Errorf("queue with the longest name: %d %s", code, text)
+	}
+	if _, err := c.Put(ctx, longest+"k", "v"); !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("put: %v", err)
+	}
+	nested := clientv3.OpTxn(nil, nil, []clientv3.Op{clientv3.OpPut(longest+"k", "v")})
+	if _, err := c.Txn(ctx).Then(nested).Commit(); !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("put in a nested transaction: %v", err)
+	}
+	if _, text, _ := s.ask("POST", "/v3/lock/lock", `{"name":"`+strings.Repeat("a2tr", 400)+`"}`); !strings.Contains(text, want) {
+		t.Errorf("lock: %.100s", text)
 	}
 }
 

@@ -123,7 +123,7 @@ func (s *service) open(ctx context.Context) (*desk, error) {
 	if err != nil {
 		return nil, err
 	}
-	space, own := program.Space("keys"), program.Space("own")
+	space, own := program.Space("keys").WithKeyLimit(maxName), program.Space("own")
 	lasting := context.WithoutCancel(s.running) // what the copy leaves is put in order after its end
 	d := &desk{service: s, keys: space.Client(lasting), own: own.Always().Client(lasting), larger: own.Client(lasting)}
 	d.etcd, d.backlog = newEtcd(space, d.keys), program.Backlog()

@@ -8,6 +8,8 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // kvServer is etcd's KV service in a space.
@@ -131,6 +133,9 @@ func (s *Space) translateRange(r *etcdserverpb.RangeRequest) (err error) {
 }
 
 func (s *Space) translatePut(r *etcdserverpb.PutRequest) (err error) {
+	if s.maxKeyBytes > 0 && len(r.Key) > s.maxKeyBytes {
+		return status.Errorf(codes.InvalidArgument, "key is longer than %d bytes", s.maxKeyBytes)
+	}
 	if r.Key, _, err = s.interval(r.Key, nil); err != nil {
 		return err
 	}

@@ -27,6 +27,16 @@ type Space struct {
 	budget *budget
 	// essential exempts the space from the limits on leases. It holds the copy's membership.
 	essential bool
+	// maxKeyBytes limits the keys that are written. Zero means no limit.
+	maxKeyBytes int
+}
+
+// WithKeyLimit returns the same space, which refuses to write keys longer than n bytes. Longer
+// keys that already exist can still be read and deleted.
+func (s *Space) WithKeyLimit(n int) *Space {
+	same := *s
+	same.maxKeyBytes = n
+	return &same
 }
 
 func (s *Space) key(inside []byte) []byte { return slices.Concat(s.prefix, inside) }
