@@ -63,6 +63,9 @@ func (g *keysGuard) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo,
 			return nil, err
 		}
 	}
+	if err := padLog(ctx, server, req); err != nil {
+		return nil, err
+	}
 	res, err := handler(ctx, req)
 	if leases, ok := res.(*etcdserverpb.LeaseLeasesResponse); ok && scope != nil && err == nil {
 		scope.FilterLeases(leases)
@@ -184,6 +187,9 @@ func (g *keysGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServe
 		defer cost.Close()
 		guarded = watchStream{endingStream{guarded, ctx}, end, g, cost}
 	}
+	if info.FullMethod == etcdserverpb.KV_RangeStream_FullMethodName {
+		guarded = measuredStream{guarded, g}
+	}
 	err := handler(srv, guarded)
 	switch outer := ss.Context().Err(); {
 	case errors.Is(outer, rpctypes.ErrGRPCNoLeader): // ctx reports this as a cancellation
@@ -192,6 +198,24 @@ func (g *keysGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServe
 		return context.Cause(ctx)
 	}
 	return err
+}
+
+// measuredStream limits a streamed read like any other. etcd sizes each chunk by the previous one,
+// so a client can make a chunk as large as the whole range.
+type measuredStream struct {
+	grpc.ServerStream
+	guard *keysGuard
+}
+
+func (s measuredStream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	server, err := s.guard.server()
+	if err != nil {
+		return err
+	}
+	return keys.CheckCost(s.Context(), server.KV(), m)
 }
 
 // watchStream applies a keys.ServerStream to a watch stream.

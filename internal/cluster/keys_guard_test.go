@@ -197,10 +197,43 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 	if _, err := c.Get(ctx, "big/", clientv3.WithPrefix()); !errors.Is(err, keys.ErrResponseTooLarge) {
 		t.Errorf("range outside a transaction: got %v", err)
 	}
+	for limit, want := range map[int64]error{3: nil, 0: keys.ErrResponseTooLarge, -1: keys.ErrResponseTooLarge} {
+		request := &etcdserverpb.RangeRequest{Key: []byte("data/p/keys/big/"), RangeEnd: []byte("data/p/keys/big0"), Limit: limit}
+		stream, err := etcdserverpb.NewKVClient(voter.keys().ActiveConnection()).RangeStream(ctx, request)
+		if err == nil {
+			_, err = stream.Recv()
+		}
+		if !errors.Is(err, want) {
+			t.Errorf("streamed range with limit %d: got %v, want %v", limit, err, want)
+		}
+	}
 	for path, want := range map[string]string{"/kv/?prefix": `"more":true`, "/kv/?prefix&watch": `"key":"big/5"`} {
 		if !voter.socketSays("p", path, want) {
 			t.Errorf("GET %s did not read in pages: no %s in the response", path, want)
 		}
+	}
+}
+
+func TestLargeRequestsAreSpacedInTheRaftLog(t *testing.T) {
+	t.Parallel()
+	voter := newWorld(t).first()
+	c := voter.programClient("p")
+	before, err := etcdserverpb.NewMaintenanceClient(voter.keys().ActiveConnection()).Status(t.Context(), &etcdserverpb.StatusRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	// The branch does not run, so no quota applies, but the log holds the value.
+	const size = 1 << 20
+	if _, err := c.Txn(t.Context()).Else(clientv3.OpPut("k", strings.Repeat("x", size))).Commit(); err != nil {
+		t.Fatal(err)
+	}
+	after, err := etcdserverpb.NewMaintenanceClient(voter.keys().ActiveConnection()).Status(t.Context(), &etcdserverpb.StatusRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	entries := after.GetRaftIndex() - before.GetRaftIndex()
+	if held := etcdCatchUpEntries * size / entries; held > 128<<20 {
+		t.Errorf("a request of 1 MiB took %d entries, so the log in memory can grow to %d MiB", entries, held>>20)
 	}
 }
 

@@ -124,7 +124,7 @@ func (f *footprint) repeatsReads() bool {
 	return false
 }
 
-// CheckCost rejects a unary request that would make the etcd member with this store load too much
+// CheckCost rejects a request that would make the etcd member with this store load too much
 // of the programs' data. It accepts requests of every other kind. Errors are gRPC statuses.
 func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
 	f := footprintOf(request)
