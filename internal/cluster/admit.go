@@ -63,6 +63,9 @@ func (m *Member) admit(ctx context.Context, p *parts, tok token, req *argonv1.Ad
 	if err != nil {
 		return nil, err
 	}
+	if err := checkLoopback(server, p.id.Address); err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, err)
+	}
 	servers, err := p.store.Servers.List(ctx)
 	if err != nil {
 		return nil, err
@@ -161,6 +164,17 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 		VoterRole: argonv1.VoterRole_VOTER_ROLE_CLIENT, Renewals: s.GetRenewals(),
 		Capacity: s.GetCapacity(), Acceleration: s.GetAcceleration(), Version: s.GetVersion(),
 	}, nil
+}
+
+// checkLoopback refuses a loopback address, at which other servers would connect to themselves.
+// A cluster on a single host may use them: there the admitting server's own address is one too.
+func checkLoopback(s *argonv1.Server, own string) error {
+	for _, address := range []string{s.GetAddress(), s.GetDataAddress()} {
+		if record.Loopback(address) && !record.Loopback(own) {
+			return fmt.Errorf("other servers cannot reach the loopback address %s: give another with --address or --data-address", address)
+		}
+	}
+	return nil
 }
 
 // checkFree refuses a server with the name or at the address of another.

@@ -246,3 +246,35 @@ func FuzzParseToken(f *testing.F) {
 		}
 	})
 }
+
+func TestAdmitRefusesLoopback(t *testing.T) {
+	t.Parallel()
+	a := newWorld(t).first()
+	_, request, err := newRequest()
+	mustSucceed(t, err)
+	p, err := a.member.running()
+	mustSucceed(t, err)
+	elsewhere := *p.id
+	elsewhere.Address = "192.0.2.1"
+	for i, tt := range []struct {
+		address, data string
+		refused       bool
+	}{
+		{"192.0.2.2", "", false},
+		{"127.0.0.1", "", true},
+		{"::1", "", true},
+		{"::ffff:127.0.0.2", "", true},
+		{"LocalHost", "", true},
+		{"a.localhost", "", true},
+		{"192.0.2.3", "127.0.0.3", true},
+	} {
+		tok, err := parseToken(a.token(time.Hour))
+		mustSucceed(t, err)
+		s := a.member.newServer(tt.address, fmt.Sprint("x", i), "", false)
+		s.DataAddress = tt.data
+		_, err = a.member.admit(t.Context(), &parts{id: &elsewhere, store: p.store}, tok, &argonv1.AdmitRequest{CertificateRequest: request, Server: s})
+		if (err != nil) != tt.refused || err != nil && !strings.Contains(err.Error(), "loopback") {
+			t.Errorf("address %q, data address %q: got %v, want refused = %v", tt.address, tt.data, err, tt.refused)
+		}
+	}
+}

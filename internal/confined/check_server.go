@@ -86,14 +86,14 @@ func (c checker) checkAddress(own *argonv1.Server, address string) error {
 			return denied("use address %s of server %s", address, other.GetMeta().GetName())
 		}
 	}
+	if record.Loopback(address) && !record.Loopback(own.GetAddress()) {
+		return denied("move to the loopback address %s", address)
+	}
 	ip, err := netip.ParseAddr(address)
 	if err != nil {
 		return nil // It is a host name.
 	}
 	ip = ip.Unmap()
-	if old, _ := netip.ParseAddr(own.GetAddress()); ip.IsLoopback() && !old.IsLoopback() {
-		return denied("move to the loopback address %s", address)
-	}
 	for n := range c.st.Networks.Values() {
 		inside := func(subnet netip.Prefix) bool { return subnet.Contains(ip) }
 		if record.Range(n).Contains(ip) || n.GetSpec().GetLan() == nil && slices.ContainsFunc(record.Subnets(n), inside) {

@@ -130,6 +130,7 @@ func TestCheckUpdate(t *testing.T) {
 		{"a reserved address", s("me", func(s *server) { s.Address, s.Moves = "Server.Argon.Internal", 1 }), "invalid address"},
 		{"a wildcard address", s("me", func(s *server) { s.Address, s.Moves = "*.argon.internal", 1 }), "invalid address"},
 		{"a loopback address", s("me", func(s *server) { s.Address, s.Moves = "127.0.0.1", 1 }), "loopback"},
+		{"a loopback name", s("me", func(s *server) { s.Address, s.Moves = "localhost", 1 }), "loopback"},
 		{"another server's address", s("me", func(s *server) { s.Address, s.Moves = "::ffff:192.0.2.2", 1 }), "of server other"},
 		{"another server's address for data", s("me", func(s *server) { s.DataAddress = "192.0.2.2" }), "of server other"},
 		{"another server's WireGuard key", s("me", func(s *server) { s.Encryption.PublicKey = wireGuardKey(1) }), "of server other"},

@@ -18,6 +18,15 @@ func ValidAddress(address string) bool {
 	return hostName.MatchString(address) && !strings.HasSuffix("."+strings.ToLower(address), ".argon.internal")
 }
 
+// Loopback reports whether an address is a loopback address or a name reserved for one. It does not
+// resolve names.
+func Loopback(address string) bool {
+	if ip, err := netip.ParseAddr(address); err == nil {
+		return ip.Unmap().IsLoopback()
+	}
+	return strings.HasSuffix("."+strings.ToLower(address), ".localhost")
+}
+
 // SameAddress reports whether two server addresses are spellings of the same one.
 func SameAddress(a, b string) bool {
 	x, errX := netip.ParseAddr(a)
