@@ -39,6 +39,8 @@ const (
 	introduceAtOnce = 8
 	// maxIntroduction bounds a response after decompression, in bytes. A confined server may send it.
 	maxIntroduction = 1 << 20
+	// maxIntroducedName bounds the name that a server gives itself, in bytes.
+	maxIntroducedName = 253
 )
 
 // remember keeps where the servers are for when the catalog can't be read.
@@ -65,8 +67,26 @@ func (m *Member) rememberLocked(servers []whereabouts) error {
 	return nil
 }
 
-// learn takes up where a server has shown that it is.
-func (m *Member) learn(news whereabouts) error {
+// recordedAsConfined reports whether a server was confined when this one last read its record.
+// A server that has lost the vote role can still present its earlier certificate.
+func (m *Member) recordedAsConfined(serverID string) bool {
+	for _, w := range m.about().Servers {
+		if w.ServerID == serverID {
+			return w.Confined
+		}
+	}
+	st := m.confinement.state()
+	return st != nil && record.Confined(st.Servers.Get(serverID))
+}
+
+// learn takes up where a server has shown that it is. If an operator has named the server, its
+// certificate alone decides whether it is confined: it may have been given the vote role while
+// this server was off.
+func (m *Member) learn(news whereabouts, byOperator bool) error {
+	if len(news.Name) > maxIntroducedName {
+		return fmt.Errorf("server %s has a name of %d bytes (limit %d)", news.ServerID, len(news.Name), maxIntroducedName)
+	}
+	news.Confined = news.Confined || !byOperator && m.recordedAsConfined(news.ServerID)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity == nil || news.ServerID == m.identity.ServerID {
@@ -129,9 +149,12 @@ func (m *Member) Introduce(who Identity, req *argonv1.IntroduceRequest) (*argonv
 	if who.Kind != KindServer || who.ID != caller.ServerID || !record.ValidAddress(caller.Address) {
 		return nil, fmt.Errorf("server %q at %q: only a server says where it is, and only of itself", caller.ServerID, caller.Address)
 	}
-	caller.Confined = who.Confined
-	if err := m.learn(caller); err != nil {
-		return nil, err
+	// A confined server does not lead to the catalog. Saving its calls would let it keep mu locked
+	// with writes to disk.
+	if !who.Confined && !m.recordedAsConfined(who.ID) {
+		if err := m.learn(caller, false); err != nil {
+			return nil, err
+		}
 	}
 	res := &argonv1.IntroduceResponse{Self: id.self().proto()}
 	for _, w := range m.about().Servers {
@@ -155,7 +178,7 @@ func (m *Member) Meet(ctx context.Context, addresses []string) ([]*argonv1.Where
 }
 
 // introduce tells the server whose API is there where this one is, and takes up
-// where it is. serverID is whom it must be; empty: any of this cluster.
+// where it is. serverID is whom it must be; empty: any of this cluster, at an operator's request.
 func (m *Member) introduce(ctx context.Context, hostPort, serverID string) (*argonv1.IntroduceResponse, error) {
 	id := m.about()
 	if id.ServerID == "" {
@@ -188,7 +211,7 @@ func (m *Member) introduce(ctx context.Context, hostPort, serverID string) (*arg
 		return nil, fmt.Errorf("at %s answers server %s, and says that it is %s", hostPort, who.ID, there.ServerID)
 	}
 	there.Confined = who.Confined
-	return res.Msg, m.learn(there)
+	return res.Msg, m.learn(there, serverID == "")
 }
 
 func introductionError(hostPort string, err error) error {
@@ -221,7 +244,7 @@ func (m *Member) seek(ctx context.Context) {
 		calls.SetLimit(introduceAtOnce)
 		for _, w := range hints {
 			calls.Go(func() error {
-				if w.ServerID == m.ID() {
+				if w.ServerID == "" || w.ServerID == m.ID() { // A hint must not pass for an operator's request.
 					return nil
 				}
 				res, err := m.introduce(ctx, w.api(), w.ServerID)

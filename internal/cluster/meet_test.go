@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"crypto/tls"
+	"errors"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -77,4 +79,55 @@ func TestConfinedServerIsNoEtcdEndpoint(t *testing.T) {
 	_, err = voter.member.Meet(t.Context(), []string{hostile.options.Address})
 	mustSucceed(t, err)
 	check("the voter's introduction")
+}
+
+// A server that has lost the vote role still has its earlier certificate.
+func TestDemotedServerIsNoEtcdEndpoint(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	voter := w.first()
+	hostile := w.joinConfined(voter)
+	w.until("the voter remembers both servers", func() error {
+		if len(voter.member.about().Servers) < 2 {
+			return errNotYet
+		}
+		return nil
+	})
+	voter.down()
+	stopped, err := Open(voter.options) // It has no view, like a server that is starting.
+	mustSucceed(t, err)
+	defer func() { _ = stopped.Stop() }()
+	forgetful := &Member{opts: voter.options, dir: directory(t.TempDir()), identity: &identity{ServerID: voter.member.ID()}}
+	forgetful.confinement.view.Store(voter.view)
+
+	self := whereabouts{ServerID: hostile.member.ID(), Address: voter.options.Address, Ports: Ports{Etcd: KeysPort}}
+	for name, m := range map[string]*Member{"known from server.json": stopped, "known from the view": forgetful} {
+		want := m.about().Endpoints
+		_, err := m.Introduce(Identity{Kind: KindServer, ID: self.ServerID}, &argonv1.IntroduceRequest{Self: self.proto()})
+		mustSucceed(t, errors.Join(err, m.learn(self, false)))
+		if got := m.about().Endpoints; !slices.Equal(got, want) {
+			t.Errorf("%s: got endpoints %v, want %v", name, got, want)
+		}
+	}
+	// An operator can name a server that was given the vote role while this one was off.
+	mustSucceed(t, stopped.learn(self, true))
+	if got, want := stopped.about().Endpoints, urlString(self.Address, KeysPort); !slices.Contains(got, want) {
+		t.Errorf("named by an operator: got endpoints %v, want also %s", got, want)
+	}
+}
+
+// Each change of server.json is synced to disk under the member's lock, and is passed on to other servers.
+func TestConfinedServerCannotRewriteIdentity(t *testing.T) {
+	t.Parallel()
+	m := &Member{opts: Options{Log: slog.New(slog.DiscardHandler)}, dir: directory(t.TempDir()), identity: &identity{ServerID: "voter"}}
+	self := whereabouts{ServerID: "hostile", Name: "s4", Address: "192.0.2.4", Confined: true}
+	_, err := m.Introduce(Identity{Kind: KindServer, ID: self.ServerID, Confined: true}, &argonv1.IntroduceRequest{Self: self.proto()})
+	mustSucceed(t, err)
+	if got := m.about().Servers; len(got) > 0 {
+		t.Errorf("its call was saved: %v", got)
+	}
+	self.Name = strings.Repeat("x", maxIntroducedName+1)
+	if m.learn(self, false) == nil {
+		t.Error("a response with an oversized name was accepted")
+	}
 }
