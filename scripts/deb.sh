@@ -20,9 +20,9 @@ chmod 755 "$root"
 umask 022
 install -D -m 755 bin/argon "$root/usr/bin/argon"
 mkdir -p "$root/lib/systemd/system" "$root/usr/share/bash-completion/completions"
-sed 's|/usr/local/bin/argon|/usr/bin/argon|' internal/install/argon.service >"$root/lib/systemd/system/argon.service"
+sed 's|/usr/local/bin/argon|/usr/bin/argon|' internal/host/install/argon.service >"$root/lib/systemd/system/argon.service"
 bin/argon completion bash >"$root/usr/share/bash-completion/completions/argon"
-install -D -m 644 internal/install/argon.sysctl.conf "$root/usr/lib/sysctl.d/60-argon.conf"
+install -D -m 644 internal/host/install/argon.sysctl.conf "$root/usr/lib/sysctl.d/60-argon.conf"
 install -D -m 644 LICENSE "$root/usr/share/doc/argon/copyright"
 mkdir "$root/DEBIAN"
 cat >"$root/DEBIAN/control" <<-CONTROL

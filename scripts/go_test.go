@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/install"
+	"github.com/argon-cluster/argon/internal/host/install"
 )
 
 // TestOldGoCanFetch: what an old Go fetches is what go.mod names, and has a

@@ -11,8 +11,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/argon-cluster/argon/client/cluster"
+	"github.com/argon-cluster/argon/internal/app/services"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
-	"github.com/argon-cluster/argon/internal/contract"
 )
 
 // socket is where the examples find the cluster: cluster.Socket in a program.
@@ -55,16 +55,16 @@ func (l *lifetime) end() {
 // serve serves a copy until the test ends.
 func serve(t testing.TB, etcd *clientv3.Client, program string, index int) (path string) {
 	t.Helper()
-	path = filepath.Join(t.TempDir(), contract.SocketName)
+	path = filepath.Join(t.TempDir(), services.SocketName)
 	ctx, cancel := context.WithCancel(context.Background())
 	ln, err := new(net.ListenConfig).Listen(ctx, "unix", path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &contract.Contract{Keys: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: slog.New(slog.DiscardHandler)}
+	c := &services.Contract{Keys: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: slog.New(slog.DiscardHandler)}
 	done := make(chan error)
 	go func() {
-		done <- c.Serve(ctx, ln, contract.Copy{ProgramID: program, Program: program, Index: index, Copies: 3, Epoch: 1, Server: "s1"})
+		done <- c.Serve(ctx, ln, services.Copy{ProgramID: program, Program: program, Index: index, Copies: 3, Epoch: 1, Server: "s1"})
 	}()
 	t.Cleanup(func() {
 		cancel()

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/client/cluster"
-	"github.com/argon-cluster/argon/internal/credential"
+	"github.com/argon-cluster/argon/internal/app/credential"
 )
 
 // Copies of a program get through to each other, also when their certificates are renewed while

@@ -2,6 +2,6 @@
 // guestinit.Run. Argon has it within itself, and puts it on such machines' disks.
 package main
 
-import "github.com/argon-cluster/argon/internal/guestinit"
+import "github.com/argon-cluster/argon/internal/image/guestinit"
 
 func main() { guestinit.Run() }

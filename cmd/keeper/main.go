@@ -8,7 +8,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/argon-cluster/argon/internal/container"
+	"github.com/argon-cluster/argon/internal/app/container"
 )
 
 func main() {

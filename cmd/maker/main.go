@@ -9,12 +9,12 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/argon-cluster/argon/internal/container/maker"
+	"github.com/argon-cluster/argon/internal/app/container/setup"
 )
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
-	err := maker.Run(ctx, os.Args[1:], os.Stderr)
+	err := setup.Run(ctx, os.Args[1:], os.Stderr)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

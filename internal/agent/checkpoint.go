@@ -3,9 +3,9 @@ package agent
 import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/record"
-	"github.com/argon-cluster/argon/internal/workload/machines"
 )
 
 // This file decides about checkpoints, and about machines that go on from one:

@@ -13,9 +13,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
-	"github.com/argon-cluster/argon/internal/record"
 )
 
 // allInSync reports whether the volume has so many replicas, all in sync.

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/confined"
+	"github.com/argon-cluster/argon/internal/cluster/confined"
 )
 
 // confinedStore returns the catalog as a confined server reaches it, until ctx ends. Hosts use it so

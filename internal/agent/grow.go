@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/record"
 )
 
 // growDisks tells a guest the sizes of its disks, and records each result for the machine's status.

@@ -9,7 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/placement"
+	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
 // imageStep is what to do next with an image's copy on this server.

@@ -13,7 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 const (

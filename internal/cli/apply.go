@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
 func (a *app) applyCommand() *cobra.Command {

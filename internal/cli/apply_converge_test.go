@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
 // applyFixtures are the objects that the documents of these tests refer to.

@@ -10,7 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/control/apply"
 	"github.com/argon-cluster/argon/internal/image"
 )
 

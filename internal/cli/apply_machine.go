@@ -8,7 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
 // alignMachine rewrites have, the description of an existing machine, in the terms of the document

@@ -11,7 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // balanceReplicas is what the cluster's setting is called that says nothing.

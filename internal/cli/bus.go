@@ -12,8 +12,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/bus"
-	"github.com/argon-cluster/argon/internal/contract"
+	"github.com/argon-cluster/argon/internal/app/bus"
+	"github.com/argon-cluster/argon/internal/app/services"
 )
 
 func (a *app) busCommand() *cobra.Command {
@@ -138,7 +138,7 @@ func (a *app) busRunCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return bus.Run(cmd.Context(), bus.Options{
 				Name: os.Getenv("ARGON_PROGRAM"), Dir: args[0], Limit: int64(limit.bytes), HealthPort: bus.HealthPort,
-				Link: fmt.Sprintf("127.0.0.1:%d", bus.LinkPort), Accounts: filepath.Join(contract.Dir, bus.AccountsName),
+				Link: fmt.Sprintf("127.0.0.1:%d", bus.LinkPort), Accounts: filepath.Join(services.Dir, bus.AccountsName),
 				Log: slog.New(slog.NewTextHandler(a.err, nil)),
 			})
 		},

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
 func TestURLPasswordsAreNotShown(t *testing.T) {

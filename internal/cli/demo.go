@@ -13,9 +13,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/devcluster"
-	"github.com/argon-cluster/argon/internal/devcluster/counter"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 )
 
 func (a *app) demoCommand() *cobra.Command {

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
-	"github.com/argon-cluster/argon/internal/devcluster/counter"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 )
 
 // guestPort is where the guest of the demo tells its count (test/guest).

@@ -14,8 +14,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/fetch"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
 func (a *app) imageCommand() *cobra.Command {

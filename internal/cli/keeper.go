@@ -3,8 +3,8 @@ package cli
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/argon-cluster/argon/internal/container"
-	"github.com/argon-cluster/argon/internal/container/maker"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/container/setup"
 )
 
 // keeperCommand is what a server runs for each container. Nobody else needs it.
@@ -25,6 +25,6 @@ func (a *app) makerCommand() *cobra.Command {
 		Short:   "Make the container that a keeper asks for",
 		Example: "  argon maker",
 		Hidden:  true,
-		RunE:    func(cmd *cobra.Command, args []string) error { return maker.Run(cmd.Context(), args, raw(a.err)) },
+		RunE:    func(cmd *cobra.Command, args []string) error { return setup.Run(cmd.Context(), args, raw(a.err)) },
 	}
 }

@@ -13,10 +13,10 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/absorb"
-	"github.com/argon-cluster/argon/internal/backoff"
-	"github.com/argon-cluster/argon/internal/bootcheck"
-	"github.com/argon-cluster/argon/internal/hardware"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/image/bootcheck"
+	"github.com/argon-cluster/argon/internal/image/p2v"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 )
 
@@ -40,18 +40,18 @@ func (f *absorbFlags) add(cmd *cobra.Command) {
 }
 
 // reach is the host, with how sh is run there.
-func (f *absorbFlags) reach() absorb.Host {
+func (f *absorbFlags) reach() p2v.Host {
 	words := append(strings.Fields(f.command), f.host)
 	if f.sudo {
 		words = append(words, "sudo")
 	}
-	return absorb.Host{Shell: append(words, "sh", "-s")}
+	return p2v.Host{Shell: append(words, "sh", "-s")}
 }
 
 // taken is a disk of the host with the volume that becomes the same, which is attached here at uri.
 type taken struct {
 	disk, volume, uri string
-	about             absorb.About
+	about             p2v.About
 }
 
 // absorb copies what has changed since the last copy, and makes the machine after the last one.
@@ -186,10 +186,10 @@ func volumeFor(ctx context.Context, c *client.Client, one taken, req *argonv1.Cr
 	return nil
 }
 
-func (a *app) copyDisk(ctx context.Context, host absorb.Host, one taken) (absorb.Pass, error) {
+func (a *app) copyDisk(ctx context.Context, host p2v.Host, one taken) (p2v.Pass, error) {
 	volume, err := nbdclient.DialURI(ctx, one.uri)
 	if err != nil {
-		return absorb.Pass{}, fmt.Errorf("reach volume %s: run this on the server that is asked: %w", one.volume, err)
+		return p2v.Pass{}, fmt.Errorf("reach volume %s: run this on the server that is asked: %w", one.volume, err)
 	}
 	bar := &phaseBar{app: a}
 	p, err := host.Copy(ctx, one.disk, one.about, volume, func(what string, done, total int64) { bar.show(what+" "+one.disk, uint64(done), uint64(total)) })

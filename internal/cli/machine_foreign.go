@@ -11,12 +11,12 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/absorb"
-	"github.com/argon-cluster/argon/internal/foreign"
-	"github.com/argon-cluster/argon/internal/hardware"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/image"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/image/p2v"
+	"github.com/argon-cluster/argon/internal/image/vmimport"
 )
 
 // This file gives an imported machine what it had elsewhere, as far as nobody has said otherwise.
@@ -26,7 +26,7 @@ func (a *app) importFiles(ctx context.Context, c *client.Client, req *argonv1.Cr
 	if format != "" || slices.ContainsFunc(paths, onlyStreams) {
 		return a.importStreams(ctx, c, req, format, paths)
 	}
-	m, err := foreign.Open(ctx, paths, cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"), func(step string) { fmt.Fprintln(a.err, step) })
+	m, err := vmimport.Open(ctx, paths, cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"), func(step string) { fmt.Fprintln(a.err, step) })
 	if err != nil {
 		return nil, fmt.Errorf("machine import: %w", err)
 	}
@@ -35,9 +35,9 @@ func (a *app) importFiles(ctx context.Context, c *client.Client, req *argonv1.Cr
 	s, had := req.GetSpec(), m.Spec
 	s.Cpus, s.MemoryBytes = cmp.Or(s.GetCpus(), had.GetCpus()), cmp.Or(s.GetMemoryBytes(), had.GetMemoryBytes())
 	s.Firmware, s.Model = cmp.Or(s.GetFirmware(), had.GetFirmware()), hardware.Keep(had.GetModel(), s.GetModel())
-	var cards []absorb.Card
+	var cards []p2v.Card
 	for _, n := range had.GetNetworks() {
-		cards = append(cards, absorb.Card{MAC: n.GetMac()})
+		cards = append(cards, p2v.Card{MAC: n.GetMac()})
 	}
 	if err := a.keepCards(ctx, c, s, cards); err != nil {
 		return nil, err
@@ -58,10 +58,10 @@ func (a *app) importStreams(ctx context.Context, c *client.Client, req *argonv1.
 		return nil, fmt.Errorf("machine import: %w", err)
 	}
 	defer closeSources(sources)
-	var disks []foreign.Upload
+	var disks []vmimport.Upload
 	for _, s := range sources {
 		write := func(w io.Writer) error { _, err := io.Copy(w, s); return err }
-		disks = append(disks, foreign.Upload{Name: s.name, Format: image.Format(format), Size: int64(s.size), Write: write})
+		disks = append(disks, vmimport.Upload{Name: s.name, Format: image.Format(format), Size: int64(s.size), Write: write})
 	}
 	return a.importMachine(ctx, c, req, disks)
 }
@@ -73,7 +73,7 @@ type subnet struct {
 }
 
 // keepCards is placeCards with the cluster's networks.
-func (a *app) keepCards(ctx context.Context, c *client.Client, s *argonv1.MachineSpec, had []absorb.Card) error {
+func (a *app) keepCards(ctx context.Context, c *client.Client, s *argonv1.MachineSpec, had []p2v.Card) error {
 	if len(had) == 0 {
 		return nil
 	}
@@ -98,7 +98,7 @@ func (a *app) keepCards(ctx context.Context, c *client.Client, s *argonv1.Machin
 
 // placeCards gives a machine's interfaces the addresses of the cards that it had, in their order. If it has
 // none yet, each card goes into the network that has its address; the first one else into the default one.
-func placeCards(s *argonv1.MachineSpec, had []absorb.Card, subnets []subnet) (notes []string) {
+func placeCards(s *argonv1.MachineSpec, had []p2v.Card, subnets []subnet) (notes []string) {
 	if len(s.GetNetworks()) == 0 {
 		s.Networks = interfacesFor(had, subnets)
 	}
@@ -127,7 +127,7 @@ func placeCards(s *argonv1.MachineSpec, had []absorb.Card, subnets []subnet) (no
 	return notes
 }
 
-func interfacesFor(had []absorb.Card, subnets []subnet) (list []*argonv1.NetworkInterface) {
+func interfacesFor(had []p2v.Card, subnets []subnet) (list []*argonv1.NetworkInterface) {
 	taken := map[string]bool{}
 	join := func(n *argonv1.NetworkInterface, fits func(subnet) bool) {
 		if i := slices.IndexFunc(subnets, func(s subnet) bool { return !taken[s.network] && fits(s) }); i >= 0 && n.GetNetworkId() == "" {

@@ -6,14 +6,14 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/absorb"
+	"github.com/argon-cluster/argon/internal/image/p2v"
 )
 
 func TestPlaceCards(t *testing.T) {
-	card := func(mac, address string) absorb.Card {
-		return absorb.Card{MAC: mac, Addresses: []netip.Addr{netip.MustParseAddr(address)}}
+	card := func(mac, address string) p2v.Card {
+		return p2v.Card{MAC: mac, Addresses: []netip.Addr{netip.MustParseAddr(address)}}
 	}
-	had := []absorb.Card{card("a", "198.51.100.1"), card("b", "192.0.2.7"), card("c", "192.0.2.8")}
+	had := []p2v.Card{card("a", "198.51.100.1"), card("b", "192.0.2.7"), card("c", "192.0.2.8")}
 	subnets := []subnet{{"default", netip.MustParsePrefix("10.128.0.0/16")}, {"office", netip.MustParsePrefix("192.0.2.0/24")}}
 	for want, asked := range map[string][]*argonv1.NetworkInterface{
 		"2 notes; a default []; b office [192.0.2.7]; c  []": nil,

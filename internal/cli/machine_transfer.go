@@ -15,7 +15,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/foreign"
+	"github.com/argon-cluster/argon/internal/image/vmimport"
 )
 
 func (a *app) machineImportCommand() *cobra.Command {
@@ -102,7 +102,7 @@ nothing writes there any more; then the machine takes the host's place.`,
 
 type machineImport = importStream[argonv1.ImportMachineRequest, argonv1.ImportMachineResponse]
 
-func (a *app) importMachine(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, disks []foreign.Upload) (*argonv1.ImportMachineResponse, error) {
+func (a *app) importMachine(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, disks []vmimport.Upload) (*argonv1.ImportMachineResponse, error) {
 	bar := &phaseBar{app: a}
 	defer bar.finish()
 	send := func(stream machineImport) error {
@@ -125,7 +125,7 @@ func (a *app) importMachine(ctx context.Context, c *client.Client, req *argonv1.
 	})
 }
 
-func sendFile(stream machineImport, file foreign.Upload) error {
+func sendFile(stream machineImport, file vmimport.Upload) error {
 	err := stream.Send(&argonv1.ImportMachineRequest{Part: &argonv1.ImportMachineRequest_File_{File: &argonv1.ImportMachineRequest_File{
 		Format: string(file.Format), SizeBytes: uint64(file.Size), Name: file.Name,
 	}}})

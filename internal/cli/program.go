@@ -12,9 +12,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/container"
-	"github.com/argon-cluster/argon/internal/record"
-	"github.com/argon-cluster/argon/internal/workload/programs"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 func (a *app) programCommand() *cobra.Command {
@@ -302,7 +302,7 @@ func (w *programWait) judge(v *argonv1.ProgramView, now time.Time) (bool, error)
 	if !w.fails(v, now) {
 		stall := stallTime
 		if g.GetUpdating() { // the controller decides when an update has failed
-			stall += programs.UpdateDeadline(g.GetSpec())
+			stall += apps.UpdateDeadline(g.GetSpec())
 		}
 		switch {
 		case w.flags.timeout > 0 && now.Sub(w.begun) >= w.flags.timeout:
@@ -421,7 +421,7 @@ var programDetails = []column[*argonv1.ProgramView]{
 		return plain("auto")
 	}},
 	{"update deadline", func(v *argonv1.ProgramView) cell {
-		return plain(formatDuration(programs.UpdateDeadline(v.GetProgram().GetSpec())))
+		return plain(formatDuration(apps.UpdateDeadline(v.GetProgram().GetSpec())))
 	}},
 	{"volumes", func(v *argonv1.ProgramView) cell {
 		var list []string

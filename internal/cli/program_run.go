@@ -16,7 +16,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/container"
+	"github.com/argon-cluster/argon/internal/app/container"
 )
 
 // This file: `argon program run` and `argon program update`.

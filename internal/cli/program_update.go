@@ -12,7 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/workload/programs"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // This file has the flags of `argon program update` that remove list entries, and the wait for
@@ -70,7 +70,7 @@ func envKey(variable string) string {
 
 // secretKey returns the environment variable or the file in which a copy finds a secret.
 func secretKey(u *argonv1.SecretUse) string {
-	return cmp.Or(u.GetVariable(), path.Clean(cmp.Or(u.GetPath(), programs.SecretsDir+"/"+u.GetName())))
+	return cmp.Or(u.GetVariable(), path.Clean(cmp.Or(u.GetPath(), apps.SecretsDir+"/"+u.GetName())))
 }
 
 // editProgram applies the flags of `program update` to s. networks maps network IDs to names.
@@ -117,7 +117,7 @@ func changedSizes(before []*argonv1.ProgramVolume, now *argonv1.ProgramView) []*
 			continue
 		}
 		for _, m := range now.GetCopies() {
-			if name := programs.VolumeName(v, m.GetMachine().GetCopyOf().GetNumber()); slices.Contains(m.GetVolumeNames(), name) {
+			if name := apps.VolumeName(v, m.GetMachine().GetCopyOf().GetNumber()); slices.Contains(m.GetVolumeNames(), name) {
 				resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: name, SizeBytes: v.GetSizeBytes()})
 			}
 		}
@@ -133,7 +133,7 @@ func failedResizes(volumeFlags []string, now *argonv1.ProgramView) []*argonv1.Re
 	volumes, _ := parseProgramVolumes(volumeFlags) // the update has already parsed them
 	for _, v := range volumes {
 		for _, m := range now.GetCopies() {
-			name := programs.VolumeName(v, m.GetMachine().GetCopyOf().GetNumber())
+			name := apps.VolumeName(v, m.GetMachine().GetCopyOf().GetNumber())
 			failed := slices.ContainsFunc(m.GetMachine().GetStatus().GetDiskSizes(), func(d *argonv1.DiskSize) bool {
 				i := slices.Index(m.GetMachine().GetSpec().GetVolumeIds(), d.GetVolumeId())
 				return i >= 0 && i == slices.Index(m.GetVolumeNames(), name) && d.GetError() != "" && d.GetSizeBytes() == v.GetSizeBytes()

@@ -11,7 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/install"
+	"github.com/argon-cluster/argon/internal/host/install"
 )
 
 // answersWithin is how long a server that was just started may take to answer.

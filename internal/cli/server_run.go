@@ -16,10 +16,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/argon-cluster/argon/internal/cgroup"
 	"github.com/argon-cluster/argon/internal/daemon"
-	"github.com/argon-cluster/argon/internal/guard"
-	"github.com/argon-cluster/argon/internal/logfile"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/logfile"
+	"github.com/argon-cluster/argon/internal/host/supervisor"
 )
 
 // serverFlags are those of `argon server`, the same for guard and daemon: the
@@ -107,10 +107,10 @@ func (a *app) runServer(cmd *cobra.Command, f *serverFlags) error {
 	restart := make(chan os.Signal, 1)
 	signal.Notify(restart, syscall.SIGHUP)
 	defer signal.Stop(restart)
-	err = guard.Run(cmd.Context(), guard.Options{
+	err = supervisor.Run(cmd.Context(), supervisor.Options{
 		Daemon: f.daemonArgs(self, a.dir), Groups: cgroup.Options{Name: cgroup.ServerName(a.dir)}, Watchdog: f.watchdog, Restart: restart, StopTimeout: f.stopTimeout, Final: exitFinal, Output: output, Log: log.With("part", "guard"),
 	})
-	if exit := (*guard.ExitError)(nil); errors.As(err, &exit) {
+	if exit := (*supervisor.ExitError)(nil); errors.As(err, &exit) {
 		return &toldError{code: exit.Code} // it has said why
 	}
 	return err

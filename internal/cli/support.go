@@ -19,9 +19,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/redact"
 	"github.com/argon-cluster/argon/internal/daemon"
-	"github.com/argon-cluster/argon/internal/logfile"
-	"github.com/argon-cluster/argon/internal/redact"
+	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
 // supportSilence is how long a server may send nothing before it is passed over.

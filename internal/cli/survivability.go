@@ -7,7 +7,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // statusSurvives shows how many server failures the cluster tolerates, and what limits that number.

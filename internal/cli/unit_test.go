@@ -9,7 +9,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster"
-	"github.com/argon-cluster/argon/internal/install"
+	"github.com/argon-cluster/argon/internal/host/install"
 )
 
 // systemd starts a server again for ever, except where that can't help.

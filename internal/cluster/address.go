@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // This file finds the address that others reach this server at, where nobody

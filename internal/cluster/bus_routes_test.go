@@ -19,7 +19,7 @@ import (
 	"github.com/nats-io/nats.go"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/argon-cluster/argon/internal/bus"
+	"github.com/argon-cluster/argon/internal/app/bus"
 )
 
 // openRoute connects to the mesh port of a server with the certificate of another, as a

@@ -17,10 +17,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/confined"
-	"github.com/argon-cluster/argon/internal/keys"
-	"github.com/argon-cluster/argon/internal/peerlimit"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+	"github.com/argon-cluster/argon/internal/cluster/confined"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 )
 
 // A server without the vote role is confined (docs/decisions/0053 and 0066). No voter's etcd accepts
@@ -113,7 +113,7 @@ type confinement struct {
 // init prepares a zero confinement for use.
 func (c *confinement) init(log *slog.Logger) {
 	c.log = log
-	c.pending, c.maxLeases = peerlimit.DefaultPending(), keys.MaxLeasesAtVoter
+	c.pending, c.maxLeases = peerlimit.DefaultPending(), appetcd.MaxLeasesAtVoter
 	c.portLimits = peerlimit.Limits{Connections: maxEtcdConnections, Requests: maxEtcdRequests, Bytes: maxEtcdBytes}
 	c.gateway = &confined.Gateway{
 		Backend: c.backend,

@@ -22,8 +22,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/confined"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/confined"
 )
 
 const compute, storage, vote = argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE, argonv1.Role_ROLE_VOTE

@@ -16,8 +16,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	client "github.com/argon-cluster/argon/client/cluster"
+	"github.com/argon-cluster/argon/internal/app/services"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
-	"github.com/argon-cluster/argon/internal/contract"
 )
 
 // program serves a copy of a program on each server, and returns their clients.
@@ -33,18 +33,18 @@ func (w *world) program() []*client.Client {
 	}
 	var copies []*client.Client
 	for i, s := range w.all {
-		path := filepath.Join(w.t.TempDir(), contract.SocketName)
+		path := filepath.Join(w.t.TempDir(), services.SocketName)
 		ctx, cancel := context.WithCancel(context.Background())
 		ln, err := new(net.ListenConfig).Listen(ctx, "unix", path)
 		if err != nil {
 			w.t.Fatal(err)
 		}
-		c := &contract.Contract{
+		c := &services.Contract{
 			Keys: func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, s.view) }, Log: s.options.Log,
 		}
 		var serving sync.WaitGroup
 		serving.Go(func() {
-			if err := c.Serve(ctx, ln, contract.Copy{ProgramID: "p", Index: i, Server: s.member.Name()}); err != nil {
+			if err := c.Serve(ctx, ln, services.Copy{ProgramID: "p", Index: i, Server: s.member.Name()}); err != nil {
 				w.t.Error(err)
 			}
 		})

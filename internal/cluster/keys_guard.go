@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/argon-cluster/argon/internal/keys"
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 )
 
 // keysGuard protects one member of the programs' etcd. It limits the cost of every request, and
@@ -26,7 +26,7 @@ type keysGuard struct {
 	numbers sync.Map
 	// budgets maps a server's ID to its *keys.ServerBudget.
 	budgets sync.Map
-	leases  keys.LeaseCount
+	leases  appetcd.LeaseCount
 }
 
 // unlimitedContainers is the number of container budgets of a server that is not confined.
@@ -55,7 +55,7 @@ func (g *keysGuard) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo,
 	if err != nil {
 		return nil, err
 	}
-	if err := keys.CheckCost(ctx, server.KV(), req); err != nil {
+	if err := appetcd.CheckCost(ctx, server.KV(), req); err != nil {
 		return nil, err
 	}
 	if grant, ok := req.(*etcdserverpb.LeaseGrantRequest); ok && scope != nil {
@@ -81,7 +81,7 @@ func (g *keysGuard) confines(serverID string, confinedCert bool) bool {
 
 // authorize checks a message from or to a server. It returns the server's scope, or nil if the
 // server is not confined.
-func (g *keysGuard) authorize(ctx context.Context, serverID string, confinedCert bool, message any) (keys.Scope, error) {
+func (g *keysGuard) authorize(ctx context.Context, serverID string, confinedCert bool, message any) (appetcd.Scope, error) {
 	if !g.confines(serverID, confinedCert) {
 		return nil, nil
 	}
@@ -118,12 +118,12 @@ func (g *keysGuard) catchUp(ctx context.Context) error {
 }
 
 // scope returns the programs that have a copy assigned to the server.
-func (g *keysGuard) scope(ctx context.Context, serverID string) (keys.Scope, error) {
+func (g *keysGuard) scope(ctx context.Context, serverID string) (appetcd.Scope, error) {
 	st := g.confinement.state()
 	if st == nil {
 		return nil, errJustStarted
 	}
-	scope := keys.Scope{}
+	scope := appetcd.Scope{}
 	for m := range st.MachinesOn(serverID) {
 		id := m.GetCopyOf().GetProgramId()
 		if id == "" {
@@ -163,7 +163,7 @@ func (g *keysGuard) number(ctx context.Context, programID string) (int64, error)
 	if err != nil {
 		return 0, err
 	}
-	number, err := keys.NumberOf(ctx, server.KV(), programID)
+	number, err := appetcd.NumberOf(ctx, server.KV(), programID)
 	if number != 0 {
 		g.numbers.Store(programID, number)
 	}
@@ -179,8 +179,8 @@ func (g *keysGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServe
 	// Every stream is wrapped, because its server may lose the vote role while it is open.
 	var guarded grpc.ServerStream = scopedStream{endingStream{ss, ctx}, end, g, serverID, confinedCert}
 	if info.FullMethod == etcdserverpb.Watch_Watch_FullMethodName {
-		budget, _ := g.budgets.LoadOrStore(serverID, &keys.ServerBudget{})
-		cost, err := budget.(*keys.ServerBudget).OpenStream(func() int64 { return g.containers(serverID, confinedCert) })
+		budget, _ := g.budgets.LoadOrStore(serverID, &appetcd.ServerBudget{})
+		cost, err := budget.(*appetcd.ServerBudget).OpenStream(func() int64 { return g.containers(serverID, confinedCert) })
 		if err != nil {
 			return err
 		}
@@ -215,7 +215,7 @@ func (s measuredStream) RecvMsg(m any) error {
 	if err != nil {
 		return err
 	}
-	return keys.CheckCost(s.Context(), server.KV(), m)
+	return appetcd.CheckCost(s.Context(), server.KV(), m)
 }
 
 // watchStream applies a keys.ServerStream to a watch stream.
@@ -223,7 +223,7 @@ type watchStream struct {
 	grpc.ServerStream
 	end   context.CancelCauseFunc
 	guard *keysGuard
-	cost  *keys.ServerStream
+	cost  *appetcd.ServerStream
 }
 
 func (s watchStream) RecvMsg(m any) error {

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/contract"
-	"github.com/argon-cluster/argon/internal/keys"
+	"github.com/argon-cluster/argon/internal/app/services"
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 )
 
 func (w *world) joinConfined(voter *testServer) *testServer {
@@ -36,7 +36,7 @@ func (w *world) joinConfined(voter *testServer) *testServer {
 // programClient returns the client that a container of the program has on this server.
 func (s *testServer) programClient(programID string) *clientv3.Client {
 	s.w.t.Helper()
-	p, err := keys.Open(s.w.t.Context(), s.keys(), programID)
+	p, err := appetcd.Open(s.w.t.Context(), s.keys(), programID)
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
@@ -114,9 +114,9 @@ func TestConfinedServerReachesOnlyItsPrograms(t *testing.T) {
 		"put":                      errorOf(raw.Put(ctx, foreignKey, "x")),
 		"delete":                   errorOf(raw.Delete(ctx, foreignKey)),
 		"lift own quota":           errorOf(raw.Delete(ctx, "full/own")),
-		"block all programs":       errorOf(raw.Put(ctx, keys.FullKey, "")),
+		"block all programs":       errorOf(raw.Put(ctx, appetcd.FullKey, "")),
 		"take a foreign number":    txn(clientv3.OpPut("program/own", "1"), clientv3.OpPut("programs", "1")),
-		"register a program":       errorOf(keys.Open(ctx, raw, "new")),
+		"register a program":       errorOf(appetcd.Open(ctx, raw, "new")),
 		"attach a foreign lease":   errorOf(raw.Put(ctx, ownKey, "x", clientv3.WithLease(foreignLease))),
 		"grant outside own number": errorOf(raw.Grant(ctx, 60)),
 		"inspect a lease":          errorOf(raw.TimeToLive(ctx, foreignLease)),
@@ -169,7 +169,7 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 		return []clientv3.Op{clientv3.OpGet("big/", append(options, clientv3.WithPrefix())...)}
 	}
 	compareAll := []clientv3.Cmp{clientv3.Compare(clientv3.Value("big/"), "!=", "").WithPrefix()}
-	tooLarge := status.Convert(keys.ErrResponseTooLarge).Message()
+	tooLarge := status.Convert(appetcd.ErrResponseTooLarge).Message()
 	for _, tt := range []struct {
 		name    string
 		ops     []clientv3.Op
@@ -194,10 +194,10 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 			t.Errorf("%s: got error %v, want %q", tt.name, err, tt.wantErr)
 		}
 	}
-	if _, err := c.Get(ctx, "big/", clientv3.WithPrefix()); !errors.Is(err, keys.ErrResponseTooLarge) {
+	if _, err := c.Get(ctx, "big/", clientv3.WithPrefix()); !errors.Is(err, appetcd.ErrResponseTooLarge) {
 		t.Errorf("range outside a transaction: got %v", err)
 	}
-	for limit, want := range map[int64]error{3: nil, 0: keys.ErrResponseTooLarge, -1: keys.ErrResponseTooLarge} {
+	for limit, want := range map[int64]error{3: nil, 0: appetcd.ErrResponseTooLarge, -1: appetcd.ErrResponseTooLarge} {
 		request := &etcdserverpb.RangeRequest{Key: []byte("data/p/keys/big/"), RangeEnd: []byte("data/p/keys/big0"), Limit: limit}
 		stream, err := etcdserverpb.NewKVClient(voter.keys().ActiveConnection()).RangeStream(ctx, request)
 		if err == nil {
@@ -251,8 +251,8 @@ func (s *testServer) socketSays(programID, path, want string) bool {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	etcd := s.keys()
-	c := &contract.Contract{Keys: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: s.options.Log}
-	serving.Go(func() { _ = c.Serve(ctx, ln, contract.Copy{ProgramID: programID}) })
+	c := &services.Contract{Keys: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: s.options.Log}
+	serving.Go(func() { _ = c.Serve(ctx, ln, services.Copy{ProgramID: programID}) })
 	res, err := (&http.Client{Timeout: patience}).Get("http://" + ln.Addr().String() + path)
 	if err != nil {
 		t.Fatal(err)

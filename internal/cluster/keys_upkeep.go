@@ -11,9 +11,9 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/backoff"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/keys"
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // recountEvery is how often what programs keep is counted anew.
@@ -25,11 +25,11 @@ func (m *Member) keysUpkeep(p *parts, view *catalog.View) upkept {
 		what: "the programs' keys", view: view, quota: keysQuota,
 		client: func() *clientv3.Client { return p.keys.now() },
 		full: func(e *etcdServer, _ *catalog.State) bool {
-			res, err := e.etcd.Server.KV().Range(context.Background(), []byte(keys.FullKey), nil, mvcc.RangeOptions{})
+			res, err := e.etcd.Server.KV().Range(context.Background(), []byte(appetcd.FullKey), nil, mvcc.RangeOptions{})
 			return err == nil && len(res.KVs) > 0
 		},
 		mark: func(ctx context.Context, full bool, why string) error {
-			if err := keys.SetFull(ctx, p.keys.now(), full); err != nil {
+			if err := appetcd.SetFull(ctx, p.keys.now(), full); err != nil {
 				return err
 			}
 			if !full {
@@ -38,7 +38,7 @@ func (m *Member) keysUpkeep(p *parts, view *catalog.View) upkept {
 			return p.tellRoom(ctx, argonv1.Severity_SEVERITY_ERROR, "keys-full", "programs can't keep more until there is room: "+why)
 		},
 		sweep: func(ctx context.Context, st *catalog.State) error {
-			return keys.Sweep(ctx, p.keys.now(), func(ctx context.Context, id string) (bool, error) {
+			return appetcd.Sweep(ctx, p.keys.now(), func(ctx context.Context, id string) (bool, error) {
 				if st.Programs.Get(id) != nil {
 					return true, nil
 				}
@@ -77,7 +77,7 @@ func (m *Member) accountWhile(ctx context.Context, e *etcdServer) error {
 		}
 	})
 	client := v3client.New(e.etcd.Server)
-	err := keys.Account(leads, client, keys.ProgramQuota)
+	err := appetcd.Account(leads, client, appetcd.ProgramQuota)
 	if closing := client.Close(); !errors.Is(closing, context.Canceled) {
 		err = errors.Join(err, closing)
 	}
@@ -96,5 +96,5 @@ func (m *Member) HasKeys(ctx context.Context, view *catalog.View, programID stri
 	if err != nil {
 		return false, err
 	}
-	return keys.Exist(ctx, etcd, programID)
+	return appetcd.Exist(ctx, etcd, programID)
 }

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/keys"
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 )
 
 func TestVoterLimitsWatchCost(t *testing.T) {
@@ -34,7 +34,7 @@ func TestVoterLimitsWatchCost(t *testing.T) {
 	}
 	start := put("small", "old")
 	put("small", "new")
-	for i := range keys.MaxCatchUpBytes>>20 + 1 {
+	for i := range appetcd.MaxCatchUpBytes>>20 + 1 {
 		put(fmt.Sprint("big/", i%6), strings.Repeat("x", 1<<20))
 	}
 
@@ -59,7 +59,7 @@ func TestVoterLimitsWatchCost(t *testing.T) {
 
 func TestWatchFiltersAreDeduplicated(t *testing.T) {
 	r := &etcdserverpb.WatchCreateRequest{Filters: []etcdserverpb.WatchCreateRequest_FilterType{0, 1, 0, 1, 0}}
-	new(keys.WatchCost).Request(nil, r)
+	new(appetcd.WatchCost).Request(nil, r)
 	if len(r.Filters) != 2 {
 		t.Errorf("filters are %v", r.Filters)
 	}

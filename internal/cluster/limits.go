@@ -8,9 +8,9 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"google.golang.org/grpc"
 
-	"github.com/argon-cluster/argon/internal/confined"
-	"github.com/argon-cluster/argon/internal/peerlimit"
-	"github.com/argon-cluster/argon/internal/protolimit"
+	"github.com/argon-cluster/argon/internal/cluster/confined"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
 // The limits of one confined server at the client port of each etcd (docs/decisions/0066). A server

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/protolimit"
+	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
 // dialEtcd returns a connection with this server's certificate to a voter's etcd. Unlike the server's

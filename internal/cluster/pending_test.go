@@ -18,8 +18,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/net/http2"
 
-	"github.com/argon-cluster/argon/internal/bus"
-	"github.com/argon-cluster/argon/internal/peerlimit"
+	"github.com/argon-cluster/argon/internal/app/bus"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 )
 
 // startMesh starts the server's nats-server, by connecting a client.

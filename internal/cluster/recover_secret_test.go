@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/secret"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
 )
 
 // A cluster that is recovered goes on with the key of its secrets, if the server has that; without

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/confined"
+	"github.com/argon-cluster/argon/internal/cluster/confined"
 )
 
 // This file: a server that was removed gets nothing from a voter's etcds, whatever its certificate says, and

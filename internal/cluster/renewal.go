@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/argon-cluster/argon/internal/confined"
+	"github.com/argon-cluster/argon/internal/cluster/confined"
 )
 
 // This file renews a lease once. The client's own keep-alive does not tell when it sent.

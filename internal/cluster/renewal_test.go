@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // sendsAway stands for a voter that answers at once, and only a server in a hurry.

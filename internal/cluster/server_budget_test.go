@@ -15,8 +15,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/confined"
-	"github.com/argon-cluster/argon/internal/keys"
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+	"github.com/argon-cluster/argon/internal/cluster/confined"
 )
 
 // createWatch returns an error if the stream fails or etcd refuses the watch.
@@ -77,7 +77,7 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	history := &etcdserverpb.WatchCreateRequest{
 		Key: key, StartRevision: first.Header.Revision, Filters: []etcdserverpb.WatchCreateRequest_FilterType{etcdserverpb.WatchCreateRequest_NOPUT},
 	}
-	const histories = budgets * keys.MaxBacklogBytes / (13 << 20)
+	const histories = budgets * appetcd.MaxBacklogBytes / (13 << 20)
 	watching, stopWatching := context.WithCancel(ctx)
 	defer stopWatching()
 	openStream := func(ctx context.Context) etcdserverpb.Watch_WatchClient {
@@ -87,10 +87,10 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	}
 	stream := openStream(watching)
 	check("watches of history", histories, rpctypes.ErrCompacted.Error(), func() error { return createWatch(stream, history) })
-	check("watch streams", budgets*keys.MaxWatchStreams-1, "too many watch streams", func() error {
+	check("watch streams", budgets*appetcd.MaxWatchStreams-1, "too many watch streams", func() error {
 		return createWatch(openStream(watching), &etcdserverpb.WatchCreateRequest{Key: key})
 	})
-	check("watches", budgets*keys.MaxWatches-histories-(budgets*keys.MaxWatchStreams-1), "too many watches", func() error {
+	check("watches", budgets*appetcd.MaxWatches-histories-(budgets*appetcd.MaxWatchStreams-1), "too many watches", func() error {
 		return createWatch(stream, &etcdserverpb.WatchCreateRequest{Key: key})
 	})
 	stopWatching()

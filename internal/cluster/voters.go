@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // This file decides who votes: functions on values, without effects. Who

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/argon-cluster/argon/internal/backoff"
-	"github.com/argon-cluster/argon/internal/confined"
+	"github.com/argon-cluster/argon/internal/cluster/confined"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/boottime"
+	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/network/bgp"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )

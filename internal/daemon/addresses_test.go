@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/boottime"
+	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 

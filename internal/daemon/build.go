@@ -20,27 +20,27 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/metrics"
 	"github.com/argon-cluster/argon/internal/agent/transport"
-	"github.com/argon-cluster/argon/internal/boottime"
-	"github.com/argon-cluster/argon/internal/bus"
+	"github.com/argon-cluster/argon/internal/app/bus"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/services"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster"
-	"github.com/argon-cluster/argon/internal/container"
-	"github.com/argon-cluster/argon/internal/contract"
-	"github.com/argon-cluster/argon/internal/controller"
-	"github.com/argon-cluster/argon/internal/fetch"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/control/controller"
+	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 	"github.com/argon-cluster/argon/internal/image"
-	"github.com/argon-cluster/argon/internal/metrics"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/network"
 	"github.com/argon-cluster/argon/internal/network/fabric"
 	"github.com/argon-cluster/argon/internal/network/publish"
-	"github.com/argon-cluster/argon/internal/placement"
-	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/rpc"
-	"github.com/argon-cluster/argon/internal/secret"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/local"
@@ -69,7 +69,7 @@ type memberParts struct {
 	agent     *agent.Agent
 	// containers run copies of programs; nil: none.
 	containers *container.Engine
-	contract   *contract.Contract
+	contract   *services.Contract
 	messages   *bus.Mesh
 	secrets    *secret.Keys
 	gate       *cluster.Gate
@@ -166,7 +166,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.volumes.agent = m.agent
 	m.disks.found = m.agent.ReplicaFound
 	wanted := func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, m.view) }
-	m.contract = &contract.Contract{Keys: wanted, Log: s.Log}
+	m.contract = &services.Contract{Keys: wanted, Log: s.Log}
 	m.messages = s.newMesh(m, clusterID, wanted)
 	m.data = s.newDataPort(m, clusterID)
 	s.metrics.Add(served, metrics.Parts{

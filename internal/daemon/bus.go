@@ -8,17 +8,17 @@ import (
 	"os"
 	"slices"
 
-	"github.com/argon-cluster/argon/internal/bus"
+	"github.com/argon-cluster/argon/internal/app/bus"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/containerdriver"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/container"
-	"github.com/argon-cluster/argon/internal/hypervisor/containers"
-	"github.com/argon-cluster/argon/internal/workload/programs"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // This file: what a bus gets that other programs don't.
 
 // giveBus gives it Argon's own program, and sockets by which it serves all accounts.
-func (m *memberParts) giveBus(to *containers.Service, sockets map[string]func(context.Context, net.Listener) error) error {
+func (m *memberParts) giveBus(to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error) error {
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find Argon's own program: %w", err)
@@ -39,7 +39,7 @@ func (m *memberParts) accounts(ctx context.Context) iter.Seq[[]string] {
 			changed := m.view.Changed()
 			st, changes := feed.Take()
 			if ofPrograms(changes) {
-				list := programs.Accounts(st)
+				list := apps.Accounts(st)
 				if !slices.Equal(list, last) && !yield(list) {
 					return
 				}

@@ -9,7 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/network/card"
+	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -24,9 +24,9 @@ func (n *networks) runCards(ctx context.Context) error {
 	return n.cards.Run(ctx, n.wantedCards)
 }
 
-func (n *networks) wantedCards() (card.Wanted, <-chan struct{}) {
+func (n *networks) wantedCards() (hostnic.Wanted, <-chan struct{}) {
 	changed, st := n.view.ChangedAmong(catalog.KindNetwork, catalog.KindServer), n.view.State()
-	w := card.Wanted{Bridges: layout.CardBridges(st)}
+	w := hostnic.Wanted{Bridges: layout.CardBridges(st)}
 	if len(w.Bridges) == 0 {
 		return w, changed
 	}
@@ -45,7 +45,7 @@ func (n *networks) listCards() (list []*argonv1.NetworkCard) {
 		return nil
 	}
 	own, _ := netip.ParseAddr(n.view.State().Servers.Get(n.serverID).GetAddress())
-	cards, err := card.List(own)
+	cards, err := hostnic.List(own)
 	if err != nil {
 		n.log.Warn("this host's network cards are not known", "err", err)
 		return n.view.State().Servers.Get(n.serverID).GetCards()

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/container/rootfs"
+	"github.com/argon-cluster/argon/internal/app/container/rootfs"
 )
 
 func TestGuestDirectoryIsReclaimed(t *testing.T) {

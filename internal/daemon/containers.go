@@ -16,18 +16,18 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/container/helpers"
+	"github.com/argon-cluster/argon/internal/app/container/rootfs"
+	"github.com/argon-cluster/argon/internal/app/containerdriver"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/container"
-	"github.com/argon-cluster/argon/internal/container/programs"
-	"github.com/argon-cluster/argon/internal/container/rootfs"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+	"github.com/argon-cluster/argon/internal/host/logfile"
+	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/hypervisor/containers"
 	"github.com/argon-cluster/argon/internal/image"
-	"github.com/argon-cluster/argon/internal/keys"
-	"github.com/argon-cluster/argon/internal/logfile"
-	"github.com/argon-cluster/argon/internal/network/address"
 	"github.com/argon-cluster/argon/internal/network/dhcp"
-	"github.com/argon-cluster/argon/internal/runtime"
 )
 
 // This file: what runs copies of programs.
@@ -52,12 +52,12 @@ func programsPossible() error {
 
 // engineOf runs containers. A copy's have one directory, one after the other: what it has printed
 // stays.
-func engineOf(p paths, runner runtime.Runner) (*container.Engine, error) {
-	keeper, err := programs.Keeper(p.dir)
+func engineOf(p paths, runner proc.Runner) (*container.Engine, error) {
+	keeper, err := helpers.Keeper(p.dir)
 	if err != nil {
 		return nil, err
 	}
-	maker, err := programs.Maker(p.dir)
+	maker, err := helpers.Maker(p.dir)
 	if err != nil {
 		return nil, err
 	}
@@ -72,12 +72,12 @@ func (s *server) newContainers(m *memberParts) (hypervisor.Hypervisor, *containe
 	if err != nil {
 		return nil, nil, err
 	}
-	return containers.New(containers.Options{
+	return containerdriver.New(containerdriver.Options{
 		Runner: s.runner, Engine: engine,
 		Image: func(ctx context.Context, id string) (rootfs.Tree, error) {
 			return unpacked(ctx, s.paths, m.images, m.settings(), id)
 		},
-		Serve: func(ctx context.Context, guestID string) (containers.Service, error) {
+		Serve: func(ctx context.Context, guestID string) (containerdriver.Service, error) {
 			return m.serveCopy(ctx, s.paths.machine(guestID), agent.MachineOf(guestID))
 		},
 		Secrets: func(ctx context.Context, guestID string, to *container.Spec) error {
@@ -161,12 +161,12 @@ func (n *networks) plugCopy(m *argonv1.Machine, i *argonv1.NetworkInterface) (is
 		switch {
 		case lan != nil:
 		case p.Addr().Is6():
-			is.Gateways = append(is.Gateways, address.Link)
+			is.Gateways = append(is.Gateways, ipam.Link)
 		default:
-			is.Gateways = append(is.Gateways, address.Gateway(p))
+			is.Gateways = append(is.Gateways, ipam.Gateway(p))
 		}
 		if lan == nil && !is.Resolver.IsValid() {
-			is.Resolver = address.Gateway(p)
+			is.Resolver = ipam.Gateway(p)
 		}
 	}
 	if a, err := netip.ParseAddr(lan.GetGateway()); err == nil {
@@ -195,7 +195,7 @@ func (c copies) ForgetProgram(ctx context.Context, programID string) error {
 	if err != nil {
 		return err
 	}
-	return keys.Remove(ctx, etcd, programID)
+	return appetcd.Remove(ctx, etcd, programID)
 }
 
 func (c copies) ReadLog(ctx context.Context, copyID string, q logfile.Query, send func(container.Line) error) error {
@@ -213,7 +213,7 @@ func (c copies) Exec(ctx context.Context, copyID string, o container.ExecOptions
 	if err != nil {
 		return container.Exit{}, err
 	}
-	inside, err := hypervisor.As[containers.Executor](g)
+	inside, err := hypervisor.As[containerdriver.Executor](g)
 	if err != nil {
 		return container.Exit{}, err
 	}

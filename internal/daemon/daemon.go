@@ -15,15 +15,15 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/metrics"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/host/proc"
+	"github.com/argon-cluster/argon/internal/host/proc/confine"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/metrics"
-	"github.com/argon-cluster/argon/internal/network/card"
+	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/rpc"
-	"github.com/argon-cluster/argon/internal/runtime"
-	"github.com/argon-cluster/argon/internal/runtime/confine"
 )
 
 // Options are what a server is started with.
@@ -62,7 +62,7 @@ type Options struct {
 	users  confine.Users
 	keeper keeper
 	// runner runs copies of programs, guests all that runs here; nil: this server runs none.
-	runner, guests runtime.Runner
+	runner, guests proc.Runner
 	Log            *slog.Logger
 }
 
@@ -131,7 +131,7 @@ func Run(ctx context.Context, o Options) error {
 	if s.member.Configured() {
 		close(s.configured)
 	}
-	s.cards = card.New(card.Options{ServerID: s.member.ID, Notes: s.paths.cards(), Log: o.Log})
+	s.cards = hostnic.New(hostnic.Options{ServerID: s.member.ID, Notes: s.paths.cards(), Log: o.Log})
 	if err := s.cards.Restore(ctx); err != nil {
 		o.Log.Error("this host's network cards are not as they should be", "err", err)
 	}
@@ -153,7 +153,7 @@ type server struct {
 	disks     *host.Disks
 	ballast   *host.Ballast
 	metrics   *metrics.Server
-	cards     *card.Cards
+	cards     *hostnic.Cards
 	// listening is closed once the ports are there, configured once this server
 	// is part of a cluster, ready once its parts are there, stopped once they are
 	// not to come.

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/cork"
-	"github.com/argon-cluster/argon/internal/peerlimit"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/host/cork"
 )
 
 // handshakeTimeout bounds how long a new connection may take to say who it is.

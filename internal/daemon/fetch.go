@@ -4,7 +4,7 @@ import (
 	"net/netip"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/fetch"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
 // importPolicy returns the destinations that image downloads and registry pulls may reach.

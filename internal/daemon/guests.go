@@ -9,20 +9,20 @@ import (
 	"strings"
 
 	"github.com/argon-cluster/argon/internal/agent"
-	"github.com/argon-cluster/argon/internal/bus"
-	"github.com/argon-cluster/argon/internal/cgroup/loopback"
+	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/cluster"
-	"github.com/argon-cluster/argon/internal/guard"
+	"github.com/argon-cluster/argon/internal/host/cgroup/loopback"
+	"github.com/argon-cluster/argon/internal/host/proc"
+	"github.com/argon-cluster/argon/internal/host/proc/confine"
+	"github.com/argon-cluster/argon/internal/host/supervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu"
 	"github.com/argon-cluster/argon/internal/network/layout"
-	"github.com/argon-cluster/argon/internal/runtime"
-	"github.com/argon-cluster/argon/internal/runtime/confine"
 )
 
 // RunUnderGuard runs a server whose guests are QEMUs and whose parent process
 // is a guard; see Run. qemuBinary is empty for the one that is installed.
 func RunUnderGuard(ctx context.Context, o Options, qemuBinary string) error {
-	g, err := guard.Connect(ctx)
+	g, err := supervisor.Connect(ctx)
 	if err != nil {
 		return fmt.Errorf("connecting to the guard: %w", err)
 	}
@@ -52,7 +52,7 @@ func RunUnderGuard(ctx context.Context, o Options, qemuBinary string) error {
 	if o.ClosedNetwork != "" {
 		o.Log.Warn("guests open no connections of their own, or they would reach what listens on this host's loopback addresses: " + o.ClosedNetwork)
 	}
-	copies, machines := runtime.Split(g, ofCopies)
+	copies, machines := proc.Split(g, ofCopies)
 	runs := qemu.New(qemu.Options{
 		Binary: qemuBinary, Runner: o.users.Runner(machines, agent.MachineOf), Dir: p.machine, Credential: o.users.Credential(),
 		SpoolDir: p.spool(), TPM: []string{"/proc/self/exe", "tpm"}, NoWayOut: o.ClosedNetwork != "", Log: o.Log,
@@ -91,10 +91,10 @@ func cancelWhen(lost, done <-chan struct{}, cancel func()) func() {
 }
 
 // findUsers finds out whom guests run as.
-func findUsers(p paths, g *guard.Client) (confine.Users, error) {
+func findUsers(p paths, g *supervisor.Client) (confine.Users, error) {
 	var unable error
 	if !g.Knows("user") {
-		unable = guard.ErrOlder
+		unable = supervisor.ErrOlder
 	}
 	ways := []string{p.runDir, filepath.Dir(p.machine("x")), filepath.Dir(p.nbd("x"))}
 	if rel, err := filepath.Rel(p.dir, p.runDir); err == nil && !strings.HasPrefix(rel, "..") {

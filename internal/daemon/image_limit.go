@@ -9,9 +9,9 @@ import (
 	"github.com/dustin/go-humanize"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/container/rootfs"
+	"github.com/argon-cluster/argon/internal/app/container/rootfs"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host"
-	"github.com/argon-cluster/argon/internal/record"
 )
 
 // unpackLimit is the number of bytes that one container image may take when it is unpacked.

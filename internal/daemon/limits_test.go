@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/peerlimit"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 )
 
 func TestDataPortLimitsUnauthenticatedConnections(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster"
-	"github.com/argon-cluster/argon/internal/controller"
+	"github.com/argon-cluster/argon/internal/control/controller"
 )
 
 // runMember runs what only a member of a cluster has. The order of the end is

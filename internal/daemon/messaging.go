@@ -13,12 +13,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/backoff"
-	"github.com/argon-cluster/argon/internal/bus"
+	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/rpc"
-	"github.com/argon-cluster/argon/internal/workload/programs"
 )
 
 // This file decides which servers may carry which NATS accounts (docs/decisions/0069).
@@ -98,9 +98,9 @@ func (m *memberParts) revalidateRoutes(ctx context.Context, log *slog.Logger) er
 func (m *memberParts) serveMessageTunnel(ctx context.Context, conn net.Conn, serverID string) error {
 	return m.messages.ServeTunnel(ctx, conn, func(ctx context.Context, copyID string) (string, <-chan struct{}) {
 		changed := m.view.ChangedAmong(catalog.KindMachine)
-		account := programs.AccountOn(m.view.State(), copyID, serverID)
+		account := apps.AccountOn(m.view.State(), copyID, serverID)
 		if account == "" && m.view.Sync(ctx) == nil { // the assignment may be newer than the view
-			account = programs.AccountOn(m.view.State(), copyID, serverID)
+			account = apps.AccountOn(m.view.State(), copyID, serverID)
 		}
 		return account, changed
 	})

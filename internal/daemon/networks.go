@@ -11,17 +11,17 @@ import (
 	"sync/atomic"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/boottime"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network/advertise"
 	"github.com/argon-cluster/argon/internal/network/bgp"
-	"github.com/argon-cluster/argon/internal/network/card"
 	"github.com/argon-cluster/argon/internal/network/dhcp"
 	"github.com/argon-cluster/argon/internal/network/dns"
 	"github.com/argon-cluster/argon/internal/network/fabric"
 	"github.com/argon-cluster/argon/internal/network/filter"
 	"github.com/argon-cluster/argon/internal/network/gateway"
+	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/wireguard"
 )
@@ -46,7 +46,7 @@ type networks struct {
 	possible, vlans func() error
 	// hasIPv6 reports whether this host's kernel can do IPv6.
 	hasIPv6 func() bool
-	cards   *card.Cards
+	cards   *hostnic.Cards
 	// encryption is by what it encrypts for others.
 	encryption func() *argonv1.Encryption
 
@@ -62,7 +62,7 @@ type networks struct {
 	served  []layout.Network
 }
 
-func newNetworks(serverID, address, key string, view *catalog.View, cards *card.Cards, log *slog.Logger) *networks {
+func newNetworks(serverID, address, key string, view *catalog.View, cards *hostnic.Cards, log *slog.Logger) *networks {
 	n := &networks{
 		serverID: serverID, view: view, log: log, feed: view.Feed(), cards: cards, vlans: sync.OnceValue(fabric.VLANsPossible),
 		services: []*gateway.Set{

@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/cork"
+	"github.com/argon-cluster/argon/internal/host/cork"
 )
 
 // maxPeerResponse bounds one message from another server after decompression, in bytes. That server

@@ -11,8 +11,8 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/guestinit/order"
 	"github.com/argon-cluster/argon/internal/image/bootdisk"
+	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
 // This file: disks that boot programs, for machines of their own.
@@ -53,23 +53,23 @@ func (p programImages) Disk(ctx context.Context, archive string, disk *os.File) 
 }
 
 // orderFor is what a machine's user says of it, with the secrets that it finds.
-func orderFor(c *argonv1.Container, secrets found) order.Order {
-	o := order.Order{
+func orderFor(c *argonv1.Container, secrets found) initconfig.Order {
+	o := initconfig.Order{
 		Command: c.GetCommand(), Arguments: c.GetArguments(), Env: slices.Concat(c.GetEnvironment(), secrets.variables),
 		User: c.GetUser(), WorkDir: c.GetWorkDir(),
 	}
 	for _, m := range c.GetMounts() {
-		o.Mounts = append(o.Mounts, order.Mount{Path: m.GetPath(), ReadOnly: m.GetReadOnly(), FileSystem: m.GetFileSystem()})
+		o.Mounts = append(o.Mounts, initconfig.Mount{Path: m.GetPath(), ReadOnly: m.GetReadOnly(), FileSystem: m.GetFileSystem()})
 	}
 	for _, f := range secrets.files {
-		o.Files = append(o.Files, order.File{Path: f.Target, Data: f.Data})
+		o.Files = append(o.Files, initconfig.File{Path: f.Target, Data: f.Data})
 	}
 	return o
 }
 
 // orderOf is what an image says of how it is run.
-func orderOf(c v1.Config) order.Order {
-	return order.Order{
+func orderOf(c v1.Config) initconfig.Order {
+	return initconfig.Order{
 		Command: c.Entrypoint, Arguments: c.Cmd, Env: c.Env, User: c.User, WorkDir: c.WorkingDir, StopSignal: c.StopSignal,
 	}
 }

@@ -11,39 +11,39 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/bus"
+	"github.com/argon-cluster/argon/internal/app/bus"
+	"github.com/argon-cluster/argon/internal/app/containerdriver"
+	"github.com/argon-cluster/argon/internal/app/credential"
+	"github.com/argon-cluster/argon/internal/app/services"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/contract"
-	"github.com/argon-cluster/argon/internal/credential"
-	"github.com/argon-cluster/argon/internal/hypervisor/containers"
-	"github.com/argon-cluster/argon/internal/nofollow"
-	"github.com/argon-cluster/argon/internal/workload/programs"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/host/nofollow"
 )
 
 // serveCopy gives a copy of a program what the cluster has for it, on a socket in its container.
-func (m *memberParts) serveCopy(_ context.Context, guestDir, copyID string) (containers.Service, error) {
+func (m *memberParts) serveCopy(_ context.Context, guestDir, copyID string) (containerdriver.Service, error) {
 	st := m.view.State()
 	c := st.Machines.Get(copyID)
 	if c.GetCopyOf() == nil {
-		return containers.Service{}, fmt.Errorf("nothing is known of copy %s", copyID)
+		return containerdriver.Service{}, fmt.Errorf("nothing is known of copy %s", copyID)
 	}
 	who := identify(st, c)
 	dir := filepath.Join(guestDir, "argon")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return containers.Service{}, err
+		return containerdriver.Service{}, err
 	}
-	client := bus.Client{CopyID: copyID, Account: programs.Account(who.Program, c.GetSpec().GetContainer())}
+	client := bus.Client{CopyID: copyID, Account: apps.Account(who.Program, c.GetSpec().GetContainer())}
 	sockets := map[string]func(context.Context, net.Listener) error{
-		contract.SocketName: func(ctx context.Context, l net.Listener) error { return m.contract.Serve(ctx, l, who) },
+		services.SocketName: func(ctx context.Context, l net.Listener) error { return m.contract.Serve(ctx, l, who) },
 		bus.SocketName:      func(ctx context.Context, l net.Listener) error { return m.messages.Serve(ctx, l, client) },
 	}
-	service := containers.Service{
-		Dir: dir, Path: contract.Dir, Environment: who.Environment(),
-		Ports: map[uint16]string{contract.LocalPort: contract.SocketName, bus.LocalPort: bus.SocketName},
+	service := containerdriver.Service{
+		Dir: dir, Path: services.Dir, Environment: who.Environment(),
+		Ports: map[uint16]string{services.LocalPort: services.SocketName, bus.LocalPort: bus.SocketName},
 	}
 	if c.GetSpec().GetContainer().GetBus() {
 		if err := m.giveBus(&service, sockets); err != nil {
-			return containers.Service{}, err
+			return containerdriver.Service{}, err
 		}
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -55,7 +55,7 @@ func (m *memberParts) serveCopy(_ context.Context, guestDir, copyID string) (con
 		socket, err := openTo(filepath.Join(dir, name))
 		if err != nil {
 			service.End()
-			return containers.Service{}, err
+			return containerdriver.Service{}, err
 		}
 		serving.Go(func() { // until the copy ends
 			if err := serve(ctx, socket); err != nil && ctx.Err() == nil {
@@ -67,14 +67,14 @@ func (m *memberParts) serveCopy(_ context.Context, guestDir, copyID string) (con
 }
 
 // identify says what a copy is told about itself.
-func identify(st *catalog.State, c *argonv1.Machine) contract.Copy {
+func identify(st *catalog.State, c *argonv1.Machine) services.Copy {
 	on := st.Servers.Get(c.GetAssignment().GetServerId())
-	who := contract.Copy{
+	who := services.Copy{
 		ProgramID: c.GetCopyOf().GetProgramId(), Program: c.GetCopyOf().GetProgram(), Index: int(c.GetCopyOf().GetNumber()),
 		Epoch: c.GetAssignment().GetEpoch(), Server: on.GetMeta().GetName(), Zone: on.GetZone(),
 	}
 	if g := st.Programs.Get(who.ProgramID); g != nil {
-		who.Copies = len(programs.Places(st, g))
+		who.Copies = len(apps.Places(st, g))
 	}
 	return who
 }

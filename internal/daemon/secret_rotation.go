@@ -7,9 +7,9 @@ import (
 	"log/slog"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/credential"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/credential"
-	"github.com/argon-cluster/argon/internal/secret"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
 )
 
 // This file: the leader has another key take the place of that which secrets are sealed with, if

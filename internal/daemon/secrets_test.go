@@ -8,7 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/secret"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
 )
 
 // A server that becomes confined deletes its key, but not before a voter has it, and asks for no other.

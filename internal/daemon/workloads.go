@@ -9,19 +9,19 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/metrics"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/cgroup"
 	"github.com/argon-cluster/argon/internal/host"
-	"github.com/argon-cluster/argon/internal/metrics"
-	"github.com/argon-cluster/argon/internal/network/card"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/proc"
+	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/network/layout"
-	"github.com/argon-cluster/argon/internal/runtime"
 )
 
 // workloads measures what runs here. nil: nothing does.
 type workloads struct {
 	serverID string
-	runner   runtime.Runner
+	runner   proc.Runner
 	state    func() *catalog.State
 	volumes  *metrics.Volumes
 
@@ -47,7 +47,7 @@ func (w *workloads) measure() ([]*argonv1.WorkloadUsage, error) {
 	if err != nil {
 		return nil, err
 	}
-	devices, err := card.Carried()
+	devices, err := hostnic.Carried()
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +81,7 @@ func (w *workloads) usage(now time.Time, used map[string]cgroup.Use, devices map
 func (w *workloads) link() uint64 {
 	for _, c := range w.state().Servers.Get(w.serverID).GetCards() {
 		if c.GetOwn() {
-			return card.Speed(c.GetName())
+			return hostnic.Speed(c.GetName())
 		}
 	}
 	return 0

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // KeepFree is how much of a file system stays free for the catalog and the logs, in

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // Disks are all of a server: the main one, and those that were added. The list of those is a file in the server's

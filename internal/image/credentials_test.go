@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/fetch"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
 func TestDownloadBlocksLoopbackByDefault(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/fetch"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
 // Request says what to import. Exactly one of Data and URL is given.

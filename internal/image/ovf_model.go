@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/hardware"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
 // This file translates between a machine's model and the words of an OVF.

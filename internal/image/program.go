@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/argon-cluster/argon/internal/fetch"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
 // This file keeps images of programs beside those of disks: as archives, in files like theirs.

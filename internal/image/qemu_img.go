@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/argon-cluster/argon/internal/sandbox"
+	"github.com/argon-cluster/argon/internal/host/sandbox"
 )
 
 // An operand is a disk on qemu-img's command line. It grants a sandbox access to the disk, and

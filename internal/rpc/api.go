@@ -9,8 +9,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
-	"github.com/argon-cluster/argon/internal/peerlimit"
-	"github.com/argon-cluster/argon/internal/protolimit"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
 // MaxMessage bounds one message, in bytes. Streams carry images in pieces of

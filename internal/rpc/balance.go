@@ -12,7 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/placement/balance"
+	"github.com/argon-cluster/argon/internal/control/placement/balance"
 )
 
 // mostMoves is how many moves are shown.

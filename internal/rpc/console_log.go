@@ -8,7 +8,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/placement"
+	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
 // ReadConsoleLog implements the service: it is kept where the machine ran last.

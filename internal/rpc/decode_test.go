@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
-	"github.com/argon-cluster/argon/internal/protolimit"
+	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
 // Admit needs no certificate, and a request is decoded before its token is checked.

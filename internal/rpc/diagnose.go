@@ -20,8 +20,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/logfile"
-	"github.com/argon-cluster/argon/internal/redact"
+	"github.com/argon-cluster/argon/internal/catalog/redact"
+	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
 // This file: what `argon support` gathers of a server.

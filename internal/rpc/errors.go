@@ -11,11 +11,11 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/fetch"
+	"github.com/argon-cluster/argon/internal/host/logfile"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/bootdisk"
-	"github.com/argon-cluster/argon/internal/logfile"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
 // This file makes the API's errors. Each has a reason, and each reason has a code.

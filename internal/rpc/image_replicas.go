@@ -8,7 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/placement"
+	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
 // SetImage records an image's replica count. The controller adds and removes the copies.

@@ -15,7 +15,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/install"
+	"github.com/argon-cluster/argon/internal/host/install"
 )
 
 // This file: what a new server fetches with nothing but a shell and curl. The

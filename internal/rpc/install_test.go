@@ -14,7 +14,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/install"
+	"github.com/argon-cluster/argon/internal/host/install"
 )
 
 // fetch reads what the API serves to somebody without a certificate.

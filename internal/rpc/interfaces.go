@@ -9,10 +9,10 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/network/address"
-	"github.com/argon-cluster/argon/internal/record"
-	"github.com/argon-cluster/argon/internal/workload/machines"
 )
 
 // maxNetworks is what the places on a guest's PCI bus leave.
@@ -138,7 +138,7 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked 
 		switch {
 		case i < 0:
 			a, err = machines.FreeAddress(st, n, p, m.GetMeta().GetId())
-			if errors.Is(err, address.ErrExhausted) {
+			if errors.Is(err, ipam.ErrExhausted) {
 				return nil, failure(reasonTooMany, "%s: network %s: %w", is, of, err)
 			}
 		default:

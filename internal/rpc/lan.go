@@ -12,8 +12,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/network/address"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // This file has what sets networks outside apart: the servers' own bridges lead there.
@@ -104,12 +104,12 @@ func checkAddresses(st *catalog.State, is resource, lan *argonv1.Lan) error {
 	case lan.GetRange() == "":
 		return invalid("%s: others have addresses of %s, too: say which are free for machines, such as --range 192.0.2.100-192.0.2.150", is, lan.GetSubnets()[0])
 	}
-	p, err := address.ParseSubnet(lan.GetSubnets()[0])
+	p, err := ipam.ParseSubnet(lan.GetSubnets()[0])
 	if err != nil {
 		return invalid("%s: %w", is, err)
 	}
-	r, err := address.ParseRange(lan.GetRange())
-	if err = cmp.Or(err, address.CheckHost(p, r.First), address.CheckHost(p, r.Last)); err != nil {
+	r, err := ipam.ParseRange(lan.GetRange())
+	if err = cmp.Or(err, ipam.CheckHost(p, r.First), ipam.CheckHost(p, r.Last)); err != nil {
 		return invalid("%s: %w", is, err)
 	}
 	if lan.GetGateway() != "" {
@@ -117,8 +117,8 @@ func checkAddresses(st *catalog.State, is resource, lan *argonv1.Lan) error {
 		switch {
 		case err != nil:
 			return invalid("%s: gateway %.50q is no IP address", is, lan.GetGateway())
-		case address.CheckHost(p, gateway) != nil:
-			return invalid("%s: gateway: %w", is, address.CheckHost(p, gateway))
+		case ipam.CheckHost(p, gateway) != nil:
+			return invalid("%s: gateway: %w", is, ipam.CheckHost(p, gateway))
 		case r.Contains(gateway):
 			return invalid("%s: the gateway has %s, which is in the range %s", is, gateway, r)
 		}
@@ -185,7 +185,7 @@ func near(st *catalog.State, is resource, a netip.Addr) error {
 			p, err := netip.ParsePrefix(text)
 			known = known || err == nil
 			if err == nil && p.Contains(a) {
-				if err := address.CheckHost(p.Masked(), a); err != nil {
+				if err := ipam.CheckHost(p.Masked(), a); err != nil {
 					return invalid("%s: %w", is, err)
 				}
 				return nil
@@ -203,7 +203,7 @@ func near(st *catalog.State, is resource, a netip.Addr) error {
 func checkAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, a netip.Addr) error {
 	lan := n.GetSpec().GetLan()
 	if lan == nil {
-		return address.Check(p, a)
+		return ipam.Check(p, a)
 	}
 	for s := range st.Servers.Values() {
 		if slices.Contains(record.HostAddresses(s), a) {
@@ -218,7 +218,7 @@ func checkAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, a netip
 	if a.String() == lan.GetGateway() {
 		return fmt.Errorf("address %s is the gateway's", a)
 	}
-	return address.CheckHost(p, a)
+	return ipam.CheckHost(p, a)
 }
 
 // serversWithout are the names of the servers that have no way to a LAN.

@@ -9,7 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/logfile"
+	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
 // ReadLog implements the service: from this server's files, or from another server.

@@ -11,7 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
-	"github.com/argon-cluster/argon/internal/logfile"
+	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
 func (w *world) log(req *argonv1.ReadLogRequest) ([]string, error) {

@@ -8,8 +8,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/image"
-	"github.com/argon-cluster/argon/internal/workload/programs"
 )
 
 // This file: machines that run the program of an image. What is told to it is as for a copy of a
@@ -41,7 +41,7 @@ func (p *Parts) planOwnProgram(st *catalog.State, txn *catalog.Txn, m *argonv1.M
 			return err
 		}
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, id)
-		c.Mounts = append(c.Mounts, programs.MountOf(v))
+		c.Mounts = append(c.Mounts, apps.MountOf(v))
 	}
 	return nil
 }
@@ -54,7 +54,7 @@ func (p *Parts) volumeAt(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine
 	if err := checkName("volume", v.GetName()); err != nil {
 		return "", err
 	}
-	want := newVolume{name: v.GetName(), size: cmp.Or(v.GetSizeBytes(), programs.NewVolumeBytes), replicas: v.GetReplicas(), storage: cmp.Or(v.GetStorage(), storage)}
+	want := newVolume{name: v.GetName(), size: cmp.Or(v.GetSizeBytes(), apps.NewVolumeBytes), replicas: v.GetReplicas(), storage: cmp.Or(v.GetStorage(), storage)}
 	want.untrusted = true
 	if v.GetLocal() {
 		want.store = argonv1.VolumeStore_VOLUME_STORE_LOCAL

@@ -11,8 +11,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/network/address"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // maxNumber is the highest that 24 bits have (RFC 7348).
@@ -98,11 +98,11 @@ func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*
 	}
 	taken, whose := takenSubnets(st)
 	if len(overlay.GetSubnets()) == 0 {
-		p, err := address.FreeSubnet(pool, poolBits, taken)
+		p, err := ipam.FreeSubnet(pool, poolBits, taken)
 		if err != nil {
 			return nil, failure(reasonTooMany, "%s: %w: give it a subnet of another range", resource{"network", name}, err)
 		}
-		overlay.Subnets = []string{p.String(), address.UniqueLocal(is.GetId()).String()}
+		overlay.Subnets = []string{p.String(), ipam.UniqueLocal(is.GetId()).String()}
 	}
 	own, err := parseSubnets(name, overlay.GetSubnets())
 	if err != nil {
@@ -111,7 +111,7 @@ func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*
 	overlay.Subnets = nil
 	for _, p := range own {
 		overlay.Subnets = append(overlay.Subnets, p.String())
-		if i := address.Overlapping(p, taken); i >= 0 {
+		if i := ipam.Overlapping(p, taken); i >= 0 {
 			return nil, failure(reasonInUse, "%s: subnet %s has addresses in common with %s, which %s has: choose another", resource{"network", name}, p, taken[i], whose[i])
 		}
 	}
@@ -125,7 +125,7 @@ func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*
 // the addresses of machines, and a published port leads to the first.
 func parseSubnets(network string, subnets []string) (list []netip.Prefix, err error) {
 	for _, text := range subnets {
-		p, err := address.ParseSubnet(text)
+		p, err := ipam.ParseSubnet(text)
 		if err != nil {
 			return nil, invalid("network %s: %w", network, err)
 		}

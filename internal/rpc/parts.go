@@ -12,13 +12,13 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/credential"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/container"
-	"github.com/argon-cluster/argon/internal/credential"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/host/logfile"
 	"github.com/argon-cluster/argon/internal/image"
-	"github.com/argon-cluster/argon/internal/logfile"
-	"github.com/argon-cluster/argon/internal/placement"
-	"github.com/argon-cluster/argon/internal/secret"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )

@@ -11,9 +11,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/placement"
-	"github.com/argon-cluster/argon/internal/record"
-	"github.com/argon-cluster/argon/internal/workload/programs"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 type programService struct{ *API }
@@ -73,7 +73,7 @@ func (s programService) SetProgram(ctx context.Context, req *connect.Request[arg
 // RollBackProgram answers once the change is recorded.
 func (s programService) RollBackProgram(ctx context.Context, req *connect.Request[argonv1.RollBackProgramRequest]) (*connect.Response[argonv1.RollBackProgramResponse], error) {
 	view, err := s.change(ctx, req.Msg, func(st *catalog.State, g *argonv1.Program) error {
-		i := programs.LastGood(g)
+		i := apps.LastGood(g)
 		if to := req.Msg.GetTo(); to != 0 {
 			i = slices.IndexFunc(g.GetHistory(), func(r *argonv1.ProgramRevision) bool { return r.GetRevision() == to })
 		} else if i < 0 && len(g.GetHistory()) > 0 {
@@ -82,7 +82,7 @@ func (s programService) RollBackProgram(ctx context.Context, req *connect.Reques
 		if i < 0 {
 			return failure(reasonUnsuitable, "%s has no such revision: see `argon program history %s`", resource{"program", req.Msg.GetName()}, req.Msg.GetName())
 		}
-		return become(st, g, programs.RolledBack(g.GetSpec(), g.GetHistory()[i].GetSpec()), s.now())
+		return become(st, g, apps.RolledBack(g.GetSpec(), g.GetHistory()[i].GetSpec()), s.now())
 	})
 	return answer(&argonv1.RollBackProgramResponse{Program: view}, err)
 }
@@ -94,7 +94,7 @@ func become(st *catalog.State, g *argonv1.Program, spec *argonv1.ProgramSpec, no
 	if err := planProgram(st, g); err != nil {
 		return err
 	}
-	if !programs.Alike(old, g.GetSpec()) || !programs.SamePlacement(old, g.GetSpec()) {
+	if !apps.Alike(old, g.GetSpec()) || !apps.SamePlacement(old, g.GetSpec()) {
 		revise(g, old, now)
 	} else if g.GetUpdatePaused() && !proto.Equal(old, spec) {
 		g.UpdatePaused, g.Problem = false, "" // the controller judges the update again
@@ -111,7 +111,7 @@ func revise(g *argonv1.Program, old *argonv1.ProgramSpec, now *timestamppb.Times
 	g.History = append(g.History, replaced)
 	for len(g.History) > keptRevisions {
 		oldest := 0
-		if programs.LastGood(g) == 0 { // a rollback needs it
+		if apps.LastGood(g) == 0 { // a rollback needs it
 			oldest = 1
 		}
 		g.History = slices.Delete(g.History, oldest, oldest+1)
@@ -316,7 +316,7 @@ func programView(st *catalog.State, g *argonv1.Program) *argonv1.ProgramView {
 	id := g.GetSpec().GetCopy().GetContainer().GetImageId()
 	v := &argonv1.ProgramView{Program: g, Image: cmp.Or(st.Images.Get(id).GetMeta().GetName(), id, "(bus)")}
 	if record.Word(g.GetWanted()) == "running" {
-		v.Wanted = uint32(len(programs.Places(st, g)))
+		v.Wanted = uint32(len(apps.Places(st, g)))
 	}
 	copies := slices.SortedFunc(st.CopiesOf(g.GetMeta().GetId()), func(a, b *argonv1.Machine) int {
 		return cmp.Compare(a.GetCopyOf().GetNumber(), b.GetCopyOf().GetNumber())
@@ -329,14 +329,14 @@ func programView(st *catalog.State, g *argonv1.Program) *argonv1.ProgramView {
 		if g.GetSpec().GetJob() == nil {
 			continue
 		}
-		switch programs.TaskState(g, m) {
-		case programs.TaskDone:
+		switch apps.TaskState(g, m) {
+		case apps.TaskDone:
 			v.Done++
-		case programs.TaskFailed:
+		case apps.TaskFailed:
 			v.Failed++
 		}
 	}
-	if next, err := programs.Due(g); err == nil && g.GetSpec().GetJob().GetAt() != "" {
+	if next, err := apps.Due(g); err == nil && g.GetSpec().GetJob().GetAt() != "" {
 		v.NextRun = timestamppb.New(next)
 	}
 	return v

@@ -7,7 +7,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/credential"
+	"github.com/argon-cluster/argon/internal/app/credential"
 )
 
 // SignProgramCertificate certifies a public key for a copy. The method's permission limits a

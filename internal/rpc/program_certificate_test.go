@@ -6,8 +6,8 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/credential"
-	"github.com/argon-cluster/argon/internal/workload/programs"
+	"github.com/argon-cluster/argon/internal/app/credential"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 func TestConfinedServerActsOnlyForItsCopies(t *testing.T) {
@@ -25,7 +25,7 @@ func TestConfinedServerActsOnlyForItsCopies(t *testing.T) {
 	for id, want := range map[string]connect.Code{"own": 0, "foreign": connect.CodePermissionDenied, "missing": connect.CodePermissionDenied, "MB": connect.CodeNotFound} {
 		_, err := call(t, b.programs.SignProgramCertificate, &argonv1.SignProgramCertificateRequest{MachineId: id})
 		wantError(t, err, want, "")
-		if account := programs.AccountOn(w.view.State(), id, "B"); (account != "") != (want == 0) {
+		if account := apps.AccountOn(w.view.State(), id, "B"); (account != "") != (want == 0) {
 			t.Errorf("copy %s: a tunnel from server B gets NATS account %q", id, account)
 		}
 	}

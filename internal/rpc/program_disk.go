@@ -10,8 +10,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/image"
-	"github.com/argon-cluster/argon/internal/placement"
 )
 
 // This file: disks that boot programs whose images the cluster has.

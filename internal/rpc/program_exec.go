@@ -9,8 +9,8 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/container"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 type execStream = connect.BidiStream[argonv1.ExecInProgramRequest, argonv1.ExecInProgramResponse]

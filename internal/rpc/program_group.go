@@ -7,7 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/workload/programs"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // A program joins the messaging group of another program (Container.share) only if that program
@@ -48,7 +48,7 @@ func checkGroupMembers(st *catalog.State, g *argonv1.Program) error {
 			return err
 		}
 	}
-	for _, member := range programs.GroupMembers(st, name) {
+	for _, member := range apps.GroupMembers(st, name) {
 		if !slices.Contains(allowed, member) {
 			return failure(reasonInUse, "program %s: program %s is in its messaging group: first run `argon program update %s --share=` to make it leave, or keep it with --allow-share %s", name, member, member, member)
 		}

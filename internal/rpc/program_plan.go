@@ -14,12 +14,12 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/image"
-	"github.com/argon-cluster/argon/internal/placement"
-	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/volume"
-	"github.com/argon-cluster/argon/internal/workload/machines"
-	"github.com/argon-cluster/argon/internal/workload/programs"
 )
 
 // This file says what a program may be, and fills in what was left open.
@@ -134,7 +134,7 @@ func checkJob(g *argonv1.Program) error {
 		return invalid("program %s: a time zone without a time to begin at", name)
 	}
 	if j.GetAt() != "" {
-		if err := programs.CheckTime(j.GetAt(), j.GetTimeZone()); err != nil {
+		if err := apps.CheckTime(j.GetAt(), j.GetTimeZone()); err != nil {
 			return invalid("program %s: %w", name, err)
 		}
 	}
@@ -182,12 +182,12 @@ func programVolumes(st *catalog.State, g *argonv1.Program) error {
 		if !own && (s.GetEverywhere() || s.GetCopies() > 1 || s.GetJob().GetTasks() > 1) {
 			return invalid("%s: a volume is for one copy: call it %s-{copy}, and each gets one", is, v.GetName())
 		}
-		if old, ok := byName(&st.Volumes, programs.VolumeName(v, 1)); ok {
+		if old, ok := byName(&st.Volumes, apps.VolumeName(v, 1)); ok {
 			user := userOf(st, old)
 			if user != nil && user.GetCopyOf().GetProgramId() != g.GetMeta().GetId() {
 				return failure(reasonInUse, "%s: volume %s belongs to %s: choose another", is, old.GetMeta().GetName(), owner(user))
 			}
-		} else if err := setStorage(st, programs.NewVolume(v, 1), v.GetStorage()); err != nil {
+		} else if err := setStorage(st, apps.NewVolume(v, 1), v.GetStorage()); err != nil {
 			return err
 		}
 	}
@@ -201,7 +201,7 @@ func checkMounted(is resource, volumes []*argonv1.ProgramVolume) error {
 		return invalid("%s: %d volumes: at most %d", is, len(volumes), maxDisks)
 	}
 	for _, v := range volumes {
-		if err := checkName("volume", programs.VolumeName(v, 1)); err != nil {
+		if err := checkName("volume", apps.VolumeName(v, 1)); err != nil {
 			return err
 		}
 		switch at := path.Clean(v.GetPath()); {
@@ -260,11 +260,11 @@ func checkSurroundings(is resource, c *argonv1.Container) error {
 
 // programFits refuses a program of which no server could run a copy now.
 func programFits(st *catalog.State, g *argonv1.Program) error {
-	if g.GetWanted() != argonv1.Wanted_WANTED_RUNNING || len(programs.Places(st, g)) == 0 && !g.GetSpec().GetEverywhere() {
+	if g.GetWanted() != argonv1.Wanted_WANTED_RUNNING || len(apps.Places(st, g)) == 0 && !g.GetSpec().GetEverywhere() {
 		return nil
 	}
 	is := resource{"program", g.GetMeta().GetName()}
-	if g.GetSpec().GetEverywhere() && len(programs.Places(st, g)) == 0 {
+	if g.GetSpec().GetEverywhere() && len(apps.Places(st, g)) == 0 {
 		return failure(reasonNoRoom, "%s: no server has the zone and the labels that it needs", is)
 	}
 	next := st.Clone()

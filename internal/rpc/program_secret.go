@@ -10,9 +10,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/secret"
-	"github.com/argon-cluster/argon/internal/signals"
-	"github.com/argon-cluster/argon/internal/workload/programs"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/host/signals"
 )
 
 // This file: the secrets that copies of a program find.
@@ -52,7 +52,7 @@ func checkSecrets(st *catalog.State, is resource, c *argonv1.Container, volumes 
 		}
 		use.Version = secret.Latest(s)
 		if use.GetVariable() == "" {
-			use.Path = path.Clean(cmp.Or(use.GetPath(), path.Join(programs.SecretsDir, use.GetName())))
+			use.Path = path.Clean(cmp.Or(use.GetPath(), path.Join(apps.SecretsDir, use.GetName())))
 		}
 		where := cmp.Or(use.GetVariable(), use.GetPath())
 		switch {

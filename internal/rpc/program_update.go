@@ -10,8 +10,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/record"
-	"github.com/argon-cluster/argon/internal/workload/programs"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // This file validates updates of programs.
@@ -20,7 +20,7 @@ const minUpdateDeadline, maxUpdateDeadline = time.Second, 7 * 24 * time.Hour
 
 func checkUpdatePolicy(_ *catalog.State, g *argonv1.Program) error {
 	s, is := g.GetSpec(), resource{"program", g.GetMeta().GetName()}
-	deadline := programs.UpdateDeadline(s)
+	deadline := apps.UpdateDeadline(s)
 	switch {
 	case s.GetUpdateDeadline() != nil && !s.GetUpdateDeadline().IsValid(), deadline < minUpdateDeadline, deadline > maxUpdateDeadline:
 		return invalid("%s: invalid update deadline %v (want %v to %v)", is, deadline, minUpdateDeadline, maxUpdateDeadline)
@@ -41,7 +41,7 @@ func checkVolumeChanges(st *catalog.State, g *argonv1.Program, spec *argonv1.Pro
 			continue
 		}
 		for m := range st.CopiesOf(g.GetMeta().GetId()) {
-			v, ok := byName(&st.Volumes, programs.VolumeName(want, m.GetCopyOf().GetNumber()))
+			v, ok := byName(&st.Volumes, apps.VolumeName(want, m.GetCopyOf().GetNumber()))
 			if !ok {
 				continue
 			}

@@ -7,8 +7,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/record"
-	"github.com/argon-cluster/argon/internal/workload/programs"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // This file changes the replica count of volumes. Only the desired count is recorded: the controller
@@ -115,7 +115,7 @@ func programVolumesOf(st *catalog.State, g *argonv1.Program, entry *argonv1.Prog
 		last = max(last, m.GetCopyOf().GetNumber())
 	}
 	for n := range last {
-		if v, ok := byName(&st.Volumes, programs.VolumeName(entry, n+1)); ok {
+		if v, ok := byName(&st.Volumes, apps.VolumeName(entry, n+1)); ok {
 			found = append(found, v)
 		}
 	}

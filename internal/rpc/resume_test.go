@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/container"
-	"github.com/argon-cluster/argon/internal/logfile"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
 // firstOf returns the first n responses of a stream, and breaks it.

@@ -16,7 +16,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/secret"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
 )
 
 type secretService struct{ *API }

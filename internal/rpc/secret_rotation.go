@@ -10,7 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/secret"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
 )
 
 // RotateSecretKey has the leader change the key that secrets are sealed with, and tells how that goes.

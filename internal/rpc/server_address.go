@@ -7,7 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/placement"
+	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
 // SetServer changes a server's labels, or its address; that the server itself does, and

@@ -8,7 +8,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/network/trace"
+	"github.com/argon-cluster/argon/internal/control/trace"
 )
 
 // TraceNetwork answers from the records that this server has now.

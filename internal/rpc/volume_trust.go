@@ -8,8 +8,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/record"
-	"github.com/argon-cluster/argon/internal/workload/programs"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 const untrusted = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
@@ -71,9 +71,9 @@ func (p *Parts) distrust(ctx context.Context, id string) error {
 // checkTrustedVolumes rejects a program whose copies would mount an untrusted volume. The agent
 // checks again at each start.
 func checkTrustedVolumes(st *catalog.State, g *argonv1.Program) error {
-	for _, place := range programs.Places(st, g) {
+	for _, place := range apps.Places(st, g) {
 		for _, mount := range g.GetSpec().GetVolumes() {
-			if v, ok := byName(&st.Volumes, programs.VolumeName(mount, place.Number)); ok && !record.Trusted(v) {
+			if v, ok := byName(&st.Volumes, apps.VolumeName(mount, place.Number)); ok && !record.Trusted(v) {
 				return failure(reasonUnsuitable, "%s: %w", resource{"program", g.GetMeta().GetName()}, record.UntrustedError(v))
 			}
 		}

@@ -4,9 +4,9 @@ import (
 	"math"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/placement"
-	"github.com/argon-cluster/argon/internal/placement/balance"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/placement/balance"
 )
 
 // Outcome is how a cluster does.

@@ -21,7 +21,7 @@ func TestVersion2Only(t *testing.T) {
 	if err != nil {
 		t.Skip("needs QEMU, of the package qemu-system-x86")
 	}
-	program := harness.StaticTest(t, "cgroup.test", "./internal/cgroup")
+	program := harness.StaticTest(t, "cgroup.test", "./internal/host/cgroup")
 	st, err := os.Stat(program)
 	must(t, err)
 	must(t, os.Truncate(program, (st.Size()+511)&^511))

@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/cgroup"
-	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/test/harness"
 )
 

@@ -3,7 +3,7 @@ package e2e_test
 import (
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 

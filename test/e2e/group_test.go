@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 	"github.com/argon-cluster/argon/test/harness"
 )

@@ -10,7 +10,7 @@ import (
 // nbd and with it.
 func TestDisksOnDebian(t *testing.T) {
 	t.Parallel()
-	tests := harness.StaticTest(t, "disk.test", "./internal/container/disk")
+	tests := harness.StaticTest(t, "disk.test", "./internal/app/container/disk")
 	script := `
 disk.test -test.v -test.run Mount &&
 insmod /loadable/*-nbd.ko &&
@@ -22,7 +22,7 @@ disk.test -test.v -test.run 'Mount|Cut|Trim|Grow'`
 // nothing that runs or writes.
 func TestKeepersOnDebian(t *testing.T) {
 	t.Parallel()
-	tests := harness.StaticTest(t, "container.test", "./internal/container")
+	tests := harness.StaticTest(t, "container.test", "./internal/app/container")
 	script := `
 truncate -s 400M /disk && mkfs.ext4 -q /disk && mount -o loop /disk /tmp &&
 insmod /loadable/*-nbd.ko &&

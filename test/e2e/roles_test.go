@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
-	"github.com/argon-cluster/argon/internal/secret"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/test/harness"
 )
 

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
-	"github.com/argon-cluster/argon/internal/secret"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/test/harness"
 )
 

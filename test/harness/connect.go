@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
 // Connect runs `argon volume connect` on a server. It returns the URI that the

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
 // Console is `argon machine console`. Its methods fail the test.

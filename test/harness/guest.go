@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
-	"github.com/argon-cluster/argon/internal/devcluster/counter"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 )
 
 // TinyImage builds the guest that counts, once, and returns its path.

@@ -2,7 +2,7 @@
 // tree, clusters of real servers, guests that count, and watchers of them.
 //
 // What lives here: helpers that any end-to-end test may need. What must not:
-// assertions about one behaviour (test/e2e), faults (internal/devcluster).
+// assertions about one behaviour (test/e2e), faults (internal/cli/devcluster).
 package harness
 
 import (
@@ -23,8 +23,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/controller"
-	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/control/controller"
 )
 
 // Patience bounds each wait of a test. It is no expectation of speed: a test

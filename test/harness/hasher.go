@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
 // hashing is what a Hasher has the counting guest do, besides: it writes blocks

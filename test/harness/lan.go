@@ -3,7 +3,7 @@ package harness
 import (
 	"net/netip"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/answers"
 )
 

@@ -9,7 +9,7 @@ import (
 	"github.com/mdlayher/packet"
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
 // Led notes when a Pinger's questions are led to one server, by the cable from the servers'

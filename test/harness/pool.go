@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/install"
+	"github.com/argon-cluster/argon/internal/host/install"
 	"github.com/argon-cluster/argon/test/harness"
 )
 

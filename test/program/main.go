@@ -104,7 +104,7 @@ func ask(method, path, body string) error {
 	return nil
 }
 
-// counted is what count tells, as the guest that counts does (internal/devcluster/counter).
+// counted is what count tells, as the guest that counts does (internal/cli/devcluster/counter).
 var counted atomic.Pointer[[]byte]
 
 // count adds to the number in its volume all the time, and tells each once it is on the disk.

@@ -12,7 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/argon-cluster/argon/internal/bus"
+	"github.com/argon-cluster/argon/internal/app/bus"
 )
 
 // postPause is between two messages.

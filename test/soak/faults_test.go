@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
 // leave is what a full disk has left, in bytes: less than replicas keep free,

@@ -10,9 +10,9 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	client "github.com/argon-cluster/argon/client/cluster"
+	"github.com/argon-cluster/argon/internal/app/services"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
-	"github.com/argon-cluster/argon/internal/contract"
-	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -84,7 +84,7 @@ func (k *keeper) run(ctx context.Context) {
 // begin makes a key. If nobody knows whether it is there it is another one's turn.
 func (k *keeper) begin(ctx context.Context, name string) *usedKey {
 	for _, s := range k.w.Servers() {
-		at := k.socket(s, contract.SocketName)
+		at := k.socket(s, services.SocketName)
 		if at == "" || k.w.isStruck(s.Name) {
 			continue
 		}
@@ -106,7 +106,7 @@ func (k *keeper) use(ctx context.Context, key *usedKey, s *devcluster.Server, wh
 	id, at := key.Client(), ""
 	var c *client.Client
 	for n := uint64(1); sleep(ctx, keyPause); n++ {
-		now := k.socket(s, contract.SocketName)
+		now := k.socket(s, services.SocketName)
 		if now == "" {
 			continue
 		}
@@ -158,7 +158,7 @@ func (k *keeper) check(ctx context.Context) {
 	operations := 0
 	for _, key := range k.keys {
 		k.w.Eventually("key "+key.name+" can be read", func() bool {
-			at := k.socket(k.w.S(1), contract.SocketName)
+			at := k.socket(k.w.S(1), services.SocketName)
 			if at == "" {
 				return false
 			}

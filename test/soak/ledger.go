@@ -3,7 +3,7 @@
 //
 // What lives here: the book of what a volume must hold (Ledger), the plan of
 // faults (Schedule), and the test that runs both. What must not: how a fault is
-// made (internal/devcluster), what one fault alone must lead to (test/e2e).
+// made (internal/cli/devcluster), what one fault alone must lead to (test/e2e).
 package soak
 
 import (

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
 const (

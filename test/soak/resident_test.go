@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/devcluster/counter"
+	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 	"github.com/argon-cluster/argon/test/harness"
 )
 

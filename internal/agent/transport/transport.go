@@ -24,9 +24,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/nofollow"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network"
-	"github.com/argon-cluster/argon/internal/nofollow"
 )
 
 // ALPN names a connection that carries a guest's state.

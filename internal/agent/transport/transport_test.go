@@ -17,8 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
+	"github.com/argon-cluster/argon/internal/host/nofollow"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/nofollow"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
-	"github.com/argon-cluster/argon/internal/record"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 	"github.com/argon-cluster/argon/internal/volume/volumetest"
 )

@@ -21,7 +21,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/argon-cluster/argon/internal/nofollow"
+	"github.com/argon-cluster/argon/internal/host/nofollow"
 )
 
 func monitorSocket(dir string) string { return filepath.Join(dir, "qmp.sock") }

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
-	"github.com/argon-cluster/argon/internal/runtime"
 )
 
 // guest is one QEMU; see hypervisor.Guest.
@@ -23,7 +23,7 @@ type guest struct {
 	id, dir  string
 	spoolDir string
 	pid      int
-	runner   runtime.Runner
+	runner   proc.Runner
 	done     <-chan struct{}
 	console  *console
 	// agent and screen are held by who uses them, dialling by who connects to the

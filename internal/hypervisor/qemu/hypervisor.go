@@ -15,10 +15,10 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
-	"github.com/argon-cluster/argon/internal/runtime"
 )
 
 // DefaultBinary is QEMU's program for guests of this kind.
@@ -29,7 +29,7 @@ type Options struct {
 	// Binary is QEMU; empty: DefaultBinary.
 	Binary string
 	// Runner runs QEMU.
-	Runner runtime.Runner
+	Runner proc.Runner
 	// Dir is the directory of a guest.
 	Dir func(guestID string) string
 	// Credential is what the probe runs guests with; nil: this process's. It
@@ -149,7 +149,7 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 			return nil, err
 		}
 	}
-	pid, err := h.opts.Runner.Start(ctx, runtime.Process{
+	pid, err := h.opts.Runner.Start(ctx, proc.Process{
 		ID: spec.ID, Path: command[0], Args: command[1:], Dir: spec.Dir, LogPath: ownLog(spec.Dir), Limits: limits(spec),
 	})
 	if err != nil {

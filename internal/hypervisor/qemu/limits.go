@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/argon-cluster/argon/internal/cgroup"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
-	"github.com/argon-cluster/argon/internal/runtime"
 )
 
 // throttleID names what all disks of a guest go through, so that their limits can
@@ -33,7 +33,7 @@ func limits(s hypervisor.Spec) cgroup.Limits {
 // SetLimits implements hypervisor.Limiter.
 func (g *guest) SetLimits(ctx context.Context, s hypervisor.Limits) error {
 	err := g.runner.Limit(ctx, g.id, cgroup.Limits{CPUPercent: s.CPUPercent, CPUWeight: s.CPUWeight})
-	if errors.Is(err, runtime.ErrCannotLimit) {
+	if errors.Is(err, proc.ErrCannotLimit) {
 		err = fmt.Errorf("%w: %w", hypervisor.ErrCannotLimit, err)
 	}
 	if err != nil {

@@ -3,7 +3,7 @@ package qemu
 import (
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/cgroup"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 

@@ -22,11 +22,11 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sync/semaphore"
 
-	"github.com/argon-cluster/argon/internal/cgroup"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
-	"github.com/argon-cluster/argon/internal/runtime"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/nbd"
 	"github.com/argon-cluster/argon/internal/volume/volumetest"
@@ -73,7 +73,7 @@ type processes struct {
 	mu    sync.Mutex
 	wg    sync.WaitGroup
 	byID  map[string]*process
-	exits runtime.Exits
+	exits proc.Exits
 	// limits are what was set last.
 	limits cgroup.Limits
 }
@@ -83,7 +83,7 @@ type process struct {
 	done chan struct{}
 }
 
-func (l *processes) Start(_ context.Context, p runtime.Process) (int, error) {
+func (l *processes) Start(_ context.Context, p proc.Process) (int, error) {
 	log, err := os.OpenFile(p.LogPath, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return 0, err
@@ -103,7 +103,7 @@ func (l *processes) Start(_ context.Context, p runtime.Process) (int, error) {
 		_ = cmd.Wait()
 		l.mu.Lock()
 		delete(l.byID, p.ID)
-		l.exits.Add(runtime.Exit{ID: p.ID, Code: cmd.ProcessState.ExitCode(), How: cmd.ProcessState.String()})
+		l.exits.Add(proc.Exit{ID: p.ID, Code: cmd.ProcessState.ExitCode(), How: cmd.ProcessState.String()})
 		l.mu.Unlock()
 		close(one.done)
 	})
@@ -124,12 +124,12 @@ func (l *processes) Kill(_ context.Context, id string) error {
 	return nil
 }
 
-func (l *processes) List(context.Context) ([]runtime.Running, error) {
+func (l *processes) List(context.Context) ([]proc.Running, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var list []runtime.Running
+	var list []proc.Running
 	for id, p := range l.byID {
-		list = append(list, runtime.Running{ID: id, PID: p.cmd.Process.Pid})
+		list = append(list, proc.Running{ID: id, PID: p.cmd.Process.Pid})
 	}
 	return list, nil
 }
@@ -145,7 +145,7 @@ func (l *processes) Limit(_ context.Context, id string, limits cgroup.Limits) er
 	return nil
 }
 
-func (l *processes) Exit(id string) *runtime.Exit {
+func (l *processes) Exit(id string) *proc.Exit {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.exits.Find(id)
@@ -250,7 +250,7 @@ func must1[T any](v T, err error) T {
 // forgetful starts processes, and does not come to say so.
 type forgetful struct{ *processes }
 
-func (l forgetful) Start(ctx context.Context, p runtime.Process) (int, error) {
+func (l forgetful) Start(ctx context.Context, p proc.Process) (int, error) {
 	if _, err := l.processes.Start(ctx, p); err != nil {
 		return 0, err
 	}

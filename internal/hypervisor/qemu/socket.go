@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/nofollow"
+	"github.com/argon-cluster/argon/internal/host/nofollow"
 )
 
 // errForeign: what answers on a guest's socket is not the guest's QEMU.

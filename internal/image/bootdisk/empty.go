@@ -9,8 +9,8 @@ import (
 	"path"
 	"strconv"
 
-	"github.com/argon-cluster/argon/internal/guestinit/emptyfs"
-	"github.com/argon-cluster/argon/internal/guestinit/order"
+	"github.com/argon-cluster/argon/internal/image/guestinit/emptyfs"
+	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
 // This file: what machines give to volumes that have no files yet. They have no program that makes a
@@ -27,7 +27,7 @@ const ext4Size = 64 * mib
 
 // addEmptyFiles adds them. A server without xfsprogs makes disks without XFS.
 func addEmptyFiles(ctx context.Context, a *archive) error {
-	a.add(order.EmptyFiles, directory, nil)
+	a.add(initconfig.EmptyFiles, directory, nil)
 	err := addEmpty(ctx, a, "ext4", []int64{ext4Size}, func(file string, size int64) error {
 		return makeFiles(ctx, file, size, "-E", later)
 	})
@@ -44,13 +44,13 @@ func addEmptyFiles(ctx context.Context, a *archive) error {
 }
 
 func addEmpty(ctx context.Context, a *archive, kind string, sizes []int64, fill func(file string, size int64) error) error {
-	a.add(path.Join(order.EmptyFiles, kind), directory, nil)
+	a.add(path.Join(initconfig.EmptyFiles, kind), directory, nil)
 	for _, size := range sizes {
 		pack, err := pack(size, func(file string) error { return fill(file, size) })
 		if err != nil {
 			return err
 		}
-		a.add(path.Join(order.EmptyFiles, kind, strconv.FormatInt(size, 10)), plain, pack)
+		a.add(path.Join(initconfig.EmptyFiles, kind, strconv.FormatInt(size, 10)), plain, pack)
 	}
 	return ctx.Err()
 }

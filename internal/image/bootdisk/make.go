@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"syscall"
 
-	"github.com/argon-cluster/argon/internal/guestinit/order"
+	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
 // Contents are what a disk is made of.
@@ -21,7 +21,7 @@ type Contents struct {
 	// Tree is a directory that becomes the root.
 	Tree string
 	// Order is what the image says of its program.
-	Order order.Order
+	Order initconfig.Order
 }
 
 const (
@@ -80,8 +80,8 @@ func initial(ctx context.Context, c Contents) ([]byte, error) {
 	var a archive
 	a.add("init", executable, program)
 	a.add("order.json", plain, text)
-	a.addDrivers(order.Drivers, drivers)
-	a.addDrivers(order.XFSDrivers, forXFS)
+	a.addDrivers(initconfig.Drivers, drivers)
+	a.addDrivers(initconfig.XFSDrivers, forXFS)
 	if err := addEmptyFiles(ctx, &a); err != nil {
 		return nil, err
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/mdlayher/ndp"
 	"golang.org/x/net/ipv6"
 
-	"github.com/argon-cluster/argon/internal/network/address"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/network/dhcp"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
@@ -52,7 +52,7 @@ func Begin(now func() layout.Network) (io.Closer, error) {
 	}
 	numbered := *bridge
 	numbered.Name = strconv.Itoa(bridge.Index) // Go remembers names for a minute, and it may be new
-	conn, _, err := ndp.Listen(&numbered, ndp.Addr(address.Link.String()))
+	conn, _, err := ndp.Listen(&numbered, ndp.Addr(ipam.Link.String()))
 	if err != nil {
 		return nil, err
 	}
@@ -126,7 +126,7 @@ func advertisement(n layout.Network, mac net.HardwareAddr) *ndp.RouterAdvertisem
 					Prefix: p.Addr(), PrefixLength: uint8(p.Bits()), OnLink: true,
 					ValidLifetime: ndp.Infinity, PreferredLifetime: ndp.Infinity,
 				},
-				&ndp.RecursiveDNSServer{Lifetime: lifetime, Servers: []netip.Addr{address.Gateway(p)}})
+				&ndp.RecursiveDNSServer{Lifetime: lifetime, Servers: []netip.Addr{ipam.Gateway(p)}})
 		}
 	}
 	a.Options = append(a.Options, &ndp.DNSSearchList{Lifetime: lifetime, DomainNames: []string{n.Name + "." + dhcp.Domain}})

@@ -16,7 +16,7 @@ import (
 	"github.com/insomniacslk/dhcp/dhcpv4"
 	"github.com/insomniacslk/dhcp/dhcpv4/server4"
 
-	"github.com/argon-cluster/argon/internal/network/address"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -112,7 +112,7 @@ func termsOf(n layout.Network, subnet netip.Prefix) terms {
 	if n.LAN != "" {
 		return termsOfLAN(n)
 	}
-	gateway := address.Gateway(subnet).AsSlice()
+	gateway := ipam.Gateway(subnet).AsSlice()
 	t := terms{gateway, []dhcpv4.Modifier{
 		dhcpv4.WithDNS(gateway),
 		dhcpv4.WithOption(dhcpv4.OptDomainName(n.Name + "." + Domain)),

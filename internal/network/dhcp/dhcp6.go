@@ -17,7 +17,7 @@ import (
 	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/network/address"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -58,7 +58,7 @@ func Begin6(now func() layout.Network) (io.Closer, error) {
 	}}
 	// Guests' firewalls let in what is from this port. The device is known by its number: Go
 	// remembers for a minute which one had a name, and a network's may be made anew.
-	at := net.UDPAddr{IP: address.Link.AsSlice(), Port: dhcpv6.DefaultServerPort, Zone: strconv.Itoa(bridge.Index)}
+	at := net.UDPAddr{IP: ipam.Link.AsSlice(), Port: dhcpv6.DefaultServerPort, Zone: strconv.Itoa(bridge.Index)}
 	if s.answers, err = here.ListenPacket(context.Background(), "udp6", at.String()); err != nil {
 		return nil, err
 	}
@@ -145,7 +145,7 @@ func answer6(n layout.Network, mac string, gateway net.HardwareAddr, m *dhcpv6.M
 		return nil
 	}
 	zone := n.Name + "." + Domain
-	r.AddOption(dhcpv6.OptDNS(address.Gateway(subnet).AsSlice()))
+	r.AddOption(dhcpv6.OptDNS(ipam.Gateway(subnet).AsSlice()))
 	r.AddOption(dhcpv6.OptDomainSearchList(&rfc1035label.Labels{Labels: []string{zone}}))
 	if m.IsOptionRequested(dhcpv6.OptionFQDN) {
 		dhcpv6.WithFQDN(0, machines[i].Machine+"."+zone)(r)

@@ -19,7 +19,7 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/network/address"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/network/dhcp"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
@@ -61,7 +61,7 @@ func Begin(now func() layout.Network) (io.Closer, error) {
 		return errors.Join(c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), now().Bridge()) }), err)
 	}}
 	for _, p := range now().Subnets {
-		at := net.JoinHostPort(address.Gateway(p).String(), "53")
+		at := net.JoinHostPort(ipam.Gateway(p).String(), "53")
 		packets, err := only.ListenPacket(context.Background(), "udp", at)
 		if err != nil {
 			return nil, errors.Join(err, s.Close())

@@ -13,8 +13,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/boottime"
-	"github.com/argon-cluster/argon/internal/network/address"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/network/filter"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
@@ -93,7 +93,7 @@ func (o *office) see(server int, here bool) {
 // starts has the machine be plugged in on a server that it is the machine of.
 func (o *office) starts(server int) {
 	o.machine.starts(o.servers[server])
-	o.machine.Do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: address.Gateway(o.subnet).AsSlice()}) })
+	o.machine.Do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: ipam.Gateway(o.subnet).AsSlice()}) })
 	o.see(server, true)
 }
 
@@ -364,7 +364,7 @@ func ports(t *testing.T, o *office, other string) {
 	}()
 	neighbour := newGuest(t, "db", "52:54:00:00:00:03", other)
 	neighbour.starts(s)
-	neighbour.Do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: address.Gateway(o.subnet).AsSlice()}) })
+	neighbour.Do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: ipam.Gateway(o.subnet).AsSlice()}) })
 	member := neighbour.Member
 	member.Tap, member.Here = layout.TapName("db", neighbour.MAC), true
 	n := s.networks[0]

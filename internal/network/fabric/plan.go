@@ -9,7 +9,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/argon-cluster/argon/internal/network/address"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -72,9 +72,9 @@ func gatewayMAC(n layout.Network) net.HardwareAddr {
 func gateways(n layout.Network) []string {
 	var list []string
 	for _, p := range n.Subnets {
-		list = append(list, fmt.Sprintf("%s/%d", address.Gateway(p), p.Bits()))
+		list = append(list, fmt.Sprintf("%s/%d", ipam.Gateway(p), p.Bits()))
 		if p.Addr().Is6() {
-			list = append(list, fmt.Sprintf("%s/64", address.Link))
+			list = append(list, fmt.Sprintf("%s/64", ipam.Link))
 		}
 	}
 	return list

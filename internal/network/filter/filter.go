@@ -22,7 +22,7 @@ import (
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/network/address"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -285,7 +285,7 @@ func hostOnly(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 		}
 		bridge := from(n.Bridge() + "\x00")
 		for _, p := range subnets(n, t) {
-			gateway := destination(address.Gateway(p))
+			gateway := destination(ipam.Gateway(p))
 			host.add(join(bridge, protocol(udp), port(53), gateway, accept), join(bridge, protocol(tcp), port(53), gateway, accept))
 			if p.Addr().Is4() { // of IPv6, dhcp takes the questions before they come here
 				everybody := destination(netip.AddrFrom4([4]byte{255, 255, 255, 255}))

@@ -8,7 +8,7 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/network/address"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -40,7 +40,7 @@ func floods(c *nftables.Conn, t *nftables.Table, networks []layout.Network, unma
 	for _, n := range networks {
 		for _, p := range n.Subnets {
 			if n.LAN == "" {
-				dns.add(join(destination(address.Gateway(p)), tooManyDNS, drop))
+				dns.add(join(destination(ipam.Gateway(p)), tooManyDNS, drop))
 			}
 		}
 	}

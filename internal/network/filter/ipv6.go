@@ -9,7 +9,7 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 
-	"github.com/argon-cluster/argon/internal/network/address"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -62,7 +62,7 @@ func ownAddresses6(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 	chain := c.AddChain(&nftables.Chain{Table: t, Name: "spoken6"})
 	r, discovery := rules{c, t, chain}, protocol(icmp6)
 	r.add(
-		join(is(address.Link, source6), drop),
+		join(is(ipam.Link, source6), drop),
 		join(not(discovery), together(own, sender6, source6), accept),
 		join(not(together(cards, sender6)), drop),
 		join(not(discovery), linkLocal(source6), accept),
@@ -90,7 +90,7 @@ func neighbours(own, cards *nftables.Set) (list []words) {
 	wants := join(message(question), is(netip.IPv6Unspecified(), source6))
 	for _, takes := range []words{message(reply), wants} {
 		list = append(list,
-			join(takes, is(address.Link, asked6), drop),
+			join(takes, is(ipam.Link, asked6), drop),
 			join(takes, not(linkLocal(asked6)), not(together(own, sender6, asked6)), drop))
 	}
 	list = append(list, join(wants, accept))

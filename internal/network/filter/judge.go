@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/argon-cluster/argon/internal/network/address"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -180,7 +180,7 @@ func judged(networks []layout.Network) (taps []string) {
 
 func gateways(n layout.Network) (list []span) {
 	for _, p := range n.Subnets {
-		a := address.Gateway(p)
+		a := ipam.Gateway(p)
 		list = append(list, spanOf(netip.PrefixFrom(a, a.BitLen())))
 	}
 	return list

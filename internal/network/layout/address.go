@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // Address is one of a network outside that leads to a machine on this server, which answers for

@@ -16,9 +16,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network"
-	"github.com/argon-cluster/argon/internal/record"
 )
 
 // Guests knows where the guests of a server are forwarded from: the agent opens, the

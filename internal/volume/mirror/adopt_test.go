@@ -8,7 +8,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/record"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // adoptionVolume is in epoch 5. Its replicas, with IDs from 1, are written SERVER:in or SERVER:out.

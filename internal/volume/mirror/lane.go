@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/cork"
+	"github.com/argon-cluster/argon/internal/host/cork"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/backoff"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 

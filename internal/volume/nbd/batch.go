@@ -5,7 +5,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
-	"github.com/argon-cluster/argon/internal/volume/turn"
+	"github.com/argon-cluster/argon/internal/volume/readowner"
 )
 
 // This file spreads small reads over the cores. One of them costs less than waking a goroutine does. So those that
@@ -25,7 +25,7 @@ const (
 // a disk holds that one up.
 type worker struct {
 	conn *conn
-	turn *turn.Turn
+	turn *readowner.Turn
 	left []*request // of its batch; only who has the turn may touch it
 }
 
@@ -114,7 +114,7 @@ func (c *conn) handOn(batch []*request) bool {
 	}
 	c.helpers++
 	w := &worker{conn: c, left: batch}
-	w.turn = turn.New(func() { go w.help() })
+	w.turn = readowner.New(func() { go w.help() })
 	go w.help()
 	return true
 }

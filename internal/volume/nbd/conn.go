@@ -10,10 +10,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/nonblock"
+	"github.com/argon-cluster/argon/internal/host/nonblock"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
-	"github.com/argon-cluster/argon/internal/volume/turn"
+	"github.com/argon-cluster/argon/internal/volume/readowner"
 )
 
 const (
@@ -124,7 +124,7 @@ func (c *conn) transmit() error {
 			ended <- err
 		}
 	}
-	c.reader = worker{conn: c, turn: turn.New(func() { go read() })}
+	c.reader = worker{conn: c, turn: readowner.New(func() { go read() })}
 	defer c.reader.turn.Stop()
 	go read()
 	err := <-ended

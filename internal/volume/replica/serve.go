@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/argon-cluster/argon/internal/cork"
+	"github.com/argon-cluster/argon/internal/host/cork"
 	"github.com/argon-cluster/argon/internal/volume"
-	"github.com/argon-cluster/argon/internal/volume/turn"
+	"github.com/argon-cluster/argon/internal/volume/readowner"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
@@ -59,7 +59,7 @@ func Serve(ctx context.Context, nc net.Conn, store Keeper, authorize Authorizer)
 		return err
 	}
 	c.awaitMemory = func(n int64) error { return c.memory.Acquire(ctx, n) }
-	c.turn = turn.New(c.giveTurn)
+	c.turn = readowner.New(c.giveTurn)
 	defer c.turn.Stop()
 	c.depth, c.started = volume.Depth(), 1
 	c.workers.Go(c.work)
@@ -81,7 +81,7 @@ type serverConn struct {
 	nc          net.Conn
 	session     *Session
 	slots       chan struct{} // one for each request that is not answered
-	turn        *turn.Turn
+	turn        *readowner.Turn
 	found       func(*Replica)      // is told which one the holder wants
 	checkSize   func(int64) error   // see Access
 	memory      *semaphore.Weighted // see Access

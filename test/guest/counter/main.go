@@ -4,7 +4,7 @@
 //
 //	counter DEVICE
 //
-// Package internal/devcluster/counter parses the published report. This is a
+// Package internal/cli/devcluster/counter parses the published report. This is a
 // program instead of a shell loop because starting processes is so slow under
 // emulation that a loop costs each guest almost half a core.
 package main

@@ -1,0 +1,211 @@
+package metrics
+
+import (
+	"bytes"
+	"log/slog"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+	_ "go.etcd.io/etcd/server/v3/embed" // it shows its figures by itself
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+)
+
+// attached is a volume of which a test says how it does.
+type attached struct{ condition argonv1.VolumeCondition }
+
+func (a attached) Status() *argonv1.VolumeStatus {
+	return &argonv1.VolumeStatus{Condition: a.condition}
+}
+
+func (attached) Counters() mirror.Counters {
+	return mirror.Counters{Entered: 2, Left: 1, Resynced: 4096}
+}
+
+// shown is a server of which everything is shown.
+func shown(t *testing.T) (s *Server, served *Volumes, st *catalog.State) {
+	t.Helper()
+	st = catalog.NewState()
+	st.Revision = 7
+	st.Servers.Put("S", &argonv1.Server{Disks: []*argonv1.Disk{{Problem: "it is gone"}}})
+	st.Usage.Put("S", &argonv1.Usage{FreeBytes: 5, TotalBytes: 10})
+	st.Volumes.Put("V", &argonv1.Volume{
+		Meta: &argonv1.Meta{Name: "db"}, ReplicasWanted: 2,
+		Replicas: []*argonv1.Replica{{State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}, {State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC}},
+	})
+	st.Machines.Put("M", &argonv1.Machine{
+		Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "S"}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PAUSED},
+	})
+	st.Machines.Put("C", &argonv1.Machine{
+		Meta: &argonv1.Meta{Name: "shop-1"}, CopyOf: &argonv1.CopyOf{Program: "shop", Number: 1},
+		Assignment: &argonv1.Assignment{ServerId: "S"}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
+	})
+	state := func() *catalog.State { return st }
+	s, served = New("v1", slog.New(slog.DiscardHandler)), NewVolumes(state)
+	s.Add(served, Parts{
+		ServerID: "S", State: state, Behind: func() time.Duration { return time.Second }, Events: func() int { return 3 },
+		Load: func() agent.Load { return agent.Load{Running: 1, Waiting: 2, Guests: 1, Machines: []string{"M", "C"}} },
+	})
+	t.Cleanup(s.Lead(func() int { return 4 }))
+	return s, served, st
+}
+
+// scrape is what a monitoring system reads.
+func scrape(t *testing.T, s *Server, votes bool) string {
+	t.Helper()
+	w := httptest.NewRecorder()
+	s.Handler(func() bool { return votes }).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	if w.Code != http.StatusOK {
+		t.Fatalf("the answer to a scrape is %d: %s", w.Code, w.Body)
+	}
+	return w.Body.String()
+}
+
+func wantLines(t *testing.T, text string, want bool, lines ...string) {
+	t.Helper()
+	for _, l := range lines {
+		if has := strings.Contains("\n"+text, "\n"+l+"\n"); has != want {
+			t.Errorf("it shows %q: %v", l, has)
+		}
+	}
+}
+
+func TestWhatIsShown(t *testing.T) {
+	s, served, st := shown(t)
+	v := served.Open("V")
+	v.Attach(attached{argonv1.VolumeCondition_VOLUME_CONDITION_WAITING})
+	v.Took(volume.OpWrite, 3*time.Millisecond)
+	v.Took(volume.OpTrim, time.Second) // not measured
+	s.LeaseRenewed(2200 * time.Millisecond)
+	s.LeaseRenewed(-time.Second)
+	text := scrape(t, s, false)
+	wantLines(t, text, true,
+		`argon_build_info{version="v1"} 1`,
+		`argon_volume_request_duration_seconds_bucket{op="write",volume="db",le="0.001"} 0`,
+		`argon_volume_request_duration_seconds_bucket{op="write",volume="db",le="0.005"} 1`,
+		`argon_volume_request_duration_seconds_count{op="flush",volume="db"} 0`,
+		`argon_volume_waiting{volume="db"} 1`,
+		`argon_volume_replicas_wanted{volume="db"} 2`,
+		`argon_volume_replicas_in_sync{volume="db"} 1`,
+		`argon_volume_in_sync_changes_total{change="left",volume="db"} 1`,
+		`argon_volume_resync_bytes_total{volume="db"} 4096`,
+		`argon_lease_margin_seconds_bucket{le="0"} 1`,
+		`argon_lease_margin_seconds_bucket{le="2"} 1`,
+		`argon_lease_margin_seconds_bucket{le="5"} 2`,
+		`argon_machines{state="paused"} 1`,
+		`argon_machines{state="running"} 0`,
+		`argon_machine_state{machine="web",state="paused"} 1`,
+		`argon_program_copies{state="running"} 1`,
+		`argon_program_copy_state{copy="shop-1",program="shop",state="running"} 1`,
+		`argon_agent_steps{state="waiting"} 2`,
+		`argon_events_waiting 3`,
+		`argon_catalog_revision 7`,
+		`argon_disk_unusable 1`,
+		`argon_disk_free_bytes 5`,
+		`argon_cluster_warnings 4`,
+	)
+	if strings.Contains(text, "\netcd_") {
+		t.Error("etcd's figures are shown where none runs")
+	}
+	// What is gone is not shown any more, nor under its old name.
+	st.Volumes.Get("V").Meta.Name = "data"
+	st.Machines.Delete("M")
+	text = scrape(t, s, false)
+	wantLines(t, text, true, `argon_volume_waiting{volume="data"} 1`)
+	if strings.Contains(text, `volume="db"`) || strings.Contains(text, `machine="web"`) {
+		t.Error("a name that is not used any more is still shown")
+	}
+	again := served.Open("V") // before the last one has ended
+	v.Close()
+	if !strings.Contains(scrape(t, s, false), `volume="data"`) {
+		t.Error("the end of a volume's last attachment hides the next one")
+	}
+	again.Close()
+	if strings.Contains(scrape(t, s, false), `volume="data"`) {
+		t.Error("a volume that is not served any more is still shown")
+	}
+}
+
+// The leader's figures go with its office, and come with the next one.
+func TestLead(t *testing.T) {
+	s := New("v1", slog.New(slog.DiscardHandler))
+	for range 2 {
+		end := s.Lead(func() int { return 0 })
+		wantLines(t, scrape(t, s, false), true, "argon_cluster_warnings 0")
+		end()
+		wantLines(t, scrape(t, s, false), false, "argon_cluster_warnings 0")
+	}
+}
+
+// The names are as Prometheus wants them.
+func TestConventions(t *testing.T) {
+	s, served, _ := shown(t)
+	served.Open("V").Attach(attached{argonv1.VolumeCondition_VOLUME_CONDITION_SERVING})
+	problems, err := promlint.New(bytes.NewBufferString(scrape(t, s, false))).Lint()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, p := range problems {
+		if strings.HasPrefix(p.Metric, "argon_") {
+			t.Errorf("%s: %s", p.Metric, p.Text)
+		}
+	}
+}
+
+var metricName = regexp.MustCompile(`\b(?:argon|etcd|process|go)_[a-z0-9_]+[a-z0-9]\b`)
+
+// Each metric that the documentation names is there, and each of argon's own that is
+// there is named.
+func TestDocumentation(t *testing.T) {
+	s, served, _ := shown(t)
+	served.Open("V").Attach(attached{argonv1.VolumeCondition_VOLUME_CONDITION_SERVING})
+	there := map[string]bool{}
+	for line := range strings.Lines(scrape(t, s, true)) {
+		if name := metricName.FindString(line); name != "" && !strings.HasPrefix(line, "#") {
+			there[name] = true
+		}
+	}
+	doc, err := os.ReadFile("../../../docs/operations.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	named := map[string]bool{}
+	for _, name := range metricName.FindAllString(string(doc), -1) {
+		named[name] = true
+		if !there[name] && !there[name+"_count"] {
+			t.Errorf("docs/operations.md names %s, which is not shown", name)
+		}
+	}
+	parts := regexp.MustCompile(`_(bucket|sum|count)$`)
+	for _, name := range slices.Sorted(maps.Keys(there)) {
+		if strings.HasPrefix(name, "argon_") && !named[name] && !named[parts.ReplaceAllString(name, "")] {
+			t.Errorf("docs/operations.md does not name %s", name)
+		}
+	}
+	if len(named) < 10 {
+		t.Errorf("only %d metrics found in the documentation", len(named))
+	}
+}
+
+// BenchmarkTook is what the figures cost each request of a volume: BenchmarkServer in
+// package nbd has what that takes in all.
+func BenchmarkTook(b *testing.B) {
+	v := NewVolumes(nil).Open("V")
+	for b.Loop() {
+		submitted := time.Now()
+		v.Took(volume.OpWrite, time.Since(submitted))
+	}
+	b.ReportAllocs()
+}

@@ -1,0 +1,183 @@
+package metrics
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+)
+
+// Volumes shows how the volumes do that are served on this server. Safe for
+// concurrent use.
+type Volumes struct {
+	// state is the catalog: the names, and how many replicas are wanted.
+	state func() *catalog.State
+
+	mu   sync.Mutex
+	open map[string]*Volume // by id
+}
+
+// NewVolumes makes the figures of no volume yet.
+func NewVolumes(state func() *catalog.State) *Volumes {
+	return &Volumes{state: state, open: map[string]*Volume{}}
+}
+
+// Attached is a volume that this server holds; see volume.Attachment.
+type Attached interface {
+	Status() *argonv1.VolumeStatus
+}
+
+// counted is implemented by one whose store copies it; see mirror.Attachment.
+type counted interface {
+	Counters() mirror.Counters
+}
+
+// Volume is one that is served. Safe for concurrent use.
+type Volume struct {
+	all  *Volumes
+	id   string
+	took [volume.OpFlush + 1]prometheus.Histogram // by operation; nil: not measured
+
+	written atomic.Uint64
+
+	mu       sync.Mutex
+	attached Attached // nil until it is
+}
+
+// requestBuckets, in seconds: from a disk's cache to a replica that is waited for.
+// There are few, as each is a series for each volume and operation.
+var requestBuckets = []float64{0.0002, 0.001, 0.005, 0.02, 0.1, 0.5, 2}
+
+// Open begins to show a volume.
+func (v *Volumes) Open(id string) *Volume {
+	one := &Volume{all: v, id: id}
+	for _, op := range []volume.Op{volume.OpRead, volume.OpWrite, volume.OpFlush} {
+		one.took[op] = prometheus.NewHistogram(prometheus.HistogramOpts{
+			Name:        "argon_volume_request_duration_seconds",
+			Help:        "How long a request of the volume's machine took: read, write or flush.",
+			ConstLabels: prometheus.Labels{"op": op.String()},
+			Buckets:     requestBuckets,
+		})
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.open[id] = one
+	return one
+}
+
+// Close ends that.
+func (v *Volume) Close() {
+	v.all.mu.Lock()
+	defer v.all.mu.Unlock()
+	if v.all.open[v.id] == v { // it may be served anew already
+		delete(v.all.open, v.id)
+	}
+}
+
+// Took notes how long a request took. Its cost is some ten nanoseconds.
+func (v *Volume) Took(op volume.Op, d time.Duration) {
+	if h := v.took[op]; h != nil {
+		h.Observe(d.Seconds())
+	}
+}
+
+// Wrote notes the size of a write.
+func (v *Volume) Wrote(bytes uint64) { v.written.Add(bytes) }
+
+// Written is how many bytes were written to a volume since it is served here.
+func (v *Volumes) Written(id string) uint64 {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if one := v.open[id]; one != nil {
+		return one.written.Load()
+	}
+	return 0
+}
+
+// Attach shows how an attachment does, too.
+func (v *Volume) Attach(a Attached) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.attached = a
+}
+
+var (
+	volumeWaiting = desc("argon_volume_waiting", "1 while requests to the volume wait: for replicas, for room on a disk or for a rollback.", "volume")
+	volumeWanted  = desc("argon_volume_replicas_wanted", "How many replicas the volume should have.", "volume")
+	volumeInSync  = desc("argon_volume_replicas_in_sync", "How many replicas have every acknowledged write.", "volume")
+	volumeChanges = desc("argon_volume_in_sync_changes_total", "How many replicas entered or left the in-sync set, since the volume was attached.", "volume", "change")
+	volumeResync  = desc("argon_volume_resync_bytes_total", "What was copied to replicas that were behind or new, since the volume was attached.", "volume")
+)
+
+func desc(name, help string, labels ...string) *prometheus.Desc {
+	return prometheus.NewDesc(name, help, labels, nil)
+}
+
+// Describe implements prometheus.Collector. It describes nothing: which series there
+// are changes.
+func (v *Volumes) Describe(chan<- *prometheus.Desc) {}
+
+// Collect implements prometheus.Collector.
+func (v *Volumes) Collect(out chan<- prometheus.Metric) {
+	st := v.state()
+	if st == nil {
+		return
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for id, one := range v.open {
+		// One whose record is gone is about to be closed.
+		if of := st.Volumes.Get(id); of != nil {
+			one.collect(of, out)
+		}
+	}
+}
+
+func (v *Volume) collect(of *argonv1.Volume, out chan<- prometheus.Metric) {
+	name := of.GetMeta().GetName()
+	for _, h := range v.took {
+		if h != nil {
+			prometheus.WrapCollectorWith(prometheus.Labels{"volume": name}, h).Collect(out)
+		}
+	}
+	v.mu.Lock()
+	attached := v.attached
+	v.mu.Unlock()
+	if attached == nil {
+		return
+	}
+	waiting := 1
+	if attached.Status().GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_SERVING {
+		waiting = 0
+	}
+	out <- gauge(volumeWaiting, waiting, name)
+	out <- gauge(volumeWanted, of.GetReplicasWanted(), name)
+	out <- gauge(volumeInSync, len(record.InSyncSet(of)), name)
+	copied, ok := attached.(counted)
+	if !ok {
+		return
+	}
+	counters := copied.Counters()
+	out <- counter(volumeChanges, counters.Entered, name, "entered")
+	out <- counter(volumeChanges, counters.Left, name, "left")
+	out <- counter(volumeResync, counters.Resynced, name)
+}
+
+type number interface {
+	~int | ~uint32 | ~int64 | ~uint64 | ~float64
+}
+
+func gauge[N number](d *prometheus.Desc, n N, labels ...string) prometheus.Metric {
+	return prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(n), labels...)
+}
+
+func counter[N number](d *prometheus.Desc, n N, labels ...string) prometheus.Metric {
+	return prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n), labels...)
+}

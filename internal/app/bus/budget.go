@@ -1,0 +1,190 @@
+package bus
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/jwt/v2"
+	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/argon-cluster/argon/internal/host/backoff"
+)
+
+const (
+	// measureEvery is the interval at which stored messages are compared with the quota.
+	measureEvery = 250 * time.Millisecond
+	// idOverhead is the memory that JetStream needs for a message ID, apart from its text.
+	idOverhead = 128
+	// idBatches is the number of steps in which the IDs of one duplicate window expire.
+	idBatches = 16
+)
+
+// budget limits what the stored messages of one account use: disk space, the subject index, and
+// message IDs. It is safe for concurrent use.
+type budget struct {
+	bus       *bus
+	name, key string
+
+	mu sync.Mutex
+	// streams and exceeded are the result of the last measurement. exceeded is nil within the quota.
+	streams  []server.StreamDetail
+	exceeded error
+	// ids has the message IDs in the duplicate window of each stream, oldest first. idBytes is their sum.
+	ids     map[string][]idBatch
+	idBytes int
+}
+
+// idBatch is the memory of the message IDs that a stream received between two times.
+type idBatch struct {
+	first, last time.Time
+	bytes       int
+}
+
+// measureAccounts measures all accounts periodically until ctx ends.
+func (b *bus) measureAccounts(ctx context.Context) {
+	for backoff.Sleep(ctx, measureEvery) == nil {
+		for _, value := range b.budgets.Range {
+			account := value.(*budget)
+			account.mu.Lock()
+			account.measure(time.Now())
+			account.mu.Unlock()
+		}
+	}
+}
+
+// measure reads the account's usage, and stops or resumes its writes. The caller holds a.mu.
+func (a *budget) measure(now time.Time) {
+	usage, err := a.bus.nats.JszAccount(&server.JSzOptions{Account: a.key, Streams: true, Config: true})
+	if err != nil { // the nats-server has not loaded the account yet
+		return
+	}
+	a.streams = usage.Streams
+	a.expireIDs(now)
+	exceeded := a.bus.quota.checkStored(usage)
+	if exceeded == nil && a.exceeded == nil {
+		return
+	}
+	if a.exceeded == nil {
+		a.bus.Log.Warn("refusing a program's messages", "account", a.name, "reason", exceeded)
+	}
+	// Mirrors and sources do not pass the gate. A reload resets the limit, so it is set each time.
+	if err := a.allowWrites(exceeded == nil); err != nil {
+		a.bus.Log.Warn("failed to change the storage limit of a program", "account", a.name, "err", err)
+		if exceeded == nil {
+			return // try again at the next measurement
+		}
+	}
+	a.exceeded = exceeded
+}
+
+// allowWrites sets the account's storage limit in JetStream to its usual value, or to zero.
+func (a *budget) allowWrites(allow bool) error {
+	account, err := a.bus.nats.LookupAccount(a.key)
+	if err != nil {
+		return err
+	}
+	set := func(bytes int64) error {
+		return account.UpdateJetStreamLimits(map[string]server.JetStreamAccountLimits{
+			"": {MaxStore: bytes, MaxStreams: jwt.NoLimit, MaxConsumers: jwt.NoLimit},
+		})
+	}
+	if !allow {
+		return set(0)
+	}
+	// JetStream reserves a limit, which fails if the space is taken by now. checkStored still applies.
+	if a.bus.Limit > 0 && set(a.bus.Limit) == nil {
+		return nil
+	}
+	return set(jwt.NoLimit)
+}
+
+// checkStored returns an error if an account's stored messages exceed the quota.
+func (q quota) checkStored(usage *server.AccountDetail) error {
+	if usage.Store > q.storageBytes {
+		return fmt.Errorf("a program may store at most %d bytes on this bus; purge or delete streams", q.storageBytes)
+	}
+	var entries uint64
+	for _, s := range usage.Streams {
+		entries += uint64(s.State.NumSubjects)
+		if s.Config.AllowMsgTTL || s.Config.AllowMsgSchedules { // each message may have a timer
+			entries += s.State.Msgs
+		}
+	}
+	if entries > uint64(q.subjects) {
+		return fmt.Errorf("a program may store at most %d distinct subjects on this bus; purge or delete streams, or give the bus more memory", q.subjects)
+	}
+	return nil
+}
+
+// admit counts a message that is about to be stored, or returns the reason for refusing it.
+func (a *budget) admit(subject string, header []byte, now time.Time) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	size := idSize(header)
+	if a.exceeded != nil || size == 0 {
+		return a.exceeded
+	}
+	stream := a.streamFor(subject)
+	if stream == nil { // it may be new
+		a.measure(now)
+		if stream = a.streamFor(subject); stream == nil {
+			return nil
+		}
+	}
+	cost := size + idOverhead
+	for _, s := range a.streams {
+		if s.Config.Duplicates > 0 && (s.Config.Mirror != nil || len(s.Config.Sources) > 0) { // it may copy the ID
+			cost += size + idOverhead
+		}
+	}
+	if limit := a.bus.quota.idBytes; a.idBytes+cost > limit {
+		return fmt.Errorf("a program may have at most %d bytes of message IDs on this bus; shorten the duplicate window, or give the bus more memory", limit)
+	}
+	batches := a.ids[stream.Name]
+	if n := len(batches); n == 0 || now.Sub(batches[n-1].first) > stream.Duplicates/idBatches {
+		batches = append(batches, idBatch{first: now})
+	}
+	latest := &batches[len(batches)-1]
+	latest.last, latest.bytes = now, latest.bytes+cost
+	a.ids[stream.Name], a.idBytes = batches, a.idBytes+cost
+	return nil
+}
+
+// streamFor returns the stream that stores a subject, or nil.
+func (a *budget) streamFor(subject string) *server.StreamConfig {
+	for _, s := range a.streams {
+		if slices.ContainsFunc(s.Config.Subjects, func(filter string) bool { return server.SubjectsCollide(filter, subject) }) {
+			return s.Config
+		}
+	}
+	return nil
+}
+
+// expireIDs forgets the IDs that have left their duplicate window, and those of deleted streams.
+func (a *budget) expireIDs(now time.Time) {
+	kept := map[string][]idBatch{}
+	a.idBytes = 0
+	for _, s := range a.streams {
+		for _, batch := range a.ids[s.Name] {
+			if now.Sub(batch.last) < s.Config.Duplicates {
+				kept[s.Name] = append(kept[s.Name], batch)
+				a.idBytes += batch.bytes
+			}
+		}
+	}
+	a.ids = kept
+}
+
+// idSize returns the length of the longest message ID in a header, or 0.
+func idSize(header []byte) (size int) {
+	for line := range bytes.SplitSeq(header, []byte("\r\n")) {
+		if id, ok := bytes.CutPrefix(line, []byte(server.JSMsgId+":")); ok {
+			size = max(size, len(id))
+		}
+	}
+	return size
+}

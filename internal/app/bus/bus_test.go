@@ -1,0 +1,203 @@
+package bus_test
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/argon-cluster/argon/internal/app/bus"
+)
+
+// busLimit is how much an account may keep in tests.
+const busLimit = 16 << 20
+
+// these are accounts that do not change.
+func these(accounts ...string) chan []string {
+	all := make(chan []string, 1)
+	all <- accounts
+	return all
+}
+
+// busAt runs a bus beside a server, until the returned function is called.
+func busAt(t *testing.T, mesh *bus.Mesh, name, dir string, accounts <-chan []string, changes ...func(*bus.Options)) (end func()) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	run := func(do func() error) {
+		running.Go(func() {
+			if err := do(); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	listen := func(network, address string) net.Listener {
+		ln, err := new(net.ListenConfig).Listen(ctx, network, address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return ln
+	}
+	links, told := listen("tcp", "127.0.0.1:0"), listen("unix", filepath.Join(t.TempDir(), bus.AccountsName))
+	run(func() error { return mesh.ServeLinks(ctx, links) })
+	run(func() error {
+		return mesh.ServeAccounts(ctx, told, func(ctx context.Context) iter.Seq[[]string] {
+			return func(yield func([]string) bool) {
+				for {
+					select {
+					case list := <-accounts:
+						if !yield(list) {
+							return
+						}
+					case <-ctx.Done():
+						return
+					}
+				}
+			}
+		})
+	})
+	o := bus.Options{
+		Name: name, Dir: dir, Link: links.Addr().String(), Accounts: told.Addr().String(), Limit: busLimit,
+		Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
+	}
+	for _, change := range changes {
+		change(&o)
+	}
+	run(func() error { return bus.Run(ctx, o) })
+	end = sync.OnceFunc(func() { cancel(); running.Wait() })
+	t.Cleanup(end)
+	return end
+}
+
+// try repeats what may fail while a bus is on its way.
+func try(t *testing.T, what string, do func(context.Context) error) {
+	t.Helper()
+	var err error
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		err = do(ctx)
+		cancel()
+		if err == nil {
+			return
+		}
+	}
+	t.Fatalf("%s: %v", what, err)
+}
+
+func jetStream(t *testing.T, c *nats.Conn, domain ...string) jetstream.JetStream {
+	t.Helper()
+	js, err := jetstream.New(c)
+	if len(domain) > 0 {
+		js, err = jetstream.NewWithDomain(c, domain[0])
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return js
+}
+
+// TestStreams: a program on one server uses JetStream by a bus on another, and finds there what
+// was acknowledged when the bus has gone to a third. Another program has streams of its own.
+func TestStreams(t *testing.T) {
+	all, dir := meshes(t, 3), t.TempDir()
+	end := busAt(t, all[1], bus.Standard, dir, these("p", "q"))
+	p, q := jetStream(t, connect(t, serve(t, all[0], "p"))), jetStream(t, connect(t, serve(t, all[0], "q")))
+	for _, js := range []jetstream.JetStream{p, q} {
+		try(t, "make a stream", func(ctx context.Context) error {
+			_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}})
+			return err
+		})
+	}
+	for i := range 10 {
+		if _, err := p.Publish(t.Context(), "orders.new", fmt.Append(nil, i)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	end()
+	busAt(t, all[2], bus.Standard, dir, these("p", "q"))
+	for js, want := range map[jetstream.JetStream]uint64{p: 10, q: 0} {
+		try(t, "look at the stream", func(ctx context.Context) error {
+			s, err := js.Stream(ctx, "ORDERS")
+			if err == nil && s.CachedInfo().State.Msgs != want {
+				t.Errorf("%d messages are there, not %d", s.CachedInfo().State.Msgs, want)
+			}
+			return err
+		})
+	}
+}
+
+// TestBuses: a client that names no domain has its keys and objects on the standard bus, and
+// reaches another one by its name. A program keeps no more than it may.
+func TestBuses(t *testing.T) {
+	all := meshes(t, 2)
+	busAt(t, all[0], bus.Standard, t.TempDir(), these("p"))
+	busAt(t, all[1], "orders", t.TempDir(), these("p"))
+	c := connect(t, serve(t, all[1], "p"))
+	js, orders := jetStream(t, c), jetStream(t, c, "orders")
+	for name, js := range map[string]jetstream.JetStream{"standard": js, "other": orders} {
+		var kv jetstream.KeyValue
+		try(t, "make a bucket", func(ctx context.Context) (err error) {
+			kv, err = js.CreateOrUpdateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "settings"})
+			return err
+		})
+		if _, err := kv.PutString(t.Context(), "bus", name); err != nil {
+			t.Fatal(err)
+		}
+		w, err := kv.Watch(t.Context(), "bus")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := <-w.Updates(); string(got.Value()) != name {
+			t.Errorf("on the %s bus there is %s", name, got.Value())
+		}
+		if err := w.Stop(); err != nil {
+			t.Fatal(err)
+		}
+		// Object subjects do not name the bus, so two buckets of one name would both answer a write.
+		objects, err := js.CreateObjectStore(t.Context(), jetstream.ObjectStoreConfig{Bucket: "pictures-" + name})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := objects.PutBytes(t.Context(), "large", make([]byte, 1<<20)); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := objects.GetBytes(t.Context(), "large"); len(got) != 1<<20 {
+			t.Errorf("an object has %d bytes: %v", len(got), err)
+		}
+	}
+	if _, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "LARGE", MaxBytes: busLimit + 1}); err == nil {
+		t.Error("a program may keep more than its limit")
+	}
+}
+
+// TestAccountsComeAndGo: whose programs are made and removed does not disturb others.
+func TestAccountsComeAndGo(t *testing.T) {
+	mesh, accounts := meshes(t, 1)[0], these("p")
+	busAt(t, mesh, bus.Standard, t.TempDir(), accounts)
+	js := jetStream(t, connect(t, serve(t, mesh, "p")))
+	try(t, "make a stream", func(ctx context.Context) error {
+		_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}})
+		return err
+	})
+	for i := range 200 {
+		if i%20 == 0 {
+			accounts <- []string{"p", fmt.Sprint("new-", i)}
+		}
+		if _, err := js.Publish(t.Context(), "orders.new", nil, jetstream.WithRetryAttempts(0)); err != nil {
+			t.Fatalf("message %d: %v", i, err)
+		}
+	}
+	late := jetStream(t, connect(t, serve(t, mesh, "new-180")))
+	try(t, "use the bus", func(ctx context.Context) error {
+		_, err := late.AccountInfo(ctx)
+		return err
+	})
+}

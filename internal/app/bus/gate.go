@@ -1,0 +1,291 @@
+package bus
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/argon-cluster/argon/internal/host/backoff"
+)
+
+// Limits on the messages of one account that are on their way (docs/decisions/0069).
+const (
+	// maxPayloadBytes limits one message, with its headers.
+	maxPayloadBytes = 1 << 20
+	// maxSubjectBytes limits the subject of a stored message, and the reply subject of an API request.
+	maxSubjectBytes = 256
+	// maxQueuedBytes limits the input that JetStream has received and not yet processed.
+	maxQueuedBytes = 16 << 20
+	// minMessageCost is what a small message counts toward maxQueuedBytes. It limits the number of
+	// writes that a gate waits for.
+	minMessageCost = 8 << 10
+	// maxBatchBytes limits the response to a batched direct get.
+	maxBatchBytes = 32 << 20
+	// maxInputBacklog limits the input that waits on the bus's server while a gate is closed.
+	maxInputBacklog = 128 << 20
+	// maxOutputBacklog limits the output that the bus's server has not yet read. It is larger than
+	// JetStream's flow control window of 32 MiB.
+	maxOutputBacklog = 48 << 20
+	// outputCheckBytes is the output after which the deliveries that JetStream has queued are measured.
+	outputCheckBytes = 2 << 20
+)
+
+var drainPauses = backoff.Pauses{First: 200 * time.Microsecond, Longest: 20 * time.Millisecond}
+
+// gate relays the leaf node connection of one account inside the bus's process, and applies that
+// account's limits to the input. All traffic of the account passes through this connection.
+type gate struct {
+	bus     *bus
+	account *budget
+	// local is the connection to the bus's nats-server, and remote to the server. Each write is a whole frame.
+	local, remote net.Conn
+	// queued is the cost of the input since JetStream's queues were last empty.
+	queued int
+	// pings counts the PINGs sent to local, and pongs its answers. ponged signals an answer.
+	pings  int64
+	pongs  atomic.Int64
+	ponged chan struct{}
+}
+
+// serveGates runs a gate for each connection of the bus's nats-server until ctx ends.
+func (b *bus) serveGates(ctx context.Context) {
+	var gates sync.WaitGroup
+	defer gates.Wait()
+	defer context.AfterFunc(ctx, func() { _ = b.gates.Close() })()
+	for ctx.Err() == nil {
+		local, err := b.gates.Accept()
+		if err != nil {
+			_ = backoff.Sleep(ctx, acceptPause)
+			continue
+		}
+		gates.Go(func() {
+			defer local.Close()
+			g := &gate{bus: b, local: local, ponged: make(chan struct{}, 1)}
+			if err := g.run(ctx); errors.Is(err, errBacklogFull) {
+				b.Log.Warn("a program requested messages faster than it received them; resetting its link", "account", g.account.name)
+			}
+		})
+	}
+}
+
+// run relays both directions until one fails or ctx ends.
+func (g *gate) run(ctx context.Context) (err error) {
+	if g.remote, err = new(net.Dialer).DialContext(ctx, "tcp", g.bus.Link); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	context.AfterFunc(ctx, func() { _ = g.local.Close(); _ = g.remote.Close() })
+	input, fromLocal := bufio.NewReaderSize(g.remote, relayBuffer), bufio.NewReader(g.local)
+	if err := g.handshake(input, fromLocal); err != nil {
+		return err
+	}
+	output := newBacklog(maxOutputBacklog)
+	var copying sync.WaitGroup
+	copying.Go(func() { cancel(output.fill(fromLocal)) })
+	copying.Go(func() { cancel(g.copyOutput(bufio.NewReaderSize(output, relayBuffer))) })
+	cancel(g.copyInput(ctx, input))
+	copying.Wait()
+	return context.Cause(ctx)
+}
+
+// handshake relays the server's INFO and the bus's CONNECT, which names the account.
+func (g *gate) handshake(fromRemote, fromLocal *bufio.Reader) error {
+	info, err := fromRemote.ReadBytes('\n')
+	if err != nil {
+		return err
+	}
+	if _, err := g.local.Write(info); err != nil {
+		return err
+	}
+	connect, err := fromLocal.ReadBytes('\n')
+	if err != nil {
+		return err
+	}
+	var options struct{ User string }
+	if err := json.Unmarshal(bytes.TrimPrefix(connect, []byte("CONNECT")), &options); err != nil {
+		return fmt.Errorf("parse CONNECT: %w", err)
+	}
+	account, ok := g.bus.budgets.Load(options.User)
+	if !ok {
+		return fmt.Errorf("unknown account %q", options.User)
+	}
+	g.account = account.(*budget)
+	_, err = g.remote.Write(connect)
+	return err
+}
+
+func (g *gate) copyOutput(output *bufio.Reader) error {
+	for frames, size := 0, 0; ; {
+		f, err := readFrame(output)
+		if err != nil {
+			return err
+		}
+		if frames, size = frames+1, size+len(f.raw); size >= outputCheckBytes {
+			// Consumers do not wait for the link. They stop when it closes, for lack of subscribers.
+			if queuedOutput(g.bus.nats, g.account.key)*(size/frames) > g.bus.quota.outputBytes {
+				return errBacklogFull
+			}
+			frames, size = 0, 0
+		}
+		if _, err := g.remote.Write(f.raw); err != nil {
+			return err
+		}
+		if f.verb == "PONG" { // the server ignores a PONG that it did not ask for
+			g.pongs.Add(1)
+			select {
+			case g.ponged <- struct{}{}:
+			default:
+			}
+		}
+	}
+}
+
+func (g *gate) copyInput(ctx context.Context, input *bufio.Reader) error {
+	for {
+		f, err := readFrame(input)
+		switch {
+		case err != nil:
+		case f.subject != "":
+			err = g.forward(ctx, f)
+		default:
+			if f.verb == "PING" {
+				g.pings++
+			}
+			_, err = g.local.Write(f.raw)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// forward passes a message to JetStream as soon as the account may queue it, or refuses it.
+func (g *gate) forward(ctx context.Context, f frame) error {
+	cost, refusal := g.admit(f)
+	if refusal != nil {
+		return g.refuse(f, refusal)
+	}
+	if g.queued += cost; g.queued > maxQueuedBytes {
+		if err := g.drain(ctx); err != nil {
+			return err
+		}
+		g.queued = cost
+	}
+	_, err := g.local.Write(f.raw)
+	return err
+}
+
+// admit returns what a message counts toward maxQueuedBytes, or the reason for refusing it.
+func (g *gate) admit(f frame) (cost int, err error) {
+	cost = max(len(f.raw), minMessageCost)
+	subject, isAPI := strings.CutPrefix(f.subject, "$JS."+g.bus.Name+".API.")
+	switch {
+	case isAPI && len(f.reply) > maxSubjectBytes:
+		return 0, fmt.Errorf("the reply subject has %d bytes, and the limit is %d", len(f.reply), maxSubjectBytes)
+	case isAPI && strings.HasPrefix(subject, "CONSUMER.MSG.NEXT."):
+		return cost, nil
+	case isAPI && strings.HasPrefix(subject, "DIRECT.GET."):
+		return directGetCost(f.body)
+	case isAPI && !strings.HasPrefix(subject, "$KV.") && !strings.HasPrefix(subject, "$OBJ."):
+		return max(cost, maxPayloadBytes), nil // the response may be large
+	case strings.HasPrefix(subject, "$JS.") || strings.HasPrefix(subject, "$JSC."):
+		return cost, nil // acknowledgements and flow control
+	case len(subject) > maxSubjectBytes:
+		return 0, fmt.Errorf("the subject has %d bytes, and the limit is %d", len(subject), maxSubjectBytes)
+	}
+	return cost, g.account.admit(subject, f.header, time.Now())
+}
+
+// directGetCost returns the cost of a direct get. JetStream loads a whole batch into memory, so a
+// batch is processed alone.
+func directGetCost(body []byte) (int, error) {
+	var request server.JSApiMsgGetRequest
+	_ = json.Unmarshal(body, &request) // JetStream reports an invalid request
+	switch {
+	case request.MaxBytes < 0 || request.MaxBytes > maxBatchBytes:
+		return 0, fmt.Errorf("max_bytes may be at most %d", maxBatchBytes)
+	case request.Batch != 0 || len(request.MultiLastFor) > 0:
+		return maxQueuedBytes, nil
+	}
+	return maxPayloadBytes, nil
+}
+
+// refuse answers a message with a JetStream error, if its sender waits for an answer.
+func (g *gate) refuse(f frame, reason error) error {
+	if f.reply == "" {
+		return nil
+	}
+	body, err := errorResponse(reason)
+	if err == nil {
+		_, err = fmt.Fprintf(g.remote, "LMSG %s %d\r\n%s\r\n", f.reply, len(body), body)
+	}
+	return err
+}
+
+// drain waits until JetStream has processed the account's input, and has sent the responses.
+func (g *gate) drain(ctx context.Context) error {
+	if err := g.flush(ctx); err != nil {
+		return err
+	}
+	for attempt := 1; hasQueuedInput(g.bus.nats, g.account.key); attempt++ {
+		if err := backoff.Sleep(ctx, drainPauses.After(attempt)); err != nil {
+			return err
+		}
+	}
+	return g.flush(ctx)
+}
+
+// flush waits until the bus's nats-server has read all input, and its earlier output is relayed.
+func (g *gate) flush(ctx context.Context) error {
+	g.pings++
+	if _, err := g.local.Write([]byte("PING\r\n")); err != nil {
+		return err
+	}
+	for g.pongs.Load() < g.pings {
+		select {
+		case <-g.ponged:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// hasQueuedInput reports whether JetStream has unprocessed input in a queue of the account, or in
+// the API queues that all accounts share. The nats-server identifies queues by name only.
+func hasQueuedInput(s *server.Server, accountKey string) bool {
+	for name := range *s.Ipqueuesz(&server.IpqueueszOptions{}) {
+		if strings.HasPrefix(name, "JetStream API") {
+			return true
+		}
+		if !strings.HasPrefix(name, "[ACC:"+accountKey+"]") {
+			continue
+		}
+		switch name[strings.LastIndex(name, "'")+1:] {
+		case " messages", " direct gets", " pull requests", " ackMsgs":
+			return true
+		}
+	}
+	return false
+}
+
+// queuedOutput returns the number of messages that the account's streams have loaded and not yet sent.
+func queuedOutput(s *server.Server, accountKey string) (n int) {
+	for name, queue := range *s.Ipqueuesz(&server.IpqueueszOptions{Filter: "[ACC:" + accountKey + "]"}) {
+		if strings.HasSuffix(name, "' sendQ") {
+			n += queue.Pending + queue.InProgress
+		}
+	}
+	return n
+}

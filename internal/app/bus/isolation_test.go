@@ -1,0 +1,233 @@
+package bus_test
+
+import (
+	"bufio"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nkeys"
+
+	"github.com/argon-cluster/argon/internal/app/bus"
+)
+
+// rawClient speaks the NATS protocol without a client library.
+type rawClient struct {
+	net.Conn
+	input *bufio.Reader
+}
+
+func newRawClient(t *testing.T, conn net.Conn) rawClient {
+	t.Helper()
+	t.Cleanup(func() { _ = conn.Close() })
+	if err := conn.SetDeadline(time.Now().Add(time.Minute)); err != nil {
+		t.Fatal(err)
+	}
+	return rawClient{conn, bufio.NewReader(conn)}
+}
+
+func dialRaw(t *testing.T, socket string) rawClient {
+	t.Helper()
+	conn, err := net.Dial("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return newRawClient(t, conn)
+}
+
+// exchange sends text and a PING. It returns the output up to the PONG, and whether the PONG came.
+func (c rawClient) exchange(text string) (output string, open bool) {
+	_, _ = io.WriteString(c, text+"PING\r\n") // a closed connection shows below
+	for {
+		line, err := c.input.ReadString('\n')
+		if output += line; err != nil || line == "PONG\r\n" {
+			return output, err == nil
+		}
+	}
+}
+
+// accountKey computes the public name of an account, as an attacker can.
+func accountKey(t *testing.T, account string) string {
+	t.Helper()
+	seed := sha256.Sum256([]byte(account))
+	pair, err := nkeys.FromRawSeed(nkeys.PrefixByteAccount, seed[:])
+	if err != nil {
+		t.Fatal(err)
+	}
+	key, err := pair.PublicKey()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return key
+}
+
+// assignments is a catalog with one copy, whose account can change.
+type assignments struct {
+	mu      sync.Mutex
+	account string
+	changed chan struct{}
+}
+
+func assigned(account string) *assignments {
+	return &assignments{account: account, changed: make(chan struct{})}
+}
+
+func (a *assignments) lookup(_ context.Context, copyID string) (string, <-chan struct{}) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if copyID == "foreign" {
+		return "", a.changed
+	}
+	return a.account, a.changed
+}
+
+func (a *assignments) set(account string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	close(a.changed)
+	a.account, a.changed = account, make(chan struct{})
+}
+
+// tunnelTo returns a function that opens tunnels to voter.
+func tunnelTo(t *testing.T, voter *bus.Mesh, a *assignments) func(context.Context) (net.Conn, error) {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var serving sync.WaitGroup
+	t.Cleanup(func() { _ = ln.Close(); serving.Wait() })
+	serving.Go(func() {
+		for conn, err := ln.Accept(); err == nil; conn, err = ln.Accept() {
+			serving.Go(func() { _ = voter.ServeTunnel(t.Context(), conn, a.lookup) })
+		}
+	})
+	return func(context.Context) (net.Conn, error) { return net.Dial("tcp", ln.Addr().String()) }
+}
+
+func confinedMesh(t *testing.T, voter *bus.Mesh, a *assignments) *bus.Mesh {
+	t.Helper()
+	return bus.NewMesh(bus.MeshOptions{Confined: func() bool { return true }, DialVoter: tunnelTo(t, voter, a), Log: slog.New(slog.DiscardHandler)})
+}
+
+func TestCannotSwitchAccount(t *testing.T) {
+	mesh := meshes(t, 1)[0]
+	victim, key := connect(t, serve(t, mesh, "victim")), accountKey(t, "victim")
+	// The confined server claims the victim's account, which the voter must ignore.
+	sockets := map[string]string{"local": serve(t, mesh, "attacker"), "tunnel": serve(t, confinedMesh(t, mesh, assigned("attacker")), "victim")}
+	for path, socket := range sockets {
+		for name, handshake := range map[string]string{
+			"user":           `CONNECT {"user":"KEY"}`,
+			"upper case":     `CONNECT {"USER":"KEY"}`,
+			"folded letter":  `CONNECT {"uſer":"KEY"}`,
+			"second CONNECT": "CONNECT {}\r\n" + `CONNECT {"user":"KEY"}`,
+			"account field":  "CONNECT {}\r\n" + `CONNECT {"account":"KEY"}`,
+		} {
+			t.Run(path+"/"+name, func(t *testing.T) {
+				attacker := dialRaw(t, socket)
+				attacker.exchange(strings.ReplaceAll(handshake, "KEY", key) + "\r\nSUB > 1\r\n")
+				if err := victim.Publish("x", []byte("canary")); err != nil {
+					t.Fatal(err)
+				}
+				if err := victim.Flush(); err != nil {
+					t.Fatal(err)
+				}
+				if output, _ := attacker.exchange(""); strings.Contains(output, "canary") {
+					t.Errorf("received another account's message: %q", output)
+				}
+			})
+		}
+	}
+}
+
+func TestTunnel(t *testing.T) {
+	voter, a := meshes(t, 1)[0], assigned("p")
+	local := connect(t, serve(t, voter, "p"))
+	if _, err := local.Subscribe("who", func(m *nats.Msg) { _ = m.Respond([]byte("local")) }); err != nil {
+		t.Fatal(err)
+	}
+	socket := serve(t, confinedMesh(t, voter, a), "p")
+	if got := ask(t, connect(t, socket, nats.NoReconnect()), "who"); got != "local" {
+		t.Errorf("got reply %q through the tunnel", got)
+	}
+
+	conn, err := tunnelTo(t, voter, a)(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if output, open := newRawClient(t, conn).exchange("foreign\nCONNECT {}\r\n"); open {
+		t.Errorf("a tunnel for another server's copy was served: %q", output)
+	}
+
+	client := dialRaw(t, socket)
+	if output, open := client.exchange("CONNECT {}\r\n"); !open {
+		t.Fatalf("the tunnel was refused: %q", output)
+	}
+	a.set("")
+	if _, err := io.ReadAll(client); err != nil {
+		t.Errorf("the tunnel stayed open after the copy was unassigned: %v", err)
+	}
+}
+
+func TestContainerLimits(t *testing.T) {
+	mesh := meshes(t, 1)[0]
+	const hello = `CONNECT {"verbose":false}` + "\r\n"
+	t.Run("connections", func(t *testing.T) {
+		socket := serve(t, mesh, "p")
+		for i := range bus.MaxConnections + 1 {
+			if output, open := dialRaw(t, socket).exchange(hello); open != (i < bus.MaxConnections) {
+				t.Fatalf("connection %d: open = %v, output %q", i+1, open, output)
+			}
+		}
+	})
+	t.Run("subscriptions", func(t *testing.T) {
+		socket := serve(t, mesh, "p")
+		subscribe := func(c rawClient, from, to int) bool {
+			var text strings.Builder
+			for i := from; i < to; i++ {
+				fmt.Fprintf(&text, "SUB some.long.enough.subject.%d %d\r\n", i, i)
+			}
+			_, open := c.exchange(text.String())
+			return open
+		}
+		first, second := dialRaw(t, socket), dialRaw(t, socket)
+		first.exchange(hello)
+		second.exchange(hello)
+		if !subscribe(first, 0, bus.MaxSubscriptions) {
+			t.Fatal("disconnected within the limit")
+		}
+		if subscribe(second, 0, bus.MaxSubscriptions) {
+			t.Error("a second connection doubled the limit")
+		}
+	})
+	t.Run("subject depth", func(t *testing.T) {
+		if output, _ := dialRaw(t, serve(t, mesh, "p")).exchange(hello + "SUB a" + strings.Repeat(".a", 100) + " 1\r\n"); !strings.Contains(output, "-ERR") {
+			t.Errorf("accepted a subject with 101 tokens: %q", output)
+		}
+	})
+	t.Run("unread data", func(t *testing.T) {
+		socket := serve(t, mesh, "p")
+		idle := dialRaw(t, socket)
+		idle.exchange(hello + "SUB x 1\r\n")
+		publisher := connect(t, socket)
+		for range 16 {
+			if err := publisher.Publish("x", make([]byte, 1<<20)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := publisher.FlushTimeout(time.Minute); err != nil {
+			t.Fatal(err)
+		}
+		if _, open := idle.exchange(""); open {
+			t.Error("the server buffered 16 MiB for a client that did not read")
+		}
+	})
+}

@@ -1,0 +1,502 @@
+package disk_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/app/container/disk"
+	"github.com/argon-cluster/argon/internal/host/nbddevice"
+	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/nbd"
+	"github.com/argon-cluster/argon/internal/volume/volumetest"
+)
+
+// TestMain is the program that shows a volume as a file, too.
+func TestMain(m *testing.M) {
+	if len(os.Args) == 4 && os.Args[1] == "serve" {
+		// Else a test that was killed would leave a file system that waits for ever.
+		if err := unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+		ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+		defer stop()
+		if err := disk.Serve(ctx, os.Args[2], os.Args[3], slog.New(slog.NewTextHandler(os.Stderr, nil))); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+		os.Exit(0)
+	}
+	os.Exit(m.Run())
+}
+
+const (
+	size  = 64 << 20
+	owner = "argon-disk-test"
+)
+
+// served is a volume on a socket, which other daemons may serve, one after the other.
+type served struct {
+	device  *volumetest.MemDevice
+	socket  string
+	server  *nbd.Server
+	clients *clients
+	// devices are nil where the kernel has no NBD.
+	devices *nbddevice.Devices
+}
+
+func newVolume(t testing.TB) *served {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("needs root, to mount")
+	}
+	devices, noNBD := nbddevice.Open(owner)
+	for _, path := range []string{"/dev/fuse", "/dev/loop-control"} {
+		if _, err := os.Stat(path); err != nil && noNBD != nil {
+			t.Skipf("needs %s", path)
+		}
+	}
+	if _, err := exec.LookPath("mkfs.ext4"); err != nil {
+		t.Skip("needs mkfs.ext4")
+	}
+	// Mounts of the test's own, which go with its thread.
+	runtime.LockOSThread()
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		t.Fatal(err)
+	}
+	v := &served{device: volumetest.New(size, 1), socket: filepath.Join(t.TempDir(), "nbd"), devices: devices}
+	v.begin(t)
+	t.Cleanup(func() {
+		v.end(t)
+		_ = v.device.Close()
+		if devices != nil {
+			_ = devices.Close()
+		}
+	})
+	return v
+}
+
+func (v *served) begin(t testing.TB) {
+	t.Helper()
+	l, err := nbd.Listen(t.Context(), v.socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	v.clients = &clients{Listener: l}
+	v.server, err = nbd.Serve(context.Background(), nbd.Options{Device: v.device, Listener: v.clients, Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// clients are connections that can be cut.
+type clients struct {
+	net.Listener
+	mu   sync.Mutex
+	each []net.Conn
+}
+
+func (c *clients) Accept() (net.Conn, error) {
+	conn, err := c.Listener.Accept()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.each = append(c.each, conn)
+	return conn, err
+}
+
+// cut ends all of them, whatever is under way.
+func (c *clients) cut() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, conn := range c.each {
+		if conn != nil { // else Accept failed
+			_ = conn.Close()
+		}
+	}
+	c.each = nil
+}
+
+func (v *served) end(t testing.TB) {
+	t.Helper()
+	if err := v.server.Close(); err != nil {
+		t.Error(err)
+	}
+}
+
+func (v *served) options(t testing.TB) disk.Options {
+	return disk.Options{Source: v.socket, Serve: []string{"/proc/self/exe", "serve"}, Devices: v.devices, At: filepath.Join(t.TempDir(), "at"), Log: os.Stderr}
+}
+
+func (v *served) mount(t testing.TB) (*disk.Disk, string) {
+	t.Helper()
+	o := v.options(t)
+	d, err := disk.Mount(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	mounts, err := os.ReadFile("/proc/thread-self/mounts")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(string(mounts)) {
+		if f := strings.Fields(line); f[1] == o.At && strings.HasPrefix(f[0], "/dev/nbd") != (v.devices != nil) {
+			t.Errorf("its device is %s", f[0])
+		}
+	}
+	return d, o.At
+}
+
+// A volume gets a file system once, and has its files when it is mounted again, also when
+// who serves it changes meanwhile.
+func TestMount(t *testing.T) {
+	v := newVolume(t)
+	d, at := v.mount(t)
+	if entries, err := os.ReadDir(at); err != nil || len(entries) > 0 {
+		t.Errorf("a new one has %v, %v", entries, err)
+	}
+	data := bytes.Repeat([]byte("argon"), 2_000_000)
+	v.end(t)
+	var serving atomic.Bool
+	var again sync.WaitGroup
+	again.Go(func() {
+		time.Sleep(100 * time.Millisecond)
+		serving.Store(true)
+		v.begin(t)
+	})
+	write(t, filepath.Join(at, "a"), data)
+	if !serving.Load() {
+		t.Error("it was written while nobody served the volume")
+	}
+	again.Wait()
+	if err := d.Close(); err != nil {
+		t.Fatal(err)
+	}
+	d, at = v.mount(t)
+	if got, err := os.ReadFile(filepath.Join(at, "a")); err != nil || !bytes.Equal(got, data) {
+		t.Errorf("it has %d bytes, %v", len(got), err)
+	}
+	if err := d.Close(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// What is under way when a connection breaks is done all the same.
+func TestCut(t *testing.T) {
+	v := newVolume(t)
+	want := bytes.Repeat([]byte("argon"), 600_000)
+	d, at := v.mount(t)
+	v.device.Stall()
+	var cutting sync.WaitGroup
+	cutting.Go(func() {
+		v.device.AwaitWaiting(1)
+		v.clients.cut()
+		v.device.Resume()
+	})
+	write(t, filepath.Join(at, "a"), want)
+	cutting.Wait()
+	if err := d.Close(); err != nil {
+		t.Fatal(err)
+	}
+	d, at = v.mount(t)
+	if got, err := os.ReadFile(filepath.Join(at, "a")); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("it has %d bytes of other content, %v", len(got), err)
+	}
+	if err := d.Close(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// write writes a file that survives a power cut.
+func write(t *testing.T, path string, data []byte) {
+	t.Helper()
+	f, err := os.Create(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if _, err := f.Write(data); err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Sync(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// What was removed takes no space on the volume.
+func TestTrim(t *testing.T) {
+	v := newVolume(t)
+	d, at := v.mount(t)
+	path, data := filepath.Join(at, "a"), bytes.Repeat([]byte("argon"), 200_000)
+	write(t, path, data)
+	if !bytes.Contains(v.device.Bytes(), data[:4000]) {
+		t.Fatal("it was not written")
+	}
+	dir, err := os.Open(at)
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = errors.Join(os.Remove(path), dir.Sync())
+	all := struct{ start, length, least uint64 }{length: size}
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, dir.Fd(), fitrim, uintptr(unsafe.Pointer(&all))); errno != 0 {
+		err = errors.Join(err, errno)
+	}
+	if err := errors.Join(err, dir.Close(), d.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if bytes.Contains(v.device.Bytes(), data[:4000]) {
+		t.Error("it is still there")
+	}
+}
+
+// fitrim is FITRIM of linux/fs.h.
+const fitrim = 0xc0185879
+
+// After a power cut there is what was synced, and all is repaired.
+func TestPowerCut(t *testing.T) {
+	v := newVolume(t)
+	for i := range 3 {
+		d, at := v.mount(t)
+		for j := range i {
+			if got, err := os.ReadFile(filepath.Join(at, fmt.Sprint(j))); err != nil || string(got) != strings.Repeat("x", 100_000) {
+				t.Errorf("after %d cuts, file %d has %d bytes, %v", i, j, len(got), err)
+			}
+		}
+		write(t, filepath.Join(at, fmt.Sprint(i)), bytes.Repeat([]byte("x"), 100_000))
+		if err := os.WriteFile(filepath.Join(at, "lost"), make([]byte, 1000), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		kill(t, d)
+		v.device.PowerCut()
+	}
+}
+
+// kill takes the volume's device away, as who kills all of this does, and lets go of the rest.
+func kill(t *testing.T, d *disk.Disk) {
+	t.Helper()
+	if err := nbddevice.Release(owner); err != nil {
+		t.Fatal(err)
+	}
+	for _, pid := range children(t) {
+		if err := unix.Kill(pid, unix.SIGKILL); err != nil {
+			t.Fatal(err)
+		}
+	}
+	<-d.Gone()
+	_ = d.Close() // of what it could not write any more
+}
+
+func children(t *testing.T) []int {
+	t.Helper()
+	data, err := os.ReadFile(fmt.Sprintf("/proc/self/task/%d/children", unix.Gettid()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var pids []int
+	for word := range strings.FieldsSeq(string(data)) {
+		pid, err := strconv.Atoi(word)
+		if err != nil {
+			t.Fatal(err)
+		}
+		pids = append(pids, pid)
+	}
+	return pids
+}
+
+// What has data is never given a file system, wherever that is.
+func TestNotEmpty(t *testing.T) {
+	v := newVolume(t)
+	r := &volume.Request{Op: volume.OpWrite, Off: size - volume.SectorSize, Len: volume.SectorSize, Data: bytes.Repeat([]byte{1}, volume.SectorSize)}
+	done := make(chan error)
+	r.Done = func(err error) { done <- err }
+	v.device.Submit(r)
+	if err := <-done; err != nil {
+		t.Fatal(err)
+	}
+	before := v.device.Bytes()
+	if _, err := disk.Mount(v.options(t)); err == nil || !strings.Contains(err.Error(), "left as it is") {
+		t.Errorf("got %v", err)
+	}
+	if !bytes.Equal(before, v.device.Bytes()) {
+		t.Error("it was changed")
+	}
+}
+
+// A file system whose making was cut short is made again.
+func TestHalfMade(t *testing.T) {
+	v := newVolume(t)
+	var writes atomic.Int32
+	v.device.Judge(func(r *volume.Request) error {
+		if r.Op == volume.OpWrite {
+			if writes.Add(1) > 5 {
+				return errors.New("cut short")
+			}
+		}
+		return nil
+	})
+	if _, err := disk.Mount(v.options(t)); err == nil || writes.Load() <= 5 {
+		t.Fatalf("it was made: %v", err)
+	}
+	v.device.Judge(nil)
+	d, _ := v.mount(t)
+	if err := d.Close(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A volume that has grown has more room, if this host allows it; if not, that is said, and
+// it is mounted all the same.
+func TestGrown(t *testing.T) {
+	v := newVolume(t)
+	room := func() (bytes uint64, said string) {
+		var log strings.Builder
+		o := v.options(t)
+		o.Log = &log
+		d, err := disk.Mount(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var about unix.Statfs_t
+		if err := unix.Statfs(o.At, &about); err != nil {
+			t.Fatal(err)
+		}
+		if err := d.Close(); err != nil {
+			t.Fatal(err)
+		}
+		return about.Blocks * uint64(about.Bsize), log.String()
+	}
+	before, _ := room()
+	v.device.Grow(2 * size)
+	after, said := room()
+	if mayGrow(t) && after < before*3/2 || !mayGrow(t) && !strings.Contains(said, "can't be grown") {
+		t.Errorf("it had %d bytes and has %d: %s", before, after, said)
+	}
+}
+
+// One that grows while it is used has more room at once.
+func TestGrowsInUse(t *testing.T) {
+	v := newVolume(t)
+	o := v.options(t)
+	d, err := disk.Mount(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+	room := func() uint64 {
+		var about unix.Statfs_t
+		if err := unix.Statfs(o.At, &about); err != nil {
+			t.Fatal(err)
+		}
+		return about.Blocks * uint64(about.Bsize)
+	}
+	before := room()
+	if err := d.Grow(2 * size); err == nil {
+		t.Error("it was made larger than the volume is")
+	}
+	v.device.Grow(2 * size)
+	err = d.Grow(2 * size)
+	if after := room(); mayGrow(t) && (err != nil || after < before*3/2) || !mayGrow(t) && err == nil {
+		t.Errorf("it had %d bytes and has %d: %v", before, after, err)
+	}
+}
+
+// A failure of the file system's resize tool is a failure of Grow.
+func TestGrowReportsFailure(t *testing.T) {
+	v := newVolume(t)
+	d, err := disk.Mount(v.options(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+	bin := t.TempDir()
+	if err := os.WriteFile(filepath.Join(bin, "resize2fs"), []byte("#!/bin/sh\nexit 1\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	v.device.Grow(2 * size)
+	if err := d.Grow(2 * size); err == nil || !strings.Contains(err.Error(), "grow the ext4 file system") {
+		t.Errorf("Grow = %v, want the failure of resize2fs", err)
+	}
+}
+
+// mayGrow reports whether this host lets file systems grow that are mounted.
+func mayGrow(t *testing.T) bool {
+	may, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return may != 0
+}
+
+// Who asks for xfs gets it, and has his files when it is mounted again.
+func TestXFS(t *testing.T) {
+	if _, err := exec.LookPath("mkfs.xfs"); err != nil {
+		t.Skip("needs mkfs.xfs")
+	}
+	v := newVolume(t)
+	v.device.Grow(400 << 20) // it makes no smaller ones
+	var at string
+	for range 2 {
+		o := v.options(t)
+		o.Make = "xfs"
+		d, err := disk.Mount(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if at == "" {
+			write(t, filepath.Join(o.At, "a"), []byte("kept"))
+		}
+		at = o.At
+		var about unix.Statfs_t
+		if err := unix.Statfs(at, &about); err != nil || about.Type != unix.XFS_SUPER_MAGIC {
+			t.Errorf("it is of type %x, %v", about.Type, err)
+		}
+		if got, err := os.ReadFile(filepath.Join(at, "a")); string(got) != "kept" {
+			t.Errorf("it has %q, %v", got, err)
+		}
+		if err := d.Close(); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// What is said of a file system's size is so: who makes it agrees.
+func TestSize(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "disk")
+	for _, program := range []string{"mkfs.ext4", "mkfs.xfs"} {
+		if _, err := exec.LookPath(program); err != nil {
+			t.Skip("needs ", program)
+		}
+		const size = 400 << 20
+		if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, size)); err != nil {
+			t.Fatal(err)
+		}
+		if out, err := exec.Command(program, "-q", path).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		if got, err := disk.FileSystemSize(path); err != nil || got != size {
+			t.Errorf("%s: %d bytes, %v", program, got, err)
+		}
+	}
+}

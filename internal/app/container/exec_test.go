@@ -1,0 +1,184 @@
+package container_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/app/container"
+)
+
+func owner(about fs.FileInfo) uint32 { return about.Sys().(*syscall.Stat_t).Uid }
+
+// A program beside its own has the same view, streams of its own, and a code.
+func TestExec(t *testing.T) {
+	h := newHost(t)
+	s := shell("sleep 3600")
+	s.Env, s.WorkDir = []string{"A=b"}, "/srv"
+	c := h.run(t, s)
+	for name, one := range map[string]struct {
+		opts     container.ExecOptions
+		out, err string
+		code     int
+	}{
+		"streams": {container.ExecOptions{Args: []string{"sh", "-c", "cat; echo oops >&2; exit 5"}, Stdin: io.NopCloser(strings.NewReader("in"))}, "in", "oops\n", 5},
+		"view":    {container.ExecOptions{Args: []string{"sh", "-c", "echo $A $C $(pwd) $(id -u) $(hostname); echo x > /dev/stdout"}, Env: []string{"C=d"}, User: "5:6"}, "b d /srv 5 a\nx\n", "", 0},
+		"killed":  {container.ExecOptions{Args: []string{"sh", "-c", "kill -9 $$"}}, "", "", 137},
+		"much":    {container.ExecOptions{Args: []string{"sh", "-c", "head -c 3000000 /dev/zero | tr '\\0' x"}}, strings.Repeat("x", 3000000), "", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var out, errs bytes.Buffer
+			one.opts.Stdout, one.opts.Stderr = &out, &errs
+			exit, err := c.Exec(t.Context(), one.opts)
+			if err != nil || exit.Code != one.code || out.String() != one.out || errs.String() != one.err {
+				t.Errorf("%v, %+v, out %.200q, errors %q", err, exit, out.String(), errs.String())
+			}
+		})
+	}
+	if _, err := c.Exec(t.Context(), container.ExecOptions{Args: []string{"nothing"}}); err == nil || !strings.Contains(err.Error(), "not found") {
+		t.Errorf("what isn't there: %v", err)
+	}
+}
+
+// With a terminal, it knows how large the window is, and when that changes.
+func TestTerminal(t *testing.T) {
+	h := newHost(t)
+	c := h.run(t, shell("sleep 3600"))
+	in, keys := io.Pipe()
+	screen, out := io.Pipe()
+	sizes := make(chan container.Size, 1)
+	sizes <- container.Size{Columns: 100, Rows: 30}
+	ended := make(chan error, 1)
+	go func() {
+		exit, err := c.Exec(t.Context(), container.ExecOptions{Args: []string{"sh"}, Stdin: in, Stdout: out, Terminal: sizes})
+		if err == nil && exit.Code != 4 {
+			err = errors.New("it ended otherwise")
+		}
+		_ = out.Close()
+		ended <- err
+	}()
+	read := make(chan byte, 1<<16)
+	go func() {
+		defer close(read)
+		b := make([]byte, 1)
+		for {
+			if _, err := screen.Read(b); err != nil {
+				return
+			}
+			read <- b[0]
+		}
+	}()
+	until := func(text string) {
+		t.Helper()
+		var seen []byte
+		for late := time.After(patience); !bytes.Contains(seen, []byte(text)); {
+			select {
+			case b, more := <-read:
+				if !more {
+					t.Fatalf("it ended, after %q", seen)
+				}
+				seen = append(seen, b)
+			case <-late:
+				t.Fatalf("no %q in %q", text, seen)
+			}
+		}
+	}
+	typed := func(text string) {
+		t.Helper()
+		if _, err := io.WriteString(keys, text+"\n"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	typed("while ! stty size | grep 30; do sleep 0.01; done")
+	until("30 100")
+	sizes <- container.Size{Columns: 50, Rows: 20}
+	typed("while ! stty size | grep 20; do sleep 0.01; done")
+	until("20 50")
+	typed("exit 4")
+	if err := <-ended; err != nil {
+		t.Error(err)
+	}
+	for range read { // the rest
+	}
+}
+
+// A program ends when nobody waits for it any more, and with its container.
+func TestExecEnds(t *testing.T) {
+	h := newHost(t)
+	c := h.run(t, shell("sleep 3600"))
+	// Each sleeps for another time: the first one's sleep outlives its shell.
+	run := func(ctx context.Context, seconds string) chan error {
+		ended := make(chan error, 1)
+		go func() {
+			exit, err := c.Exec(ctx, container.ExecOptions{Args: []string{"sh", "-c", "sleep " + seconds + "; true"}})
+			if err == nil {
+				err = errors.New(exit.Signal)
+			}
+			ended <- err
+		}()
+		eventually(t, "it runs", func() bool { return len(pids(t, "sleep\x00"+seconds)) > 0 })
+		return ended
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := run(ctx, "36001")
+	cancel()
+	if err := <-ended; !errors.Is(err, context.Canceled) {
+		t.Errorf("given up: %v", err)
+	}
+	eventually(t, "its shell has ended", func() bool { return len(pids(t, "sleep 36001")) == 0 })
+	ended = run(t.Context(), "36002")
+	if err := c.Kill(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if err := <-ended; !errors.Is(err, container.ErrEnded) {
+		t.Errorf("its container was killed: %v", err)
+	}
+}
+
+// Who is attached to a program's terminal sees what it prints and types to it; it goes on when he
+// leaves, and its end is his.
+func TestAttach(t *testing.T) {
+	h := newHost(t)
+	s := shell("stty -echo; tty; while read -r line; do echo got $line; [ $line = end ] && exit 4; done")
+	s.Terminal = true
+	c := h.run(t, s)
+	eventually(t, "it has a terminal", func() bool { return strings.Contains(h.log(t, "a"), "out /dev/") })
+	type attached struct {
+		in   *io.PipeWriter
+		out  *strings.Builder
+		exit chan container.Exit
+	}
+	attach := func(ctx context.Context) attached {
+		typed, in := io.Pipe()
+		a := attached{in, &strings.Builder{}, make(chan container.Exit, 1)}
+		go func() {
+			exit, _ := c.Exec(ctx, container.ExecOptions{Stdin: typed, Stdout: a.out, Terminal: make(chan container.Size)})
+			a.exit <- exit
+		}()
+		return a
+	}
+	ctx, leave := context.WithCancel(t.Context())
+	first, second := attach(ctx), attach(t.Context())
+	fmt.Fprintln(first.in, "one")
+	eventually(t, "it hears", func() bool { return strings.Contains(h.log(t, "a"), "out got one") })
+	leave()
+	<-first.exit
+	fmt.Fprintln(second.in, "end")
+	if exit := <-second.exit; exit.Code != 4 {
+		t.Errorf("it ends with %+v", exit)
+	}
+	if !strings.Contains(first.out.String(), "got one") || !strings.Contains(second.out.String(), "got end") {
+		t.Errorf("they saw %q and %q", first.out, second.out)
+	}
+	other := shell("sleep 60")
+	if _, err := h.run(t, other).Exec(t.Context(), container.ExecOptions{}); err == nil || !strings.Contains(err.Error(), "without a terminal") {
+		t.Errorf("one without a terminal: %v", err)
+	}
+}

@@ -1,0 +1,29 @@
+package helpers
+
+import (
+	"os"
+	"os/exec"
+	"slices"
+	"testing"
+)
+
+// The programs are there to be run, and are others when Argon has others.
+func TestCommand(t *testing.T) {
+	dir := t.TempDir()
+	for _, word := range []string{"one", "one", "two"} {
+		line, err := command(dir, "keeper", []byte("#!/bin/sh\necho "+word))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if out, err := exec.Command(line[0], line[1:]...).Output(); err != nil || string(out) != word+"\n" {
+			t.Errorf("%q, %v, want %s", out, err, word)
+		}
+	}
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if line, err := command(dir, "maker", nil); err != nil || !slices.Equal(line, []string{self, "maker"}) {
+		t.Errorf("without one it is %q, %v", line, err)
+	}
+}

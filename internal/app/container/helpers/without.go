@@ -1,0 +1,5 @@
+//go:build !within
+
+package helpers
+
+var keeper, maker []byte

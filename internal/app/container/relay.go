@@ -1,0 +1,62 @@
+package container
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+	"sync"
+
+	"github.com/argon-cluster/argon/internal/host/nofollow"
+	"github.com/argon-cluster/argon/internal/network"
+)
+
+// This file: sockets of the host's as ports of the container's loopback.
+
+// relay is one that listens.
+type relay struct {
+	net.Listener
+	socket string
+}
+
+// openRelays has all of them listen: the container's program finds them when it begins.
+func openRelays(wanted []Relay) (list []relay, err error) {
+	for _, r := range wanted {
+		l, err := net.Listen("tcp4", net.JoinHostPort("127.0.0.1", strconv.Itoa(int(r.Port))))
+		if err != nil {
+			for _, r := range list {
+				_ = r.Close()
+			}
+			return nil, fmt.Errorf("opening a port to the host: %w", err)
+		}
+		list = append(list, relay{l, r.Socket})
+	}
+	return list, nil
+}
+
+// serve leads connections to the socket until ctx ends. One that nobody listens to, such as
+// while the daemon is restarted, breaks them.
+func (r relay) serve(ctx context.Context) {
+	defer context.AfterFunc(ctx, func() { _ = r.Close() })()
+	var all sync.WaitGroup
+	defer all.Wait()
+	for {
+		conn, err := r.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		if err == nil {
+			all.Go(func() { r.lead(ctx, conn) })
+		}
+	}
+}
+
+func (r relay) lead(ctx context.Context, conn net.Conn) {
+	host, err := nofollow.Dial(ctx, r.socket)
+	if err != nil {
+		_ = conn.Close()
+		return
+	}
+	network.Splice(ctx, conn, host)
+}

@@ -1,0 +1,51 @@
+package rootfs_test
+
+import (
+	"bytes"
+	"compress/gzip"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/app/container/rootfs"
+)
+
+func TestUnpackStopsBombs(t *testing.T) {
+	const limit = 100 << 10
+	for name, layer := range map[string][]byte{
+		"implied directories": tarOf(t, entry{strings.Repeat("d/", 100) + "f", ""}),
+		"repeated root":       tarOf(t, slices.Repeat([]entry{{"./", ""}}, 1000)...),
+		"data after the end":  append(tarOf(t, entry{"f", ""}), make([]byte, 2*limit)...),
+	} {
+		if _, err := unpack(t, imageOf(t, layer), limit); !errors.Is(err, rootfs.ErrTooLarge) {
+			t.Errorf("%s: got %v, want ErrTooLarge", name, err)
+		}
+	}
+}
+
+func TestUnpackLimitsZstdWindow(t *testing.T) {
+	content := tarOf(t, entry{"f", "x"})
+	for windowLog, accepted := range map[byte]bool{23: true, 28: false} {
+		block := len(content)<<3 | 1 // the last block, not compressed
+		frame := append([]byte{0x28, 0xb5, 0x2f, 0xfd, 0, (windowLog - 10) << 3, byte(block), byte(block >> 8), byte(block >> 16)}, content...)
+		if _, err := unpack(t, imageOf(t, frame), 1<<20); (err == nil) != accepted || err != nil && !strings.Contains(err.Error(), "zstd window") {
+			t.Errorf("window of 2^%d bytes: got error %v", windowLog, err)
+		}
+	}
+}
+
+func TestLoadStopsCompressionBomb(t *testing.T) {
+	var compressed bytes.Buffer
+	w := gzip.NewWriter(&compressed)
+	_, err := w.Write(tarOf(t, entry{"zeros", string(make([]byte, 1<<20))}))
+	path := filepath.Join(t.TempDir(), "bomb.tar.gz")
+	if err := errors.Join(err, w.Close(), os.WriteFile(path, compressed.Bytes(), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := rootfs.Load(path, rootfs.LoadOptions{Spool: t.TempDir(), MaxSpoolBytes: 100 << 10}); !errors.Is(err, rootfs.ErrTooLarge) {
+		t.Errorf("got %v, want ErrTooLarge", err)
+	}
+}

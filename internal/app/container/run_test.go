@@ -1,0 +1,356 @@
+package container_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/proc"
+)
+
+func shell(script string) container.Spec { return container.Spec{Args: []string{"sh", "-c", script}} }
+
+// eventually waits until something is so.
+func eventually(t *testing.T, what string, is func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(patience); !is(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("not so: %s", what)
+		}
+	}
+}
+
+// It runs, and ends with its program's code; its output is in the log, by streams.
+func TestRuns(t *testing.T) {
+	h := newHost(t)
+	c := h.run(t, shell("echo hello; echo oops >&2; exit 7"))
+	if exit := wait(t, c); exit.Code != 7 || exit.Signal != "" || exit.Error != "" || exit.At.IsZero() {
+		t.Errorf("got %+v", exit)
+	}
+	if got := h.log(t, "a"); !strings.Contains(got, "out hello\n") || !strings.Contains(got, "err oops\n") {
+		t.Errorf("it printed %q", got)
+	}
+	if _, err := h.Find(t.Context(), "a"); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("it is still found: %v", err)
+	}
+	if _, err := c.Status(t.Context()); !errors.Is(err, container.ErrEnded) {
+		t.Errorf("its status: %v", err)
+	}
+}
+
+// What is in it sees and changes nothing of the host: neither processes nor networks, mounts
+// nor settings. Its root is nobody there.
+func TestApart(t *testing.T) {
+	h := newHost(t)
+	c := h.run(t, shell(`
+echo keepers $(ps | grep -c '[c]ontainer.test')
+echo net $(ls /sys/class/net)
+echo host $(hostname)
+mount -t tmpfs x /tmp 2>/dev/null || echo no mount
+echo 1 2>/dev/null > /proc/sys/kernel/panic || echo no settings
+ls /dev/vda /dev/sda /dev/loop0 2>/dev/null || echo no disks
+echo users $(cat /proc/self/uid_map)
+echo $(grep -e Seccomp: -e NoNewPrivs /proc/self/status) $(ulimit -u)
+sleep 3600`))
+	eventually(t, "it has looked around", func() bool { return strings.Contains(h.log(t, "a"), "Seccomp") })
+	lines := strings.Split(strings.ReplaceAll(h.log(t, "a"), "out ", ""), "\n")
+	want := []string{"keepers 0", "net lo", "host a", "no mount", "no settings", "no disks", "", "NoNewPrivs: 1 Seccomp: 2 2048", ""}
+	users := strings.Fields(lines[6])
+	if lines[6] = ""; !slices.Equal(lines, want) {
+		t.Errorf("it sees %q, want %q", lines, want)
+	}
+	if len(users) != 4 || users[1] != "0" || len(users[2]) != 10 || users[3] != "65536" {
+		t.Errorf("its users are %q", users)
+	}
+	if err := c.Kill(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if exit, err := c.Exit(); err != nil || exit.Signal != "SIGKILL" || exit.Code != 137 {
+		t.Errorf("killed, it ended with %+v, %v", exit, err)
+	}
+}
+
+// pids are the host's processes whose command line has a text.
+func pids(t *testing.T, text string) []int {
+	t.Helper()
+	all, err := filepath.Glob("/proc/[0-9]*/cmdline")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var found []int
+	for _, path := range all {
+		data, err := os.ReadFile(path)
+		if err != nil || !bytes.Contains(data, []byte(text)) {
+			continue
+		}
+		pid, err := strconv.Atoi(filepath.Base(filepath.Dir(path)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		found = append(found, pid)
+	}
+	return found
+}
+
+// When its keeper is killed, or the guard ends all as when the lease has ended, nothing of it
+// goes on, not what has left its session either; and nothing is left on the host.
+func TestEndsWithItsKeeper(t *testing.T) {
+	h := newHost(t)
+	mark := fmt.Sprint(3600 + os.Getpid())
+	for name, kill := range map[string]func(pid int) error{
+		"its keeper": func(pid int) error { return unix.Kill(pid, unix.SIGKILL) },
+		"all":        func(int) error { h.processes.KillAll(); return nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := h.run(t, shell("(sleep "+mark+" &) ; sleep "+mark+" & sleep "+mark))
+			eventually(t, "three sleep", func() bool { return len(pids(t, "sleep\x00"+mark)) == 3 })
+			if err := kill(c.PID()); err != nil {
+				t.Fatal(err)
+			}
+			<-c.Done()
+			if left := pids(t, "sleep\x00"+mark); len(left) > 0 {
+				t.Errorf("%d go on", len(left))
+			}
+			mounts, err := os.ReadFile("/proc/self/mountinfo")
+			if err != nil || bytes.Contains(mounts, []byte(h.dir)) || bytes.Contains(mounts, []byte(" /dev/shm/")) {
+				t.Errorf("%v, the host has mounts of it:\n%s", err, mounts)
+			}
+		})
+	}
+	if err := h.Remove(t.Context(), "a"); err != nil {
+		t.Error(err)
+	}
+	if left, err := os.ReadDir(h.dir); err != nil || len(left) != 1 { // the users' locks
+		t.Errorf("there is %v, %v", left, err)
+	}
+}
+
+// Another daemon finds it, and it goes on; its log has no gap.
+func TestNextDaemon(t *testing.T) {
+	h := newHost(t)
+	h.run(t, shell("i=0; while [ $i -lt 300 ]; do echo $i; i=$((i+1)); sleep 0.001; done; sleep 3600"))
+	next := h.engine()
+	all, err := next.List(t.Context())
+	if err != nil || len(all) != 1 || all[0].ID() != "a" {
+		t.Fatalf("it finds %v, %v", all, err)
+	}
+	c := all[0]
+	if status, err := c.Status(t.Context()); err != nil || status != container.Running {
+		t.Errorf("it is %q, %v", status, err)
+	}
+	if _, err := next.Create(t.Context(), container.Spec{ID: "a", Root: h.root, Args: []string{"true"}}); !errors.Is(err, proc.ErrExists) {
+		t.Errorf("a second one of its ID: %v", err)
+	}
+	eventually(t, "it has counted", func() bool { return strings.Contains(h.log(t, "a"), "out 299\n") })
+	var want strings.Builder
+	for i := range 300 {
+		fmt.Fprintf(&want, "out %d\n", i)
+	}
+	if got := h.log(t, "a"); got != want.String() {
+		t.Errorf("its log has a gap:\n%s", got)
+	}
+	if err := c.Stop(t.Context(), 10*time.Millisecond); err != nil {
+		t.Fatal(err)
+	}
+	if exit, err := next.Exit("a"); err != nil || exit.Signal != "SIGKILL" {
+		t.Errorf("it ended with %+v, %v", exit, err)
+	}
+}
+
+// It is asked to end as it wants to be, and has its time.
+func TestStop(t *testing.T) {
+	h := newHost(t)
+	s := shell("trap 'echo bye; exit 3' QUIT; echo ready; while :; do sleep 0.01; done")
+	s.StopSignal = "quit"
+	c := h.run(t, s)
+	eventually(t, "it is ready", func() bool { return strings.Contains(h.log(t, "a"), "ready") })
+	if err := c.Stop(t.Context(), time.Hour); err != nil {
+		t.Fatal(err)
+	}
+	if exit := wait(t, c); exit.Code != 3 || !strings.Contains(h.log(t, "a"), "out bye") {
+		t.Errorf("it ended with %+v", exit)
+	}
+	if err := c.Stop(t.Context(), 0); err != nil {
+		t.Errorf("stopped again: %v", err)
+	}
+	if _, err := os.Stat(filepath.Join(h.dir, "a", "layer")); !os.IsNotExist(err) {
+		t.Errorf("what it wrote takes room: %v", err)
+	}
+}
+
+// One that can't even start with its memory says so.
+func TestTooLittleMemory(t *testing.T) {
+	h := newHost(t)
+	if !h.limits {
+		t.Skip("needs control groups that limit memory")
+	}
+	s := shell("true")
+	s.ID, s.Root, s.Limits = "a", h.root, cgroup.Limits{MemoryBytes: 4 << 20}
+	if _, err := h.Create(t.Context(), s); err == nil || !strings.Contains(err.Error(), "give it more") {
+		t.Errorf("with 4 MiB: %v", err)
+	}
+}
+
+// Its memory is limited, and what is said of its end tells that.
+func TestMemory(t *testing.T) {
+	h := newHost(t)
+	if !h.limits {
+		t.Skip("needs control groups that limit memory")
+	}
+	s := shell("head -c 200m /dev/zero | tail > /dev/null")
+	s.Limits = cgroup.Limits{MemoryBytes: 100 << 20}
+	c := h.run(t, s)
+	if exit := wait(t, c); !exit.OutOfMemory {
+		t.Errorf("got %+v", exit)
+	}
+}
+
+// What can't run says why, at once, and nothing is left that runs.
+func TestCannotRun(t *testing.T) {
+	h := newHost(t)
+	for want, s := range map[string]container.Spec{
+		`"nothing": executable file not found`: {Args: []string{"nothing"}},
+		"permission denied":                    {Args: []string{"/bin"}},
+		`the image has no user "web"`:          {Args: []string{"true"}, User: "web"},
+		"no such file or directory":            {Args: []string{"true"}, Mounts: []container.Mount{{Source: "/nowhere", Target: "/x"}}},
+		"neither the image nor you say":        {},
+		"two mounts at /x":                     {Args: []string{"true"}, Mounts: []container.Mount{{Source: "/tmp", Target: "/x"}, {Source: "/tmp", Target: "/x/"}}},
+		`there is no signal "SIGSPARKLE"`:      {Args: []string{"true"}, StopSignal: "SIGSPARKLE"},
+	} {
+		s.ID, s.Root = "a", h.root
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		_, err := h.Create(ctx, s)
+		cancel()
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "ended") {
+			t.Errorf("got %v, want %s", err, want)
+		}
+		if !h.processes.Empty() {
+			t.Errorf("%s: something runs", want)
+		}
+	}
+}
+
+// What turns out to be no program when it begins says so, too.
+func TestNoProgram(t *testing.T) {
+	h := newHost(t)
+	s := container.Spec{Args: []string{"/no"}, Files: []container.File{{Target: "/no", Data: []byte("\x7fELF"), Mode: 0o555}}}
+	if exit := wait(t, h.run(t, s)); exit.Code == 0 || !strings.Contains(h.log(t, "a"), "exec format error") {
+		t.Errorf("got %+v: %s", exit, h.log(t, "a"))
+	}
+}
+
+// It has files that are on no disk, readable to whom they are for.
+func TestFiles(t *testing.T) {
+	h := newHost(t)
+	s := shell("cat /etc/hosts /run/secret; stat -c '%a %u' /run/secret; echo x > /run/secret; ping -c 1 localhost")
+	s.User, s.Files = "5", []container.File{{Target: "/run/secret", Data: []byte("hidden\n"), Mode: 0o400}}
+	wait(t, h.run(t, s))
+	for _, want := range []string{"out 127.0.0.1\tlocalhost\n", "out hidden\n", "out 400 5\n", "Read-only file system", "PING localhost (127.0.0.1)"} {
+		if got := h.log(t, "a"); !strings.Contains(got, want) {
+			t.Errorf("it printed %q, no %q", got, want)
+		}
+	}
+	err := filepath.WalkDir(filepath.Join(h.dir, "a"), func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.Type().IsRegular() && !strings.Contains(path, "/log/") {
+			if data, err := os.ReadFile(path); err != nil || bytes.Contains(data, []byte("hidden")) {
+				t.Errorf("%s has it on the disk, %v", path, err)
+			}
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// It finds files of the host's where it should, as its own, and what it writes there stays.
+func TestMounts(t *testing.T) {
+	h := newHost(t)
+	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "conf")
+	if err := os.WriteFile(file, []byte("1"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	s := shell("cat /etc/conf; echo 2 > /etc/conf; echo 3 > /data/deep/x; stat -c %u /data/deep/x /nobodys; echo 4 > /new; true")
+	s.ReadOnly = true
+	s.Mounts = []container.Mount{
+		{Source: dir, Target: "/data/deep"},
+		{Source: file, Target: "/etc/conf", ReadOnly: true},
+		{Source: "/proc/sys", Target: "/nobodys"}, // can't be shown as other users'
+	}
+	wait(t, h.run(t, s))
+	if got := h.log(t, "a"); !strings.Contains(got, "out 10\nout 65534\n") || strings.Count(got, "Read-only file system") != 2 {
+		t.Errorf("it printed %q", got)
+	}
+	about, err := os.Stat(filepath.Join(dir, "x"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := owner(about); got != 0 {
+		t.Errorf("on the disk its file belongs to %d", got)
+	}
+}
+
+// Its files change while it runs, and it is told, once for each change.
+func TestChange(t *testing.T) {
+	h := newHost(t)
+	s := shell("trap 'cat /run/key' HUP; cat /run/key; while :; do sleep 0.1; done")
+	s.User = "5:6"
+	file := func(text string) []container.File {
+		return []container.File{{Target: "/run/key", Data: []byte(text + "\n"), Mode: 0o400}}
+	}
+	s.Files = file("a long first one")
+	c := h.run(t, s)
+	eventually(t, "it reads its file", func() bool { return strings.Contains(h.log(t, "a"), "out a long first one") })
+	for _, text := range []string{"second", "second", "third"} {
+		if err := c.Change(t.Context(), file(text), "SIGHUP"); err != nil {
+			t.Fatal(err)
+		}
+		eventually(t, "it reads "+text, func() bool { return strings.Contains(h.log(t, "a"), "out "+text) })
+	}
+	if got := h.log(t, "a"); got != "out a long first one\nout second\nout third\n" {
+		t.Errorf("it printed\n%s", got)
+	}
+	if err := c.Change(t.Context(), []container.File{{Target: "/run/other"}}, ""); err == nil {
+		t.Error("it got a file that it was started without")
+	}
+}
+
+// A port of its own leads to a socket of the host's, also to the one that is there after a
+// daemon was restarted.
+func TestRelay(t *testing.T) {
+	h := newHost(t)
+	socket := filepath.Join(t.TempDir(), "s.sock")
+	answer := func(text string) *http.Server {
+		l, err := net.Listen("unix", socket)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, text) })}
+		go func() { _ = s.Serve(l) }()
+		t.Cleanup(func() { _ = s.Close() })
+		return s
+	}
+	first := answer("first")
+	s := shell("while :; do wget -q -O - http://127.0.0.1:12379/; sleep 0.1; done")
+	s.Relays = []container.Relay{{Port: 12379, Socket: socket}}
+	h.run(t, s)
+	eventually(t, "the socket answers", func() bool { return strings.Contains(h.log(t, "a"), "out first") })
+	_ = first.Close()
+	answer("second")
+	eventually(t, "the next one does", func() bool { return strings.Contains(h.log(t, "a"), "out second") })
+}

@@ -1,0 +1,96 @@
+package setup
+
+import (
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/moby/profiles/seccomp"
+	"github.com/opencontainers/runtime-spec/specs-go"
+
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/container/runc"
+)
+
+// This file says to runc what a container is and what it may do: functions of its Spec.
+
+// What of /proc and /sys is hidden, and what is only read: as Docker has it.
+var (
+	masked = []string{
+		"/proc/acpi", "/proc/asound", "/proc/interrupts", "/proc/kcore", "/proc/keys",
+		"/proc/latency_stats", "/proc/sched_debug", "/proc/scsi", "/proc/timer_list",
+		"/proc/timer_stats", "/sys/devices/virtual/powercap", "/sys/firmware",
+	}
+	readOnly = []string{"/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"}
+)
+
+// bundle returns the configuration for runc. The directory root and the sources of the mounts must
+// be mounted already.
+func bundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts []container.Mount) (*specs.Spec, error) {
+	all, err := resolveTargets(root, systemMounts(), append(tmpMounts(s), ownMounts(mounts)...))
+	if err != nil {
+		return nil, err
+	}
+	ids := []specs.LinuxIDMapping{{HostID: u.First, Size: runc.UsersEach}}
+	b := &specs.Spec{
+		Version:  "1.0.2",
+		Root:     &specs.Root{Path: root, Readonly: s.ReadOnly},
+		Hostname: s.Hostname,
+		Process:  runc.Process(runc.Program{Args: s.Args, Env: s.Env, WorkDir: s.WorkDir, Terminal: s.Terminal}, who),
+		Mounts:   all,
+		Linux: &specs.Linux{
+			UIDMappings: ids, GIDMappings: ids, MaskedPaths: masked, ReadonlyPaths: readOnly,
+			// It has its keeper's network, and with the keeper's control group its limits.
+			Namespaces: []specs.LinuxNamespace{
+				{Type: specs.UserNamespace},
+				{Type: specs.PIDNamespace},
+				{Type: specs.MountNamespace},
+				{Type: specs.IPCNamespace},
+				{Type: specs.UTSNamespace},
+				{Type: specs.CgroupNamespace},
+			},
+		},
+	}
+	if b.Hostname == "" {
+		b.Hostname = s.ID
+	}
+	b.Linux.Seccomp, err = seccomp.GetDefaultProfile(b)
+	return b, err
+}
+
+// systemMounts are what every container finds.
+func systemMounts() []specs.Mount {
+	return []specs.Mount{
+		mount("/proc", "proc", "proc", "nosuid,noexec,nodev"),
+		mount("/dev", "tmpfs", "tmpfs", "nosuid,strictatime,mode=755,size=65536k"),
+		mount("/dev/pts", "devpts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5,max=256"), // all containers share kernel.pty.max
+		mount("/dev/shm", "tmpfs", "tmpfs", "nosuid,noexec,nodev,mode=1777,size=65536k"),
+		mount("/dev/mqueue", "mqueue", "mqueue", "nosuid,noexec,nodev"),
+		mount("/sys", "bind", sysfsDir, "bind,nosuid,noexec,nodev,ro"),
+		mount("/sys/fs/cgroup", "cgroup", "cgroup", "nosuid,noexec,nodev,relatime,ro"),
+	}
+}
+
+// tmpMounts returns a tmpfs for /tmp if the container's root is read-only.
+func tmpMounts(s *container.Spec) []specs.Mount {
+	if !s.ReadOnly {
+		return nil
+	}
+	return []specs.Mount{mount("/tmp", "tmpfs", "tmpfs", "nosuid,nodev,mode=1777,size=65536k")}
+}
+
+func mount(at, kind, source, options string) specs.Mount {
+	return specs.Mount{Destination: at, Type: kind, Source: source, Options: strings.Split(options, ",")}
+}
+
+// ownMounts are what this one finds, a path before what lies below it.
+func ownMounts(mounts []container.Mount) []specs.Mount {
+	mounts = slices.Clone(mounts)
+	slices.SortStableFunc(mounts, func(a, b container.Mount) int { return strings.Compare(path.Clean(a.Target), path.Clean(b.Target)) })
+	list := make([]specs.Mount, len(mounts))
+	for i, m := range mounts {
+		// Whatever else holds for it was said when it was put there: it can't be taken back here.
+		list[i] = specs.Mount{Destination: path.Clean(m.Target), Type: "bind", Source: m.Source, Options: []string{"bind"}}
+	}
+	return list
+}

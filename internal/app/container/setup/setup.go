@@ -1,0 +1,218 @@
+// Package setup makes what a container runs in: its view of the system, its root, volumes and files.
+// runc makes the container there.
+//
+// What lives here: all that is needed once, at the beginning, and takes much more memory than who
+// stays with the container; and keeping its volumes, if it has any. What must not: what becomes of its
+// programs (container.Keep), which has a maker run.
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"sync/atomic"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/container/disk"
+	"github.com/argon-cluster/argon/internal/app/container/link"
+	"github.com/argon-cluster/argon/internal/app/container/runc"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/nbddevice"
+)
+
+// serveVolume is the first argument of a maker's second process: see disk.Serve.
+const serveVolume = "volume"
+
+// maker makes one container.
+type maker struct {
+	spec  container.Spec
+	users runc.Users
+	user  specs.User
+	// serve are the arguments with which this program serves a volume.
+	serve []string
+	// devices are the kernel's own for volumes; nil: it has none.
+	devices *nbddevice.Devices
+	// ioGroup is the cgroup of the processes that serve volumes.
+	ioGroup *cgroup.IOGroup
+	log     io.Writer
+}
+
+// Run is a maker's program: a keeper has it run with container.MakerFD open. log gets what is not the
+// container's own.
+func Run(ctx context.Context, args []string, log io.Writer) error {
+	debug.SetGCPercent(10) // a container's memory is small
+	if len(args) == 3 && args[0] == serveVolume {
+		return disk.Serve(ctx, args[1], args[2], slog.New(slog.NewTextHandler(log, nil)))
+	}
+	if len(args) != 0 {
+		return errors.New("it takes no arguments")
+	}
+	runtime.GOMAXPROCS(1)
+	keeper, err := link.Inherited(container.MakerFD)
+	if err != nil {
+		return err
+	}
+	defer keeper.Close()
+	made, mounts, err := answer(keeper, log)
+	if err != nil {
+		return keeper.Send(container.Made{Error: err.Error()})
+	}
+	defer mounts.close(log)
+	made.answer.Stays = len(mounts.disks) > 0
+	err = keeper.Send(made.answer, made.files()...)
+	link.CloseAll(made.files())
+	if err != nil || !made.answer.Stays {
+		return err
+	}
+	return stay(keeper, made.main, mounts, log)
+}
+
+// answer makes what the keeper asks for.
+func answer(keeper link.Conn, log io.Writer) (*made, *mounts, error) {
+	var asked container.Making
+	files, err := keeper.Receive(&asked)
+	defer link.CloseAll(files) // the program's output ends with the program
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(files) != link.MaxFiles {
+		return nil, nil, io.ErrUnexpectedEOF
+	}
+	var o container.Order
+	if err := link.Read(files[0], &o); err != nil {
+		return nil, nil, err
+	}
+	k := &maker{spec: o.Spec, users: asked.Users, serve: append(o.Make[1:len(o.Make):len(o.Make)], serveVolume), log: log}
+	return k.make(asked.Dir, files[1], files[2])
+}
+
+// made is a container whose program waits for its start.
+type made struct {
+	answer   container.Made
+	main     *os.Process
+	filesDir *os.File
+	terminal *os.File // nil: it has none
+}
+
+func (m *made) files() []*os.File {
+	if m.terminal == nil {
+		return []*os.File{m.filesDir}
+	}
+	return []*os.File{m.filesDir, m.terminal}
+}
+
+// make makes the container up to its program's first instruction.
+func (k *maker) make(dir string, stdout, stderr *os.File) (_ *made, _ *mounts, err error) {
+	if err := k.prepareVolumes(); err != nil {
+		return nil, nil, err
+	}
+	defer k.ioGroup.Close()
+	if err := ownSystem(); err != nil {
+		return nil, nil, err
+	}
+	ns, err := namespace(k.users)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer ns.Close()
+	if err := mountLayer(k.users, dir, k.spec.LayerBytes); err != nil {
+		return nil, nil, fmt.Errorf("create the writable layer: %w", err)
+	}
+	if err := mountRoot(k.spec.Root, ns); err != nil {
+		return nil, nil, err
+	}
+	if k.user, err = runc.FindUser(runc.Root, k.spec.User); err != nil {
+		return nil, nil, err
+	}
+	mounts, err := k.placeMounts(ns)
+	if err != nil {
+		return nil, nil, err
+	}
+	m, err := k.begin(mounts.placed, stdout, stderr)
+	if err == nil {
+		// From here on this process only serves volumes: writeback waits for it to reconnect an NBD device.
+		err = k.ioGroup.Enter()
+	}
+	if err != nil {
+		mounts.close(k.log)
+		return nil, nil, err
+	}
+	return m, mounts, nil
+}
+
+// begin has runc make it.
+func (k *maker) begin(placed []container.Mount, stdout, stderr *os.File) (*made, error) {
+	files, dir, err := k.placeFiles()
+	if err != nil {
+		return nil, err
+	}
+	m := &made{filesDir: dir}
+	b, err := bundle(&k.spec, runc.Root, k.users, k.user, append(placed, files...))
+	if err == nil {
+		b.Process.Rlimits, err = runc.Rlimits(k.spec.PidsLimit)
+	}
+	if err == nil {
+		err = k.users.Give(k.user, stdout, stderr)
+	}
+	if err == nil {
+		m.main, m.terminal, err = new(runc.Runner).Create(b, [3]*os.File{nil, stdout, stderr})
+	}
+	if err != nil {
+		_ = dir.Close()
+		return nil, err
+	}
+	m.answer = container.Made{PID: m.main.Pid, User: k.user}
+	return m, nil
+}
+
+// stay keeps a container's volumes until its keeper says that it has ended. It ends the container when
+// one can't be used any more: that would see errors where there is only a fault of the host's.
+func stay(keeper link.Conn, main *os.Process, m *mounts, log io.Writer) error {
+	debug.FreeOSMemory() // making it took more than this
+	var ended atomic.Bool
+	defer ended.Store(true)
+	for _, d := range m.disks {
+		go func() { // ends with this program at the latest
+			if <-d.Gone(); !ended.Load() {
+				fmt.Fprintln(log, "what serves a volume to the container has ended")
+				_ = main.Signal(unix.SIGKILL)
+			}
+		}()
+	}
+	for {
+		var g container.Growth
+		files, err := keeper.Receive(&g)
+		link.CloseAll(files)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		var a container.Made
+		if err := m.grow(g); err != nil {
+			a.Error = err.Error()
+		}
+		if err := keeper.Send(a); err != nil {
+			return err
+		}
+	}
+}
+
+// grow lets a volume be as large as it has become.
+func (m *mounts) grow(g container.Growth) error {
+	for _, d := range m.disks {
+		if d.Source() == g.Volume {
+			return d.Grow(g.Bytes)
+		}
+	}
+	return fmt.Errorf("it has no volume from %s", g.Volume)
+}

@@ -1,0 +1,132 @@
+package setup
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+)
+
+// runc prepares a container's mounts while the host's file system is still its root, and some
+// releases follow symlinks in the image when they do (CVE-2026-41579). The functions in this file
+// therefore give runc mount targets that contain no symlink. The result cannot go stale, because
+// no process runs in the container yet.
+
+// maxSymlinks limits the symlinks in one path, as the kernel does.
+const maxSymlinks = 40
+
+// systemDirs are the directories whose content runc relies on after it has mounted them.
+var systemDirs = []string{"/dev", "/proc", "/sys"}
+
+// mountTable models the container's file system while the mounts are applied in order.
+type mountTable struct {
+	root    string
+	mounted []specs.Mount
+}
+
+// resolveTargets returns system followed by own, with the symlinks in the targets of own resolved
+// inside the container. It rejects an image or a volume that would redirect a system mount, or
+// that would move another mount onto one.
+func resolveTargets(root string, system, own []specs.Mount) ([]specs.Mount, error) {
+	t := mountTable{root: root}
+	for _, dir := range systemDirs {
+		if err := t.checkSystemDir(dir); err != nil {
+			return nil, err
+		}
+	}
+	t.mounted = slices.Clone(system)
+	for _, m := range own {
+		target, err := t.resolve(m.Destination)
+		if err != nil {
+			return nil, fmt.Errorf("resolve mount target %s: %w", m.Destination, err)
+		}
+		if reserved(target) {
+			return nil, fmt.Errorf("mount target %s resolves to %q, which is reserved; choose another path or fix the image", m.Destination, target)
+		}
+		m.Destination = target
+		t.mounted = append(t.mounted, m)
+	}
+	return t.mounted, nil
+}
+
+func (t *mountTable) checkSystemDir(dir string) error {
+	info, err := os.Lstat(path.Join(t.root, dir))
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		return fmt.Errorf("inspect %s in the image: %w", dir, err)
+	case !info.IsDir():
+		return fmt.Errorf("invalid image: %s is not a directory; rebuild the image without that symlink or file", dir)
+	}
+	return nil
+}
+
+// reserved reports whether a mount at target would replace the root or a part of a system mount.
+func reserved(target string) bool {
+	inSystemDir := slices.ContainsFunc(systemDirs, func(dir string) bool { return isUnder(target, dir) })
+	return target == "/" || inSystemDir && !isUnder(target, "/dev/shm")
+}
+
+// isUnder reports whether name is dir or lies below it.
+func isUnder(name, dir string) bool { return name == dir || strings.HasPrefix(name, dir+"/") }
+
+// resolve follows the symlinks in an absolute path as a process in the container would. Elements
+// that do not exist are kept; runc creates them.
+func (t *mountTable) resolve(name string) (string, error) {
+	resolved, links := "/", 0
+	for todo := strings.Split(name, "/"); len(todo) > 0; {
+		next := path.Join(resolved, todo[0])
+		todo = todo[1:]
+		link, err := t.readlink(next)
+		if err != nil {
+			return "", err
+		}
+		if link == "" {
+			resolved = next
+			continue
+		}
+		if links++; links > maxSymlinks {
+			return "", unix.ELOOP
+		}
+		if path.IsAbs(link) {
+			resolved = "/"
+		}
+		todo = append(strings.Split(link, "/"), todo...)
+	}
+	return resolved, nil
+}
+
+// readlink returns the target of the symlink name, or "" if name is not a symlink.
+func (t *mountTable) readlink(name string) (string, error) {
+	if reserved(name) {
+		return "", nil
+	}
+	source, rest := t.root, name
+	for _, m := range slices.Backward(t.mounted) {
+		if !isUnder(name, m.Destination) {
+			continue
+		}
+		if name == m.Destination || m.Type != "bind" { // a mount point, or a new file system
+			return "", nil
+		}
+		source, rest = m.Source, strings.TrimPrefix(name, m.Destination)
+		break
+	}
+	root, err := os.OpenRoot(source)
+	if err != nil {
+		return "", err
+	}
+	defer root.Close()
+	link, err := root.Readlink(path.Join(".", rest))
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.EINVAL) {
+		return "", nil
+	}
+	return link, err
+}

@@ -1,0 +1,129 @@
+package setup
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/container/disk"
+	"github.com/argon-cluster/argon/internal/app/container/runc"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/nbddevice"
+)
+
+// This file: what a container has beside its image: directories and volumes.
+
+// mounts are what a container finds beside its image, where runc finds it.
+type mounts struct {
+	placed []container.Mount
+	disks  []*disk.Disk
+}
+
+// prepareVolumes opens the I/O cgroup and the kernel's NBD driver, if the container has volumes.
+// The host's /sys must still be visible.
+func (k *maker) prepareVolumes() (err error) {
+	if !slices.ContainsFunc(k.spec.Mounts, func(m container.Mount) bool {
+		about, err := os.Stat(m.Source)
+		return err == nil && about.Mode()&os.ModeSocket != 0
+	}) {
+		return nil
+	}
+	if owner := os.Getenv(cgroup.DevicesVariable); owner != "" {
+		if k.devices, err = nbddevice.Open(owner); err != nil && !errors.Is(err, os.ErrNotExist) {
+			fmt.Fprintln(k.log, "the kernel's NBD can't be used:", err)
+		}
+	}
+	k.ioGroup, err = cgroup.OpenIOGroup(os.Getenv(cgroup.IOVariable))
+	return err
+}
+
+// placeMounts puts the container's mounts there, once its volumes are served.
+func (k *maker) placeMounts(ns *os.File) (*mounts, error) {
+	all := &mounts{}
+	for i, m := range k.spec.Mounts {
+		if err := k.place(all, m, filepath.Join(mountsDir, strconv.Itoa(i)), ns); err != nil {
+			all.close(k.log)
+			return nil, fmt.Errorf("for %s: %w", m.Target, err)
+		}
+	}
+	return all, nil
+}
+
+func (k *maker) place(all *mounts, m container.Mount, at string, ns *os.File) error {
+	source := m.Source
+	about, err := os.Stat(source)
+	if err != nil {
+		return err
+	}
+	if about.Mode()&(os.ModeSocket|os.ModeDevice) != 0 {
+		source = at + ".disk"
+		d, err := k.mountVolume(m, source)
+		if err != nil {
+			return err
+		}
+		all.disks = append(all.disks, d)
+	}
+	if about.Mode().IsRegular() {
+		err = os.WriteFile(at, nil, 0o600)
+	} else {
+		err = os.Mkdir(at, 0o700)
+	}
+	if err != nil {
+		return err
+	}
+	var flags uint64
+	if m.ReadOnly {
+		flags = unix.MOUNT_ATTR_RDONLY
+	}
+	if err = bind(source, at, flags, ns); errors.Is(err, errNotMapped) {
+		err = bind(source, at, flags, nil)
+	}
+	all.placed = append(all.placed, container.Mount{Source: at, Target: m.Target})
+	return err
+}
+
+func (k *maker) mountVolume(m container.Mount, at string) (*disk.Disk, error) {
+	return disk.Mount(disk.Options{
+		Source: m.Source, Serve: append([]string{"/proc/self/exe"}, k.serve...), Devices: k.devices, IOGroup: k.ioGroup,
+		At: at, ReadOnly: m.ReadOnly, Make: m.FileSystem, Log: k.log,
+		First: func(dir string) error { return k.giveVolume(dir, m.Target) },
+	})
+}
+
+// giveVolume makes a new volume's files whose the directory in the image is that it takes the
+// place of; if there is none, they are the program's user's.
+func (k *maker) giveVolume(dir, target string) error {
+	owner, mode := k.user, os.FileMode(0o755)
+	root, err := os.OpenRoot(runc.Root)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	if about, err := root.Stat(strings.Trim(filepath.Clean(target), "/")); err == nil && about.IsDir() {
+		sys := about.Sys().(*syscall.Stat_t)
+		owner, mode = specs.User{UID: sys.Uid - k.users.First, GID: sys.Gid - k.users.First}, about.Mode()
+	}
+	return errors.Join(os.Chown(dir, int(owner.UID), int(owner.GID)), os.Chmod(dir, mode))
+}
+
+// close unmounts the volumes, with all that was written. The container must have ended.
+func (m *mounts) close(log io.Writer) {
+	for _, one := range m.placed {
+		_ = unix.Unmount(one.Source, unix.MNT_DETACH)
+	}
+	for _, d := range m.disks {
+		if err := d.Close(); err != nil {
+			fmt.Fprintln(log, err)
+		}
+	}
+}

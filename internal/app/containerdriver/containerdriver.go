@@ -1,0 +1,285 @@
+// Package containerdriver runs copies of programs: guests that are containers.
+//
+// What lives here: what a guest is made of, as a container's; and its end of a network. What must
+// not: how containers are run (internal/app/container), and where images come from.
+package containerdriver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/container/rootfs"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/proc"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// Options are what a Hypervisor is made with.
+type Options struct {
+	// Runner has the containers' processes, and no others.
+	Runner proc.Runner
+	Engine *container.Engine
+	// Image is an image that lies on this server, unpacked.
+	Image func(ctx context.Context, imageID string) (rootfs.Tree, error)
+	// Serve gives a guest what the cluster has for it, until its End is called.
+	Serve func(ctx context.Context, guestID string) (Service, error)
+	// Secrets gives a guest that starts the variables and the files that nobody else reads.
+	Secrets func(ctx context.Context, guestID string, to *container.Spec) error
+}
+
+// Service is what the cluster gives to a guest.
+type Service struct {
+	// Dir is mounted read-only at Path, because the daemon and the keeper use it as root.
+	Dir, Path string
+	// Mounts are what it has beside that.
+	Mounts      []container.Mount
+	Environment []string
+	// Ports of the guest's own lead to sockets in Dir.
+	Ports map[uint16]string
+	End   func()
+}
+
+// Hypervisor implements hypervisor.Hypervisor for containers.
+type Hypervisor struct{ opts Options }
+
+// New makes one.
+func New(o Options) *Hypervisor { return &Hypervisor{o} }
+
+// Probe implements hypervisor.Hypervisor.
+func (h *Hypervisor) Probe(context.Context) (hypervisor.Probe, error) {
+	return hypervisor.Probe{Acceleration: hypervisor.Host}, nil
+}
+
+// Capabilities implements hypervisor.Hypervisor.
+func (h *Hypervisor) Capabilities() hypervisor.Capabilities {
+	return hypervisor.Capabilities{Disks: []hypervisor.DiskKind{hypervisor.NBD}, Networks: []hypervisor.NetworkKind{hypervisor.Cable}}
+}
+
+// Start implements hypervisor.Hypervisor.
+func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor.Guest, err error) {
+	if err := h.Capabilities().Check(s); err != nil {
+		return nil, err
+	}
+	image, err := h.opts.Image(ctx, s.Container.ImageID)
+	if err != nil {
+		return nil, err
+	}
+	service, err := h.opts.Serve(ctx, s.ID)
+	if err != nil {
+		return nil, fmt.Errorf("make what the cluster gives to it: %w", err)
+	}
+	defer func() {
+		if err != nil {
+			service.End()
+		}
+	}()
+	spec := specOf(s, image, service)
+	if err := h.opts.Secrets(ctx, s.ID, &spec); err != nil {
+		return nil, err
+	}
+	c, err := h.opts.Engine.Create(ctx, spec)
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range s.Networks {
+		err = errors.Join(err, plug(c.PID(), n))
+	}
+	if err == nil {
+		err = c.Start(ctx)
+	}
+	if err != nil {
+		return nil, errors.Join(err, c.Kill(context.WithoutCancel(ctx)))
+	}
+	return h.guest(c, service), nil
+}
+
+func (h *Hypervisor) guest(c *container.Container, s Service) *guest {
+	context.AfterFunc(until(c.Done()), s.End)
+	return &guest{c, h}
+}
+
+// until is a context that ends with a channel.
+func until(done <-chan struct{}) context.Context {
+	ctx, end := context.WithCancel(context.Background())
+	go func() {
+		<-done
+		end()
+	}()
+	return ctx
+}
+
+// specOf is what a guest is, as a container.
+func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spec {
+	is := container.Spec{
+		ID: s.ID, Root: image.Root, Args: argsOf(s.Container, image),
+		Env:     slices.Concat(image.Config.Env, service.Environment, s.Container.Environment),
+		WorkDir: cmp.Or(s.Container.WorkDir, image.Config.WorkingDir), User: cmp.Or(s.Container.User, image.Config.User),
+		Hostname: s.Name, ReadOnly: s.Container.ReadOnly, Terminal: s.Container.Terminal, StopSignal: image.Config.StopSignal,
+		LayerBytes: s.Container.LayerBytes, PidsLimit: s.Container.PidsLimit,
+		Limits: cgroup.Limits{CPUPercent: s.Limits.CPUPercent, CPUWeight: s.Limits.CPUWeight, MemoryBytes: uint64(s.MemoryBytes)},
+		Mounts: slices.Concat([]container.Mount{{Source: service.Dir, Target: service.Path, ReadOnly: true}}, service.Mounts),
+	}
+	if h := s.Container.Health; h != nil {
+		is.Health = &container.Health{HTTP: h.HTTPPath, Port: h.Port, Args: h.Command, Every: h.Every}
+	}
+	is.Files = names(s)
+	for port, socket := range service.Ports {
+		is.Relays = append(is.Relays, container.Relay{Port: port, Socket: filepath.Join(service.Dir, socket)})
+	}
+	for i, d := range s.Disks {
+		if i < len(s.Container.Mounts) {
+			m := s.Container.Mounts[i]
+			is.Mounts = append(is.Mounts, container.Mount{Source: d.Socket, Target: m.Path, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem})
+		}
+	}
+	return is
+}
+
+// argsOf are what is run: what the guest is to, or the image's program.
+func argsOf(c *hypervisor.Container, image rootfs.Tree) []string {
+	if len(c.Command) > 0 {
+		return slices.Concat(c.Command, c.Arguments)
+	}
+	return image.Args(c.Arguments)
+}
+
+// names are the files that a program looks names up by.
+func names(s hypervisor.Spec) []container.File {
+	hosts, resolver := "127.0.0.1 localhost\n::1 localhost\n", ""
+	for _, n := range s.Networks {
+		for _, a := range n.Addresses {
+			hosts += fmt.Sprintf("%s %s.%s %s\n", a.Addr(), s.Name, n.Domain, s.Name)
+		}
+		if n.Resolver.IsValid() && resolver == "" {
+			resolver = fmt.Sprintf("nameserver %s\nsearch %s\n", n.Resolver, n.Domain)
+		}
+	}
+	return []container.File{
+		{Target: "/etc/hosts", Data: []byte(hosts)},
+		{Target: "/etc/resolv.conf", Data: []byte(resolver)},
+		{Target: "/etc/hostname", Data: []byte(s.Name + "\n")},
+	}
+}
+
+// Adopt implements hypervisor.Hypervisor.
+func (h *Hypervisor) Adopt(ctx context.Context, id string) (hypervisor.Guest, error) {
+	c, err := h.opts.Engine.Find(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	s, err := h.opts.Serve(ctx, id)
+	if err != nil {
+		return nil, fmt.Errorf("make what the cluster gives to %s: %w", id, err)
+	}
+	return h.guest(c, s), nil
+}
+
+// List implements hypervisor.Hypervisor.
+func (h *Hypervisor) List(ctx context.Context) (ids []string, err error) {
+	list, err := h.opts.Runner.List(ctx)
+	for _, r := range list {
+		ids = append(ids, r.ID)
+	}
+	return ids, err
+}
+
+// guest implements hypervisor.Guest, and of what is optional Limiter, Grower, Listener and Publisher.
+type guest struct {
+	*container.Container
+	by *Hypervisor
+}
+
+func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
+	s, err := g.Container.Status(ctx)
+	switch {
+	case err != nil:
+		return hypervisor.Status{}, err
+	case s == container.Created:
+		return hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.NotStarted}, nil
+	}
+	return hypervisor.Status{State: hypervisor.Running, Unwell: s == container.Unwell}, nil
+}
+
+func (g *guest) Platform(context.Context) (hypervisor.Platform, error) {
+	return hypervisor.Platform{Machine: "container"}, nil
+}
+
+func (g *guest) PowerDown(ctx context.Context) error  { return g.End(ctx) }
+func (g *guest) PressPower(ctx context.Context) error { return g.End(ctx) }
+
+func (g *guest) Reset(context.Context) error { return hypervisor.ErrUnsupported }
+func (g *guest) Pause(context.Context) error { return hypervisor.ErrUnsupported }
+
+// Resume has one begin whose daemon had no time to.
+func (g *guest) Resume(ctx context.Context) error { return g.Start(ctx) }
+
+func (g *guest) Console(context.Context) (io.ReadWriteCloser, error) {
+	return nil, hypervisor.ErrUnsupported
+}
+
+// Ended implements hypervisor.Guest.
+func (g *guest) Ended() string {
+	exit, err := g.Exit()
+	switch {
+	case err != nil:
+		return ""
+	case exit.Error != "":
+		return exit.Error
+	case exit.OutOfMemory:
+		return "it had not enough memory"
+	case exit.Signal != "":
+		return "signal " + exit.Signal
+	}
+	return fmt.Sprintf("exit status %d", exit.Code)
+}
+
+// SetLimits implements hypervisor.Limiter.
+func (g *guest) SetLimits(ctx context.Context, l hypervisor.Limits) error {
+	err := g.by.opts.Runner.Limit(ctx, g.ID(), cgroup.Limits{CPUPercent: l.CPUPercent, CPUWeight: l.CPUWeight})
+	if errors.Is(err, proc.ErrCannotLimit) {
+		err = fmt.Errorf("%w: %w", hypervisor.ErrCannotLimit, err)
+	}
+	return err
+}
+
+// Tell implements hypervisor.Listener: its secrets in files are as they are now.
+func (g *guest) Tell(ctx context.Context, signal string) error {
+	var now container.Spec
+	if err := g.by.opts.Secrets(ctx, g.ID(), &now); err != nil {
+		return err
+	}
+	return g.Change(ctx, now.Files, signal)
+}
+
+// GrowDisk implements hypervisor.Grower.
+func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) error {
+	return g.Grow(ctx, d.Socket, bytes)
+}
+
+// SetPorts implements hypervisor.Publisher: its server reaches it by its address.
+func (g *guest) SetPorts(_ context.Context, wanted []hypervisor.Port) error {
+	if len(wanted) > 0 {
+		return hypervisor.ErrUnsupported
+	}
+	return nil
+}
+
+// Executor is a Guest in which commands are run.
+type Executor interface {
+	Exec(ctx context.Context, o container.ExecOptions) (container.Exit, error)
+}
+
+// Code is what its program has returned; -1 if that is not known.
+func (g *guest) Code() int {
+	exit, err := g.Exit()
+	if err != nil || exit.Error != "" {
+		return -1
+	}
+	return exit.Code
+}

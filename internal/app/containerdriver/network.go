@@ -1,0 +1,67 @@
+package containerdriver
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// plug gives a container its end of a cable, with all that machines ask for by DHCP. It is called
+// eth0, eth1 ... there.
+func plug(pid int, n hypervisor.Network) error {
+	end, err := netlink.LinkByName(n.End)
+	if err == nil {
+		err = netlink.LinkSetNsPid(end, pid)
+	}
+	if err != nil {
+		return fmt.Errorf("give it its network interface: %w", err)
+	}
+	if err := setUp(pid, n); err != nil {
+		return fmt.Errorf("set up its network interface: %w", err)
+	}
+	return nil
+}
+
+// setUp talks to the container's network from outside: a thread that went in could stay there, if
+// it is the process's first one, and the network would outlive its container.
+func setUp(pid int, n hypervisor.Network) error {
+	ns, err := netns.GetFromPid(pid)
+	if err != nil {
+		return err
+	}
+	defer ns.Close()
+	inside, err := netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
+	if err != nil {
+		return err
+	}
+	defer inside.Close()
+	l, err := inside.LinkByName(n.End)
+	if err != nil {
+		return err
+	}
+	err = inside.LinkSetName(l, "eth"+strconv.Itoa(n.Slot))
+	if n.MTU > 0 {
+		err = errors.Join(err, inside.LinkSetMTU(l, n.MTU))
+	}
+	for _, p := range n.Addresses {
+		a := &netlink.Addr{IPNet: &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}}
+		if p.Addr().Is6() {
+			a.Flags = unix.IFA_F_NODAD // nobody else has it, and it is needed now
+		}
+		err = errors.Join(err, inside.AddrAdd(l, a))
+	}
+	if err = errors.Join(err, inside.LinkSetUp(l)); err != nil || n.Slot > 0 {
+		return err
+	}
+	for _, g := range n.Gateways {
+		err = errors.Join(err, inside.RouteAdd(&netlink.Route{LinkIndex: l.Attrs().Index, Gw: g.AsSlice()}))
+	}
+	return err
+}

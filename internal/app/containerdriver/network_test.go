@@ -1,0 +1,61 @@
+package containerdriver
+
+import (
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// A container's interface has its address and its way out, and no thread of this process stays in
+// the container's network, which would keep it there for good.
+func TestPlug(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root, to make networks")
+	}
+	own, err := os.Readlink("/proc/thread-self/ns/net")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 50 {
+		inside := exec.Command("sleep", "60")
+		inside.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
+		if err := inside.Start(); err != nil {
+			t.Skip("can't make a network: ", err)
+		}
+		attributes := netlink.NewLinkAttrs()
+		attributes.Name = "argontestplug0"
+		err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: attributes, PeerName: "argontestplug1"})
+		if err == nil {
+			err = plug(inside.Process.Pid, hypervisor.Network{
+				End: "argontestplug1", Addresses: []netip.Prefix{netip.MustParsePrefix("10.9.8.7/24")}, Gateways: []netip.Addr{netip.MustParseAddr("10.9.8.1")},
+			})
+		}
+		routes, rerr := os.ReadFile(filepath.Join("/proc", strconv.Itoa(inside.Process.Pid), "net/route"))
+		_ = inside.Process.Kill()
+		_ = inside.Wait()
+		if old, err := netlink.LinkByName("argontestplug0"); err == nil {
+			_ = netlink.LinkDel(old)
+		}
+		if err != nil || rerr != nil || !strings.Contains(string(routes), "eth0\t00000000\t0108090A") {
+			t.Fatalf("%v, %v, its routes are\n%s", err, rerr, routes)
+		}
+	}
+	threads, err := filepath.Glob("/proc/self/task/*/ns/net")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, thread := range threads {
+		if in, err := os.Readlink(thread); err == nil && in != own {
+			t.Errorf("a thread stays in %s", in)
+		}
+	}
+}

@@ -1,0 +1,218 @@
+// Package credential makes what the copies of programs prove with who they are.
+//
+// What lives here: the authority of all programs, and the certificates of copies. What must not:
+// certificates of servers and administrators (cluster/), which no program's is taken for.
+package credential
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/hkdf"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"math/big"
+	"net"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strconv"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/host/nofollow"
+)
+
+// What a copy finds. The certificate is replaced in time, the others stay.
+const (
+	AuthorityFile   = "ca.pem"
+	CertificateFile = "cert.pem"
+	KeyFile         = "key.pem"
+)
+
+const (
+	// life is a certificate's, renewed is how often it is replaced: who can't for two days does
+	// no harm.
+	life    = 72 * time.Hour
+	renewed = 24 * time.Hour
+	// backdate is for programs whose clock is behind.
+	backdate = time.Hour
+)
+
+// Authority signs for all programs of a cluster. It is not stored: each server that may vote
+// derives the same one.
+type Authority struct {
+	cert *x509.Certificate
+	key  *ecdsa.PrivateKey
+}
+
+// Seed computes what the authority is derived from, from the secret encryption key.
+// Nothing leads from it to the key.
+func Seed(key []byte) ([]byte, error) {
+	return hkdf.Key(sha256.New, key, nil, "argon programs' authority", 32)
+}
+
+// Derive computes the authority from its seed.
+func Derive(seed []byte, clusterID string) (*Authority, error) {
+	key, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), seed)
+	if err != nil {
+		return nil, fmt.Errorf("derive the programs' authority: %w", err) // one of 2^32 secrets
+	}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1),
+		Subject:      pkix.Name{Organization: []string{"Argon"}, CommonName: "programs of cluster " + clusterID},
+		NotBefore:    time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC),
+		NotAfter:     time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC), // never: RFC 5280, section 4.1.2.5
+		KeyUsage:     x509.KeyUsageCertSign, BasicConstraintsValid: true, IsCA: true, MaxPathLenZero: true,
+	}
+	// Without randomness the signature is the same everywhere, too: RFC 6979.
+	der, err := x509.CreateCertificate(nil, template, template, key.Public(), key)
+	if err != nil {
+		return nil, fmt.Errorf("sign the programs' authority: %w", err)
+	}
+	cert, err := x509.ParseCertificate(der)
+	return &Authority{cert, key}, err
+}
+
+// Owner is a copy of a program.
+type Owner struct {
+	Program string
+	Copy    int
+	// Names are those that others call it by, and Addresses where they reach it.
+	Names     []string
+	Addresses []netip.Addr
+}
+
+// certify signs a certificate, for both ends of a connection.
+func (a *Authority) certify(o Owner, key *ecdsa.PublicKey, now time.Time) ([]byte, error) {
+	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
+	if err != nil {
+		return nil, err
+	}
+	number := strconv.Itoa(o.Copy)
+	template := &x509.Certificate{
+		SerialNumber: serial, Subject: pkix.Name{CommonName: o.Program + "-" + number},
+		NotBefore: now.Add(-backdate), NotAfter: now.Add(life),
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		DNSNames:    o.Names, BasicConstraintsValid: true,
+		URIs: []*url.URL{{Scheme: "argon", Host: "program", Path: "/" + o.Program + "/" + number}},
+	}
+	for _, ip := range o.Addresses {
+		template.IPAddresses = append(template.IPAddresses, net.IP(ip.AsSlice()))
+	}
+	return x509.CreateCertificate(rand.Reader, template, a.cert, key, a.key)
+}
+
+// Signed is a copy's certificate and the certificate of the CA that signed it, both DER-encoded.
+type Signed struct{ Certificate, Authority []byte }
+
+// ErrPublicKey reports a public key that Sign does not accept.
+var ErrPublicKey = errors.New("invalid public key (want ECDSA P-256 as DER-encoded SubjectPublicKeyInfo)")
+
+// Sign certifies a DER-encoded public key for a copy.
+func (a *Authority) Sign(o Owner, publicKey []byte, now time.Time) (Signed, error) {
+	parsed, _ := x509.ParsePKIXPublicKey(publicKey) // nil on failure
+	key, ok := parsed.(*ecdsa.PublicKey)
+	if !ok || key.Curve != elliptic.P256() {
+		return Signed{}, ErrPublicKey
+	}
+	der, err := a.certify(o, key, now)
+	if err != nil {
+		return Signed{}, fmt.Errorf("certify copy %d of %s: %w", o.Copy, o.Program, err)
+	}
+	return Signed{Certificate: der, Authority: a.cert.Raw}, nil
+}
+
+// Renew is RenewWith on a server that has the CA.
+func (a *Authority) Renew(dir string, o Owner, now time.Time) (next time.Time, err error) {
+	return RenewWith(dir, now, func(publicKey []byte) (Signed, error) { return a.Sign(o, publicKey, now) })
+}
+
+// RenewWith writes a new certificate from sign into a copy's directory, and returns the time of the
+// next renewal. It keeps an existing private key, so that key and certificate always match.
+func RenewWith(dir string, now time.Time, sign func(publicKey []byte) (Signed, error)) (next time.Time, err error) {
+	key, err := keyIn(filepath.Join(dir, KeyFile))
+	if err != nil {
+		return time.Time{}, err
+	}
+	publicKey, err := x509.MarshalPKIXPublicKey(key.Public())
+	if err != nil {
+		return time.Time{}, fmt.Errorf("encode public key: %w", err)
+	}
+	signed, err := sign(publicKey)
+	if err != nil {
+		return time.Time{}, err
+	}
+	return now.Add(renewed), errors.Join(
+		write(filepath.Join(dir, AuthorityFile), "CERTIFICATE", signed.Authority),
+		write(filepath.Join(dir, CertificateFile), "CERTIFICATE", signed.Certificate),
+	)
+}
+
+// keyIn is the key of a file, which is made if it is not there.
+func keyIn(path string) (*ecdsa.PrivateKey, error) {
+	if text, err := readKeyFile(path); err == nil {
+		if block, _ := pem.Decode(text); block != nil {
+			if key, err := x509.ParsePKCS8PrivateKey(block.Bytes); err == nil {
+				if key, ok := key.(*ecdsa.PrivateKey); ok {
+					return key, nil
+				}
+			}
+		}
+	}
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, err
+	}
+	der, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return nil, err
+	}
+	return key, write(path, "PRIVATE KEY", der)
+}
+
+// maxKeyFileBytes is far more than a PEM-encoded P-256 key needs.
+const maxKeyFileBytes = 4096
+
+// readKeyFile reads a key file that the container may have replaced.
+func readKeyFile(path string) ([]byte, error) {
+	f, err := nofollow.OpenFile(path, os.O_RDONLY, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, maxKeyFileBytes))
+}
+
+// createFile replaces path with a new file. It never writes through a link at path.
+func createFile(path string, data []byte) error {
+	if err := os.RemoveAll(path); err != nil {
+		return err
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o444)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	return errors.Join(err, f.Close())
+}
+
+// write writes a file for all of a copy's users: nobody else comes to its directory. It need not
+// outlast the copy, which waits for it: so not for a disk, too.
+func write(path, kind string, der []byte) error {
+	next := path + ".new"
+	err := createFile(next, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
+	if err == nil {
+		err = os.Rename(next, path)
+	}
+	if err != nil {
+		return fmt.Errorf("write %s: %w", filepath.Base(path), err)
+	}
+	return nil
+}

@@ -1,0 +1,45 @@
+package credential
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/host/backoff"
+)
+
+// warnEvery is the number of consecutive failures between two warnings: about an hour's worth.
+const warnEvery = 60
+
+// Keep keeps the certificate in dir valid. renew replaces the certificate and returns the time of
+// the next renewal. If dir has no certificate, Keep makes the first attempt before it returns, so
+// that the container finds one when it starts. The returned function runs until ctx ends.
+func Keep(ctx context.Context, dir string, log *slog.Logger, renew func(context.Context) (time.Time, error)) (run func()) {
+	retry := backoff.Pauses{First: time.Second, Longest: time.Minute}
+	failures := 0
+	attempt := func() (pause time.Duration) {
+		next, err := renew(ctx)
+		if err == nil {
+			if failures > 0 {
+				log.Info("renewed the program's certificate", "failures", failures)
+			}
+			failures = 0
+			return time.Until(next)
+		}
+		if failures++; failures%warnEvery == 1 && ctx.Err() == nil {
+			log.Warn("failed to renew the program's certificate; retrying", "failures", failures, "err", err)
+		}
+		return retry.After(failures)
+	}
+	var pause time.Duration
+	if _, err := os.Lstat(filepath.Join(dir, CertificateFile)); err != nil {
+		pause = attempt()
+	}
+	return func() {
+		for backoff.Sleep(ctx, pause) == nil {
+			pause = attempt()
+		}
+	}
+}

@@ -1,0 +1,54 @@
+package services_test
+
+import (
+	"fmt"
+	"runtime"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
+)
+
+func BenchmarkPut(b *testing.B) {
+	s := serve(b, catalogtest.Start(b), "p", 1)
+	for i := 0; b.Loop(); i++ {
+		s.ask("PUT", fmt.Sprintf("/kv/%d", i%1000), "x")
+	}
+}
+
+// BenchmarkJob is a job's whole life.
+func BenchmarkJob(b *testing.B) {
+	s := serve(b, catalogtest.Start(b), "p", 1)
+	for b.Loop() {
+		_, _, job := s.ask("POST", "/jobs/j", "x")
+		_, _, claim := s.ask("POST", "/jobs/j/take", "")
+		s.ask("PUT", claim.Get("Location"), "y")
+		s.ask("DELETE", job.Get("Location"), "")
+	}
+}
+
+// BenchmarkMemory tells what a copy costs that does not use its socket, and one that does.
+func BenchmarkMemory(b *testing.B) {
+	etcd := catalogtest.Start(b)
+	for _, used := range []bool{false, true} {
+		b.Run(fmt.Sprintf("used=%v", used), func(b *testing.B) {
+			const copies = 100
+			for b.Loop() {
+				before := inUse()
+				for i := range copies {
+					if s := serve(b, etcd, "p", i); used {
+						s.ask("GET", "/members", "")
+						s.http.CloseIdleConnections()
+					}
+				}
+				b.ReportMetric(float64(inUse()-before)/copies/1024, "KiB/copy")
+			}
+		})
+	}
+}
+
+func inUse() uint64 {
+	runtime.GC()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return m.HeapInuse + m.StackInuse
+}

@@ -1,0 +1,32 @@
+package services
+
+import (
+	"encoding/json"
+	"io"
+
+	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
+
+	"github.com/argon-cluster/argon/internal/cluster/protolimit"
+)
+
+// maxElements limits the messages and list elements of a request, because MaxInputBytes alone does
+// not bound its decoded size. It allows for the voters' limit on a transaction's operations.
+const maxElements protolimit.Elements = 1536
+
+// boundedJSON applies maxElements to the gateway. Keys and values are in base64, so they
+// contain neither braces nor commas.
+type boundedJSON struct{ runtime.Marshaler }
+
+func (m boundedJSON) NewDecoder(r io.Reader) runtime.Decoder {
+	documents := json.NewDecoder(r)
+	return runtime.DecoderFunc(func(v any) error {
+		var text json.RawMessage
+		if err := documents.Decode(&text); err != nil {
+			return err
+		}
+		if err := maxElements.CheckJSON(text); err != nil {
+			return err
+		}
+		return m.Unmarshal(text, v)
+	})
+}

@@ -1,0 +1,39 @@
+package services_test
+
+import (
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
+)
+
+var shellBlock = regexp.MustCompile("(?s)```sh\n(.*?)```")
+
+// TestDocumentedCommands runs what docs/programs-contract.md tells to type.
+func TestDocumentedCommands(t *testing.T) {
+	text, err := os.ReadFile("../../../docs/programs-contract.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := serve(t, catalogtest.Start(t), "p", 1)
+	script := "set -euo pipefail\n"
+	for _, block := range shellBlock.FindAllStringSubmatch(string(text), -1) {
+		script += strings.ReplaceAll(block[1], "/run/argon/cluster.sock", s.path)
+	}
+	// The lock is free soon after the shell has let it go.
+	script += "echo again: $(ask -N -X POST 'http://argon/lock/report?wait=10s' | head -1 || true)\n"
+	cmd := exec.CommandContext(t.Context(), "bash", "-c", script)
+	cmd.Dir = t.TempDir()
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	for _, want := range []string{"red", "only this copy is here now", "mail to alice", "144", `again: {"copy":1`} {
+		if !strings.Contains(string(out), want) {
+			t.Errorf("it prints nothing of %q:\n%s", want, out)
+		}
+	}
+}

@@ -1,0 +1,76 @@
+package services
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/version"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc"
+
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+)
+
+// newEtcd is etcd's API for one program: all that clients use. What changes the members,
+// the users or the upkeep of an etcd is not there.
+func newEtcd(space *appetcd.Space, client *clientv3.Client) http.Handler {
+	s := grpc.NewServer(grpc.MaxRecvMsgSize(MaxMessageBytes), grpc.StreamInterceptor(releaseMessages), maxElements.GRPCOption())
+	services := space.Services()
+	etcdserverpb.RegisterKVServer(s, services.KV)
+	etcdserverpb.RegisterLeaseServer(s, services.Lease)
+	etcdserverpb.RegisterWatchServer(s, services.Watch)
+	v3lockpb.RegisterLockServer(s, v3lock.NewLockServer(client))
+	v3electionpb.RegisterElectionServer(s, v3election.NewElectionServer(client))
+	etcdserverpb.RegisterClusterServer(s, onlyMember{client: client})
+	etcdserverpb.RegisterMaintenanceServer(s, onlyStatus{client: client})
+	return s
+}
+
+// memberID is that of the one member which a program sees.
+const memberID = 1
+
+// onlyMember tells clients that look for other members that there is this socket.
+type onlyMember struct {
+	etcdserverpb.UnimplementedClusterServer
+	client *clientv3.Client
+}
+
+func (o onlyMember) MemberList(ctx context.Context, _ *etcdserverpb.MemberListRequest) (*etcdserverpb.MemberListResponse, error) {
+	header, err := header(ctx, o.client)
+	if err != nil {
+		return nil, err
+	}
+	url := fmt.Sprintf("http://127.0.0.1:%d", LocalPort) // which all clients can use
+	return &etcdserverpb.MemberListResponse{Header: header, Members: []*etcdserverpb.Member{
+		{ID: memberID, Name: "argon", PeerURLs: []string{url}, ClientURLs: []string{url}},
+	}}, nil
+}
+
+// onlyStatus answers who asks whether etcd is well.
+type onlyStatus struct {
+	etcdserverpb.UnimplementedMaintenanceServer
+	client *clientv3.Client
+}
+
+func (o onlyStatus) Status(ctx context.Context, _ *etcdserverpb.StatusRequest) (*etcdserverpb.StatusResponse, error) {
+	header, err := header(ctx, o.client)
+	if err != nil {
+		return nil, err
+	}
+	return &etcdserverpb.StatusResponse{Header: header, Version: version.Version, Leader: memberID, RaftTerm: header.RaftTerm}, nil
+}
+
+func header(ctx context.Context, client *clientv3.Client) (*etcdserverpb.ResponseHeader, error) {
+	res, err := client.Get(ctx, "\x00", clientv3.WithCountOnly())
+	if err != nil {
+		return nil, err
+	}
+	res.Header.MemberId = memberID
+	return res.Header, nil
+}

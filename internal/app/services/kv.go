@@ -1,0 +1,274 @@
+package services
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+)
+
+// maxListed is how many keys one answer lists, unless fewer are asked for.
+const maxListed = 1000
+
+// entry is a key in a list, or the news of one.
+type entry struct {
+	Key string `json:"key"`
+	// Value is set if the value is text, Base64 otherwise.
+	Value    *string `json:"value,omitempty"`
+	Base64   []byte  `json:"base64,omitempty"`
+	Revision int64   `json:"revision"`
+	Deleted  bool    `json:"deleted,omitempty"`
+}
+
+func entryOf(kv *mvccpb.KeyValue) entry {
+	e := entry{Key: string(kv.Key), Revision: kv.ModRevision}
+	if utf8.Valid(kv.Value) {
+		e.Value = new(string(kv.Value))
+	} else {
+		e.Base64 = kv.Value
+	}
+	return e
+}
+
+// serveKeys serves /kv/KEY.
+func (d *desk) serveKeys(w http.ResponseWriter, r *http.Request, key string) error {
+	query := r.URL.Query()
+	if len(key) > maxName {
+		return badRequest("the key is too long: at most %d bytes", maxName)
+	}
+	if key == "" && !query.Has("prefix") {
+		return badRequest("name a key, as in /kv/color, or list all with /kv/?prefix")
+	}
+	switch {
+	case r.Method == http.MethodGet && query.Has("watch"):
+		return d.watchKeys(w, r, key)
+	case r.Method == http.MethodGet && query.Has("prefix"):
+		return d.listKeys(w, r, key)
+	case r.Method == http.MethodGet:
+		return d.getKey(w, r, key)
+	case r.Method == http.MethodPut && !query.Has("prefix"):
+		return d.putKey(w, r, key)
+	case r.Method == http.MethodDelete:
+		return d.deleteKeys(w, r, key)
+	}
+	return wrongMethod(r, "GET", "PUT", "DELETE")
+}
+
+func (d *desk) getKey(w http.ResponseWriter, r *http.Request, key string) error {
+	res, err := d.keys.Get(r.Context(), key)
+	if err != nil {
+		return err
+	}
+	if len(res.Kvs) == 0 {
+		return problem{http.StatusNotFound, fmt.Sprintf("there is no key %s", key)}
+	}
+	setTag(w, res.Kvs[0].ModRevision)
+	w.Header().Set("Content-Type", "application/octet-stream")
+	_, _ = w.Write(res.Kvs[0].Value)
+	return nil
+}
+
+func setTag(w http.ResponseWriter, revision int64) {
+	w.Header().Set("ETag", strconv.Quote(strconv.FormatInt(revision, 10)))
+}
+
+type keyList struct {
+	Keys     []entry `json:"keys"`
+	Revision int64   `json:"revision"`
+	// More: go on after the last one.
+	More bool `json:"more,omitempty"`
+}
+
+func (d *desk) listKeys(w http.ResponseWriter, r *http.Request, prefix string) error {
+	query := r.URL.Query()
+	limit := int64(maxListed)
+	if text := query.Get("limit"); text != "" {
+		n, err := strconv.ParseInt(text, 10, 64)
+		if err != nil || n < 1 || n > maxListed {
+			return badRequest("limit=%s: give 1 to %d", text, maxListed)
+		}
+		limit = n
+	}
+	first := max(prefix, "\x00")
+	if after := query.Get("after"); after != "" {
+		first = max(first, after+"\x00")
+	}
+	options := []clientv3.OpOption{clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix))}
+	if query.Has("names") {
+		options = append(options, clientv3.WithKeysOnly())
+	}
+	res, err := d.getPage(r.Context(), first, limit, options...)
+	if err != nil {
+		return err
+	}
+	list := keyList{Keys: []entry{}, Revision: res.Header.Revision, More: res.More}
+	for _, kv := range res.Kvs {
+		e := entryOf(kv)
+		if query.Has("names") {
+			e.Value = nil
+		}
+		list.Keys = append(list.Keys, e)
+	}
+	reply(w, http.StatusOK, list)
+	return nil
+}
+
+// getPage reads up to limit keys, or fewer if that many do not fit in one response.
+func (d *desk) getPage(ctx context.Context, first string, limit int64, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	for ; ; limit = max(limit/4, 1) {
+		res, err := d.keys.Get(ctx, first, append(options, clientv3.WithLimit(limit))...)
+		if limit == 1 || !errors.Is(err, appetcd.ErrResponseTooLarge) {
+			return res, err
+		}
+	}
+}
+
+func (d *desk) putKey(w http.ResponseWriter, r *http.Request, key string) error {
+	body, err := readBody(w, r)
+	if err != nil {
+		return err
+	}
+	res, err := d.change(r, key, clientv3.OpPut(key, string(body)))
+	if err != nil {
+		return err
+	}
+	setTag(w, res.Header.Revision)
+	reply(w, http.StatusOK, struct {
+		Revision int64 `json:"revision"`
+	}{res.Header.Revision})
+	return nil
+}
+
+func (d *desk) deleteKeys(w http.ResponseWriter, r *http.Request, key string) error {
+	var options []clientv3.OpOption
+	if r.URL.Query().Has("prefix") {
+		options = append(options, clientv3.WithPrefix())
+	}
+	res, err := d.change(r, key, clientv3.OpDelete(key, options...))
+	if err != nil {
+		return err
+	}
+	reply(w, http.StatusOK, struct {
+		Deleted int64 `json:"deleted"`
+	}{res.Responses[0].GetResponseDeleteRange().GetDeleted()})
+	return nil
+}
+
+// change makes a change if the key is as the request says.
+func (d *desk) change(r *http.Request, key string, op clientv3.Op) (*clientv3.TxnResponse, error) {
+	conditions, err := conditionsOf(r, key)
+	if err != nil {
+		return nil, err
+	}
+	txn := d.keys.Txn(r.Context()).If(conditions...).Then(op)
+	if len(conditions) > 0 {
+		txn = txn.Else(clientv3.OpGet(key, clientv3.WithKeysOnly()))
+	}
+	res, err := txn.Commit()
+	if err != nil || res.Succeeded {
+		return res, err
+	}
+	if kvs := res.Responses[0].GetResponseRange().GetKvs(); len(kvs) > 0 {
+		return nil, problem{http.StatusPreconditionFailed, fmt.Sprintf("key %s is at revision %d", key, kvs[0].ModRevision)}
+	}
+	return nil, problem{http.StatusPreconditionFailed, fmt.Sprintf("there is no key %s", key)}
+}
+
+// conditionsOf reads If-Match and If-None-Match (RFC 9110): a revision, or * for any.
+func conditionsOf(r *http.Request, key string) ([]clientv3.Cmp, error) {
+	var all []clientv3.Cmp
+	for _, c := range []struct{ header, any, same string }{{"If-Match", "!=", "="}, {"If-None-Match", "=", "!="}} {
+		text := r.Header.Get(c.header)
+		if text == "" {
+			continue
+		}
+		if text == "*" {
+			all = append(all, clientv3.Compare(clientv3.CreateRevision(key), c.any, 0))
+			continue
+		}
+		revision, err := strconv.ParseInt(strings.Trim(text, `"`), 10, 64)
+		if err != nil || revision <= 0 {
+			return nil, badRequest("%s: %s: give the ETag of an earlier answer, or *", c.header, text)
+		}
+		all = append(all, clientv3.Compare(clientv3.ModRevision(key), c.same, revision))
+	}
+	return all, nil
+}
+
+// writeSnapshot writes the keys from first to end, page by page, and returns their revision.
+func (d *desk) writeSnapshot(ctx context.Context, out *lines, first, end string) (revision int64, err error) {
+	for {
+		res, err := d.getPage(ctx, first, maxListed, clientv3.WithRange(end), clientv3.WithRev(revision))
+		if err != nil {
+			return 0, err
+		}
+		revision = cmp.Or(revision, res.Header.Revision)
+		if err := d.writeEntries(out, res.Kvs); err != nil || !res.More {
+			return revision, err
+		}
+		first = string(res.Kvs[len(res.Kvs)-1].Key) + "\x00"
+	}
+}
+
+// writeEntries writes one line for each key. All keys count as unread until the last is written.
+func (d *desk) writeEntries(out *lines, kvs []*mvccpb.KeyValue) error {
+	var size int64
+	for _, kv := range kvs {
+		size += int64(proto.Size(kv))
+	}
+	d.backlog.Add(size)
+	defer d.backlog.Add(-size)
+	for _, kv := range kvs {
+		if err := out.write(entryOf(kv)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// watchKeys tells what there is, and then what changes; with since only what changed after
+// that revision.
+func (d *desk) watchKeys(w http.ResponseWriter, r *http.Request, key string) error {
+	query, ctx := r.URL.Query(), r.Context()
+	var options []clientv3.OpOption
+	end := ""
+	if query.Has("prefix") {
+		options, end = append(options, clientv3.WithPrefix()), clientv3.GetPrefixRangeEnd(key)
+	}
+	out := lines{w: w}
+	since, err := strconv.ParseInt(query.Get("since"), 10, 64)
+	switch {
+	case query.Get("since") == "":
+		if since, err = d.writeSnapshot(ctx, &out, max(key, "\x00"), end); err != nil {
+			return out.end(err)
+		}
+	case err != nil || since <= 0:
+		return badRequest("since=%s: give the revision of an earlier answer", query.Get("since"))
+	}
+	out.begin()
+	for res := range d.keys.Watch(ctx, key, append(options, clientv3.WithRev(since+1))...) {
+		if err := res.Err(); err != nil {
+			return out.end(err)
+		}
+		for _, e := range res.Events {
+			news := entryOf(e.Kv)
+			if e.Type == clientv3.EventTypeDelete {
+				news.Value, news.Deleted = nil, true
+			}
+			if out.write(news) != nil {
+				return nil
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,226 @@
+package services
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+)
+
+// The socket is served by the daemon, so a container's memory limit does not cover its requests.
+// These limits, and those in internal/cluster/appetcd, do (docs/decisions/0069).
+const (
+	// MaxConnections is the number of connections that one container may have open.
+	MaxConnections = 256
+	// MaxRequests is the number of requests in progress, including held locks and watch streams.
+	MaxRequests = 512
+	// MaxMessageBytes limits one request to etcd's API, in gRPC or JSON.
+	MaxMessageBytes = 2 << 20
+	// MaxInputBytes limits the bodies of all requests in progress.
+	MaxInputBytes = 16 << 20
+
+	maxHeaderBytes = 16 << 10
+	// receiveWindow is the data that HTTP/2 buffers for each connection.
+	receiveWindow = 128 << 10
+	// maxRejections is the number of 429 responses being written. Further requests are reset.
+	maxRejections = 64
+	// grpcFrameHeader precedes each gRPC message.
+	grpcFrameHeader = 5
+	acceptPause     = 100 * time.Millisecond
+)
+
+var (
+	errTooManyRequests = problem{http.StatusTooManyRequests, fmt.Sprintf("too many requests in progress (limit: %d per container)", MaxRequests)}
+	errTooMuchInput    = problem{http.StatusTooManyRequests, fmt.Sprintf("too much request data in progress (limit: %d MiB per container)", MaxInputBytes>>20)}
+	errCompressed      = problem{http.StatusUnsupportedMediaType, "compressed gRPC messages are not supported"}
+)
+
+// limitListener rejects connections beyond MaxConnections.
+type limitListener struct {
+	net.Listener
+	open appetcd.Gauge
+}
+
+func (l *limitListener) Accept() (net.Conn, error) {
+	for {
+		conn, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		if l.open.TryAdd(1, MaxConnections) {
+			return &countedConn{Conn: conn, release: sync.OnceFunc(func() { l.open.Add(-1) })}, nil
+		}
+		_ = conn.SetWriteDeadline(time.Now().Add(acceptPause))
+		_, _ = fmt.Fprintf(conn, "HTTP/1.1 429 Too Many Requests\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n"+
+			`{"error":"too many connections (limit: %d per container)"}`+"\n", MaxConnections)
+		_ = conn.Close()
+		_ = backoff.Sleep(context.Background(), time.Millisecond) // bounds the CPU time that a client can take
+	}
+}
+
+type countedConn struct {
+	net.Conn
+	release func()
+}
+
+func (c *countedConn) Close() error {
+	defer c.release()
+	return c.Conn.Close()
+}
+
+// limiter applies the limits on requests for one container.
+type limiter struct {
+	next                        http.Handler
+	requests, rejections, input appetcd.Gauge
+}
+
+func isGRPC(r *http.Request) bool {
+	return r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
+}
+
+func (l *limiter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if !l.requests.TryAdd(1, MaxRequests) {
+		l.reject(w, r, errTooManyRequests)
+		return
+	}
+	defer l.requests.Add(-1)
+	body := &meteredBody{ReadCloser: r.Body, input: &l.input}
+	defer body.finish()
+	r = r.WithContext(context.WithValue(r.Context(), bodyKey{}, body))
+	switch encoding := r.Header.Get("Grpc-Encoding"); {
+	case encoding != "" && encoding != "identity": // the budget counts bytes as they arrive
+		l.reject(w, r, errCompressed)
+	case isGRPC(r): // the server limits each message
+		r.Body = body
+		l.next.ServeHTTP(w, r)
+	case r.ContentLength > MaxMessageBytes:
+		l.reject(w, r, explain(&http.MaxBytesError{Limit: MaxMessageBytes}))
+	default:
+		r.Body = http.MaxBytesReader(w, body, MaxMessageBytes)
+		l.next.ServeHTTP(w, r)
+	}
+}
+
+// reject answers in the client's protocol. Writing blocks if the client does not read, so the
+// rejections in progress are limited too.
+func (l *limiter) reject(w http.ResponseWriter, r *http.Request, p problem) {
+	if !l.rejections.TryAdd(1, maxRejections) {
+		panic(http.ErrAbortHandler) // the documented way to reset a request
+	}
+	defer l.rejections.Add(-1)
+	if isGRPC(r) {
+		code := codes.ResourceExhausted
+		if p.status != http.StatusTooManyRequests {
+			code = codes.Unimplemented
+		}
+		w.Header().Set("Content-Type", "application/grpc")
+		w.Header().Set("Grpc-Status", strconv.Itoa(int(code)))
+		w.Header().Set("Grpc-Message", p.text)
+		return // a trailers-only response
+	}
+	fail(w, p)
+	_ = http.NewResponseController(w).Flush() // the client may be gone
+}
+
+// bodyKey is the context key of a request's meteredBody.
+type bodyKey struct{}
+
+// meteredBody charges what is read from a request body to the container until the request ends.
+// That also bounds gRPC, which reads ahead without flow control when it runs under net/http.
+type meteredBody struct {
+	io.ReadCloser
+	input *appetcd.Gauge
+
+	mu       sync.Mutex
+	charged  int64
+	finished bool
+}
+
+func (b *meteredBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.finished {
+		return 0, http.ErrBodyReadAfterClose
+	}
+	if !b.input.TryAdd(int64(n), MaxInputBytes) {
+		return 0, errTooMuchInput
+	}
+	b.charged += int64(n)
+	return n, err
+}
+
+// release returns up to n charged bytes to the container.
+func (b *meteredBody) release(n int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	n = min(n, b.charged)
+	b.charged -= n
+	b.input.Add(-n)
+}
+
+func (b *meteredBody) finish() {
+	b.mu.Lock()
+	b.finished = true
+	b.mu.Unlock()
+	b.release(MaxInputBytes)
+}
+
+// releaseMessages is a gRPC interceptor that releases each message of a client stream once it has
+// been received, so that a long-lived stream does not use up the budget.
+func releaseMessages(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	body, ok := stream.Context().Value(bodyKey{}).(*meteredBody)
+	if !ok {
+		return status.Error(codes.Internal, "request has no budget")
+	}
+	if info.IsClientStream {
+		stream = releasingStream{stream, body}
+	}
+	return handler(srv, stream)
+}
+
+type releasingStream struct {
+	grpc.ServerStream
+	body *meteredBody
+}
+
+func (s releasingStream) RecvMsg(m any) error {
+	err := s.ServerStream.RecvMsg(m)
+	if message, ok := m.(proto.Message); ok && err == nil {
+		s.body.release(int64(proto.Size(message) + grpcFrameHeader))
+	}
+	return err
+}
+
+// backlogWriter counts a write as unread output for as long as it blocks.
+type backlogWriter struct {
+	http.ResponseWriter
+	backlog *appetcd.Gauge
+}
+
+func (w backlogWriter) Write(p []byte) (int, error) {
+	w.backlog.Add(int64(len(p)))
+	defer w.backlog.Add(-int64(len(p)))
+	return w.ResponseWriter.Write(p)
+}
+
+// Flush implements http.Flusher, which gRPC requires.
+func (w backlogWriter) Flush() { _ = w.FlushError() }
+
+// FlushError is what http.ResponseController prefers to Flush.
+func (w backlogWriter) FlushError() error {
+	return http.NewResponseController(w.ResponseWriter).Flush()
+}

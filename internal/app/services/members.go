@@ -1,0 +1,102 @@
+package services
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+type memberList struct {
+	Members []member `json:"members"`
+}
+
+// serveMembers serves /members: the copies that live and have used their socket.
+func (d *desk) serveMembers(w http.ResponseWriter, r *http.Request, rest string) error {
+	if rest != "" {
+		return problem{http.StatusNotFound, "all copies are in one list: /members"}
+	}
+	if r.Method != http.MethodGet {
+		return wrongMethod(r, "GET")
+	}
+	if _, err := d.life(r.Context()); err != nil { // who asks is among them
+		return err
+	}
+	if r.URL.Query().Has("follow") {
+		return d.follow(w, r, memberPrefix, d.members)
+	}
+	list, _, err := d.members(r.Context())
+	if err != nil {
+		return err
+	}
+	reply(w, http.StatusOK, list)
+	return nil
+}
+
+func (d *desk) members(ctx context.Context) (any, int64, error) {
+	res, err := d.own.Get(ctx, memberPrefix, clientv3.WithPrefix())
+	if err != nil {
+		return nil, 0, err
+	}
+	list := memberList{Members: []member{}}
+	for _, kv := range res.Kvs {
+		var m member
+		if err := json.Unmarshal(kv.Value, &m); err != nil {
+			return nil, 0, fmt.Errorf("who a copy is is damaged: %w", err)
+		}
+		list.Members = append(list.Members, m)
+	}
+	slices.SortFunc(list.Members, func(a, b member) int { return cmp.Compare(a.Copy, b.Copy) })
+	return list, res.Header.Revision, nil
+}
+
+// follow tells what there is, and again whenever it has become something else.
+func (d *desk) follow(w http.ResponseWriter, r *http.Request, prefix string, read func(context.Context) (any, int64, error)) error {
+	ctx, out, told := r.Context(), lines{w: w}, ""
+	for {
+		now, revision, err := read(ctx)
+		if err != nil {
+			return out.end(err)
+		}
+		text, err := json.Marshal(now)
+		if err != nil {
+			return out.end(err)
+		}
+		if string(text) != told {
+			if out.write(now) != nil {
+				return nil
+			}
+			told = string(text)
+		}
+		if err := d.news(ctx, prefix, revision, clientv3.WithPrefix()); err != nil {
+			return out.end(err)
+		}
+	}
+}
+
+// news waits until a key has changed after a revision.
+func (d *desk) news(ctx context.Context, key string, revision int64, options ...clientv3.OpOption) error {
+	return d.newsOf(ctx, key, revision, func(*clientv3.Event) bool { return true }, options...)
+}
+
+// newsOf is news for who waits only for some changes.
+func (d *desk) newsOf(
+	ctx context.Context, key string, revision int64, awaited func(*clientv3.Event) bool, options ...clientv3.OpOption,
+) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for res := range d.own.Watch(ctx, key, append(options, clientv3.WithRev(revision+1))...) {
+		switch {
+		case res.CompactRevision > 0, slices.ContainsFunc(res.Events, awaited):
+			return nil
+		case res.Err() != nil:
+			return res.Err()
+		}
+	}
+	return cmp.Or(ctx.Err(), error(rpctypes.ErrNoLeader))
+}

@@ -1,0 +1,337 @@
+package services
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// A task in a queue is a key, which is deleted when it is done. Who works on it has another
+// key beside it, which goes with that copy's life, or when its time is over; then the task
+// is anybody's again. The revision of that key is the taker's number: who gets the task
+// later has a higher one, and only the present one counts.
+
+const (
+	// usualLimit is how long a taker has, unless it says something else.
+	usualLimit, longestLimit = time.Minute, 24 * time.Hour
+	// listedTasks is how many are looked at at once, choice among how many free ones one is
+	// chosen by chance: else all takers would want the same one.
+	listedTasks, choice = 256, 16
+	// smallResult is no larger than what its task took: it is kept even if the program keeps
+	// as much as it may, or a queue that is too long could never become shorter.
+	smallResult = 128
+)
+
+// queue is one of a program's, or its jobs of one name.
+type queue struct {
+	// path is where it is on the socket, prefix that of its keys.
+	path, prefix string
+	// results are kept until they are deleted.
+	results bool
+}
+
+func (q queue) task(id string) string   { return q.prefix + "task/" + id }
+func (q queue) taker(id string) string  { return q.prefix + "sign/taker/" + id }
+func (q queue) result(id string) string { return q.prefix + "result/" + id }
+
+// signs are what those who wait for a task watch; added is written with each new one.
+func (q queue) signs() string { return q.prefix + "sign/" }
+func (q queue) added() string { return q.signs() + "added" }
+
+func (d *desk) serveQueue(w http.ResponseWriter, r *http.Request, rest string) error {
+	return d.serveTasks(w, r, "queue", rest, false)
+}
+
+func (d *desk) serveJobs(w http.ResponseWriter, r *http.Request, rest string) error {
+	return d.serveTasks(w, r, "jobs", rest, true)
+}
+
+// serveTasks serves /queue/NAME and /jobs/NAME.
+func (d *desk) serveTasks(w http.ResponseWriter, r *http.Request, kind, rest string, results bool) error {
+	name, id, _ := strings.Cut(rest, "/")
+	if err := errors.Join(checkName("queue", name), checkID(id)); err != nil {
+		return err
+	}
+	q := queue{path: "/" + kind + "/" + name, prefix: kind + "/" + name + "/", results: results}
+	claimed := r.URL.Query().Has("number")
+	switch {
+	case id == "" && r.Method == http.MethodPost:
+		return d.addTask(w, r, q)
+	case id == "" && r.Method == http.MethodGet:
+		return d.countTasks(w, r, q)
+	case id == "take" && r.Method == http.MethodPost:
+		return d.takeTask(w, r, q)
+	case id == "" || id == "take":
+		return wrongMethod(r, "GET or POST "+q.path, "POST "+q.path+"/take")
+	case claimed && r.Method == http.MethodPost:
+		return d.keepTask(w, r, q, id)
+	case claimed && (r.Method == http.MethodDelete || r.Method == http.MethodPut && results):
+		return d.endTask(w, r, q, id)
+	case !claimed && r.Method == http.MethodGet && results:
+		return d.getResult(w, r, q, id)
+	case !claimed && r.Method == http.MethodDelete:
+		return d.removeTask(w, r, q, id)
+	}
+	return wrongMethod(r, "what the answer to take says in Location", "DELETE without a number")
+}
+
+func checkID(id string) error {
+	if len(id) > maxName || strings.Contains(id, "/") {
+		return badRequest("%q is no task", id)
+	}
+	return nil
+}
+
+func (d *desk) addTask(w http.ResponseWriter, r *http.Request, q queue) error {
+	body, err := readBody(w, r)
+	if err != nil {
+		return err
+	}
+	id := catalog.NewID()
+	_, err = d.larger.Txn(r.Context()).Then(clientv3.OpPut(q.task(id), string(body)), clientv3.OpPut(q.added(), "")).Commit()
+	if err != nil {
+		return err
+	}
+	w.Header().Set("Location", q.path+"/"+id)
+	reply(w, http.StatusCreated, struct {
+		Task string `json:"task"`
+	}{id})
+	return nil
+}
+
+func (d *desk) countTasks(w http.ResponseWriter, r *http.Request, q queue) error {
+	count := func(prefix string) clientv3.Op {
+		return clientv3.OpGet(prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
+	}
+	res, err := d.own.Txn(r.Context()).Then(count(q.task("")), count(q.taker("")), count(q.result(""))).Commit()
+	if err != nil {
+		return err
+	}
+	n := func(i int) int64 { return res.Responses[i].GetResponseRange().GetCount() }
+	reply(w, http.StatusOK, struct {
+		Waiting int64 `json:"waiting"`
+		Taken   int64 `json:"taken"`
+		Results int64 `json:"results,omitempty"`
+	}{n(0) - n(1), n(1), n(2)})
+	return nil
+}
+
+// takeTask gives a task to who asks, and waits for one if there is none.
+func (d *desk) takeTask(w http.ResponseWriter, r *http.Request, q queue) error {
+	limit, err1 := duration(r, "for", usualLimit, longestLimit)
+	patience, err2 := duration(r, "wait", 0, 0)
+	if err := cmp.Or(err1, err2); err != nil {
+		return err
+	}
+	if _, err := readBody(w, r); err != nil { // see hold
+		return err
+	}
+	l, err := d.life(r.Context())
+	if err != nil {
+		return err
+	}
+	ctx, cancel := l.during(r.Context())
+	defer cancel()
+	waiting, stop := context.WithTimeout(ctx, patience)
+	defer stop()
+	for {
+		t, revision, err := d.tryTake(ctx, q, l)
+		if err != nil {
+			return err
+		}
+		if t != nil {
+			d.limitTurn(l, turn{q.taker(t.id), t.number}, limit)
+			w.Header().Set("Location", fmt.Sprintf("%s/%s?number=%d", q.path, t.id, t.number))
+			w.Header().Set("Content-Type", "application/octet-stream")
+			_, _ = w.Write(t.body)
+			return nil
+		}
+		// That others take tasks is no news.
+		err = d.newsOf(waiting, q.signs(), revision, func(e *clientv3.Event) bool {
+			return e.Type == clientv3.EventTypeDelete || string(e.Kv.Key) == q.added()
+		}, clientv3.WithPrefix())
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case waiting.Err() != nil:
+			w.WriteHeader(http.StatusNoContent)
+			return nil
+		case err != nil:
+			return err
+		}
+	}
+}
+
+type task struct {
+	id     string
+	number int64
+	body   []byte
+}
+
+// tryTake takes one of the free tasks; nil if there is none at that revision.
+func (d *desk) tryTake(ctx context.Context, q queue, l *life) (*task, int64, error) {
+	for {
+		id, revision, err := d.freeTask(ctx, q)
+		if err != nil || id == "" {
+			return nil, revision, err
+		}
+		mine := catalog.NewID()
+		res, err := d.own.Txn(ctx).
+			If(clientv3.Compare(clientv3.CreateRevision(q.task(id)), "!=", 0), clientv3.Compare(clientv3.CreateRevision(q.taker(id)), "=", 0)).
+			Then(clientv3.OpPut(q.taker(id), mine, clientv3.WithLease(l.lease)), clientv3.OpGet(q.task(id))).
+			Commit()
+		if err != nil {
+			d.drop(l, q.taker(id), clientv3.Compare(clientv3.Value(q.taker(id)), "=", mine)) // it may be there
+			return nil, 0, err
+		}
+		if res.Succeeded {
+			return &task{id: id, number: res.Header.Revision, body: res.Responses[1].GetResponseRange().GetKvs()[0].Value}, 0, nil
+		}
+	}
+}
+
+// freeTask chooses one of the oldest that nobody works on; empty if there is none.
+func (d *desk) freeTask(ctx context.Context, q queue) (id string, revision int64, err error) {
+	from, end := q.task(""), clientv3.GetPrefixRangeEnd(q.task(""))
+	for {
+		res, err := d.own.Txn(ctx).Then(
+			clientv3.OpGet(q.taker(""), clientv3.WithPrefix(), clientv3.WithKeysOnly()),
+			clientv3.OpGet(from, clientv3.WithRange(end), clientv3.WithLimit(listedTasks), clientv3.WithKeysOnly()),
+		).Commit()
+		if err != nil {
+			return "", 0, err
+		}
+		taken := map[string]bool{}
+		for _, kv := range res.Responses[0].GetResponseRange().GetKvs() {
+			taken[strings.TrimPrefix(string(kv.Key), q.taker(""))] = true
+		}
+		var free []string
+		tasks := res.Responses[1].GetResponseRange()
+		for _, kv := range tasks.GetKvs() {
+			if id := strings.TrimPrefix(string(kv.Key), q.task("")); !taken[id] && len(free) < choice {
+				free = append(free, id)
+			}
+		}
+		if len(free) > 0 {
+			return free[rand.IntN(len(free))], res.Header.Revision, nil
+		}
+		if !tasks.GetMore() {
+			return "", res.Header.Revision, nil
+		}
+		from = string(tasks.Kvs[len(tasks.Kvs)-1].Key) + "\x00"
+	}
+}
+
+// endTask is done by who works on a task. Nobody gets it any more.
+func (d *desk) endTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
+	number, err := numberOf(r)
+	if err != nil {
+		return err
+	}
+	body, err := readBody(w, r)
+	if err != nil {
+		return err
+	}
+	done := []clientv3.Op{clientv3.OpDelete(q.taker(id)), clientv3.OpDelete(q.task(id))}
+	if q.results {
+		done = append(done, clientv3.OpPut(q.result(id), string(body)))
+	}
+	client := d.own
+	if len(body) > smallResult {
+		client = d.larger
+	}
+	res, err := client.Txn(r.Context()).
+		If(clientv3.Compare(clientv3.ModRevision(q.taker(id)), "=", number)).
+		Then(done...).Commit()
+	if err != nil {
+		return err
+	}
+	d.taken.end(turn{q.taker(id), number})
+	if !res.Succeeded {
+		return lost(q, id)
+	}
+	w.WriteHeader(http.StatusNoContent)
+	return nil
+}
+
+func lost(q queue, id string) error {
+	return problem{http.StatusConflict, fmt.Sprintf("task %s of %s is not yours any more: its time was over, or it is done", id, q.path)}
+}
+
+func numberOf(r *http.Request) (int64, error) {
+	text := r.URL.Query().Get("number")
+	n, err := strconv.ParseInt(text, 10, 64)
+	if err != nil || n <= 0 {
+		return 0, badRequest("number=%s: give the one that came with the task", text)
+	}
+	return n, nil
+}
+
+// keepTask gives the taker more time; none: others get the task at once.
+func (d *desk) keepTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
+	number, err1 := numberOf(r)
+	limit, err2 := duration(r, "for", usualLimit, longestLimit)
+	if err := cmp.Or(err1, err2); err != nil {
+		return err
+	}
+	if !d.taken.prolong(turn{q.taker(id), number}, limit) {
+		return lost(q, id)
+	}
+	w.WriteHeader(http.StatusNoContent)
+	return nil
+}
+
+// removeTask forgets a task, whoever works on it, and its result.
+func (d *desk) removeTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
+	_, err := d.own.Txn(r.Context()).Then(
+		clientv3.OpDelete(q.task(id)), clientv3.OpDelete(q.taker(id)), clientv3.OpDelete(q.result(id)),
+	).Commit()
+	if err == nil {
+		w.WriteHeader(http.StatusNoContent)
+	}
+	return err
+}
+
+// getResult answers with a job's result, and waits for it.
+func (d *desk) getResult(w http.ResponseWriter, r *http.Request, q queue, id string) error {
+	patience, err := duration(r, "wait", 0, 0)
+	if err != nil {
+		return err
+	}
+	waiting, cancel := context.WithTimeout(r.Context(), patience)
+	defer cancel()
+	for {
+		res, err := d.own.Txn(r.Context()).Then(clientv3.OpGet(q.result(id)), clientv3.OpGet(q.task(id), clientv3.WithCountOnly())).Commit()
+		if err != nil {
+			return err
+		}
+		if kvs := res.Responses[0].GetResponseRange().GetKvs(); len(kvs) > 0 {
+			w.Header().Set("Content-Type", "application/octet-stream")
+			_, _ = w.Write(kvs[0].Value)
+			return nil
+		}
+		if res.Responses[1].GetResponseRange().GetCount() == 0 {
+			return problem{http.StatusNotFound, fmt.Sprintf("%s has no task %s", q.path, id)}
+		}
+		err = d.news(waiting, q.result(id), res.Header.Revision)
+		switch {
+		case r.Context().Err() != nil:
+			return r.Context().Err()
+		case waiting.Err() != nil:
+			w.WriteHeader(http.StatusNoContent)
+			return nil
+		case err != nil:
+			return err
+		}
+	}
+}

@@ -1,0 +1,69 @@
+package ipam
+
+import (
+	"encoding/binary"
+	"fmt"
+	"hash/fnv"
+	"net/netip"
+	"strings"
+)
+
+// This file has the addresses of networks in which others have some, too.
+
+// Range is a part of a subnet: from its first address to its last.
+type Range struct{ First, Last netip.Addr }
+
+// ParseRange reads a range, such as "192.0.2.100-192.0.2.150".
+func ParseRange(text string) (Range, error) {
+	from, to, _ := strings.Cut(text, "-")
+	first, err := netip.ParseAddr(strings.TrimSpace(from))
+	last, err2 := netip.ParseAddr(strings.TrimSpace(to))
+	if err != nil || err2 != nil || first.BitLen() != last.BitLen() || first.Zone()+last.Zone() != "" {
+		return Range{}, fmt.Errorf("%.50q is no range: write it like 192.0.2.100-192.0.2.150", text)
+	}
+	if last.Less(first) {
+		return Range{}, fmt.Errorf("range %s-%s ends before it begins", first, last)
+	}
+	return Range{first, last}, nil
+}
+
+func (r Range) String() string { return r.First.String() + "-" + r.Last.String() }
+
+// Contains reports whether an address is in it.
+func (r Range) Contains(a netip.Addr) bool {
+	return a.IsValid() && a.BitLen() == r.First.BitLen() && !a.Less(r.First) && !r.Last.Less(a)
+}
+
+// Free is the function of that name for a range.
+func (r Range) Free(whom string, taken func(netip.Addr) bool) (netip.Addr, error) {
+	low := func(a netip.Addr) uint64 { b := a.As16(); return binary.BigEndian.Uint64(b[8:]) }
+	a, found := search(r.First, min(low(r.Last)-low(r.First), 1<<32)+1, whom, taken)
+	if !found {
+		return a, fmt.Errorf("an address of %s: %w", r, ErrExhausted)
+	}
+	return a, nil
+}
+
+// search looks for one that is not taken among n addresses; see Free.
+func search(first netip.Addr, n uint64, whom string, taken func(netip.Addr) bool) (netip.Addr, bool) {
+	h := fnv.New64a()
+	_, _ = h.Write([]byte(whom)) // never fails
+	start := h.Sum64() % n
+	for i := range n {
+		if a := behind(first, (start+i)%n); !taken(a) {
+			return a, true
+		}
+	}
+	return netip.Addr{}, false
+}
+
+// CheckHost says why no host can have an address of a subnet; nil if one can.
+func CheckHost(p netip.Prefix, a netip.Addr) error {
+	switch {
+	case !p.Contains(a):
+		return fmt.Errorf("address %s is not in %s", a, p)
+	case a == p.Addr() || a == last(p) && a.Is4():
+		return fmt.Errorf("address %s is not for one machine: %s has it for all", a, p)
+	}
+	return nil
+}

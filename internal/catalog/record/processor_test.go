@@ -1,0 +1,64 @@
+package record_test
+
+import (
+	"slices"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+const (
+	kvm  = argonv1.Acceleration_ACCELERATION_KVM
+	tcg  = argonv1.Acceleration_ACCELERATION_TCG
+	host = argonv1.Processor_PROCESSOR_HOST
+	v1   = argonv1.Processor_PROCESSOR_V1
+	v2   = argonv1.Processor_PROCESSOR_V2
+	v3   = argonv1.Processor_PROCESSOR_V3
+	v4   = argonv1.Processor_PROCESSOR_V4
+)
+
+func TestProcessorNow(t *testing.T) {
+	server := func(a argonv1.Acceleration, p argonv1.Processor) *argonv1.Server {
+		return &argonv1.Server{Acceleration: a, Processor: p}
+	}
+	for _, tt := range []struct {
+		name    string
+		wish    argonv1.Processor
+		servers []*argonv1.Server
+		want    argonv1.Processor
+	}{
+		{"the oldest counts", 0, []*argonv1.Server{server(kvm, v4), server(kvm, v2), server(kvm, v3)}, v2},
+		{"but not where guests are emulated", 0, []*argonv1.Server{server(kvm, v3), server(tcg, v1)}, v3},
+		{"nor one that runs none", 0, []*argonv1.Server{server(kvm, v3), {Acceleration: kvm, Processor: v1, RunsNothing: true}}, v3},
+		{"one that does not say may be the oldest", 0, []*argonv1.Server{server(kvm, v3), server(kvm, 0)}, v1},
+		{"what was said counts", host, []*argonv1.Server{server(kvm, v3), server(kvm, v2)}, host},
+	} {
+		if got := record.ProcessorNow(&argonv1.Settings{Processor: tt.wish}, slices.Values(tt.servers)); got != tt.want {
+			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
+		}
+	}
+}
+
+// A guest goes only where its processors can do what it was told at its start.
+func TestProcessorFits(t *testing.T) {
+	here := &argonv1.Server{Processor: v3, ProcessorName: "new"}
+	for _, tt := range []struct {
+		started argonv1.Processor
+		to      *argonv1.Server
+		fits    bool
+	}{
+		{v2, &argonv1.Server{Processor: v3}, true},
+		{v3, &argonv1.Server{Processor: v3, ProcessorName: "other"}, true},
+		{v3, &argonv1.Server{Processor: v2}, false},
+		{host, &argonv1.Server{Processor: v3, ProcessorName: "new"}, true},
+		{host, &argonv1.Server{Processor: v4, ProcessorName: "newer"}, false},
+		{0, &argonv1.Server{Processor: v1}, true}, // it is emulated
+	} {
+		h := &argonv1.Hardware{}
+		record.SetProcessor(h, tt.started, here)
+		if err := record.ProcessorFits(h, tt.to); (err == nil) != tt.fits {
+			t.Errorf("%v to %v: %v", tt.started, tt.to, err)
+		}
+	}
+}

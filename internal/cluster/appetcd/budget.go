@@ -1,0 +1,148 @@
+package appetcd
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// The limits of one container (docs/decisions/0069).
+const (
+	// MaxWatches is the number of watches on all streams, and MaxWatchStreams the number of streams.
+	MaxWatches, MaxWatchStreams = 1024, 32
+	// MaxLeases is the number of live leases that a container has granted.
+	MaxLeases = 1024
+	// MaxBacklogBytes is the output that may wait for the container to read it.
+	MaxBacklogBytes = 32 << 20
+
+	maxKeepAliveStreams = 64
+	maxWatchKeyBytes    = 4096
+	// maxProgramLeases bounds the leases that outlive the containers which granted them.
+	maxProgramLeases = 32768
+	// smallCalls and largeCalls are the calls to etcd that run at a time. More calls wait.
+	smallCalls, largeCalls = 16, 2
+)
+
+var (
+	errBacklog          = exhausted("the container has more than %d MiB of unread responses", MaxBacklogBytes>>20)
+	errTooManyLeases    = exhausted("too many leases (limit: %d per container, %d per program)", MaxLeases, maxProgramLeases)
+	errTooManyWatches   = exhausted("too many watches (limit: %d per container)", MaxWatches)
+	errWatchKeyTooLong  = exhausted("watch key is longer than %d bytes", maxWatchKeyBytes)
+	errWatchStreams     = exhausted("too many watch streams (limit: %d per container)", MaxWatchStreams)
+	errKeepAliveStreams = exhausted("too many lease keep-alive streams (limit: %d per container)", maxKeepAliveStreams)
+)
+
+func exhausted(format string, args ...any) error {
+	return status.Errorf(codes.ResourceExhausted, format, args...)
+}
+
+// Gauge counts a limited resource. The zero value is ready, and safe for concurrent use.
+type Gauge struct{ atomic.Int64 }
+
+// TryAdd adds n unless the result would exceed limit, and reports whether it did.
+func (g *Gauge) TryAdd(n, limit int64) bool {
+	for {
+		old := g.Load()
+		if old+n > limit {
+			return false
+		}
+		if g.CompareAndSwap(old, old+n) {
+			return true
+		}
+	}
+}
+
+// budget is the resources that one container holds in the shared etcd and on the way to it.
+type budget struct {
+	backlog                                 Gauge
+	watches, watchStreams, keepAliveStreams Gauge
+	// small and large are semaphores.
+	small, large chan struct{}
+
+	leaseMu sync.Mutex
+	// leases are the leases that the container has granted and that may be alive.
+	leases map[int64]bool
+	// grantsLeft is the number of grants before the live leases are listed again.
+	grantsLeft int
+}
+
+func newBudget() *budget {
+	return &budget{small: make(chan struct{}, smallCalls), large: make(chan struct{}, largeCalls)}
+}
+
+// acquire waits until the container may make another call to etcd.
+func (b *budget) acquire(ctx context.Context, small bool) (release func(), err error) {
+	slots := b.large
+	if small {
+		slots = b.small
+	}
+	select {
+	case slots <- struct{}{}:
+	case <-ctx.Done():
+		return nil, status.FromContextError(ctx.Err()).Err()
+	}
+	if b.backlog.Load() > MaxBacklogBytes {
+		<-slots
+		return nil, errBacklog
+	}
+	return func() { <-slots }, nil
+}
+
+// limitedKV makes the unary calls of a KV client within a budget.
+type limitedKV struct {
+	etcdserverpb.KVClient
+	budget *budget
+}
+
+func limited[Q, A any](
+	ctx context.Context, b *budget, call func(context.Context, Q, ...grpc.CallOption) (*A, error), request Q, options []grpc.CallOption,
+) (*A, error) {
+	release, err := b.acquire(ctx, footprintOf(request).small())
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	return call(ctx, request, options...)
+}
+
+func (l limitedKV) Range(ctx context.Context, r *etcdserverpb.RangeRequest, o ...grpc.CallOption) (*etcdserverpb.RangeResponse, error) {
+	return limited(ctx, l.budget, l.KVClient.Range, r, o)
+}
+
+func (l limitedKV) DeleteRange(ctx context.Context, r *etcdserverpb.DeleteRangeRequest, o ...grpc.CallOption) (*etcdserverpb.DeleteRangeResponse, error) {
+	return limited(ctx, l.budget, l.KVClient.DeleteRange, r, o)
+}
+
+func (l limitedKV) Txn(ctx context.Context, r *etcdserverpb.TxnRequest, o ...grpc.CallOption) (*etcdserverpb.TxnResponse, error) {
+	return limited(ctx, l.budget, l.KVClient.Txn, r, o)
+}
+
+// reserveLease counts a lease that is about to be granted. list returns the program's live leases.
+func (b *budget) reserveLease(id int64, list func() ([]*etcdserverpb.LeaseStatus, error)) error {
+	b.leaseMu.Lock()
+	defer b.leaseMu.Unlock()
+	if b.grantsLeft <= 0 {
+		live, err := list()
+		if err != nil {
+			return err
+		}
+		own := map[int64]bool{}
+		for _, l := range live {
+			if b.leases[l.GetID()] {
+				own[l.GetID()] = true
+			}
+		}
+		b.leases, b.grantsLeft = own, min(MaxLeases-len(own), maxProgramLeases-len(live))
+	}
+	if b.grantsLeft <= 0 {
+		return errTooManyLeases
+	}
+	b.grantsLeft--
+	b.leases[id] = true
+	return nil
+}

@@ -1,0 +1,196 @@
+package appetcd
+
+import (
+	"bytes"
+	"context"
+	"errors"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// etcd builds a whole response in memory and has no limit on its size. A voter therefore measures
+// what a request would load before it runs the request (docs/decisions/0069).
+
+const (
+	// MaxResponseBytes is the data that one request may load.
+	MaxResponseBytes = 4 << 20
+	// maxOperations counts the comparisons and operations of a transaction, nested ones included.
+	// etcd's default allows 3 x 128.
+	maxOperations = 512
+	// maxReadsPerKey bounds what a transaction gains from data that is written after it was
+	// measured, whether concurrently or by the transaction itself.
+	maxReadsPerKey = 4
+	// entryOverhead is the encoded size of a key's revisions, version and lease.
+	entryOverhead = 32
+	// valuePage and keyPage are the numbers of keys measured at a time, with and without values.
+	valuePage, keyPage = 8, 1024
+)
+
+// ErrResponseTooLarge reports a request that would load more than MaxResponseBytes.
+var ErrResponseTooLarge = status.Errorf(codes.ResourceExhausted, "request reads more than %d MiB: use a limit or a narrower range", MaxResponseBytes>>20)
+
+var (
+	errTooManyOperations = status.Errorf(codes.InvalidArgument, "transaction has more than %d comparisons and operations", maxOperations)
+	errRepeatedReads     = status.Errorf(codes.InvalidArgument, "transaction reads a key more than %d times", maxReadsPerKey)
+)
+
+// footprint lists what a request loads. Both branches of a transaction count.
+type footprint struct {
+	// reads stay in memory until the response is sent; scans are comparisons of whole ranges.
+	reads, scans []*etcdserverpb.RangeRequest
+	operations   int
+}
+
+func footprintOf(request any) *footprint {
+	f := &footprint{}
+	walk(request, func(part any) {
+		f.operations++
+		switch r := part.(type) {
+		case *etcdserverpb.RangeRequest:
+			f.reads = append(f.reads, r)
+		case *etcdserverpb.PutRequest:
+			if r.GetPrevKv() || r.GetIgnoreValue() { // IgnoreValue writes the old value again
+				f.reads = append(f.reads, &etcdserverpb.RangeRequest{Key: r.GetKey()})
+			}
+		case *etcdserverpb.DeleteRangeRequest:
+			if r.GetPrevKv() {
+				f.reads = append(f.reads, &etcdserverpb.RangeRequest{Key: r.GetKey(), RangeEnd: r.GetRangeEnd()})
+			}
+		case *etcdserverpb.Compare:
+			if len(r.GetRangeEnd()) > 0 {
+				f.scans = append(f.scans, &etcdserverpb.RangeRequest{Key: r.GetKey(), RangeEnd: r.GetRangeEnd()})
+			}
+		}
+	})
+	return f
+}
+
+// walk calls visit with a request and, for a transaction, with all that is nested in it.
+func walk(request any, visit func(any)) {
+	visit(request)
+	txn, ok := request.(*etcdserverpb.TxnRequest)
+	if !ok {
+		return
+	}
+	for _, c := range txn.GetCompare() {
+		visit(c)
+	}
+	for _, branch := range [][]*etcdserverpb.RequestOp{txn.GetSuccess(), txn.GetFailure()} {
+		for _, op := range branch {
+			switch op := op.GetRequest().(type) {
+			case *etcdserverpb.RequestOp_RequestRange:
+				visit(op.RequestRange)
+			case *etcdserverpb.RequestOp_RequestPut:
+				visit(op.RequestPut)
+			case *etcdserverpb.RequestOp_RequestDeleteRange:
+				visit(op.RequestDeleteRange)
+			case *etcdserverpb.RequestOp_RequestTxn:
+				walk(op.RequestTxn, visit)
+			default:
+				visit(op)
+			}
+		}
+	}
+}
+
+// small reports whether the request loads at most two values, which always fit in a response.
+func (f *footprint) small() bool {
+	for _, r := range f.reads {
+		if len(r.GetRangeEnd()) > 0 {
+			return false
+		}
+	}
+	return len(f.reads) <= 2 && len(f.scans) == 0
+}
+
+// repeatsReads reports whether more than maxReadsPerKey reads include the same key. Ranges overlap
+// most at the start of one of them.
+func (f *footprint) repeatsReads() bool {
+	for _, start := range f.reads {
+		count := 0
+		for _, r := range f.reads {
+			order := bytes.Compare(start.GetKey(), r.GetKey())
+			if !r.GetCountOnly() && (order == 0 || order > 0 && bytes.Compare(start.GetKey(), r.GetRangeEnd()) < 0) {
+				count++
+			}
+		}
+		if count > maxReadsPerKey {
+			return true
+		}
+	}
+	return false
+}
+
+// CheckCost rejects a request that would make the etcd member with this store load too much
+// of the programs' data. It accepts requests of every other kind. Errors are gRPC statuses.
+func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
+	f := footprintOf(request)
+	switch {
+	case f.operations > maxOperations:
+		return errTooManyOperations
+	case f.small():
+		return nil
+	case f.repeatsReads():
+		return errRepeatedReads
+	}
+	room := MaxResponseBytes
+	for _, r := range append(f.reads, f.scans...) {
+		if r.GetCountOnly() || !bytes.HasPrefix(r.GetKey(), []byte(dataPrefix)) {
+			continue
+		}
+		loaded, err := measure(ctx, store, r, room)
+		if err != nil {
+			return status.Errorf(codes.Unavailable, "measure request: %v", err)
+		}
+		if room -= loaded; room < 0 {
+			return ErrResponseTooLarge
+		}
+	}
+	return nil
+}
+
+// measure returns the bytes that a read loads. It stops once they exceed room.
+func measure(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.RangeRequest, room int) (loaded int, err error) {
+	options := mvcc.RangeOptions{Limit: valuePage, Rev: min(r.GetRevision(), store.Rev())}
+	if r.GetKeysOnly() && r.GetSortTarget() != etcdserverpb.RangeRequest_VALUE {
+		options.Limit, options.FastKeysOnly = keyPage, true
+	}
+	limit, end := effectiveLimit(r), r.GetRangeEnd()
+	if len(end) == 0 {
+		end = nil // to the store, an empty end means all following keys
+	}
+	for from, count := r.GetKey(), int64(0); loaded <= room; {
+		page, err := store.Range(ctx, from, end, options)
+		if errors.Is(err, mvcc.ErrCompacted) {
+			return 0, nil // etcd reports it
+		}
+		if err != nil {
+			return 0, err
+		}
+		for _, kv := range page.KVs {
+			loaded += len(kv.Key) + len(kv.Value) + entryOverhead
+			if count++; count == limit {
+				return loaded, nil
+			}
+		}
+		if int64(len(page.KVs)) < options.Limit {
+			break
+		}
+		from = append(bytes.Clone(page.KVs[len(page.KVs)-1].Key), 0)
+	}
+	return loaded, nil
+}
+
+// effectiveLimit returns the number of keys after which etcd stops loading, or 0. etcd applies
+// the limit of a sorted or filtered read only after it has loaded the whole range.
+func effectiveLimit(r *etcdserverpb.RangeRequest) int64 {
+	byKey := r.GetSortOrder() == etcdserverpb.RangeRequest_NONE ||
+		r.GetSortTarget() == etcdserverpb.RangeRequest_KEY && r.GetSortOrder() == etcdserverpb.RangeRequest_ASCEND
+	if !byKey || r.GetMinModRevision()|r.GetMaxModRevision()|r.GetMinCreateRevision()|r.GetMaxCreateRevision() != 0 {
+		return 0
+	}
+	return r.GetLimit()
+}

@@ -1,0 +1,150 @@
+package appetcd
+
+import (
+	"context"
+	"errors"
+	"math"
+	"math/rand/v2"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// leaseServer is etcd's Lease service in a space. A program's leases are the same in all
+// of its spaces.
+type leaseServer struct {
+	etcdserverpb.UnimplementedLeaseServer
+	*Space
+	outside etcdserverpb.LeaseClient
+}
+
+func (l *leaseServer) LeaseGrant(ctx context.Context, r *etcdserverpb.LeaseGrantRequest) (*etcdserverpb.LeaseGrantResponse, error) {
+	chosen := r.ID != 0
+	if r.ID < 0 || r.ID >= 1<<leaseBits {
+		return nil, status.Errorf(codes.InvalidArgument, "lease %d: choose an id below %d, or none", r.ID, int64(1)<<leaseBits)
+	}
+	for {
+		id := r.ID
+		if !chosen {
+			id = rand.Int64N(1<<leaseBits-1) + 1
+		}
+		if err := l.reserve(ctx, id); err != nil {
+			return nil, err
+		}
+		res, err := l.outside.LeaseGrant(ctx, &etcdserverpb.LeaseGrantRequest{TTL: r.TTL, ID: l.leases | id})
+		if !chosen && errors.Is(rpctypes.Error(err), rpctypes.ErrLeaseExist) {
+			continue
+		}
+		if err == nil {
+			res.ID = id
+		}
+		return res, err
+	}
+}
+
+// reserve charges a new lease to the container.
+func (l *leaseServer) reserve(ctx context.Context, id int64) error {
+	if l.essential {
+		return nil
+	}
+	return l.budget.reserveLease(id, func() ([]*etcdserverpb.LeaseStatus, error) {
+		res, err := l.LeaseLeases(ctx, nil)
+		return res.GetLeases(), err
+	})
+}
+
+func (l *leaseServer) LeaseRevoke(ctx context.Context, r *etcdserverpb.LeaseRevokeRequest) (*etcdserverpb.LeaseRevokeResponse, error) {
+	id, err := l.existing(r.ID)
+	if err != nil {
+		return nil, err
+	}
+	return l.outside.LeaseRevoke(ctx, &etcdserverpb.LeaseRevokeRequest{ID: id})
+}
+
+// existing translates the id of a lease that there should be.
+func (l *leaseServer) existing(id int64) (int64, error) {
+	if id == 0 {
+		return 0, rpctypes.ErrGRPCLeaseNotFound
+	}
+	return l.lease(id)
+}
+
+func (l *leaseServer) LeaseKeepAlive(stream grpc.BidiStreamingServer[etcdserverpb.LeaseKeepAliveRequest, etcdserverpb.LeaseKeepAliveResponse]) error {
+	if !l.essential {
+		if !l.budget.keepAliveStreams.TryAdd(1, maxKeepAliveStreams) {
+			return errKeepAliveStreams
+		}
+		defer l.budget.keepAliveStreams.Add(-1)
+	}
+	ctx, cancel := outgoing(stream.Context())
+	defer cancel()
+	outside, err := l.outside.LeaseKeepAlive(ctx)
+	if err != nil {
+		return err
+	}
+	return relay(stream, outside, func(r *etcdserverpb.LeaseKeepAliveRequest) error {
+		id, err := l.existing(r.ID)
+		if err != nil {
+			id = l.leases // nobody's: etcd says that it has ended, and the stream goes on
+		}
+		r.ID = id
+		return nil
+	}, func(r *etcdserverpb.LeaseKeepAliveResponse) { r.ID = insideLease(r.ID) })
+}
+
+func (l *leaseServer) LeaseTimeToLive(ctx context.Context, r *etcdserverpb.LeaseTimeToLiveRequest) (*etcdserverpb.LeaseTimeToLiveResponse, error) {
+	id, err := l.existing(r.ID)
+	if err != nil {
+		return nil, err
+	}
+	release, err := l.budget.acquire(ctx, !r.Keys)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	res, err := l.outside.LeaseTimeToLive(ctx, &etcdserverpb.LeaseTimeToLiveRequest{ID: id, Keys: r.Keys})
+	if err != nil {
+		return nil, err
+	}
+	res.ID = r.ID
+	keys := res.Keys
+	res.Keys = nil
+	for _, key := range keys {
+		if inside, ok := cut(key, l.prefix); ok {
+			res.Keys = append(res.Keys, inside)
+		}
+	}
+	return res, nil
+}
+
+func cut(key, prefix []byte) ([]byte, bool) {
+	if len(key) < len(prefix) || !slices.Equal(key[:len(prefix)], prefix) {
+		return nil, false
+	}
+	return key[len(prefix):], true
+}
+
+func (l *leaseServer) LeaseLeases(ctx context.Context, _ *etcdserverpb.LeaseLeasesRequest) (*etcdserverpb.LeaseLeasesResponse, error) {
+	release, err := l.budget.acquire(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	// The list covers all programs. Their leases must not make it fail for this program.
+	res, err := l.outside.LeaseLeases(ctx, &etcdserverpb.LeaseLeasesRequest{}, grpc.MaxCallRecvMsgSize(math.MaxInt32))
+	if err != nil {
+		return nil, err
+	}
+	all := res.Leases
+	res.Leases = nil
+	for _, one := range all {
+		if one.ID&^(1<<leaseBits-1) == l.leases {
+			res.Leases = append(res.Leases, &etcdserverpb.LeaseStatus{ID: insideLease(one.ID)})
+		}
+	}
+	return res, nil
+}

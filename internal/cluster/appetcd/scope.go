@@ -1,0 +1,130 @@
+package appetcd
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	"google.golang.org/protobuf/proto"
+)
+
+// Scope is the part of the shared etcd that a confined server may use: the keys and leases of the
+// programs that are assigned to it. It maps the ID of each program to the program's number, which
+// is 0 if the program has none yet.
+type Scope map[string]int64
+
+// NumberOf returns the number of a program, or 0 if it has none yet. A number never changes.
+func NumberOf(ctx context.Context, store mvcc.ReadView, programID string) (int64, error) {
+	res, err := store.Range(ctx, []byte(numberPrefix+programID), nil, mvcc.RangeOptions{})
+	if err != nil {
+		return 0, fmt.Errorf("read the number of program %s: %w", programID, err)
+	}
+	if len(res.KVs) == 0 {
+		return 0, nil
+	}
+	return parseNumber(res.KVs[0].Value)
+}
+
+// Check returns an error unless all that a message of etcd's API touches is in the scope. It
+// rejects every kind of message that programs do not need.
+func (s Scope) Check(message any) (err error) {
+	if txn, ok := message.(*etcdserverpb.TxnRequest); ok && s.isRegistration(txn) {
+		return nil
+	}
+	walk(message, func(part any) {
+		if err == nil && !s.allows(part) {
+			err = fmt.Errorf("%T is outside the keys and leases of the programs assigned to the server", part)
+		}
+	})
+	return err
+}
+
+func (s Scope) allows(part any) bool {
+	switch r := part.(type) {
+	case *etcdserverpb.TxnRequest, *etcdserverpb.LeaseLeasesRequest: // see walk and FilterLeases
+		return true
+	case *etcdserverpb.RangeRequest:
+		return s.canRead(r.GetKey(), r.GetRangeEnd())
+	case *etcdserverpb.Compare:
+		return s.canRead(r.GetKey(), r.GetRangeEnd())
+	case *etcdserverpb.PutRequest:
+		return s.hasData(r.GetKey(), nil) && (r.GetLease() == 0 || s.hasLease(r.GetLease()))
+	case *etcdserverpb.DeleteRangeRequest:
+		return s.hasData(r.GetKey(), r.GetRangeEnd())
+	case *etcdserverpb.LeaseGrantRequest:
+		return s.hasLease(r.GetID())
+	case *etcdserverpb.LeaseRevokeRequest:
+		return s.hasLease(r.GetID())
+	case *etcdserverpb.LeaseKeepAliveRequest:
+		return s.hasLease(r.GetID())
+	case *etcdserverpb.LeaseTimeToLiveRequest:
+		return s.hasLease(r.GetID())
+	case *etcdserverpb.WatchRequest:
+		create := r.GetCreateRequest()
+		return create == nil || s.hasData(create.GetKey(), create.GetRangeEnd())
+	case *etcdserverpb.WatchResponse: // a watch is within one program, so one event is enough
+		return len(r.GetEvents()) == 0 || s.hasData(r.GetEvents()[0].GetKv().GetKey(), nil)
+	}
+	return false
+}
+
+// FilterLeases removes the leases of other programs from a response.
+func (s Scope) FilterLeases(res *etcdserverpb.LeaseLeasesResponse) {
+	res.Leases = slices.DeleteFunc(res.GetLeases(), func(l *etcdserverpb.LeaseStatus) bool { return !s.hasLease(l.GetID()) })
+}
+
+func (s Scope) has(programID string) bool {
+	_, ok := s[programID]
+	return ok
+}
+
+func (s Scope) hasLease(id int64) bool {
+	for _, number := range s {
+		if number != 0 && id>>leaseBits == number {
+			return true
+		}
+	}
+	return false
+}
+
+// hasData reports whether a key or a range lies within the data of one program in the scope.
+func (s Scope) hasData(key, end []byte) bool {
+	rest, isData := strings.CutPrefix(string(key), dataPrefix)
+	id, _, complete := strings.Cut(rest, "/")
+	if !isData || !complete || !s.has(id) {
+		return false
+	}
+	prefix := dataPrefix + id + "/"
+	return len(end) == 0 || bytes.HasPrefix(end, []byte(prefix)) || string(end) == clientv3.GetPrefixRangeEnd(prefix)
+}
+
+// canRead is hasData, plus the bookkeeping keys that Open and every write look at.
+func (s Scope) canRead(key, end []byte) bool {
+	if s.hasData(key, end) {
+		return true
+	}
+	name := string(key)
+	directory, id, _ := strings.Cut(name, "/")
+	ofProgram := (directory+"/" == numberPrefix || directory+"/" == fullKeyPrefix) && s.has(id)
+	return len(end) == 0 && (name == lastNumber || name == FullKey || ofProgram)
+}
+
+// isRegistration reports whether txn is exactly the transaction that gives a number to a program
+// in the scope. Its comparisons ensure that the number is new.
+func (s Scope) isRegistration(txn *etcdserverpb.TxnRequest) bool {
+	if len(txn.GetSuccess()) == 0 {
+		return false
+	}
+	put := txn.GetSuccess()[0].GetRequestPut()
+	id, ok := strings.CutPrefix(string(put.GetKey()), numberPrefix)
+	if !ok || !s.has(id) {
+		return false
+	}
+	number, err := parseNumber(put.GetValue())
+	return err == nil && proto.Equal(txn, registration(id, number))
+}

@@ -1,0 +1,136 @@
+package appetcd
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/storage/backend"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// A container's own server enforces its budget. A compromised server would not, so a voter also
+// holds each confined server to the sum of its containers' budgets (docs/decisions/0069).
+
+const (
+	// MaxLeasesAtVoter is the number of live leases at which a voter refuses to grant a confined server
+	// another one for the same program. It leaves a reserve above the limit that containers see.
+	MaxLeasesAtVoter = 2 * maxProgramLeases
+	// leaseRecount is how long a count of the live leases is used.
+	leaseRecount = time.Second
+)
+
+// Clients retry after Unavailable. The voter may not have seen a new assignment yet.
+var errServerWatchStreams = status.Errorf(codes.Unavailable, "too many watch streams from one server (limit: %d per container)", MaxWatchStreams)
+
+// ServerBudget counts the watches of one server at one member of the shared etcd. The zero value
+// is ready, and safe for concurrent use.
+type ServerBudget struct {
+	watches, streams Gauge
+	// catchUp is the history, in bytes, that watches have asked for and that has not been sent.
+	catchUp Gauge
+}
+
+// OpenStream charges a watch stream, which the caller must close. containers returns the number of
+// container budgets that the server currently has.
+func (b *ServerBudget) OpenStream(containers func() int64) (*ServerStream, error) {
+	if !b.streams.TryAdd(1, containers()*MaxWatchStreams) {
+		return nil, errServerWatchStreams
+	}
+	count := newWatchCount(&b.watches, func() int64 { return containers() * MaxWatches })
+	return &ServerStream{budget: b, containers: containers, count: count}, nil
+}
+
+// ServerStream applies a ServerBudget and a WatchCost to one watch stream. It is safe for
+// concurrent use.
+type ServerStream struct {
+	budget     *ServerBudget
+	containers func() int64
+	count      *watchCount
+	cost       WatchCost
+
+	mu sync.Mutex
+	// catchUp is this stream's part of budget.catchUp.
+	catchUp int64
+	closed  bool
+}
+
+// Request rewrites a create request before etcd sees it, so that etcd refuses a watch over the budget.
+func (s *ServerStream) Request(history backend.Backend, r *etcdserverpb.WatchCreateRequest) {
+	s.count.request(r, []byte(dataPrefix))
+	loaded := int64(s.cost.Request(history, r))
+	if loaded == 0 {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed || !s.budget.catchUp.TryAdd(loaded, s.containers()*MaxBacklogBytes) {
+		r.StartRevision = compactedRevision
+		return
+	}
+	s.catchUp += loaded
+}
+
+// Response releases what a response ends or delivers, and completes it as WatchCost.Response does.
+func (s *ServerStream) Response(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.WatchResponse) error {
+	s.count.response(r)
+	s.mu.Lock()
+	if s.catchUp > 0 && len(r.GetEvents()) > 0 {
+		sent := min(s.catchUp, int64(proto.Size(r)+len(r.GetEvents())*keyCost))
+		s.catchUp -= sent
+		s.budget.catchUp.Add(-sent)
+	}
+	s.mu.Unlock()
+	return s.cost.Response(ctx, store, r)
+}
+
+// Close releases the stream and its watches.
+func (s *ServerStream) Close() {
+	s.count.close()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.budget.catchUp.Add(-s.catchUp)
+	s.budget.streams.Add(-1)
+	s.closed, s.catchUp = true, 0
+}
+
+// LeaseCount limits the leases of each program at one member of the shared etcd. It counts the
+// member's live leases, so the limit holds across voters and restarts. The zero value is ready, and
+// safe for concurrent use.
+type LeaseCount struct {
+	mu      sync.Mutex
+	counted time.Time
+	// byProgram maps a program's number to its live leases plus the grants since they were counted.
+	byProgram map[int64]int
+}
+
+// LeaseLister lists the live leases of all programs.
+type LeaseLister interface {
+	LeaseLeases(context.Context, *etcdserverpb.LeaseLeasesRequest) (*etcdserverpb.LeaseLeasesResponse, error)
+}
+
+// Reserve counts a lease that is about to be granted, unless its program already has limit leases.
+// Errors are gRPC statuses.
+func (c *LeaseCount) Reserve(ctx context.Context, member LeaseLister, id int64, limit int) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Since(c.counted) >= leaseRecount {
+		live, err := member.LeaseLeases(ctx, &etcdserverpb.LeaseLeasesRequest{})
+		if err != nil {
+			return status.Errorf(codes.Unavailable, "count leases: %v", err)
+		}
+		c.counted, c.byProgram = time.Now(), map[int64]int{}
+		for _, l := range live.GetLeases() {
+			c.byProgram[l.GetID()>>leaseBits]++
+		}
+	}
+	if c.byProgram[id>>leaseBits] >= limit {
+		return errTooManyLeases
+	}
+	c.byProgram[id>>leaseBits]++
+	return nil
+}

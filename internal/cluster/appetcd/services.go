@@ -1,0 +1,42 @@
+package appetcd
+
+import (
+	"context"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/proxy/grpcproxy/adapter"
+	"go.uber.org/zap"
+)
+
+// Services are those of etcd that a space has.
+type Services struct {
+	KV    etcdserverpb.KVServer
+	Lease etcdserverpb.LeaseServer
+	Watch etcdserverpb.WatchServer
+}
+
+// Services are for clients outside this process.
+func (s *Space) Services() Services { return s.services(false) }
+
+func (s *Space) services(inProcess bool) Services {
+	return Services{
+		KV:    &kvServer{Space: s, outside: limitedKV{clientv3.RetryKVClient(s.etcd), s.budget}},
+		Lease: &leaseServer{Space: s, outside: clientv3.RetryLeaseClient(s.etcd)},
+		Watch: &watchServer{Space: s, outside: etcdserverpb.NewWatchClient(s.etcd.ActiveConnection()), inProcess: inProcess},
+	}
+}
+
+// leaseTimeout is how long a lease's first renewal is waited for.
+const leaseTimeout = time.Second
+
+// Client uses them without a connection. It ends with ctx, or when it is closed.
+func (s *Space) Client(ctx context.Context) *clientv3.Client {
+	all := s.services(true)
+	c := clientv3.NewCtxClient(ctx, clientv3.WithZapLogger(zap.NewNop()))
+	c.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(all.KV), c)
+	c.Lease = clientv3.NewLeaseFromLeaseClient(adapter.LeaseServerToLeaseClient(all.Lease), c, leaseTimeout)
+	c.Watcher = boundedWatcher{clientv3.NewWatchFromWatchClient(adapter.WatchServerToWatchClient(all.Watch), c), &s.budget.backlog}
+	return c
+}

@@ -1,0 +1,35 @@
+package appetcd_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+)
+
+// What a program has left goes, and nothing of others, nor of one that may be there.
+func TestSweep(t *testing.T) {
+	etcd := catalogtest.Start(t)
+	for _, program := range []string{"gone", "here", "unsure"} {
+		if _, err := open(t, etcd, program).Put(t.Context(), "a", "1"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	errUnsure := errors.New("nobody answers")
+	err := appetcd.Sweep(t.Context(), etcd, func(_ context.Context, id string) (bool, error) {
+		if id == "unsure" {
+			return false, errUnsure
+		}
+		return id == "here", nil
+	})
+	if !errors.Is(err, errUnsure) {
+		t.Errorf("got %v", err)
+	}
+	if res, err := etcd.Get(t.Context(), "data/", clientv3.WithPrefix()); err != nil || res.Count != 2 {
+		t.Errorf("%v keys are left, %v; want 2", res, err)
+	}
+}

@@ -1,0 +1,154 @@
+package appetcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/client/v3"
+)
+
+const (
+	// ProgramQuota is how much one program may keep, in bytes.
+	ProgramQuota = 64 << 20
+	// keyCost is what a key takes beside its name and its value.
+	keyCost = 128
+	// smallPage and largePage are what a page of keys should have, in bytes.
+	smallPage, largePage = 1 << 20, 8 << 20
+)
+
+// SetFull says whether the shared etcd takes anything more from programs.
+func SetFull(ctx context.Context, etcd *clientv3.Client, full bool) error {
+	return mark(ctx, etcd, FullKey, full)
+}
+
+func mark(ctx context.Context, etcd *clientv3.Client, key string, full bool) (err error) {
+	if full {
+		_, err = etcd.Put(ctx, key, "")
+	} else {
+		_, err = etcd.Delete(ctx, key)
+	}
+	if err != nil {
+		return fmt.Errorf("write down who may keep more: %w", err)
+	}
+	return nil
+}
+
+// accounts are how much each program keeps.
+type accounts struct {
+	etcd *clientv3.Client
+	most int64
+	used map[string]int64
+	full map[string]bool
+}
+
+// Account lets no program keep more than so many bytes, until ctx ends. Only one process
+// does so. It looks at each change once, after it was made: a program can exceed its limit
+// by what it writes in that moment.
+func Account(ctx context.Context, etcd *clientv3.Client, most int64) error {
+	a := &accounts{etcd: etcd, most: most, used: map[string]int64{}, full: map[string]bool{}}
+	revision, err := a.count(ctx)
+	if err != nil {
+		return fmt.Errorf("count what programs keep: %w", err)
+	}
+	for program := range a.used {
+		if err := a.judge(ctx, program); err != nil {
+			return err
+		}
+	}
+	for program := range a.full { // of programs that are gone
+		if err := a.judge(ctx, program); err != nil {
+			return err
+		}
+	}
+	for res := range etcd.Watch(ctx, dataPrefix, clientv3.WithPrefix(), clientv3.WithRev(revision+1), clientv3.WithPrevKV()) {
+		if err := res.Err(); err != nil {
+			return fmt.Errorf("follow what programs keep: %w", err)
+		}
+		changed := map[string]bool{}
+		for _, e := range res.Events {
+			program := owner(e.Kv)
+			changed[program] = true
+			a.used[program] -= size(e.PrevKv)
+			if e.Type == clientv3.EventTypePut {
+				a.used[program] += size(e.Kv)
+			}
+		}
+		for program := range changed {
+			if err := a.judge(ctx, program); err != nil {
+				return err
+			}
+		}
+	}
+	if ctx.Err() == nil {
+		return errors.New("follow what programs keep: it ended")
+	}
+	return nil
+}
+
+func owner(kv *mvccpb.KeyValue) string {
+	program, _, _ := strings.Cut(strings.TrimPrefix(string(kv.Key), dataPrefix), "/")
+	return program
+}
+
+func size(kv *mvccpb.KeyValue) int64 {
+	if kv == nil {
+		return 0
+	}
+	return int64(len(kv.Key) + len(kv.Value) + keyCost)
+}
+
+// judge marks a program that keeps too much, until it keeps a good deal less.
+func (a *accounts) judge(ctx context.Context, program string) error {
+	used, was := a.used[program], a.full[program]
+	if used <= 0 {
+		delete(a.used, program)
+	}
+	full := used > a.most || was && used > a.most/10*9
+	if full == was {
+		return nil
+	}
+	if err := mark(ctx, a.etcd, fullKeyPrefix+program, full); err != nil {
+		return err
+	}
+	if a.full[program] = full; !full {
+		delete(a.full, program)
+	}
+	return nil
+}
+
+// count reads everything, page by page, as of one revision.
+func (a *accounts) count(ctx context.Context) (revision int64, err error) {
+	marks, err := a.etcd.Get(ctx, fullKeyPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	if err != nil {
+		return 0, err
+	}
+	for _, kv := range marks.Kvs {
+		a.full[strings.TrimPrefix(string(kv.Key), fullKeyPrefix)] = true
+	}
+	revision = marks.Header.Revision
+	from, end, limit := dataPrefix, clientv3.GetPrefixRangeEnd(dataPrefix), int64(64)
+	for {
+		res, err := a.etcd.Get(ctx, from, clientv3.WithRange(end), clientv3.WithRev(revision), clientv3.WithLimit(limit))
+		if err != nil {
+			return 0, err
+		}
+		var page int64
+		for _, kv := range res.Kvs {
+			a.used[owner(kv)] += size(kv)
+			page += size(kv)
+		}
+		if !res.More {
+			return revision, nil
+		}
+		from = string(res.Kvs[len(res.Kvs)-1].Key) + "\x00"
+		switch {
+		case page < smallPage:
+			limit *= 2
+		case page > largePage:
+			limit = max(1, limit/2)
+		}
+	}
+}

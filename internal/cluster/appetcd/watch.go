@@ -1,0 +1,121 @@
+package appetcd
+
+import (
+	"context"
+	"errors"
+	"io"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+)
+
+// watchServer is etcd's Watch service in a space.
+type watchServer struct {
+	etcdserverpb.UnimplementedWatchServer
+	*Space
+	outside etcdserverpb.WatchClient
+	// inProcess means that the client is etcd's own, which always reads (see boundedWatcher).
+	inProcess bool
+}
+
+func (w *watchServer) Watch(stream grpc.BidiStreamingServer[etcdserverpb.WatchRequest, etcdserverpb.WatchResponse]) error {
+	if !w.budget.watchStreams.TryAdd(1, MaxWatchStreams) {
+		return errWatchStreams
+	}
+	defer w.budget.watchStreams.Add(-1)
+	count := newWatchCount(&w.budget.watches, func() int64 { return MaxWatches })
+	defer count.close()
+	ctx, cancel := outgoing(stream.Context())
+	defer cancel()
+	outside, err := w.outside.Watch(ctx)
+	if err != nil {
+		return err
+	}
+	if !w.inProcess {
+		drained, stop := drain(outside, cancel, &w.budget.backlog)
+		defer stop()
+		outside = drained
+	}
+	translate := func(r *etcdserverpb.WatchRequest) error { return w.translate(r, count) }
+	return relay(stream, outside, translate, func(r *etcdserverpb.WatchResponse) {
+		count.response(r)
+		for _, e := range r.Events {
+			w.inside(e.Kv, e.PrevKv)
+		}
+	})
+}
+
+func (w *watchServer) translate(r *etcdserverpb.WatchRequest, count *watchCount) (err error) {
+	c := r.GetCreateRequest()
+	if c == nil {
+		return nil
+	}
+	if len(c.Key) == 0 {
+		c.Key = []byte{0} // as etcd has it here, and only here
+	}
+	if c.Key, c.RangeEnd, err = w.interval(c.Key, c.RangeEnd); err == nil {
+		count.request(c, w.prefix)
+	}
+	return err
+}
+
+// outgoing is for a stream to the shared etcd, which ends when the member that it leads to
+// has lost the others: another one is asked then.
+func outgoing(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithCancel(clientv3.WithRequireLeader(ctx))
+}
+
+// relay carries messages between a program and the shared etcd until one of them ends.
+func relay[Q, A any](program grpc.BidiStreamingServer[Q, A], etcd grpc.BidiStreamingClient[Q, A], out func(*Q) error, in func(*A)) error {
+	refused := make(chan error, 1)
+	// It ends after relay does, when gRPC ends the program's stream: Recv has no other end.
+	go func() {
+		defer func() { _ = etcd.CloseSend() }()
+		for {
+			request, err := program.Recv()
+			if err != nil {
+				return
+			}
+			if err := out(request); err != nil {
+				refused <- err
+				return
+			}
+			if etcd.Send(request) != nil {
+				return // Recv says why
+			}
+		}
+	}()
+	for {
+		answer, err := etcd.Recv()
+		if err != nil {
+			select {
+			case err := <-refused:
+				return err
+			default:
+				return ended(program.Context(), err)
+			}
+		}
+		in(answer)
+		if err := program.Send(answer); err != nil {
+			return err
+		}
+	}
+}
+
+// ended is what a program is told of the end of a stream. Clients begin anew when the
+// server is away, but some not when there is no leader, unless they asked for that.
+func ended(ctx context.Context, err error) error {
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	asked, _ := metadata.FromIncomingContext(ctx)
+	if errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader) && len(asked.Get(rpctypes.MetadataRequireLeaderKey)) == 0 {
+		return status.Error(codes.Unavailable, "the cluster's keys are away for a moment")
+	}
+	return err
+}

@@ -1,0 +1,215 @@
+package confined
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	confinedv1 "github.com/argon-cluster/argon/api/argon/confined/v1"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+const (
+	// maxUsage, maxVolumeStatus and maxEvent bound what a server reports, in bytes.
+	maxUsage        = 1 << 20
+	maxVolumeStatus = 16 << 10
+	maxEvent        = 16 << 10
+	// maxEvents bounds the events of one call.
+	maxEvents = 1000
+	// listCost is what listing events takes of the write budget: it scans the event log.
+	listCost = 256 << 10
+)
+
+func (c call) getRevision(ctx context.Context, _ *confinedv1.GetRevisionRequest) (*confinedv1.GetRevisionResponse, error) {
+	revision, err := c.Store.Revision(ctx)
+	return &confinedv1.GetRevisionResponse{Revision: revision}, err
+}
+
+func (c call) getCluster(ctx context.Context, _ *confinedv1.GetClusterRequest) (*confinedv1.GetClusterResponse, error) {
+	cluster, err := c.Store.Cluster(ctx)
+	return &confinedv1.GetClusterResponse{Cluster: cluster}, err
+}
+
+func (c call) listSources(ctx context.Context, _ *confinedv1.ListSourcesRequest) (*confinedv1.ListSourcesResponse, error) {
+	st, err := c.state(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	res := &confinedv1.ListSourcesResponse{Cluster: st.Cluster, Servers: st.Voters()}
+	for _, id := range append([]string{c.caller}, st.Cluster.GetRelayIds()...) {
+		if s := st.Servers.Get(id); s != nil {
+			res.Servers = append(res.Servers, s)
+		}
+	}
+	return res, nil
+}
+
+// getRecord also returns records that do not concern the caller, without their private fields: that
+// is how a server learns that a machine or volume has been taken from it.
+func (c call) getRecord(ctx context.Context, req *confinedv1.GetRecordRequest) (*confinedv1.GetRecordResponse, error) {
+	var r catalog.Record
+	var err error
+	switch id := req.GetId(); req.GetKind() {
+	case catalog.KindServer:
+		r, err = c.Store.Servers.Get(ctx, id)
+	case catalog.KindVolume:
+		r, err = c.Store.Volumes.Get(ctx, id)
+	case catalog.KindMachine:
+		r, err = c.Store.Machines.Get(ctx, id)
+	case catalog.KindImage:
+		r, err = c.Store.Images.Get(ctx, id)
+	case catalog.KindCheckpoint:
+		r, err = c.Store.Checkpoints.Get(ctx, id)
+	default:
+		err = denied("read a record of kind %.64q", req.GetKind())
+	}
+	if err != nil {
+		return nil, err
+	}
+	st := catalog.NewState() // Only a checkpoint's visibility depends on other records.
+	if req.GetKind() == catalog.KindCheckpoint {
+		if st, err = c.state(ctx, true); err != nil {
+			return nil, err
+		}
+	}
+	return &confinedv1.GetRecordResponse{Record: wrap(st.Visible(c.caller, r))}, nil
+}
+
+func (c call) getFirstBoot(ctx context.Context, req *confinedv1.GetFirstBootRequest) (*confinedv1.GetFirstBootResponse, error) {
+	refers := func(m *argonv1.Machine) bool { return m.GetSpec().GetFirstBoot().GetContentId() == req.GetContentId() }
+	err := c.decide(ctx, func(st *catalog.State) error {
+		m := st.Machines.Get(req.GetMachineId())
+		saved := st.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId()).GetMachine()
+		if !catalog.AssignedTo(m, c.caller) || !refers(m) && !refers(saved) {
+			return denied("read cloud-init data for machine %.64q", req.GetMachineId())
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	content, err := c.Store.FirstBootContent(ctx, req.GetContentId())
+	return &confinedv1.GetFirstBootResponse{FirstBoot: content}, err
+}
+
+func (c call) listEvents(ctx context.Context, req *confinedv1.ListEventsRequest) (*confinedv1.ListEventsResponse, error) {
+	if err := c.spend(ctx, req, listCost); err != nil {
+		return nil, err
+	}
+	// A scan holds the event log in memory, and the caller can make that log large.
+	select {
+	case c.scanning <- struct{}{}:
+		defer func() { <-c.scanning }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	limit := int(min(cmp.Or(req.GetLimit(), maxEvents), maxEvents))
+	events, err := c.Store.Events.List(ctx, limit, catalog.EventFilter{Kind: req.GetKind(), Name: req.GetSubjectName(), ServerID: c.caller})
+	return &confinedv1.ListEventsResponse{Events: events}, err
+}
+
+func (c call) updateRecords(ctx context.Context, req *confinedv1.UpdateRecordsRequest) (*confinedv1.UpdateRecordsResponse, error) {
+	if err := c.spend(ctx, req, minWrite); err != nil {
+		return nil, err
+	}
+	var update, changed []named
+	for _, w := range req.GetRecords() {
+		r, err := unwrap(w)
+		if err != nil {
+			return nil, err
+		}
+		update = append(update, r)
+	}
+	var conflict error // Newer records cannot resolve a conflict, so decide need not read them.
+	err := c.decide(ctx, func(st *catalog.State) (err error) {
+		if changed, err = checkUpdate(st, c.caller, update); errors.Is(err, catalog.ErrConflict) {
+			conflict, err = err, nil
+		}
+		return err
+	})
+	err = cmp.Or(err, conflict)
+	if errors.Is(err, errStale) {
+		err = denied("update a record at a revision that it never had")
+	}
+	if err != nil {
+		return nil, err
+	}
+	if len(changed) == 0 {
+		return &confinedv1.UpdateRecordsResponse{Revision: update[0].GetMeta().GetRevision()}, nil
+	}
+	txn := c.Store.Txn()
+	for _, r := range changed {
+		txn.Put(r) // The transaction fails unless etcd still has the revision that was checked.
+	}
+	revision, err := txn.CommitRevision(ctx)
+	return &confinedv1.UpdateRecordsResponse{Revision: revision}, err
+}
+
+func (c call) reportUsage(ctx context.Context, req *confinedv1.ReportUsageRequest) (*confinedv1.ReportUsageResponse, error) {
+	u := req.GetUsage()
+	if u.GetServerId() != c.caller {
+		return nil, denied("report the usage of server %.64q", u.GetServerId())
+	}
+	if err := cmp.Or(checkReport(u, maxUsage), c.spend(ctx, req, minWrite)); err != nil {
+		return nil, err
+	}
+	return &confinedv1.ReportUsageResponse{}, c.Store.PutUsage(ctx, u)
+}
+
+func (c call) reportVolumeStatus(ctx context.Context, req *confinedv1.ReportVolumeStatusRequest) (*confinedv1.ReportVolumeStatusResponse, error) {
+	if err := c.spend(ctx, req, minWrite); err != nil {
+		return nil, err
+	}
+	err := c.decide(ctx, func(st *catalog.State) error {
+		for _, s := range req.GetStatuses() {
+			// A former primary gets here in normal operation, so this is a conflict and not a refusal.
+			if st.Volumes.Get(s.GetVolumeId()).GetAttachment().GetServerId() != c.caller {
+				return fmt.Errorf("attachment of volume %.64q: %w", s.GetVolumeId(), catalog.ErrConflict)
+			}
+			if err := checkReport(s, maxVolumeStatus); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &confinedv1.ReportVolumeStatusResponse{}, c.Store.PutVolumeStatus(ctx, req.GetStatuses()...)
+}
+
+func (c call) appendEvents(ctx context.Context, req *confinedv1.AppendEventsRequest) (*confinedv1.AppendEventsResponse, error) {
+	events := req.GetEvents()
+	if len(events) > maxEvents {
+		return nil, denied("append %d events at once (limit %d)", len(events), maxEvents)
+	}
+	for _, e := range events {
+		if e.GetKind() == record.AuditKind || e.GetKind() == "server" && e.GetSubjectId() != c.caller {
+			return nil, denied("append an event about %s %.64q", e.GetKind(), e.GetSubjectId())
+		}
+		if err := checkReport(e, maxEvent); err != nil {
+			return nil, err
+		}
+		e.ServerId = c.caller // Events.Append assigns the ID, so no event can be overwritten.
+	}
+	if err := c.spend(ctx, req, minWrite*len(events)); err != nil {
+		return nil, err
+	}
+	return &confinedv1.AppendEventsResponse{}, c.Store.Events.Append(ctx, events...)
+}
+
+func (c call) startKeys(ctx context.Context, _ *confinedv1.StartKeysRequest) (*confinedv1.StartKeysResponse, error) {
+	st, err := c.state(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	for m := range st.MachinesOn(c.caller) {
+		if m.GetCopyOf() != nil {
+			return &confinedv1.StartKeysResponse{}, c.StartKeys(ctx, c.Store, st)
+		}
+	}
+	return nil, denied("start the programs' etcd without running a program")
+}

@@ -1,0 +1,253 @@
+package confined
+
+import (
+	"errors"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+const (
+	// maxStatus bounds a machine's status and maxPart each other message that its server writes,
+	// in bytes. The controller rewrites many machines in one transaction.
+	maxStatus = 32 << 10
+	maxPart   = 8 << 10
+
+	wantedRunning   = argonv1.Wanted_WANTED_RUNNING
+	wantedStopped   = argonv1.Wanted_WANTED_STOPPED
+	wantedSuspended = argonv1.Wanted_WANTED_SUSPENDED
+
+	preparing = argonv1.MigrationPhase_MIGRATION_PHASE_PREPARING
+	copying   = argonv1.MigrationPhase_MIGRATION_PHASE_COPYING
+
+	checkpointWanted = argonv1.CheckpointState_CHECKPOINT_STATE_WANTED
+	checkpointTaking = argonv1.CheckpointState_CHECKPOINT_STATE_TAKING
+	checkpointReady  = argonv1.CheckpointState_CHECKPOINT_STATE_READY
+	checkpointFailed = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED
+)
+
+// runs reports whether a machine, which may be nil, is assigned to the caller.
+func (c checker) runs(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() == c.caller }
+
+// machine lets the assigned server report on a machine, and both ends of a live migration advance
+// it. Only the controller assigns machines and orders migrations.
+func (c checker) machine(was, is, next *argonv1.Machine) error {
+	if is.GetSpec() == nil || is.GetRun() == nil || is.GetAssignment() == nil || is.GetStatus() == nil {
+		return denied("remove a part of the record")
+	}
+	if !c.runs(was) && was.GetAssignment().GetMigration().GetToServerId() != c.caller {
+		return denied("change a machine that is assigned elsewhere")
+	}
+	if err := c.migration(was, is, next); err != nil || !c.runs(was) || !c.runs(next) {
+		return err
+	}
+	if s := is.GetStatus(); s.GetServerId() == c.caller && s.GetEpoch() == was.GetAssignment().GetEpoch() {
+		next.Status = s
+	}
+	if next.CopyOf != nil && is.GetCopyOf().GetEnd() != nil {
+		next.CopyOf.End = is.GetCopyOf().GetEnd()
+	}
+	c.run(was, is, next)
+	return errors.Join(
+		c.hardware(was, is, next),
+		checkReport(is.GetStatus(), maxStatus), checkReport(is.GetCopyOf().GetEnd(), maxPart),
+	)
+}
+
+// migration advances or ends the live migration that the controller has ordered.
+func (c checker) migration(was, is, next *argonv1.Machine) error {
+	order, requested := was.GetAssignment().GetMigration(), is.GetAssignment()
+	report := requested.GetLastMigration()
+	if last := next.GetAssignment().GetLastMigration(); c.runs(was) && last != nil && last.GetResumed() == nil {
+		last.Resumed = report.GetResumed()
+	}
+	switch {
+	case order == nil:
+	case requested.GetMigration() != nil && c.runs(was):
+		next.Assignment.Migration.Progress = requested.GetMigration().GetProgress()
+	case requested.GetMigration() != nil:
+		if order.GetPhase() == preparing && requested.GetMigration().GetPhase() == copying {
+			next.Assignment.Migration.Phase = copying
+		}
+	case !describes(report, was.GetAssignment()):
+	case report.GetFailure() != "":
+		// A drain repeats a migration until a failure is reported for that drain.
+		if proto.Equal(report.GetDrainSince(), c.st.Servers.Get(report.GetFromServerId()).GetDrain().GetSince()) {
+			next.Assignment.Migration, next.Assignment.LastMigration = nil, report
+		}
+	case c.runs(was) && order.GetPhase() == copying && !order.GetCancel():
+		next.Assignment.Migration, next.Assignment.LastMigration = nil, report
+		next.Assignment.ServerId, next.Assignment.Epoch = order.GetToServerId(), order.GetEpoch()
+		next.Status.ServerId, next.Status.Epoch = order.GetToServerId(), order.GetEpoch()
+	}
+	return errors.Join(checkReport(report, maxPart), checkReport(requested.GetMigration(), maxPart))
+}
+
+// describes reports whether a report matches an assignment's migration. Drains and the CLI act on
+// these fields: a machine whose migration was cancelled stays on a drained server.
+func describes(report *argonv1.MigrationReport, a *argonv1.Assignment) bool {
+	order := a.GetMigration()
+	return report.GetId() == order.GetId() && report.GetFromServerId() == a.GetServerId() &&
+		report.GetToServerId() == order.GetToServerId() && report.GetCancelled() == order.GetCancel()
+}
+
+// run allows the changes of the desired state that follow from the guest's own behaviour: it powers
+// off, is suspended or resumed, or has used its one-time boot device.
+func (c checker) run(was, is, next *argonv1.Machine) {
+	old, requested := was.GetRun(), is.GetRun()
+	switch from, to := old.GetWanted(), requested.GetWanted(); {
+	case from == wantedRunning && to == wantedStopped,
+		from == wantedRunning && to == wantedSuspended && old.GetResume() != nil,
+		from == wantedSuspended && to == wantedRunning && old.GetResume() == nil:
+		next.Run.Wanted = to
+	}
+	if requested.GetBootOnce() == argonv1.BootFrom_BOOT_FROM_UNSPECIFIED {
+		next.Run.BootOnce = requested.GetBootOnce()
+	}
+	switch resume := requested.GetResume(); {
+	case resume == nil:
+		next.Run.Resume = nil
+	case old.GetResume() != nil:
+		next.Run.Resume.Checked = old.GetResume().GetChecked() || resume.GetChecked()
+	case record.ToSuspend(was):
+		if cp := c.st.Checkpoints.Get(resume.GetCheckpointId()); record.ForSuspend(cp) && cp.GetMachineId() == was.GetMeta().GetId() {
+			next.Run.Resume = &argonv1.Resume{CheckpointId: resume.GetCheckpointId()}
+		}
+	}
+}
+
+// hardware lets the server record the guest's devices, and finish detaching the disks that an
+// operator has asked to detach. It cannot give the guest a volume or a NIC that the machine
+// does not have.
+func (c checker) hardware(was, is, next *argonv1.Machine) error {
+	released := func(id string) bool {
+		return slices.Contains(was.GetRun().GetDetaching(), id) && !slices.Contains(is.GetRun().GetDetaching(), id)
+	}
+	next.Spec.VolumeIds = slices.DeleteFunc(next.Spec.VolumeIds, released)
+	next.Run.Detaching = slices.DeleteFunc(next.Run.Detaching, released)
+	h := is.GetAssignment().GetInForce()
+	if h == nil {
+		return nil
+	}
+	allowed, known := disksOf(was), []*argonv1.Hardware{record.HardwareOf(was), was.GetAssignment().GetInForce()}
+	if cp := c.st.Checkpoints.Get(was.GetRun().GetResume().GetCheckpointId()); cp != nil {
+		saved := record.HardwareAt(was, cp)
+		known = append(known, saved)
+		for _, d := range saved.GetDisks() {
+			allowed = append(allowed, d.GetId())
+		}
+	}
+	if err := errors.Join(checkSize(h, known), checkNICs(h, known)); err != nil {
+		return err
+	}
+	// The target of a live migration passes the model to QEMU, which reads CPU options after a comma.
+	if model := h.GetProcessorModel(); model != "" && record.ProcessorModels()[model] == 0 {
+		return denied("use the unknown CPU model %.64q", model)
+	}
+	for _, d := range h.GetDisks() {
+		if !slices.Contains(allowed, d.GetId()) {
+			return denied("add volume %.64q to the guest", d.GetId())
+		}
+	}
+	next.Assignment.InForce = h
+	return checkReport(h, maxPart)
+}
+
+// checkSize refuses a guest that is larger than all known hardware of its machine. The target of a
+// live migration, and a server that resumes a checkpoint, start a guest of the recorded size.
+func checkSize(h *argonv1.Hardware, known []*argonv1.Hardware) error {
+	var cpus uint32
+	var memory uint64
+	for _, k := range known {
+		cpus, memory = max(cpus, k.GetCpus(), k.GetMaxCpus()), max(memory, k.GetMemoryBytes(), k.GetMaxMemoryBytes())
+	}
+	switch {
+	case max(h.GetCpus(), h.GetMaxCpus()) > cpus:
+		return denied("give the guest more than %d CPUs", cpus)
+	case max(h.GetMemoryBytes(), h.GetMaxMemoryBytes(), h.GetBootMemoryBytes()) > memory:
+		return denied("give the guest more than %d bytes of memory", memory)
+	}
+	return nil
+}
+
+// checkNICs refuses a NIC that no known hardware of the machine has. The target of a live migration
+// would connect it to user-mode networking, which bypasses the machine's networks and firewall.
+func checkNICs(h *argonv1.Hardware, known []*argonv1.Hardware) error {
+	macs := map[string]bool{}
+	for _, k := range known {
+		for _, d := range k.GetNetworks() {
+			macs[d.GetId()] = true
+		}
+	}
+	for _, d := range h.GetNetworks() {
+		if !macs[d.GetId()] {
+			return denied("add NIC %.64q to the guest", d.GetId())
+		}
+	}
+	return nil
+}
+
+// disksOf returns the volumes that a machine has, and those that its guest still has.
+func disksOf(m *argonv1.Machine) []string {
+	ids := slices.Clone(m.GetSpec().GetVolumeIds())
+	for _, d := range m.GetAssignment().GetInForce().GetDisks() {
+		ids = append(ids, d.GetId())
+	}
+	return ids
+}
+
+// checkpoint lets a machine's server take a checkpoint that was asked for.
+func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
+	m := c.st.Machines.Get(was.GetMachineId())
+	switch {
+	case was.GetState() == checkpointWanted && c.runs(m):
+		if !sameConfiguration(is.GetMachine(), m) {
+			return denied("record a machine that differs from machine %s", was.GetMachineId())
+		}
+		next.State, next.ServerId, next.Epoch, next.Machine = checkpointTaking, c.caller, m.GetAssignment().GetEpoch(), is.GetMachine()
+		return nil
+	case was.GetState() != checkpointTaking || was.GetServerId() != c.caller:
+		return denied("change a checkpoint that this server is not taking")
+	}
+	if is.GetState() == checkpointFailed || is.GetState() == checkpointReady && c.runs(m) {
+		next.State, next.Reason, next.PausedBecause, next.Platform = is.State, is.Reason, is.PausedBecause, is.Platform
+		next.Taken, next.Pause, next.MemoryBytes, next.StoredBytes = is.Taken, is.Pause, is.MemoryBytes, is.StoredBytes
+	}
+	if len(was.GetSnapshots()) == 0 {
+		for volumeID, snapshotID := range is.GetSnapshots() {
+			// The snapshots are deleted with the checkpoint, so they must be its own.
+			if record.Snapshot(c.updatedVolume(volumeID), snapshotID).GetGroup() != was.GetMeta().GetId() {
+				return denied("claim snapshot %d of volume %.64q", snapshotID, volumeID)
+			}
+		}
+		next.Snapshots = is.GetSnapshots()
+	}
+	if len(is.GetReason())+len(is.GetPausedBecause())+proto.Size(is.GetPlatform()) > maxPart {
+		return denied("store more than %d bytes of text", maxPart)
+	}
+	return nil
+}
+
+// sameConfiguration reports whether saved is current without its status. Restores and clones are made
+// from the saved machine.
+func sameConfiguration(saved, current *argonv1.Machine) bool {
+	if saved.GetMeta() == nil {
+		return false
+	}
+	want := proto.CloneOf(current)
+	want.Status, want.Meta.Revision = nil, saved.GetMeta().GetRevision()
+	return proto.Equal(saved, want)
+}
+
+// updatedVolume returns a volume as the update leaves it, or nil.
+func (c checker) updatedVolume(id string) *argonv1.Volume {
+	for _, r := range c.update {
+		if v, ok := r.(*argonv1.Volume); ok && v.GetMeta().GetId() == id {
+			return v
+		}
+	}
+	return c.st.Volumes.Get(id)
+}

@@ -1,0 +1,139 @@
+package confined
+
+import (
+	"encoding/base64"
+	"net/netip"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+const (
+	// maxServer bounds a server's record, in bytes. Every other server receives it.
+	maxServer = 128 << 10
+	// maxLeaveParallel bounds how many machines a stopping server asks to have moved at once.
+	maxLeaveParallel = 64
+)
+
+// server lets the caller report facts about itself. Its name, labels, zone, roles, ports, etcd
+// membership and certificate serial number are set by operators and voters only.
+func (c checker) server(was, is, next *argonv1.Server) error {
+	if was.GetMeta().GetId() != c.caller {
+		return denied("change another server")
+	}
+	copyFacts(is, next)
+	// A server that claims to be too old for a feature blocks it in the whole cluster.
+	next.Renewals = was.GetRenewals() || is.GetRenewals()
+	next.Addresses = was.GetAddresses() || is.GetAddresses()
+	next.Firewall = was.GetFirewall() || is.GetFirewall()
+	if mayChangeDrain(was.GetDrain(), is.GetDrain()) {
+		next.Drain = is.GetDrain()
+	}
+	for _, rule := range []func(was, is, next *argonv1.Server) error{c.addresses, c.encryption, disks} {
+		if err := rule(was, is, next); err != nil {
+			return err
+		}
+	}
+	return checkReport(is, max(maxServer, proto.Size(was)))
+}
+
+// copyFacts copies the fields that describe the server's host.
+func copyFacts(from, to *argonv1.Server) {
+	to.Capacity, to.Used, to.BusyPercent, to.Version = from.Capacity, from.Used, from.BusyPercent, from.Version
+	to.Acceleration, to.AccelerationDetail, to.Tpm = from.Acceleration, from.AccelerationDetail, from.Tpm
+	to.Processor, to.ProcessorName, to.Programs = from.Processor, from.ProcessorName, from.Programs
+	to.Containment, to.Confinement, to.DirectoryProblem = from.Containment, from.Confinement, from.DirectoryProblem
+	to.ClosedNetwork, to.ClosedPorts, to.HostAddresses = from.ClosedNetwork, from.ClosedPorts, from.HostAddresses
+	to.Networks, to.Bridges, to.Cards, to.Vlans = from.Networks, from.Bridges, from.Cards, from.Vlans
+	to.CertificateExpires, to.Authorities, to.Authority = from.CertificateExpires, from.Authorities, from.Authority
+	to.SecretKeyId = from.SecretKeyId
+}
+
+// mayChangeDrain reports whether a server only announces its shutdown, or withdraws the announcement.
+func mayChangeDrain(was, is *argonv1.Drain) bool {
+	if was != nil {
+		return was.GetLeaving() && is == nil
+	}
+	return is.GetLeaving() && !is.GetEvacuate() && !is.GetAllowDowntime() && is.GetParallel() <= maxLeaveParallel
+}
+
+// addresses lets a server move to an address that no other server and no overlay network uses.
+func (c checker) addresses(was, is, next *argonv1.Server) error {
+	if is.GetAddress() != was.GetAddress() {
+		if err := c.checkAddress(was, is.GetAddress()); err != nil {
+			return err
+		}
+		next.Address, next.Moves = is.GetAddress(), was.GetMoves()+1
+	}
+	if is.GetDataAddress() != was.GetDataAddress() && is.GetDataAddress() != "" {
+		if err := c.checkAddress(was, is.GetDataAddress()); err != nil {
+			return err
+		}
+	}
+	next.DataAddress = is.GetDataAddress()
+	return nil
+}
+
+func (c checker) checkAddress(own *argonv1.Server, address string) error {
+	if !record.ValidAddress(address) {
+		return denied("use the invalid address %.64q", address)
+	}
+	for id, other := range c.st.Servers.All() {
+		if id != c.caller && (record.SameAddress(other.GetAddress(), address) || record.SameAddress(other.GetDataAddress(), address)) {
+			return denied("use address %s of server %s", address, other.GetMeta().GetName())
+		}
+	}
+	if record.Loopback(address) && !record.Loopback(own.GetAddress()) {
+		return denied("move to the loopback address %s", address)
+	}
+	ip, err := netip.ParseAddr(address)
+	if err != nil {
+		return nil // It is a host name.
+	}
+	ip = ip.Unmap()
+	for n := range c.st.Networks.Values() {
+		inside := func(subnet netip.Prefix) bool { return subnet.Contains(ip) }
+		if record.Range(n).Contains(ip) || n.GetSpec().GetLan() == nil && slices.ContainsFunc(record.Subnets(n), inside) {
+			return denied("use address %s of network %s", address, n.GetMeta().GetName())
+		}
+	}
+	return nil
+}
+
+// encryption refuses another server's WireGuard key: peers are configured by public key, so the
+// caller would take over that server's entry.
+func (c checker) encryption(was, is, next *argonv1.Server) error {
+	if key := is.GetEncryption().GetPublicKey(); key != was.GetEncryption().GetPublicKey() && key != "" {
+		if !validKey(key) {
+			return denied("use an invalid WireGuard key")
+		}
+		for id, other := range c.st.Servers.All() {
+			if id != c.caller && other.GetEncryption().GetPublicKey() == key {
+				return denied("use the WireGuard key of server %s", other.GetMeta().GetName())
+			}
+		}
+	}
+	next.Encryption = is.GetEncryption()
+	return nil
+}
+
+// validKey reports whether key is the canonical base64 form of 32 bytes, so that equal keys are equal strings.
+func validKey(key string) bool {
+	raw, err := base64.StdEncoding.DecodeString(key)
+	return err == nil && len(raw) == 32 && base64.StdEncoding.EncodeToString(raw) == key
+}
+
+// disks lets a server report its disks, but not undo what an operator has set on them.
+func disks(was, is, next *argonv1.Server) error {
+	for _, d := range is.GetDisks() {
+		name := record.DiskName(d)
+		if old := record.Disk(was, name); old != nil && (old.GetClass() != d.GetClass() || old.GetLeaving() != d.GetLeaving()) {
+			return denied("change the class or the removal of disk %.64q", name)
+		}
+	}
+	next.Disks = is.GetDisks()
+	return nil
+}

@@ -1,0 +1,202 @@
+package confined
+
+import (
+	"slices"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+const (
+	creating  = argonv1.ReplicaState_REPLICA_STATE_CREATING
+	inSync    = argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
+	outOfSync = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
+
+	// maxSnapshotReplicas bounds the replica IDs that a snapshot lists.
+	maxSnapshotReplicas = 1024
+)
+
+// volume lets a server maintain its own replicas, attach the volumes that it was given, and act as
+// their primary. It cannot add or move replicas, or change a volume's base or settings.
+func (c checker) volume(was, is, next *argonv1.Volume) error {
+	c.ownReplicas(was, is, next)
+	switch a := was.GetAttachment(); {
+	case is.GetEpoch() != was.GetEpoch():
+		if err := c.attach(was, is, next); err != nil {
+			return err
+		}
+	case a.GetServerId() == c.caller:
+		primary(was, is, next)
+		c.addSnapshot(was, is, next)
+	case record.ForUpkeep(a) && is.GetAttachment().GetWantedBy() == c.caller:
+		if c.machineUsing(was) != nil || c.mayAttachWithoutMachine(was) {
+			next.Attachment.WantedBy = c.caller
+		}
+	}
+	if cp := c.st.Checkpoints.Get(c.machineUsing(was).GetRun().GetResume().GetCheckpointId()); is.GetRollbackTo() != 0 &&
+		is.GetRollbackTo() == cp.GetSnapshots()[was.GetMeta().GetId()] {
+		next.RollbackTo = is.GetRollbackTo()
+	}
+	for _, r := range is.GetReplicas() {
+		if len(r.GetReason())+len(r.GetDisk()) > maxText {
+			return denied("store more than %d bytes of text in replica %d", maxText, r.GetId())
+		}
+	}
+	return nil
+}
+
+// machineUsing returns the caller's machine that has the volume as a disk, or nil.
+func (c checker) machineUsing(v *argonv1.Volume) *argonv1.Machine {
+	for m := range c.st.MachinesOf(v.GetMeta().GetId()) {
+		if c.runs(m) {
+			return m
+		}
+	}
+	return nil
+}
+
+// mayAttachWithoutMachine reports whether the caller needs a volume for the memory of one of its
+// machines, or is in a position to resync, snapshot or scrub a volume that no machine uses.
+func (c checker) mayAttachWithoutMachine(v *argonv1.Volume) bool {
+	if cp := c.st.Checkpoints.Get(v.GetCheckpointId()); cp != nil && c.st.UsesCheckpoint(c.caller, cp) {
+		return true
+	}
+	for m := range c.st.MachinesOf(v.GetMeta().GetId()) {
+		if m.GetAssignment().GetServerId() != "" && !c.runs(m) {
+			return false
+		}
+	}
+	return v.GetAttachment().GetServerId() == c.caller ||
+		slices.ContainsFunc(record.InSyncSet(v), func(r *argonv1.Replica) bool { return r.GetServerId() == c.caller })
+}
+
+// attach makes the caller the volume's primary, in the next epoch.
+func (c checker) attach(was, is, next *argonv1.Volume) error {
+	old, machineID := was.GetAttachment(), is.GetAttachment().GetMachineId()
+	m := c.st.Machines.Get(machineID)
+	forMachine := c.runs(m) && slices.Contains(m.GetSpec().GetVolumeIds(), was.GetMeta().GetId())
+	if was.GetRemoving() || !forMachine && (machineID != "" || !c.mayAttachWithoutMachine(was)) {
+		return denied("attach a volume that is not assigned to this server")
+	}
+	inUse := old != nil && old.GetServerId() != c.caller && c.st.Leases.Has(old.GetServerId())
+	if inUse && (!forMachine || old.GetMachineId() != machineID && !record.Revocable(old, c.st.Servers.Get(old.GetServerId()))) {
+		return denied("take over a volume from server %s, which is alive", old.GetServerId())
+	}
+	next.Epoch, next.Clean = was.GetEpoch()+1, false
+	next.Attachment = &argonv1.Attachment{ServerId: c.caller, MachineId: machineID, Since: is.GetAttachment().GetSince()}
+	if !record.Local(was) {
+		if next.Generation++; record.Clean(was) {
+			next.EqualBefore = next.Generation
+		}
+	}
+	return nil
+}
+
+// primary allows what the server that has a volume attached records (mirror.Apply).
+func primary(was, is, next *argonv1.Volume) {
+	if is.GetAttachment() == nil {
+		next.Attachment, next.Clean = nil, is.GetClean()
+	} else {
+		next.Attachment.Connected = is.GetAttachment().GetConnected()
+	}
+	next.Generation, next.EqualBefore = max(was.Generation, is.Generation), max(was.EqualBefore, is.EqualBefore)
+	next.SizeBytes = max(was.SizeBytes, min(is.SizeBytes, was.WantedBytes))
+	if is.GetWantedBytes() == 0 && next.WantedBytes <= next.SizeBytes {
+		next.WantedBytes = 0
+	}
+	if is.GetRollbackTo() == 0 {
+		next.RollbackTo = 0
+	}
+	if s := is.GetScrub(); s.GetFinished() > was.GetScrub().GetFinished() {
+		next.Scrub = &argonv1.Scrub{
+			Wanted: max(was.GetScrub().GetWanted(), s.Finished), Finished: s.Finished, FinishedAt: s.FinishedAt,
+			Regions: s.Regions, Repaired: s.Repaired, Unclear: s.Unclear,
+		}
+	}
+	for _, r := range next.GetReplicas() {
+		if to := replica(is, r.GetId()); !record.BeingRemoved(r) && (to.GetState() == inSync || to.GetState() == outOfSync) {
+			r.State, r.Reason, r.Since, r.Incarnation = to.State, to.Reason, to.Since, to.Incarnation
+			r.EqualBefore, r.CopiedTo, r.CopiedBase, r.Based = to.EqualBefore, to.CopiedTo, to.CopiedBase, r.Based && to.Based
+		}
+	}
+	for _, s := range next.GetSnapshots() {
+		to := record.Snapshot(is, s.GetId())
+		if !record.Taken(to) || len(to.GetReplicaIds()) > maxSnapshotReplicas {
+			continue
+		}
+		if !record.Taken(s) {
+			s.State, s.Generation, s.SizeBytes, s.Created = to.State, to.Generation, min(to.SizeBytes, next.SizeBytes), to.Created
+		}
+		s.ReplicaIds = to.ReplicaIds
+	}
+}
+
+// addSnapshot lets the primary ask for one snapshot for each checkpoint that it is taking.
+func (c checker) addSnapshot(was, is, next *argonv1.Volume) {
+	if len(is.GetSnapshots()) != len(was.GetSnapshots())+1 {
+		return
+	}
+	s := is.GetSnapshots()[len(was.GetSnapshots())]
+	cp := c.st.Checkpoints.Get(s.GetGroup())
+	taking := cp.GetState() == checkpointTaking && cp.GetServerId() == c.caller && cp.GetMachineId() == was.GetAttachment().GetMachineId()
+	again := slices.ContainsFunc(was.GetSnapshots(), func(old *argonv1.Snapshot) bool { return old.GetGroup() == s.GetGroup() })
+	wellFormed := s.GetId() == max(was.GetNextSnapshotId(), 1) && s.GetName() == "checkpoint-"+strings.ToLower(s.GetGroup()) &&
+		s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING && checkReport(s, maxText) == nil
+	if taking && !again && wellFormed {
+		next.Snapshots, next.NextSnapshotId = append(next.Snapshots, s), s.GetId()+1
+	}
+}
+
+// ownReplicas lets a server create, give up and delete the replicas that the controller has put on
+// it. Once a volume has been attached, only its primary adds a replica to the in-sync set.
+func (c checker) ownReplicas(was, is, next *argonv1.Volume) {
+	next.Replicas = slices.DeleteFunc(next.Replicas, func(r *argonv1.Replica) bool {
+		return r.GetServerId() == c.caller && record.BeingRemoved(r) && replica(is, r.GetId()) == nil
+	})
+	for _, r := range next.GetReplicas() {
+		to := replica(is, r.GetId())
+		if to == nil || r.GetServerId() != c.caller {
+			continue
+		}
+		r.Reason, r.Based = to.Reason, r.Based && to.Based
+		switch from := r.GetState(); {
+		case from == creating && (to.State == creating || to.State == outOfSync || to.State == inSync && was.GetEpoch() == 0):
+			r.State, r.Since, r.Disk, r.Incarnation, r.EqualBefore = to.State, to.Since, to.Disk, to.Incarnation, to.EqualBefore
+			r.Based = to.Based && was.GetBase() != nil
+		case from == inSync && to.State == outOfSync && was.GetAttachment() == nil && len(record.InSyncSet(next)) > 1:
+			r.State, r.Since = to.State, to.Since
+		}
+	}
+}
+
+// replica returns a volume's replica by ID, or nil.
+func replica(v *argonv1.Volume, id uint32) *argonv1.Replica {
+	for _, r := range v.GetReplicas() {
+		if r.GetId() == id {
+			return r
+		}
+	}
+	return nil
+}
+
+// image lets a server report on its own copy of an image, and add a copy that one of its replicas needs.
+func (c checker) image(was, is, next *argonv1.Image) error {
+	own := func(i *argonv1.ImageCopy) bool { return i.GetServerId() == c.caller }
+	requested := slices.IndexFunc(is.GetCopies(), own)
+	if requested < 0 {
+		return nil
+	}
+	if i := slices.IndexFunc(next.GetCopies(), own); i >= 0 {
+		from, to := is.Copies[requested], next.Copies[i]
+		to.Ready, to.CopiedBytes, to.CheckedBytes = from.Ready, from.CopiedBytes, from.CheckedBytes
+		return nil
+	}
+	for v := range c.st.VolumesOn(c.caller) {
+		if v.GetBase().GetImageId() == was.GetMeta().GetId() {
+			next.Copies = append(next.Copies, &argonv1.ImageCopy{ServerId: c.caller})
+			return nil
+		}
+	}
+	return denied("copy an image that no volume on this server is based on")
+}

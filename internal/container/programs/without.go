@@ -1,5 +1,0 @@
-//go:build !within
-
-package programs
-
-var keeper, maker []byte

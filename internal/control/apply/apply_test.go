@@ -1,0 +1,148 @@
+package apply
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func sizes(text string) (uint64, error) {
+	n, ok := strings.CutSuffix(text, "MiB")
+	if !ok {
+		return 0, fmt.Errorf("%q: not a size", text)
+	}
+	mib, err := strconv.ParseUint(n, 10, 32)
+	return mib << 20, err
+}
+
+// Each mistake is told with its file, its document and its field.
+func TestMistakes(t *testing.T) {
+	for _, tt := range []struct{ text, want string }{
+		{"kind: program\nname: web\nspec: {copys: 3}", `f, line 1: program web: spec.copys: there is no such field: there are copies, everywhere,`},
+		{"kind: network\nname: a\n---\n\n# the shop\nkind: prog\nname: web", `f, line 5: kind: prog: give one of network, volume, machine, program, firewall, address`},
+		{"name: web", `f, line 1: kind: <nil>: give one of`},
+		{"kind: program", "f, line 1: program: name: give one"},
+		{"kind: program\nname: web\nspec: {copies: many}", `spec.copies: "many" is no number that it can have`},
+		{"kind: program\nname: web\nspec: {copies: -1}", `spec.copies: "-1" is no number`},
+		{"kind: program\nname: web\nspec: {one: 1}", "spec.one: give true or false"},
+		{"kind: program\nname: web\nspec:", "spec: it is empty: leave it out, or say something"},
+		{"kind: program\nname: web\nspec: {copy: {memoryBytes: much}}", `spec.copy.memoryBytes: "much": not a size`},
+		{"kind: program\nname: web\nspec: {copy: {stopTimeout: soon}}", `spec.copy.stopTimeout: "soon" is no time such as 10s or 5m`},
+		{"kind: program\nname: web\nspec: {copy: {container: {environment: {A: b}}}}", "spec.copy.container.environment: give a list"},
+		{"kind: program\nname: web\nspec: {copy: {container: {environment: [1]}}}", "environment[0]: 1 is no text: write it in quotes"},
+		{"kind: program\nname: web\nspec: {volumes: [{name: a, pth: /a}]}", "spec.volumes[0].pth: there is no such field"},
+		{"kind: program\nname: web\nlabels: [a]", "labels: give names with values"},
+		{"kind: program\nname: web\nspec: {serverLabels: {a: 1}, server_labels: {}}", "spec.serverLabels.a: 1 is no text"},
+		{"kind: program\nname: web\nspec: {serverLabels: {}, server_labels: {}}", "spec.server_labels is given twice"},
+		{"kind: firewall\nname: a\nspec: {action: maybe}", `spec.action: "maybe" is none of allow, deny`},
+		{"kind: network\nname: a\nspec: {overlay: {}, lan: {}}", "network a: "},
+		{"kind: network\nname: a\nname: b", "already"},
+		{"kind: network\n name: a", "line 2"},
+		{"kind: network\nname: a\n---\nkind: network\nname: b\n  bad: 1", "f, line 4: "},
+		{"- a", "it is no list of fields"},
+	} {
+		list, err := Read("f", []byte(tt.text), sizes)
+		if err == nil || !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%q gives %v and %v, want %q", tt.text, list, err, tt.want)
+		}
+	}
+	list, err := Read("f", []byte("kind: volume\nname: a\n---\nkind: volume\nname: a\n"), sizes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := Sort(list); err == nil || err.Error() != "f, line 4: volume a is in f, line 1, too" {
+		t.Errorf("twice the same: %v", err)
+	}
+}
+
+func read(t *testing.T, text string) *Document {
+	t.Helper()
+	list, err := Read("f", []byte(text), sizes)
+	if err != nil || len(list) != 1 {
+		t.Fatalf("%q: %v, %v", text, list, err)
+	}
+	return list[0]
+}
+
+// What a document says is compared, and nothing else; merged, it is so.
+func TestCompare(t *testing.T) {
+	have := &argonv1.CreateProgramRequest{
+		Name: "web", Labels: map[string]string{"role": "web"},
+		Spec: &argonv1.ProgramSpec{Copies: 2, Volumes: []*argonv1.ProgramVolume{{Name: "a", Path: "/a", SizeBytes: 1 << 30}}, Copy: &argonv1.MachineSpec{
+			MemoryBytes: 256 << 20, Container: &argonv1.Container{
+				ImageId: "app", Environment: []string{"A=1"}, Health: &argonv1.Health{Port: 80},
+				Secrets: []*argonv1.SecretUse{{Name: "key", Path: "/run/secrets/key", Version: 3}},
+			},
+		}},
+	}
+	for _, tt := range []struct{ said, want string }{
+		{"spec: {copies: 2}", ""},
+		{"labels: {role: web}", ""},
+		{"spec: {copy: {memoryBytes: 256MiB, container: {imageId: app, environment: [A=1], secrets: [{name: key}]}}, volumes: [{name: a}]}", ""},
+		{"spec: {copies: 3, copy: {memoryBytes: 512MiB}}", "spec.copies 2 → 3 (spec.copies), spec.copy.memoryBytes 256 MiB → 512 MiB (spec.copy.memory_bytes)"},
+		{"spec: {one: false}", ""},
+		{"spec: {copy: {container: {environment: [A=1, B=2]}}}", "spec.copy.container.environment [A=1] → [A=1, B=2] (spec.copy.container.environment)"},
+		{"spec: {copy: {container: {environment: []}}}", "spec.copy.container.environment [A=1] → none (spec.copy.container.environment)"},
+		{"spec: {volumes: [{name: a, path: /b}]}", "spec.volumes[0].path /a → /b (spec.volumes)"},
+		{"spec: {copy: {container: {health: {port: 81}}}}", "spec.copy.container.health.port 80 → 81 (spec.copy.container.health.port)"},
+		{"spec: {copy: {stopTimeout: 1m}}", "spec.copy.stopTimeout none → 1m0s (spec.copy.stop_timeout)"},
+	} {
+		d := read(t, "kind: program\nname: web\n"+tt.said)
+		var got []string
+		for _, c := range d.Changes(have) {
+			got = append(got, fmt.Sprintf("%s (%s)", c, c.Mask))
+		}
+		if all := strings.Join(got, ", "); all != tt.want {
+			t.Errorf("%s: %q, want %q", tt.said, all, tt.want)
+		}
+		merged := proto.CloneOf(have)
+		d.Merge(merged)
+		if again := d.Changes(merged); len(again) > 0 {
+			t.Errorf("%s: merged, it still differs: %v", tt.said, again)
+		}
+		if len(got) == 0 && !proto.Equal(merged, have) {
+			t.Errorf("%s: merged, it is %v", tt.said, merged)
+		}
+	}
+}
+
+// What is bytes in the API is text in a file.
+func TestText(t *testing.T) {
+	d := read(t, "kind: machine\nname: a\nspec:\n  firstBoot:\n    userData: |\n      #cloud-config\n      packages: [git]\n")
+	want := "#cloud-config\npackages: [git]\n"
+	if got := string(d.Request.(*argonv1.CreateMachineRequest).GetSpec().GetFirstBoot().GetUserData()); got != want {
+		t.Errorf("the user data are %q, want %q", got, want)
+	}
+}
+
+func TestSameNetwork(t *testing.T) {
+	d := read(t, "kind: firewall\nname: a\nspec: {from: [{subnet: 192.0.2.7}]}")
+	have := &argonv1.CreateFirewallRuleRequest{Name: "a", Spec: &argonv1.FirewallRuleSpec{From: []*argonv1.FirewallParty{{Kind: &argonv1.FirewallParty_Subnet{Subnet: "192.0.2.7/32"}}}}}
+	if changes := d.Changes(have); len(changes) > 0 {
+		t.Errorf("an address as it was written differs from the same as it is kept: %v", changes)
+	}
+}
+
+// Files come from anywhere.
+func FuzzRead(f *testing.F) {
+	shop, err := os.ReadFile("../../../docs/examples/shop.yaml")
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Add(shop)
+	f.Add([]byte("kind: machine\nname: a\nspec: {limits: {diskIops: 5}}\n---\n"))
+	f.Fuzz(func(_ *testing.T, data []byte) {
+		list, _ := Read("f", data, sizes)
+		for _, d := range list {
+			d.Changes(d.Request)
+			d.Merge(request(d.Kind))
+			References(d.Request)
+		}
+	})
+}

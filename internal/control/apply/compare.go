@@ -1,0 +1,206 @@
+package apply
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/argon-cluster/argon/internal/image/fetch"
+)
+
+// This file: what a document says is compared with what there is, field by field, and put into it.
+
+// Change is a field that is to be another.
+type Change struct {
+	// Field is its path as the API's JSON has it, Mask as field masks have it: that of the whole
+	// list, if it is in one.
+	Field, Mask string
+	// Path is the field's path in the schema, without list indices.
+	Path     string
+	From, To string
+}
+
+func (c Change) String() string { return fmt.Sprintf("%s %s → %s", c.Field, c.From, c.To) }
+
+// Changes are what the document says of a thing that is not so. have is the request that would make
+// it as it is now. What is not told of it is not compared.
+func (d *Document) Changes(have proto.Message) []Change {
+	var list []Change
+	compare(d.said, d.Request.ProtoReflect(), have.ProtoReflect(), place{}, func(c Change) { list = append(list, c) })
+	return list
+}
+
+// place is where a field is.
+type place struct {
+	field, mask, path string
+	// inList: masks name no elements, but the whole list.
+	inList bool
+}
+
+func (p place) join(field, mask string) place {
+	p.path += mask
+	if p.field += field; !p.inList {
+		p.mask += mask
+	}
+	return p
+}
+
+func compare(said map[string]any, want, have protoreflect.Message, in place, differs func(Change)) {
+	fields := want.Descriptor().Fields()
+	for i := range fields.Len() {
+		f := fields.Get(i)
+		inside, ok := said[string(f.Name())]
+		if options, _ := f.Options().(*descriptorpb.FieldOptions); !ok || options.GetDebugRedact() {
+			continue
+		}
+		at, w, h := in.join(f.JSONName(), string(f.Name())), want.Get(f), have.Get(f)
+		switch {
+		case f.IsList() && f.Message() != nil && w.List().Len() == h.List().Len():
+			at.inList = true
+			for i := range w.List().Len() {
+				one := comparedFields(inside.([]any)[i], f.Message())
+				compare(one, w.List().Get(i).Message(), h.List().Get(i).Message(), at.join(fmt.Sprintf("[%d].", i), "."), differs)
+			}
+		case isMessage(f) && (have.Has(f) || emptyMeansAbsent(w.Message())):
+			one, _ := inside.(map[string]any)
+			compare(one, w.Message(), h.Message(), at.join(".", "."), differs)
+		case isMessage(f) || !same(f, w, h):
+			differs(Change{at.field, at.mask, at.path, show(f, h, have.Has(f)), show(f, w, true)})
+		}
+	}
+}
+
+// comparedFields returns the fields of a list element that are compared: those in the document and
+// the element's keys, or all fields if it has no keys.
+func comparedFields(said any, element protoreflect.MessageDescriptor) map[string]any {
+	given, _ := said.(map[string]any)
+	fields, keys := map[string]any{}, listKeys(element)
+	for i := range element.Fields().Len() {
+		if f := element.Fields().Get(i); !f.IsList() && (keys == nil || slices.Contains(keys, f.Name())) {
+			fields[string(f.Name())] = nil
+		}
+	}
+	maps.Copy(fields, given)
+	return fields
+}
+
+// isMessage reports whether a field has fields of its own.
+func isMessage(f protoreflect.FieldDescriptor) bool {
+	return f.Message() != nil && !f.IsList() && !f.IsMap() && f.Message().ParentFile().Package() != "google.protobuf"
+}
+
+// longestShown bounds a value in a line.
+const longestShown = 60
+
+// show is a field's value in a few words.
+func show(f protoreflect.FieldDescriptor, v protoreflect.Value, there bool) string {
+	text := ""
+	switch {
+	case !there && f.HasPresence(), f.IsList() && v.List().Len() == 0, f.IsMap() && v.Map().Len() == 0:
+		return "none"
+	case f.IsList():
+		var all []string
+		for i := range v.List().Len() {
+			all = append(all, word(f, v.List().Get(i)))
+		}
+		text = "[" + strings.Join(all, ", ") + "]"
+	case f.IsMap():
+		var all []string
+		v.Map().Range(func(key protoreflect.MapKey, v protoreflect.Value) bool {
+			all = append(all, key.String()+"="+word(f.MapValue(), v))
+			return true
+		})
+		slices.Sort(all)
+		text = strings.Join(all, ",")
+	default:
+		text = word(f, v)
+	}
+	if text == "" {
+		return "none"
+	}
+	if letters := []rune(text); len(letters) > longestShown {
+		text = string(letters[:longestShown]) + "…"
+	}
+	return text
+}
+
+// word is one value.
+func word(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
+	switch {
+	case f.Kind() == protoreflect.EnumKind:
+		return string(f.Enum().Values().ByNumber(v.Enum()).Name())
+	case f.Kind() == protoreflect.Uint64Kind && strings.Contains(string(f.Name()), "bytes"):
+		return humanize.IBytes(v.Uint())
+	case f.Message() == nil:
+		return fetch.Redact(v.String()) // it may be an image's URL
+	}
+	if d, ok := v.Message().Interface().(*durationpb.Duration); ok {
+		return d.AsDuration().String()
+	}
+	var compact bytes.Buffer // what protojson writes has blanks by chance
+	data, err := protojson.Marshal(v.Message().Interface())
+	if err != nil || json.Compact(&compact, data) != nil {
+		return "another one"
+	}
+	return compact.String()
+}
+
+// Merge has a request be what the document says; what that does not say stays.
+func (d *Document) Merge(have proto.Message) {
+	merge(d.said, proto.Clone(d.Request).ProtoReflect(), have.ProtoReflect())
+}
+
+func merge(said map[string]any, want, have protoreflect.Message) {
+	fields := want.Descriptor().Fields()
+	for name, inside := range said {
+		f := fields.ByName(protoreflect.Name(name))
+		switch {
+		case f.IsList() && f.Message() != nil && listKeys(f.Message()) != nil:
+			mergeList(inside.([]any), want.Get(f).List(), have.Mutable(f).List())
+		case isMessage(f):
+			one, _ := inside.(map[string]any)
+			merge(one, want.Get(f).Message(), have.Mutable(f).Message())
+		case want.Has(f):
+			have.Set(f, want.Get(f))
+		default:
+			have.Clear(f)
+		}
+	}
+}
+
+// mergeList makes have a list of the wanted elements. Each keeps the unmentioned fields of the
+// existing element with the same keys, wherever that was in the list.
+func mergeList(said []any, want, have protoreflect.List) {
+	var existing []protoreflect.Message
+	for i := range have.Len() {
+		existing = append(existing, have.Get(i).Message())
+	}
+	have.Truncate(0)
+	for i := range want.Len() {
+		element := want.Get(i).Message()
+		if j := slices.IndexFunc(existing, func(old protoreflect.Message) bool { return sameKeys(element, old) }); j >= 0 {
+			fields, _ := said[i].(map[string]any)
+			merge(fields, element, existing[j])
+			element = existing[j]
+			existing = slices.Delete(existing, j, j+1)
+		}
+		have.Append(protoreflect.ValueOfMessage(element))
+	}
+}
+
+func sameKeys(a, b protoreflect.Message) bool {
+	return !slices.ContainsFunc(listKeys(a.Descriptor()), func(key protoreflect.Name) bool {
+		f := a.Descriptor().Fields().ByName(key)
+		return !same(f, a.Get(f), b.Get(f))
+	})
+}

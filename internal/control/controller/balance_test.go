@@ -1,0 +1,359 @@
+package controller
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+	"pgregory.net/rapid"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/placement/balance"
+	"github.com/argon-cluster/argon/internal/control/workload"
+)
+
+// balanced is a cluster whose servers do at once what they are told.
+type balanced struct {
+	rapid.TB
+	fixture
+	planner *Planner
+	now     time.Time
+	seen    Observation
+	changes catalog.Changes
+	// moved counts how often each thing went to another server.
+	moved map[string]int
+}
+
+func newBalanced(t rapid.TB, b argonv1.Balance) *balanced {
+	f := newFixture("a", "b", "c")
+	f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{Balance: b, ScrubOff: true}}
+	for i := range 12 {
+		name, home := fmt.Sprint(i), []string{"a", "b", "c"}[i%3]
+		v := f.volume("v"+name, 2, home+":in", []string{"b", "c", "a"}[i%3]+":in")
+		v.SizeBytes = 8 * gib
+		m := f.machine("m"+name, home, wantsRun, isRunning)
+		m.Spec.MemoryBytes, m.Spec.VolumeIds = 3*gib, []string{"v" + name}
+	}
+	return &balanced{TB: t, fixture: f, planner: NewPlanner(), now: noon, seen: f.watched(noon), changes: catalog.Changes{All: true}, moved: map[string]int{}}
+}
+
+// settle lets time pass until nothing happens any more.
+func (b *balanced) settle() {
+	b.Helper()
+	b.measure()
+	for quiet := 0; quiet < 10; b.now = b.now.Add(time.Second) {
+		b.seen = b.seen.Observe(b.State, b.now)
+		plan := b.planner.Plan(b.State, b.changes, b.now, b.seen)
+		if len(plan) == 0 {
+			plan = b.planner.Balance()
+		}
+		b.State, b.changes = b.Clone(), catalog.Changes{Refs: map[catalog.Ref]struct{}{}}
+		if quiet++; len(plan) > 0 {
+			quiet = 0
+		}
+		for _, a := range plan {
+			if b.planner.Done(a); a.Balanced {
+				b.Cluster = proto.CloneOf(b.Cluster)
+				b.Cluster.Balancing = nil
+			}
+			for _, r := range append(a.Create, a.Put...) {
+				b.carry(r)
+			}
+		}
+		if b.now.After(noon.Add(time.Hour)) {
+			b.Fatal("it does not end")
+		}
+	}
+}
+
+func (b *balanced) carry(r proto.Message) {
+	switch r := proto.Clone(r).(type) {
+	case *argonv1.Machine:
+		if to := r.GetAssignment().GetMigration().GetToServerId(); to != "" {
+			b.moved[r.GetMeta().GetId()]++
+			workload.EndMigration(r.Assignment, nil, b.now, "")
+			r.Assignment.ServerId = to
+		}
+		if on := r.GetAssignment().GetServerId(); b.Leases.Has(on) {
+			r.Status = &argonv1.MachineStatus{State: isRunning, ServerId: on, Epoch: r.GetAssignment().GetEpoch()}
+			if !record.ToRunHere(r) {
+				r.Status.State = isStopped
+			}
+		}
+		b.Machines.Put(r.GetMeta().GetId(), r)
+		b.changed(catalog.KindMachine, r.GetMeta().GetId())
+	case *argonv1.Volume:
+		inSyncNow := 0
+		for _, x := range r.GetReplicas() {
+			if record.InSync(x) {
+				inSyncNow++
+			}
+		}
+		if inSyncNow < 2 {
+			b.Errorf("volume %s has %d replicas in sync", r.GetMeta().GetId(), inSyncNow)
+		}
+		r.Replicas = slices.DeleteFunc(r.Replicas, func(x *argonv1.Replica) bool { return x.GetState() == removing })
+		for _, x := range r.GetReplicas() {
+			if x.GetState() == creating {
+				b.moved[r.GetMeta().GetId()+x.GetServerId()]++
+				x.State = inSync
+			}
+		}
+		b.Volumes.Put(r.GetMeta().GetId(), r)
+		b.changed(catalog.KindVolume, r.GetMeta().GetId())
+		b.measure()
+	case *argonv1.Image:
+		if len(r.GetCopies()) < ImageCopies {
+			b.Errorf("image %s has %d copies", r.GetMeta().GetId(), len(r.GetCopies()))
+		}
+		for _, c := range r.GetCopies() {
+			if !c.GetReady() {
+				b.moved[r.GetMeta().GetId()+c.GetServerId()]++
+				c.Ready = true
+			}
+		}
+		b.Images.Put(r.GetMeta().GetId(), r)
+		b.changed(catalog.KindImage, r.GetMeta().GetId())
+		b.measure()
+	}
+}
+
+func (b *balanced) changed(kind, id string) {
+	b.changes.Refs[catalog.Ref{Kind: kind, ID: id}] = struct{}{}
+}
+
+// measure has servers say what lies on their disks.
+func (b *balanced) measure() {
+	for id, s := range maps.Collect(b.Servers.All()) {
+		next := proto.CloneOf(s)
+		next.Used = &argonv1.Resources{}
+		for v := range b.VolumesOn(id) {
+			next.Used.DiskBytes += v.GetSizeBytes()
+		}
+		for i := range b.ImagesOn(id) {
+			next.Used.DiskBytes += i.GetSizeBytes()
+		}
+		if !proto.Equal(s, next) {
+			b.Servers.Put(id, next)
+			if !b.changes.All {
+				b.changed(catalog.KindServer, id)
+			}
+		}
+	}
+}
+
+func (b *balanced) grow(servers ...string) {
+	more := newFixture(servers...)
+	for id, s := range more.Servers.All() {
+		b.Servers.Put(id, s)
+		b.Leases.Put(id, &argonv1.Lease{ServerId: id})
+		b.changes = catalog.Changes{All: true}
+	}
+}
+
+func (b *balanced) score() float64 {
+	return balance.Score(placement.NewLedger(b.State.Clone()).Loads())
+}
+
+// A full cluster gets two servers more: they are filled, and nothing moves twice.
+func TestBalanceFillsNewServers(t *testing.T) {
+	b := newBalanced(t, argonv1.Balance_BALANCE_AUTO)
+	b.settle()
+	if len(b.moved) > 0 {
+		t.Errorf("all servers were alike, and yet there moved %v", b.moved)
+	}
+	b.grow("d", "e")
+	before := b.score()
+	b.settle()
+	for id, n := range b.moved {
+		if n > 1 {
+			t.Errorf("%s moved %d times", id, n)
+		}
+	}
+	if after := b.score(); after > before/3 {
+		t.Errorf("the score was %.1f and is %.1f, after %v", before, after, b.moved)
+	}
+}
+
+// Copies of images go to new servers, and two are there all the while and in the end.
+func TestBalanceMovesImages(t *testing.T) {
+	b := newBalanced(t, argonv1.Balance_BALANCE_UNSPECIFIED)
+	for id := range maps.Collect(b.Machines.All()) { // they would make room first
+		b.Machines.Delete(id)
+	}
+	for id := range maps.Collect(b.Volumes.All()) {
+		b.Volumes.Delete(id)
+	}
+	for _, name := range []string{"i", "j"} {
+		b.Images.Put(name, &argonv1.Image{
+			Meta: meta(name), SizeBytes: 30 * gib, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b", Ready: true}},
+		})
+	}
+	b.grow("d", "e")
+	b.settle()
+	if len(b.moved) != 2 {
+		t.Errorf("want one copy to leave each of a and b: %v", b.moved)
+	}
+	for i := range b.Images.Values() {
+		if len(i.GetCopies()) != ImageCopies || slices.ContainsFunc(i.GetCopies(), (*argonv1.ImageCopy).GetMoving) {
+			t.Errorf("%s has %v", i.GetMeta().GetName(), i.GetCopies())
+		}
+	}
+}
+
+// By itself only replicas move, unless a machine says otherwise, or somebody asks for all.
+func TestBalanceMovesWhatItMay(t *testing.T) {
+	machines := func(b *balanced) (n int) {
+		for id := range b.moved {
+			if id[0] == 'm' {
+				n++
+			}
+		}
+		return n
+	}
+	for name, tt := range map[string]struct {
+		balance            argonv1.Balance
+		change             func(b *balanced)
+		machines, replicas bool
+	}{
+		"replicas": {machines: false, replicas: true},
+		"off":      {balance: argonv1.Balance_BALANCE_OFF},
+		"propose":  {balance: argonv1.Balance_BALANCE_PROPOSE},
+		"asked to once": {
+			balance: argonv1.Balance_BALANCE_PROPOSE, machines: true, replicas: true,
+			change: func(b *balanced) { b.Cluster.Balancing = timestamppb.New(b.now) },
+		},
+		"may move": {machines: true, replicas: true, change: func(b *balanced) {
+			for m := range b.Machines.Values() {
+				m.Spec.Moves = argonv1.Moves_MOVES_ALWAYS
+			}
+		}},
+		"pinned": {balance: argonv1.Balance_BALANCE_AUTO, replicas: true, change: func(b *balanced) {
+			for m := range b.Machines.Values() {
+				m.Spec.Moves = argonv1.Moves_MOVES_NEVER
+			}
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newBalanced(t, tt.balance)
+			b.grow("d", "e")
+			if tt.change != nil {
+				tt.change(b)
+			}
+			b.settle()
+			if n := machines(b); n > 0 != tt.machines || len(b.moved) > n != tt.replicas {
+				t.Errorf("%d machines moved, and %d replicas", n, len(b.moved)-n)
+			}
+			if b.Cluster.GetBalancing() != nil {
+				t.Error("it does not say that it is done")
+			}
+		})
+	}
+}
+
+// A new server is filled no faster than is set, and an order to move all outlasts the pauses.
+func TestBalanceKeepsThePace(t *testing.T) {
+	b := newBalanced(t, argonv1.Balance_BALANCE_PROPOSE)
+	b.Cluster.Balancing, b.Cluster.Settings.BalanceBytesPerSecond = timestamppb.New(b.now), 64<<20
+	b.grow("d")
+	got := func() uint64 { return b.Servers.Get("d").GetUsed().GetDiskBytes() }
+	for b.Cluster.GetBalancing() != nil {
+		b.settle()
+		if passed := b.now.Sub(noon); got() > uint64(passed.Seconds())*64<<20+movesOfServer*8*gib {
+			t.Fatalf("it has %d GiB after %v", got()/gib, passed)
+		}
+	}
+	if got() < 40*gib {
+		t.Errorf("it has %d GiB in the end", got()/gib)
+	}
+}
+
+// In whatever cluster that grows and shrinks, no order leaves a volume with fewer replicas in sync
+// than are wanted: carry looks at each.
+func TestBalanceKeepsReplicas(t *testing.T) {
+	rapid.Check(t, func(r *rapid.T) {
+		b := newBalanced(r, argonv1.Balance_BALANCE_AUTO)
+		for v := range b.Volumes.Values() {
+			v.SizeBytes = rapid.Uint64Range(1, 7).Draw(r, "size") * gib
+		}
+		b.grow([]string{"d", "e", "f"}[:rapid.IntRange(1, 3).Draw(r, "added")]...)
+		for s := range b.Servers.Values() {
+			s.Zone = rapid.SampledFrom([]string{"", "x/1", "x/2", "y"}).Draw(r, "zone")
+		}
+		b.Cluster.Settings.BalanceLinkMoves = rapid.Uint32Max(2).Draw(r, "link")
+		b.settle()
+		id := rapid.SampledFrom([]string{"a", "d"}).Draw(r, "leaves")
+		s := proto.CloneOf(b.Servers.Get(id))
+		s.KeepsNothing = true
+		b.Servers.Put(id, s)
+		b.changed(catalog.KindServer, id)
+		b.settle()
+		for v := range b.VolumesOn(id) {
+			r.Errorf("%s is left on %s", v.GetMeta().GetId(), id)
+		}
+	})
+}
+
+// A replica that gets a clone while it is being replaced can never go. It must not count as on its way for ever.
+func TestMoveEndsForAClone(t *testing.T) {
+	f := newFixture("a", "b", "c")
+	v := f.volume("v", 2, "a:in", "b:in", "c:in")
+	v.Replicas[0].Moving = true
+	v.Snapshots = []*argonv1.Snapshot{{Id: 1, State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, ReplicaIds: []uint32{1, 2, 3}}}
+	clone := f.volume("clone", 1, "a:in")
+	clone.Base, clone.Replicas[0].Based = &argonv1.Base{VolumeId: "v", SnapshotId: 1}, true
+	for _, a := range f.plan(0) {
+		for _, r := range a.Put {
+			if next, ok := r.(*argonv1.Volume); ok && next.GetMeta().GetId() == "v" {
+				v = next
+			}
+		}
+	}
+	if v.GetReplicas()[0].GetMoving() || !slices.Equal(show(v), []string{"a:in", "b:in", "c:gone"}) {
+		t.Errorf("it has %v", v.GetReplicas())
+	}
+}
+
+// Nothing moves while a server may come back, or a volume be put right. After that it does.
+func TestBalanceWaitsAWhile(t *testing.T) {
+	for name, harm := range map[string]func(b *balanced){
+		"a lost server": func(b *balanced) { b.dead("e") },
+		"a replica that stays out of sync": func(b *balanced) {
+			b.volume("bad", 2, "a:in", "b:out").Replicas[1].Since = timestamppb.New(noon.Add(-50 * time.Minute))
+		},
+		"images that never arrive": func(b *balanced) {
+			for _, name := range []string{"stuck", "stuck too"} {
+				b.Images.Put(name, &argonv1.Image{Meta: meta(name), Copies: []*argonv1.ImageCopy{
+					{ServerId: "a", Ready: true, Moving: true},
+					{ServerId: "b", Ready: true},
+					{ServerId: "e", Since: timestamppb.New(noon.Add(-50 * time.Minute))},
+				}})
+			}
+		},
+		"moves that get no further": func(b *balanced) {
+			for _, name := range []string{"stuck", "stuck too"} {
+				v := b.volume(name, 2, "a:in", "b:in", "e:out")
+				v.Replicas[0].Moving, v.Replicas[2].Since = true, timestamppb.New(noon.Add(-50*time.Minute))
+			}
+		},
+	} {
+		b := newBalanced(t, argonv1.Balance_BALANCE_AUTO)
+		b.grow("d", "e")
+		harm(b)
+		b.seen = b.watched(noon)
+		if b.settle(); len(b.moved) > 0 {
+			t.Errorf("in spite of %s there moved %v", name, b.moved)
+		}
+		b.now = b.now.Add(max(10*time.Minute, record.DefaultReplicaGrace))
+		if b.settle(); len(b.moved) == 0 {
+			t.Errorf("%s holds all for ever", name)
+		}
+	}
+}

@@ -1,0 +1,100 @@
+package controller
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// ImageCopies is the default number of servers that keep an image: enough to survive the loss of one.
+const ImageCopies = 2
+
+// image keeps an image on enough servers, or finishes its removal. A copy that
+// replicas on its server read from stays as long as that server does.
+func (p *Planner) image(i *argonv1.Image) {
+	if i.GetRemoving() {
+		p.removeImage(i)
+		return
+	}
+	next, wanted := proto.CloneOf(i), cmp.Or(int(i.GetReplicasWanted()), ImageCopies)
+	next.Copies = slices.DeleteFunc(next.Copies, func(c *argonv1.ImageCopy) bool {
+		gone := p.st.Servers.Get(c.GetServerId()) == nil
+		leaves := p.evacuated(c.GetServerId()) || p.writtenOff(c.GetServerId())
+		if gone || !leaves && !c.GetMoving() {
+			return gone
+		}
+		if placement.ImageRead(p.st, i.GetMeta().GetId(), c.GetServerId()) {
+			if c.Moving = false; leaves {
+				p.wait() // until no replica there reads from it
+			}
+			return false
+		}
+		return leaves && p.readyElsewhere(i, c) || p.readyCopies(i) >= wanted
+	})
+	var stay, never []string
+	for _, c := range next.GetCopies() {
+		if never = append(never, c.GetServerId()); !p.writtenOff(c.GetServerId()) && !p.evacuated(c.GetServerId()) && !c.GetMoving() {
+			stay = append(stay, c.GetServerId())
+		}
+	}
+	if missing := wanted - len(stay); missing > 0 && p.readyElsewhere(next, nil) {
+		// With fewer servers than copies wanted, those there are have to do until
+		// others come.
+		found, _ := p.ledger.PlaceReplicas(placement.Replicas{
+			Image: true, Count: missing, NeedBytes: i.GetSizeBytes(), SizeBytes: i.GetSizeBytes(), Stay: stay, Never: never,
+			Near: placement.ImageUsers(p.st, i.GetMeta().GetId()),
+		})
+		if len(found) < missing {
+			p.wait()
+		}
+		for _, id := range found {
+			next.Copies = append(next.Copies, &argonv1.ImageCopy{ServerId: id})
+		}
+	}
+	if proto.Equal(i, next) {
+		return
+	}
+	p.ledger.PutImage(next)
+	p.act(Action{
+		Why: fmt.Sprintf("image %s has its copies changed", i.GetMeta().GetName()),
+		Put: []proto.Message{next},
+	})
+}
+
+// readyCopies counts the servers that live and have the whole image to stay.
+func (p *Planner) readyCopies(i *argonv1.Image) (n int) {
+	for _, c := range i.GetCopies() {
+		if c.GetReady() && !c.GetMoving() && placement.Alive(p.st, c.GetServerId()) && !p.evacuated(c.GetServerId()) {
+			n++
+		}
+	}
+	return n
+}
+
+// removeImage deletes the record of an image that no volume needs any more;
+// servers then delete their copies.
+func (p *Planner) removeImage(i *argonv1.Image) {
+	if len(placement.OnImage(p.st, i.GetMeta().GetId())) > 0 {
+		return
+	}
+	p.ledger.DeleteImage(i)
+	p.act(Action{
+		Why:    fmt.Sprintf("image %s is removed", i.GetMeta().GetName()),
+		Delete: []proto.Message{i},
+		Events: []*argonv1.Event{record.ImageEvent(i, argonv1.Severity_SEVERITY_INFO, "image-removed", "removed; no volume needs it any more")},
+	})
+}
+
+// readyElsewhere reports whether a server that lives has the whole image, not
+// counting one copy.
+func (p *Planner) readyElsewhere(i *argonv1.Image, but *argonv1.ImageCopy) bool {
+	return slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool {
+		return c.GetServerId() != but.GetServerId() && c.GetReady() && placement.Alive(p.st, c.GetServerId())
+	})
+}

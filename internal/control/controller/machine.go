@@ -1,0 +1,259 @@
+package controller
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
+)
+
+// machine does what is next about a machine's place.
+func (p *Planner) machine(m *argonv1.Machine) {
+	if record.ToSuspend(m) && m.GetRun().GetResume() == nil { // its memory is not in the store yet
+		if !p.beingSuspended(m) {
+			next := proto.CloneOf(m)
+			next.Run.Wanted = argonv1.Wanted_WANTED_RUNNING
+			p.putMachine(m, next, "is not being suspended any more")
+		}
+		return
+	}
+	on := m.GetAssignment().GetServerId()
+	switch workload.Next(asWorkload(m), workload.Server{Lost: on != "" && p.lost(on), Drained: p.drained(on)}) {
+	case workload.Remove:
+		p.removeMachine(m)
+	case workload.Release:
+		p.unplace(m)
+	case workload.Place:
+		p.place(m)
+	case workload.Move:
+		if why := p.nowhere(m); why != "" {
+			p.goBack(m, why)
+			return
+		}
+		p.place(m)
+	case workload.EndMove:
+		p.endMove(m)
+	case workload.Leave:
+		p.beginMove(m)
+	case workload.Stay:
+	}
+}
+
+// asWorkload is what a machine's place depends on. What a later argon may want of it is
+// left to that.
+func asWorkload(m *argonv1.Machine) workload.Workload {
+	w := workload.Workload{Assignment: m.GetAssignment(), AtRest: record.AtRest(m), Arrived: record.Arrived(m)}
+	switch m.GetRun().GetWanted() {
+	case argonv1.Wanted_WANTED_RUNNING:
+		w.Wanted = workload.ToRun
+	case argonv1.Wanted_WANTED_REMOVED:
+		w.Wanted = workload.ToRemove
+	case argonv1.Wanted_WANTED_STOPPED, argonv1.Wanted_WANTED_SUSPENDED:
+		w.Wanted = workload.ToRest
+	}
+	return w
+}
+
+func (p *Planner) removeMachine(m *argonv1.Machine) {
+	p.ledger.DeleteMachine(m)
+	p.act(Action{
+		Why:    fmt.Sprintf("%s %s is removed", record.Noun(m), m.GetMeta().GetName()),
+		Delete: []proto.Message{m},
+		Events: []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-removed", "removed")},
+	})
+}
+
+// unplace takes a stopped machine off its server, so that others may have the
+// memory.
+func (p *Planner) unplace(m *argonv1.Machine) {
+	next := proto.CloneOf(m)
+	reason := m.GetStatus().GetReason()
+	if m.GetAssignment().GetServerId() != "" && p.lost(m.GetAssignment().GetServerId()) {
+		reason = fmt.Sprintf("its server %s was lost", p.name(m.GetAssignment().GetServerId()))
+	}
+	p.endMigration(next, "the machine was stopped")
+	workload.Unassign(next.Assignment)
+	state, what := argonv1.MachineState_MACHINE_STATE_STOPPED, "is stopped"
+	if record.ToSuspend(m) {
+		state, what = argonv1.MachineState_MACHINE_STATE_SUSPENDED, "is suspended"
+	} else if next.GetRun().GetResume() == nil {
+		record.EndDetaching(next)
+	}
+	p.setStatus(next, state, reason)
+	p.putMachine(m, next, what+" and gives its server back")
+}
+
+// place finds a server for a machine that has none, or whose server is lost.
+func (p *Planner) place(m *argonv1.Machine) {
+	if on := m.GetAssignment(); on.GetMove().GetYieldsTo() != "" && !p.lost(on.GetServerId()) {
+		p.yield(m)
+		return
+	}
+	next := proto.CloneOf(m)
+	p.endMigration(next, fmt.Sprintf("server %s was lost", p.name(m.GetAssignment().GetServerId())))
+	var events []*argonv1.Event
+	prefix := ""
+	switch {
+	case record.Restarting(m.GetAssignment()) && !p.lost(m.GetAssignment().GetServerId()):
+		prefix = "is restarted"
+	case m.GetAssignment().GetServerId() != "" && !p.lost(m.GetAssignment().GetServerId()):
+		prefix = fmt.Sprintf("moved off server %s", p.name(m.GetAssignment().GetServerId()))
+	case m.GetAssignment().GetServerId() != "":
+		prefix = fmt.Sprintf("server %s is lost", p.name(m.GetAssignment().GetServerId()))
+		if !strings.HasPrefix(m.GetStatus().GetReason(), prefix) {
+			events = append(events, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-lost", prefix))
+		}
+		events = append(events, p.onLoss(next)...)
+	}
+	if on := m.GetCopyOf().GetServerId(); on != "" && p.lost(on) { // it is that server's, and comes back with it
+		p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, prefix)
+		p.putMachine(m, next, "waits for its server", events...)
+		return
+	}
+	if waits := p.waitsForDisk(m); waits != "" {
+		p.wait()
+		p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, join(prefix, waits))
+		p.putMachine(m, next, "waits: "+waits, events...)
+		return
+	}
+	serverID, err := machines.Place(p.ledger, next)
+	if err != nil {
+		p.wait()
+		if waits := p.makeRoom(next); waits != "" {
+			p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, join(prefix, waits))
+			p.putMachine(m, next, waits, events...)
+			return
+		}
+		p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, join(prefix, err.Error()))
+		events = append(events, record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-unplaceable", err.Error()))
+		p.putMachine(m, next, "has no server: "+err.Error(), events...)
+		return
+	}
+	workload.Assign(next.Assignment, serverID)
+	next.Run.StartOn = ""
+	if record.Restarting(m.GetAssignment()) {
+		next.Run.ForceStop = false
+		prefix = "restarted"
+	}
+	to := "starting on " + p.name(serverID)
+	p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, join(prefix, to))
+	events = append(events, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-placed", to))
+	p.putMachine(m, next, "is placed on "+p.name(serverID), events...)
+}
+
+// onLoss does what a machine's policy says when it is lost while it runs.
+func (p *Planner) onLoss(m *argonv1.Machine) []*argonv1.Event {
+	if m.GetSpec().GetOnLoss() != argonv1.OnLoss_ON_LOSS_RESUME || m.GetRun().GetResume() != nil || !record.HasGuest(m) {
+		return nil
+	}
+	c := machines.LastCheckpoint(p.st, m.GetMeta().GetId())
+	if c == nil {
+		return []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-not-resumed",
+			"it has no checkpoint to be resumed from: it is started")}
+	}
+	m.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId(), OrStart: true}
+	m.Run.GenerationId = record.NextGeneration(c.GetMachine(), catalog.NewGeneration())
+	return []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-resumed-from",
+		fmt.Sprintf("it goes on from checkpoint %s of %s: what it did since then is lost",
+			c.GetMeta().GetName(), c.GetTaken().AsTime().UTC().Format("2006-01-02 15:04:05 MST")))}
+}
+
+// endMigration takes the order to migrate off a machine that its agent does not
+// carry out any more.
+func (p *Planner) endMigration(m *argonv1.Machine, why string) {
+	workload.EndMigration(m.Assignment, p.st.Servers.Get(m.GetAssignment().GetServerId()), p.now, why)
+}
+
+// waitsForDisk says which of the machine's volumes no server could serve now;
+// empty if none. There is no use in moving a machine away from its data.
+func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		v := p.st.Volumes.Get(id)
+		if p.beingMade(v) {
+			return fmt.Sprintf("its volume %s is still being made", v.GetMeta().GetName())
+		}
+		set := record.InSyncSet(v)
+		var away []string
+		for _, r := range set {
+			if !placement.Alive(p.st, r.GetServerId()) {
+				away = append(away, p.name(r.GetServerId()))
+			}
+		}
+		name := v.GetMeta().GetName()
+		switch {
+		case v == nil:
+			return fmt.Sprintf("its volume %s does not exist any more", id)
+		case v.GetRemoving():
+			return fmt.Sprintf("its volume %s is being removed", name)
+		case len(set) == 0 && v.GetEpoch() == 0:
+			return fmt.Sprintf("its volume %s is still being made", name)
+		case len(set) == 0:
+			return fmt.Sprintf("its volume %s has no replica in sync: see `argon volume show %s`", name, name)
+		case len(away) == len(set):
+			return fmt.Sprintf("its volume %s is in sync only on %s: start that server", name, strings.Join(away, ", "))
+		}
+	}
+	return ""
+}
+
+// beingMade reports whether a server is about to make a replica of a volume that
+// was never attached, and has what it is made from: that takes a moment, and attached
+// before, the volume would be without it for longer. An image that is still on its
+// way there is not waited for, as long as another replica is in sync.
+func (p *Planner) beingMade(v *argonv1.Volume) bool {
+	if v.GetEpoch() != 0 {
+		return false
+	}
+	from := placement.BaseServers(p.st, v)
+	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+		atHand := v.GetBase() == nil || slices.Contains(from, r.GetServerId())
+		return record.BeingMade(r) && placement.Alive(p.st, r.GetServerId()) && atHand
+	})
+}
+
+// putMachine plans the change from old to next, if there is one. Its events
+// are told with the change only, so what stays the same is not told twice.
+func (p *Planner) putMachine(old, next *argonv1.Machine, what string, events ...*argonv1.Event) {
+	if old.GetAssignment().GetEpoch() == next.GetAssignment().GetEpoch() && proto.Equal(old, next) { // the first is quicker
+		return
+	}
+	p.ledger.PutMachine(next)
+	p.act(Action{
+		Why:    fmt.Sprintf("%s %s %s", record.Noun(next), next.GetMeta().GetName(), what),
+		Put:    []proto.Message{next},
+		Events: events,
+	})
+}
+
+// setStatus describes a machine that runs nowhere. What stays the same keeps
+// its time.
+func (p *Planner) setStatus(m *argonv1.Machine, state argonv1.MachineState, reason string) {
+	old := m.GetStatus()
+	next := &argonv1.MachineStatus{
+		State: state, Reason: reason, ServerId: m.GetAssignment().GetServerId(), Epoch: m.GetAssignment().GetEpoch(),
+		Starts: old.GetStarts(), Since: timestamppb.New(p.now),
+	}
+	if old.GetState() == state && old.GetServerId() == next.GetServerId() && old.GetEpoch() == next.GetEpoch() {
+		next.Since = old.GetSince()
+	}
+	m.Status = next
+}
+
+func join(parts ...string) string {
+	var said []string
+	for _, s := range parts {
+		if s != "" {
+			said = append(said, s)
+		}
+	}
+	return strings.Join(said, "; ")
+}

@@ -1,0 +1,54 @@
+package controller
+
+import (
+	"fmt"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// This file removes the temporary snapshots and volumes of calls whose daemon has ended.
+
+// abandoned reports whether the daemon run that made a temporary record is over. A server that is
+// only briefly out of reach keeps its records.
+func (p *Planner) abandoned(run *argonv1.DaemonRun) bool {
+	if run == nil {
+		return false
+	}
+	lease := p.st.Leases.Get(run.GetServerId())
+	if lease != nil && lease.GetRunId() != run.GetRunId() || p.writtenOff(run.GetServerId()) {
+		return true
+	}
+	p.wait() // no link leads from that server to the volume
+	return false
+}
+
+// dropAbandoned removes a volume's abandoned snapshots, and the volume itself if its import was
+// abandoned.
+func (p *Planner) dropAbandoned(v *argonv1.Volume) []*argonv1.Event {
+	for _, s := range slices.Clone(v.GetSnapshots()) {
+		if !s.GetRemoving() && v.GetRollbackTo() != s.GetId() && p.abandoned(s.GetTemporaryFor()) {
+			dropSnapshot(v, s.GetId())
+		}
+	}
+	if !p.abandoned(v.GetTemporaryFor()) {
+		return nil
+	}
+	if p.claimed(v) {
+		p.wait()
+		return nil
+	}
+	v.Removing = true
+	return []*argonv1.Event{record.VolumeEvent(v, argonv1.Severity_SEVERITY_WARNING, "import-abandoned",
+		fmt.Sprintf("removing the incomplete volume: the daemon on server %s ended during the import", p.name(v.GetTemporaryFor().GetServerId())))}
+}
+
+// claimed reports whether an operator has used or protected a half-imported volume. Removing it is
+// then the operator's decision.
+func (p *Planner) claimed(v *argonv1.Volume) bool {
+	for range p.st.MachinesOf(v.GetMeta().GetId()) {
+		return true
+	}
+	return len(v.GetSnapshots()) > 0 || v.GetMeta().GetDeletionProtection()
+}

@@ -1,0 +1,130 @@
+package balance
+
+import (
+	"cmp"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
+)
+
+// machines are those that may leave a server.
+func (b *balance) machines(from string) (found []chance) {
+	here := b.recount(from)
+	for m := range b.st.MachinesOn(from) {
+		b.spent += thingEffort
+		a := m.GetAssignment()
+		if a.GetServerId() != from || a.GetMigration() != nil || a.GetMove() != nil || !record.Running(m) || !record.ToRun(m) ||
+			m.GetCopyOf().GetServerId() != "" || b.begun[unitOf(m)] || slices.ContainsFunc(rulesOf(m), func(key string) bool { return b.begun[key] }) {
+			continue
+		}
+		hope := b.hope(here, b.ofMachine(m, from)) + b.away(m, from)*distance
+		rule := b.astray(m)
+		if rule != "" {
+			hope += mendHope
+		}
+		found = append(found, chance{hope, func() (Move, bool) { return b.elsewhere(m, from, rule) }})
+	}
+	return found
+}
+
+// unitOf is what begins one move at a time: a machine, or a program, which may have only one copy to spare.
+func unitOf(m *argonv1.Machine) string {
+	return cmp.Or(m.GetCopyOf().GetProgramId(), m.GetMeta().GetId())
+}
+
+// elsewhere is the best move of one machine. It looks at the server that the machine would be
+// placed on, which is near its volumes, at the emptiest one, and at the idlest. rule is as astray says.
+func (b *balance) elsewhere(m *argonv1.Machine, from, rule string) (best Move, ok bool) {
+	if b.Stays != nil && b.Stays(m) != "" {
+		return best, false
+	}
+	barred := b.barredFor(from)
+	defer b.ledger.Bar(barred)()
+	near := machines.ElsewhereDemand(b.st, m)
+	even := near
+	even.Even = true
+	demands := []placement.Demand{near, even}
+	if b.usageOf(m) != nil {
+		even.First = b.idlest(m, from, barred)
+		demands = append(demands, even)
+	}
+	for _, d := range demands {
+		b.spent += len(b.loads)
+		to, err := b.ledger.Place(d)
+		if err != nil {
+			return best, ok // then the others fail, too
+		}
+		if to == best.To || b.ledger.Closer(d, to, cmp.Or(best.To, from)) {
+			continue
+		}
+		move := Move{Machine: m, From: from, To: to, Worth: b.worthOfMachine(m, from, to), Bytes: m.GetSpec().GetMemoryBytes()}
+		if rule != "" && b.ledger.Closer(d, from, to) && b.headway(m, from, to) > 0 {
+			move.Mends = rule
+		}
+		if (move.Mends != "" || move.Worth >= Least) && (!ok || move.better(best)) {
+			best, ok = move, true
+		}
+	}
+	return best, ok
+}
+
+func (b *balance) worthOfMachine(m *argonv1.Machine, from, to string) float64 {
+	leaves, comes := b.ofMachine(m, from), b.ofMachine(m, to)
+	g, size := gain(b.recount(from), b.recount(to), leaves, comes)
+	if m.GetCopyOf() == nil { // a copy is started anew, whatever it writes
+		size /= max(b.headway(m, from, to), 1e-9)
+	}
+	return (g + distance*(b.away(m, from)*leaves.sum()-b.away(m, to)*comes.sum())) / max(size, 1e-9)
+}
+
+// away is how much of a machine's volumes is not in sync on a server, from 0 to 1.
+func (b *balance) away(m *argonv1.Machine, serverID string) float64 {
+	all := b.volumeBytes(m)
+	if all == 0 {
+		return 0
+	}
+	var here uint64
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		v := b.st.Volumes.Get(id)
+		for _, r := range v.GetReplicas() {
+			if r.GetServerId() == serverID && record.InSync(r) && !r.GetMoving() {
+				here += v.GetSizeBytes()
+			}
+		}
+	}
+	return 1 - float64(here)/float64(all)
+}
+
+func (b *balance) volumeBytes(m *argonv1.Machine) (sum uint64) {
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		sum += b.st.Volumes.Get(id).GetSizeBytes()
+	}
+	return sum
+}
+
+func (b *balance) carryMachine(m Move) {
+	b.add(m.From, b.ofMachine(m.Machine, m.From), -1)
+	b.add(m.To, b.ofMachine(m.Machine, m.To), 1)
+	next := proto.CloneOf(m.Machine)
+	next.Assignment.ServerId = m.To
+	next.Status.ServerId = m.To
+	b.ledger.PutMachine(next)
+}
+
+// Score is how far servers are from evenly full: the standard deviation of their shares, in
+// hundredths of a server, summed over CPUs, memory and disk.
+func Score(loads []placement.Load) (score float64) {
+	for _, of := range []func(*placement.Load) float64{
+		func(l *placement.Load) float64 { return l.CPUs },
+		func(l *placement.Load) float64 { return l.Memory },
+		func(l *placement.Load) float64 { return l.Disk },
+	} {
+		score += 100 * deviation(loads, of)
+	}
+	return score
+}

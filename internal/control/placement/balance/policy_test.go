@@ -1,0 +1,89 @@
+package balance
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+var noon = time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
+
+func ago(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(noon.Add(-d)) }
+
+// All waits for a volume that is being put right, and not for one that can't be.
+func TestWaitsForHealing(t *testing.T) {
+	for name, tt := range map[string]struct {
+		// since is when it left the set, further when its copy last got further; 0: there is none.
+		since, further time.Duration
+		down, waits    bool
+	}{
+		"just out of sync":        {since: time.Minute, waits: true},
+		"on a server that's down": {since: time.Minute, down: true},
+		"never copied to":         {since: 2 * time.Hour},
+		"a long copy":             {since: 2 * time.Hour, further: time.Minute, waits: true},
+		"a copy that stands":      {since: 2 * time.Hour, further: time.Hour},
+		"begun again and again":   {since: 25 * time.Hour, further: time.Minute},
+		"by a clock far ahead":    {since: -1000 * time.Hour},
+	} {
+		w := newWorld()
+		w.server("a", "")
+		w.server("b", "")
+		r := w.volume("v", gib, "a", "b").GetReplicas()[1]
+		r.State, r.Since = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, ago(tt.since)
+		if tt.further > 0 {
+			w.VolumeStatus.Put("v", &argonv1.VolumeStatus{Updated: ago(tt.further), Resyncs: []*argonv1.ResyncProgress{{ReplicaId: r.GetId()}}})
+		}
+		if tt.down {
+			w.Leases.Delete("b")
+		}
+		if why := Waits(w.Relink(), noon, nil); why != "" != tt.waits {
+			t.Errorf("%s: %q", name, why)
+		}
+	}
+}
+
+func TestWaitsForALostServer(t *testing.T) {
+	w := newWorld()
+	lost := map[string]time.Time{"a": noon}
+	if why := Waits(w.State, noon.Add(record.DefaultReplicaGrace-time.Second), lost); !strings.Contains(why, "server a") {
+		t.Errorf("while it may come back: %q", why)
+	}
+	if why := Waits(w.State, noon.Add(record.DefaultReplicaGrace), lost); why != "" {
+		t.Errorf("once it is written off: %q", why)
+	}
+}
+
+func TestHoldTimes(t *testing.T) {
+	for _, tt := range []struct {
+		ended   time.Duration
+		failure string
+		stays   bool
+	}{
+		{59 * time.Minute, "", true},
+		{-time.Second, "", true}, // its server's clock is ahead
+		{time.Hour, "", false},
+		{23 * time.Hour, "too slow", true},
+		{24 * time.Hour, "too slow", false},
+	} {
+		w := newWorld()
+		m := w.machine("m", "a", gib)
+		m.Spec.Moves, m.Assignment.LastMigration = argonv1.Moves_MOVES_ALWAYS, &argonv1.MigrationReport{Ended: ago(tt.ended), Failure: tt.failure}
+		if why := Stays(w.State, m, noon); why != "" != tt.stays {
+			t.Errorf("%+v: %q", tt, why)
+		}
+	}
+}
+
+func TestNVMeStays(t *testing.T) {
+	w := newWorld()
+	m := w.machine("m", "a", gib)
+	m.Spec.Moves, m.Spec.Model = argonv1.Moves_MOVES_ALWAYS, &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME}
+	if Stays(w.State, m, noon) == "" {
+		t.Error("a migration is planned that must fail")
+	}
+}

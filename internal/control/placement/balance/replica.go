@@ -1,0 +1,148 @@
+package balance
+
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// replicas are those that may leave a server. Only volumes with all that they
+// should have are looked at.
+func (b *balance) replicas(from string) (found []chance) {
+	here := sharesOf(&b.loads[b.place[from]])
+	for v := range b.st.VolumesOn(from) {
+		b.spent += thingEffort
+		i := slices.IndexFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == from })
+		if i < 0 || !healthy(v) || record.Local(v) || b.begun[v.GetMeta().GetId()] {
+			continue
+		}
+		r := v.GetReplicas()[i]
+		hope := b.hope(here, b.ofReplica(v, r, from)) + b.missed(v)
+		if b.huddled(v, from) {
+			hope += mendHope
+		}
+		found = append(found, chance{hope, func() (Move, bool) { return b.another(v, r) }})
+	}
+	return found
+}
+
+// healthy: all of its replicas are in sync, and none is on its way.
+func healthy(v *argonv1.Volume) bool {
+	return !v.GetRemoving() && len(v.GetReplicas()) >= int(v.GetReplicasWanted()) && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+		return !record.InSync(r) || r.GetMoving() || r.GetRetiring()
+	})
+}
+
+// tied reports whether a replica has to stay: clones on its disk read from it, or a snapshot is being
+// taken. Those that there are go with it (docs/decisions/0013).
+func (b *balance) tied(v *argonv1.Volume, r *argonv1.Replica) bool {
+	return slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return !record.Taken(s) }) ||
+		placement.ParentNeeded(b.st, v.GetMeta().GetId(), r)
+}
+
+// another is the best move of one replica: to where a new one would be placed, or to where its machine
+// runs, if that is no nearer to the others than now.
+func (b *balance) another(v *argonv1.Volume, r *argonv1.Replica) (best Move, ok bool) {
+	if b.tied(v, r) {
+		return best, false
+	}
+	from := r.GetServerId()
+	best = Move{Volume: v, Replica: r, From: from, Bytes: bytesOf(b.st, v, r)}
+	defer b.ledger.Bar(b.barredFor(best.sender()))()
+	wishes := []placement.Replicas{placement.Another(b.st, v, from)}
+	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
+		if want, on := wishes[0], m.GetAssignment().GetServerId(); on != "" && !slices.Contains(want.Never, on) && m.GetAssignment().GetMigration() == nil {
+			want.Near, want.OnlyNear = []string{on}, true
+			wishes = append(wishes, want)
+		}
+	}
+	for _, want := range wishes {
+		b.spent += 2 * len(b.loads)
+		to, _ := b.ledger.PlaceReplicas(want)
+		if len(to) == 0 || b.crowded(to[0], cmp.Or(best.To, from), want.Stay) {
+			continue
+		}
+		move := Move{Volume: v, Replica: r, From: from, To: to[0], Worth: b.worthOfReplica(v, r, to[0]), Bytes: best.Bytes}
+		if b.crowded(from, to[0], want.Stay) && b.bears(v, r, to[0]) {
+			move.Mends = "zones"
+		}
+		if (move.Mends != "" || move.Worth >= Least) && (!ok || move.better(best)) {
+			best, ok = move, true
+		}
+	}
+	return best, ok
+}
+
+func (b *balance) worthOfReplica(v *argonv1.Volume, r *argonv1.Replica, to string) float64 {
+	from := r.GetServerId()
+	g, size := gain(sharesOf(&b.loads[b.place[from]]), sharesOf(&b.loads[b.place[to]]), b.ofReplica(v, r, from), b.ofReplica(v, r, to))
+	worth := (g + b.nearer(v, to) - b.nearer(v, from)) / max(size, 1e-9)
+	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
+		worth *= b.headway(m, m.GetAssignment().GetServerId(), to)
+	}
+	return worth
+}
+
+// crowded reports whether a server is nearer to some others than another one is.
+func (b *balance) crowded(to, from string, others []string) bool {
+	var zones []string
+	for _, id := range others {
+		zones = append(zones, b.zone(id))
+	}
+	return record.Crowding(b.zone(to), zones) > record.Crowding(b.zone(from), zones)
+}
+
+// missed is what it is worth to a volume's machines, for each part of a server, that a replica
+// comes to where they run.
+func (b *balance) missed(v *argonv1.Volume) (worth float64) {
+	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
+		if on := m.GetAssignment().GetServerId(); on != "" && !slices.Contains(record.ReplicaServers(v), on) {
+			worth += b.nearer(v, on) / max(b.ofReplica(v, v.GetReplicas()[0], on).sum(), 1e-9)
+		}
+	}
+	return worth
+}
+
+// nearer is what a replica of a volume on a server is worth to the machines that have it there.
+func (b *balance) nearer(v *argonv1.Volume, serverID string) (worth float64) {
+	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
+		if m.GetAssignment().GetServerId() == serverID {
+			worth += distance * float64(v.GetSizeBytes()) / float64(max(1, b.volumeBytes(m))) * b.ofMachine(m, serverID).sum()
+		}
+	}
+	return worth
+}
+
+func (b *balance) zone(serverID string) string { return b.traffic.zone(serverID) }
+
+func (b *balance) carryReplica(m Move) {
+	b.add(m.From, b.ofReplica(m.Volume, m.Replica, m.From), -1)
+	b.add(m.To, b.ofReplica(m.Volume, m.Replica, m.To), 1)
+	next := proto.CloneOf(m.Volume)
+	for _, r := range next.GetReplicas() {
+		if r.GetServerId() == m.From {
+			r.ServerId = m.To
+		}
+	}
+	b.ledger.PutVolume(next)
+}
+
+func deviation(loads []placement.Load, of func(*placement.Load) float64) float64 {
+	var n, sum, squares float64
+	for i := range loads {
+		if l := &loads[i]; l.Runs || l.Keeps {
+			x := of(l)
+			n, sum, squares = n+1, sum+x, squares+x*x
+		}
+	}
+	if n == 0 {
+		return 0
+	}
+	return math.Sqrt(max(0, squares/n-(sum/n)*(sum/n)))
+}

@@ -1,0 +1,113 @@
+package placement
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// This file says what needs what: a replica reads from its volume's base, an
+// image or a snapshot on the same server, what it does not hold itself.
+
+// OnImage lists the volumes that are based on an image, by name, without those
+// that are being removed.
+func OnImage(st *catalog.State, imageID string) []*argonv1.Volume {
+	return based(st.ClonesOfImage(imageID), func(*argonv1.Base) bool { return true })
+}
+
+// Clones lists the volumes that are based on a snapshot of another, by name;
+// snapshotID 0: on any of them. Volumes that are being removed do not count.
+func Clones(st *catalog.State, volumeID string, snapshotID uint32) []*argonv1.Volume {
+	return based(st.ClonesOfVolume(volumeID), func(b *argonv1.Base) bool {
+		return snapshotID == 0 || b.GetSnapshotId() == snapshotID
+	})
+}
+
+func based(clones iter.Seq[*argonv1.Volume], on func(*argonv1.Base) bool) []*argonv1.Volume {
+	var found []*argonv1.Volume
+	for v := range clones {
+		if !v.GetRemoving() && on(v.GetBase()) {
+			found = append(found, v)
+		}
+	}
+	slices.SortFunc(found, func(a, b *argonv1.Volume) int { return cmp.Compare(a.GetMeta().GetName(), b.GetMeta().GetName()) })
+	return found
+}
+
+// ImageRead reports whether a replica on a server reads from an image, or is to be made
+// from it: the image's copy there must stay.
+func ImageRead(st *catalog.State, imageID, serverID string) bool {
+	return slices.ContainsFunc(OnImage(st, imageID), func(v *argonv1.Volume) bool { return record.ReadsBase(v, serverID) })
+}
+
+// ParentNeeded reports whether a clone's replica on the same disk reads from a volume's replica, or may be
+// made from it: it must stay.
+func ParentNeeded(st *catalog.State, volumeID string, parent *argonv1.Replica) bool {
+	return slices.ContainsFunc(Clones(st, volumeID, 0), func(v *argonv1.Volume) bool {
+		return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return reads(v, r, parent) })
+	})
+}
+
+func reads(clone *argonv1.Volume, r, parent *argonv1.Replica) bool {
+	return record.NeedsBase(clone, r) && (record.SameDisk(r, parent) || record.AwaitsDisk(r) && r.GetServerId() == parent.GetServerId())
+}
+
+// HeldBy lists the clones that keep a replica on a disk that it has to leave: they read from it, and neither leave
+// as well nor are flattened.
+func HeldBy(st *catalog.State, v *argonv1.Volume, parent *argonv1.Replica) []*argonv1.Volume {
+	s := st.Servers.Get(parent.GetServerId())
+	if len(v.GetSnapshots()) == 0 || record.BeingRemoved(parent) || !record.Misplaced(s, v, parent) {
+		return nil
+	}
+	return slices.DeleteFunc(Clones(st, v.GetMeta().GetId(), 0), func(clone *argonv1.Volume) bool {
+		return clone.GetBase().GetFlattening() || !slices.ContainsFunc(clone.GetReplicas(), func(r *argonv1.Replica) bool {
+			return reads(clone, r, parent) && record.MayStay(s, clone, r)
+		})
+	})
+}
+
+// BaseComing lists the servers that the image of a volume is on its way to.
+func BaseComing(st *catalog.State, v *argonv1.Volume) []string {
+	var ids []string
+	for _, c := range st.Images.Get(v.GetBase().GetImageId()).GetCopies() {
+		if !c.GetReady() {
+			ids = append(ids, c.GetServerId())
+		}
+	}
+	return ids
+}
+
+// ImageUsers lists the servers that have replicas made from an image, or are to.
+func ImageUsers(st *catalog.State, imageID string) []string {
+	var ids []string
+	for _, v := range OnImage(st, imageID) {
+		for _, r := range v.GetReplicas() {
+			if record.ReadsBase(v, r.GetServerId()) && !slices.Contains(ids, r.GetServerId()) {
+				ids = append(ids, r.GetServerId())
+			}
+		}
+	}
+	return ids
+}
+
+// BaseServers lists the servers that have what a volume is based on, so that a
+// new replica need not copy it.
+func BaseServers(st *catalog.State, v *argonv1.Volume) []string {
+	if id := v.GetBase().GetVolumeId(); id != "" {
+		parent := st.Volumes.Get(id)
+		return slices.DeleteFunc(record.SnapshotServers(parent, record.Snapshot(parent, v.GetBase().GetSnapshotId())), func(on string) bool {
+			return !record.AnyDisk(st.Servers.Get(on), func(d *argonv1.Disk) bool { return record.Works(d) && HasParent(st, v, on, record.DiskName(d)) })
+		})
+	}
+	var ids []string
+	for _, c := range st.Images.Get(v.GetBase().GetImageId()).GetCopies() {
+		if c.GetReady() {
+			ids = append(ids, c.GetServerId())
+		}
+	}
+	return ids
+}

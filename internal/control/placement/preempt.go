@@ -1,0 +1,73 @@
+package placement
+
+import (
+	"cmp"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// Preempt chooses the server where a workload that fits nowhere would have room if others were
+// stopped for it, and who these are: of all that may be, those of the lowest priority, then as
+// little as possible. mayStop says who may be. No others: there is no such server.
+//
+// It goes through all machines on servers that would do.
+func (l *Ledger) Preempt(d Demand, mayStop func(*argonv1.Machine) bool) (serverID string, others []*argonv1.Machine) {
+	all := l.candidates()
+	must, only, err := d.conditions(l.st)
+	if err != nil {
+		return "", nil
+	}
+	t, least := l.chooser(&d), loss{}
+	for i := range all {
+		c := &all[i]
+		if only != "" && only != c.id() || !t.suits(c, must) {
+			continue
+		}
+		stopped, cost := l.wouldStop(t, c, mayStop)
+		if stopped != nil && (others == nil || cost.compare(least) < 0) {
+			serverID, others, least = c.id(), stopped, cost
+		}
+	}
+	return serverID, others
+}
+
+// loss is what it costs to stop machines.
+type loss struct {
+	priority int // the highest
+	memory   uint64
+}
+
+func (a loss) compare(b loss) int {
+	return cmp.Or(cmp.Compare(a.priority, b.priority), cmp.Compare(a.memory, b.memory))
+}
+
+// wouldStop are the machines on a server that would have to stop; nil if that would not do.
+func (l *Ledger) wouldStop(t *chooser, c *candidate, mayStop func(*argonv1.Machine) bool) (stopped []*argonv1.Machine, cost loss) {
+	var there []*argonv1.Machine
+	for m := range l.st.MachinesOn(c.id()) {
+		if m.GetAssignment().GetServerId() == c.id() && mayStop(m) {
+			there = append(there, m)
+		}
+	}
+	slices.SortStableFunc(there, func(a, b *argonv1.Machine) int {
+		return cmp.Or(cmp.Compare(record.Priority(a), record.Priority(b)), cmp.Compare(b.GetSpec().GetMemoryBytes(), a.GetSpec().GetMemoryBytes()))
+	})
+	cpus, memory := t.free(c)
+	cost.priority = -1 << 31
+	for _, m := range there {
+		if cpus >= t.CPUs && memory >= t.takes(c) {
+			break
+		}
+		need := NeedOf(m)
+		cpus += need.CPUs
+		memory += need.MemoryOn(c.server)
+		stopped = append(stopped, m)
+		cost.priority, cost.memory = max(cost.priority, record.Priority(m)), cost.memory+need.MemoryBytes
+	}
+	if cpus < t.CPUs || memory < t.takes(c) {
+		return nil, cost
+	}
+	return stopped, cost
+}

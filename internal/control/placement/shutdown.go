@@ -1,0 +1,165 @@
+package placement
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// ShutdownRisk is something that would become unavailable if a server were switched off.
+type ShutdownRisk struct {
+	// Text describes the risk in one line.
+	Text string
+	// Temporary reports whether the cluster removes the risk automatically while the server is drained.
+	Temporary bool
+	// Data reports whether the risk concerns a volume or an image rather than quorum.
+	Data bool
+}
+
+// ShutdownRisks lists what would become unavailable if a server were switched off now: quorum, volumes
+// and images. Other drained servers do not count as available, because they may be switched off at any
+// time. Workloads and local volumes are not considered. The state may be the server's own part of the catalog.
+func ShutdownRisks(st *catalog.State, serverID string) []ShutdownRisk {
+	if !Alive(st, serverID) {
+		return nil
+	}
+	c := shutdownCheck{st, serverID}
+	var data []ShutdownRisk
+	for v := range st.VolumesOn(serverID) {
+		data = append(data, c.volume(v)...)
+	}
+	for i := range st.ImagesOn(serverID) {
+		data = append(data, c.image(i)...)
+	}
+	slices.SortFunc(data, func(a, b ShutdownRisk) int { return cmp.Compare(a.Text, b.Text) })
+	return append(c.quorum(), data...)
+}
+
+type shutdownCheck struct {
+	st       *catalog.State
+	serverID string
+}
+
+// staysUp reports whether a server is expected to run while the checked server is off.
+func (c shutdownCheck) staysUp(id string) bool {
+	s := c.st.Servers.Get(id)
+	return id != c.serverID && s != nil && s.GetDrain() == nil && Alive(c.st, id)
+}
+
+// losesQuorum reports whether the checked server is one of the voters and too few of the others stay up.
+func (c shutdownCheck) losesQuorum(voters []string) bool {
+	up := slices.DeleteFunc(slices.Clone(voters), func(id string) bool { return !c.staysUp(id) })
+	return slices.Contains(voters, c.serverID) && len(up) <= len(voters)/2
+}
+
+func (c shutdownCheck) quorum() []ShutdownRisk {
+	catalogVoters, appVoters := VoterIDs(c.st)
+	switch {
+	case c.losesQuorum(catalogVoters) && c.voteCanMove(catalogVoters):
+		return []ShutdownRisk{{Text: "quorum depends on this server until its vote has moved to another server", Temporary: true}}
+	case c.losesQuorum(catalogVoters):
+		return []ShutdownRisk{{Text: "quorum depends on this server, and all workloads stop without quorum: " + c.quorumAdvice(catalogVoters)}}
+	case c.losesQuorum(appVoters):
+		// That etcd's membership follows the catalog's.
+		return []ShutdownRisk{{Text: "the quorum of the programs' etcd depends on this server until its membership is updated", Temporary: true}}
+	}
+	return nil
+}
+
+// voteCanMove reports whether the leader will replace a drained voter (see planVoters in package
+// cluster), or is doing so: the number of voters is even only during a change.
+func (c shutdownCheck) voteCanMove(voters []string) bool {
+	if slices.ContainsFunc(voters, func(id string) bool { return !Alive(c.st, id) }) {
+		return false
+	}
+	eligible, up, successor := 0, 0, false
+	for id, s := range c.st.Servers.All() {
+		if s.GetNeverVotes() {
+			continue
+		}
+		if eligible++; Alive(c.st, id) {
+			up++
+		}
+		successor = successor || c.staysUp(id) && (len(voters)%2 == 0 || !slices.Contains(voters, id))
+	}
+	return successor && (len(voters)%2 == 0 || len(voters) == record.VotersWanted(eligible) || len(voters) < record.VotersWanted(up))
+}
+
+func (c shutdownCheck) quorumAdvice(voters []string) string {
+	var missing []string
+	for _, id := range voters {
+		if id != c.serverID && !c.staysUp(id) {
+			missing = append(missing, c.st.Servers.Get(id).GetMeta().GetName())
+		}
+	}
+	if len(missing) == 0 {
+		return "it is the only voter, and no other server that may vote is up and active"
+	}
+	slices.Sort(missing)
+	return "start, activate or remove server " + strings.Join(missing, ", ")
+}
+
+func (c shutdownCheck) volume(v *argonv1.Volume) []ShutdownRisk {
+	if v.GetRemoving() || record.Local(v) {
+		return nil
+	}
+	here, resyncing := false, ""
+	for _, r := range v.GetReplicas() {
+		s := c.st.Servers.Get(r.GetServerId())
+		switch {
+		case r.GetServerId() == c.serverID:
+			here = here || record.InSync(r)
+		case !c.staysUp(r.GetServerId()) || record.OnBadDisk(s, r) || record.BeingRemoved(r) || r.GetRetiring():
+		case record.InSync(r):
+			return nil
+		default:
+			resyncing = s.GetMeta().GetName()
+		}
+	}
+	if !here {
+		return nil
+	}
+	text := fmt.Sprintf("volume %s has no in-sync replica on another active server", v.GetMeta().GetName())
+	if resyncing != "" {
+		text += " until the resync to " + resyncing + " completes"
+	}
+	return []ShutdownRisk{{Text: text, Temporary: resyncing != "", Data: true}}
+}
+
+func (c shutdownCheck) image(i *argonv1.Image) []ShutdownRisk {
+	here, fetching := false, false
+	for _, one := range i.GetCopies() {
+		switch {
+		case one.GetServerId() == c.serverID:
+			here = one.GetReady()
+		case !c.staysUp(one.GetServerId()):
+		case one.GetReady():
+			return nil
+		default:
+			fetching = true
+		}
+	}
+	if !here || i.GetRemoving() {
+		return nil
+	}
+	text := fmt.Sprintf("image %s has no complete copy on another active server", i.GetMeta().GetName())
+	return []ShutdownRisk{{Text: text, Temporary: fetching, Data: true}}
+}
+
+// VoterIDs returns the IDs of the servers that vote in the catalog's etcd and in the programs' etcd.
+func VoterIDs(st *catalog.State) (catalogVoters, appVoters []string) {
+	for _, s := range st.Voters() {
+		catalogVoters = append(catalogVoters, s.GetMeta().GetId())
+	}
+	for _, m := range st.Cluster.GetKeys().GetMembers() {
+		if m.GetMemberId() != 0 && !m.GetLearner() {
+			appVoters = append(appVoters, m.GetServerId())
+		}
+	}
+	return catalogVoters, appVoters
+}

@@ -1,0 +1,69 @@
+package placement
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// Stranded lists the volumes whose replicas have to leave a disk, and have nowhere to go. They need room together,
+// and after those that have to leave other disks.
+func Stranded(st *catalog.State, serverID, disk string) (stuck []*argonv1.Volume) {
+	trial := rehearsal{NewLedger(st.Clone()), map[string]bool{}}
+	var here []*argonv1.Volume
+	for v := range st.Volumes.Values() {
+		leaving := slices.DeleteFunc(slices.Clone(v.GetReplicas()), func(r *argonv1.Replica) bool {
+			return record.BeingRemoved(r) || !record.Misplaced(st.Servers.Get(r.GetServerId()), v, r)
+		})
+		if slices.ContainsFunc(leaving, func(r *argonv1.Replica) bool { return r.GetServerId() == serverID && record.DiskOf(r) == disk }) {
+			here = append(here, v)
+		} else if len(leaving) > 0 {
+			trial.move(v)
+		}
+	}
+	return slices.DeleteFunc(here, trial.move)
+}
+
+// rehearsal has each move done before the next one begins. What is only on its way to a server would count against
+// each of its disks, and two that have room for half each would be taken for none.
+type rehearsal struct {
+	*Ledger
+	// own are the servers whose record and usage are copies, and may be changed.
+	own map[string]bool
+}
+
+// move takes the room for another replica of a volume, and reports whether it has a place or needs none.
+func (t rehearsal) move(v *argonv1.Volume) bool {
+	if record.Local(v) {
+		return false
+	}
+	want := More(t.st, v, 1)
+	if len(want.Never) >= int(v.GetReplicasWanted()) {
+		return true
+	}
+	found, _ := t.PlaceReplicas(want)
+	for _, id := range found {
+		t.fill(id, v, want.NeedBytes)
+	}
+	return len(found) > 0
+}
+
+func (t rehearsal) fill(id string, v *argonv1.Volume, bytes uint64) {
+	if !t.own[id] {
+		t.own[id] = true
+		t.st.Servers.Put(id, proto.CloneOf(t.st.Servers.Get(id)))
+		if usage := t.st.Usage.Get(id); usage != nil {
+			t.st.Usage.Put(id, proto.CloneOf(usage))
+		}
+	}
+	s, usage := t.st.Servers.Get(id), t.st.Usage.Get(id)
+	if u := record.DiskUsage(usage, DisksOf(t.st, s, usage).Choose(v)); u != nil {
+		u.FreeBytes = less(u.GetFreeBytes(), bytes)
+	}
+	s.Used = &argonv1.Resources{DiskBytes: s.GetUsed().GetDiskBytes() + bytes}
+	t.touch(id, keeping)
+}

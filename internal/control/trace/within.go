@@ -1,0 +1,75 @@
+package trace
+
+import (
+	"net/netip"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/network/layout"
+)
+
+// This file leads to whoever is in the sender's own network.
+
+// within goes to the target if it belongs to this network.
+func (w *walk) within(p place) (found, goesOn bool) {
+	a, to := w.To.Address, w.To.Machine
+	if a.IsValid() {
+		if !has(p.Network, a) {
+			return false, false
+		}
+		if slices.ContainsFunc(p.Subnets, func(s netip.Prefix) bool { return ipam.Gateway(s) == a }) {
+			return true, w.depart(p, a) && w.gateway(p)
+		}
+		for m := range w.st.MachinesWithAddress(p.ID, a.String()) {
+			to = m
+		}
+		if to == nil {
+			return true, w.depart(p, a) && w.stop("nobody in network %s has the address %s: see `argon network show %s`", p.Name, a, p.Name)
+		}
+	}
+	if to == w.From {
+		return true, w.itself()
+	}
+	i := slices.IndexFunc(to.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool { return i.GetNetworkId() == p.ID })
+	if i < 0 {
+		return false, false
+	}
+	for _, text := range to.GetSpec().GetNetworks()[i].GetAddresses() {
+		if !a.IsValid() {
+			a, _ = netip.ParseAddr(text)
+		}
+	}
+	return true, w.depart(p, a) && w.runs(to) && w.arrive(p, to)
+}
+
+func has(n layout.Network, a netip.Addr) bool {
+	return slices.ContainsFunc(n.Subnets, func(s netip.Prefix) bool { return s.Contains(a) })
+}
+
+// gateway is the server's own end of a network.
+func (w *walk) gateway(p place) bool {
+	const names, addresses = 53, 67
+	if w.Port != 0 && w.Port != names && (w.Port != addresses || !w.UDP) {
+		return w.stop("the gateway of network %s answers to DHCP, DNS and ping only", p.Name)
+	}
+	return w.hop("gateway of network %s, on %s", p.Name, p.server)
+}
+
+// arrive leads from the sender's server to the receiver.
+func (w *walk) arrive(p place, to *argonv1.Machine) bool {
+	for _, there := range w.places(to) {
+		if there.ID != p.ID {
+			continue
+		}
+		if there.server != p.server {
+			if p.LAN != "" {
+				w.hop("the network outside, to bridge %s of %s", there.LAN, there.server)
+			} else {
+				w.hop("tunnel to %s", there.server)
+			}
+		}
+		return w.judged(there, false, p.address()) && w.hop("%s", there)
+	}
+	return w.stop("server %s does not know yet that machine %s is in network %s", w.server(to.GetAssignment().GetServerId()), to.GetMeta().GetName(), p.Name)
+}

@@ -1,0 +1,223 @@
+package apps
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/encoding/prototext"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// parse reads a message in the protobuf text format.
+func parse[T any, P interface {
+	*T
+	proto.Message
+}](t *testing.T, text string) P {
+	t.Helper()
+	m := P(new(T))
+	if err := prototext.Unmarshal([]byte(text), m); err != nil {
+		t.Fatalf("parse %s: %v", text, err)
+	}
+	return m
+}
+
+func program(t *testing.T, spec string) *argonv1.Program {
+	t.Helper()
+	return parse[argonv1.Program](t, `meta {id: "g" name: "web"} revision: 4 spec {`+spec+`}`)
+}
+
+// testState has the servers a (zone east) and b (zone west, disk=fast), a network, and the volumes
+// data-1, which is local to b, and data-2, which the machine "other" uses.
+func testState(t *testing.T) *catalog.State {
+	st := catalog.NewState()
+	st.Servers.Put("a", parse[argonv1.Server](t, `meta {id: "a" name: "a"} zone: "east" programs: true`))
+	st.Servers.Put("b", parse[argonv1.Server](t, `meta {id: "b" name: "b" labels {key: "disk" value: "fast"}} zone: "west" programs: true`))
+	st.Networks.Put("n", parse[argonv1.Network](t, `meta {id: "n" name: "default"} spec {overlay {subnets: "10.7.0.0/24"}}`))
+	st.Volumes.Put("v1", parse[argonv1.Volume](t, `meta {id: "v1" name: "data-1"} store: VOLUME_STORE_LOCAL replicas {server_id: "b"}`))
+	st.Volumes.Put("v2", parse[argonv1.Volume](t, `meta {id: "v2" name: "data-2"}`))
+	st.Machines.Put("m", parse[argonv1.Machine](t, `meta {id: "m" name: "other"} spec {volume_ids: "v2"}`))
+	return st.Relink()
+}
+
+func TestPlaces(t *testing.T) {
+	for spec, want := range map[string]string{
+		`copies: 2`:                     "[{1 } {2 }]",
+		`job {tasks: 3}`:                "[{1 } {2 } {3 }]",
+		`everywhere: true`:              "[{1 a} {2 b}]",
+		`everywhere: true zone: "west"`: "[{1 b}]",
+		`everywhere: true server_labels {key: "disk" value: "fast"}`: "[{1 b}]",
+		`everywhere: true server_labels {key: "disk" value: "slow"}`: "[]",
+		`everywhere: true volumes {name: "data-{copy}"}`:             "[{1 b} {2 a}]",
+	} {
+		if got := fmt.Sprint(Places(testState(t), program(t, spec))); got != want {
+			t.Errorf("Places(%s) = %s, want %s", spec, got, want)
+		}
+	}
+}
+
+func TestName(t *testing.T) {
+	for spec, want := range map[string]string{`one: true`: "web", `copies: 2`: "web-2"} {
+		if got := Name(program(t, spec), 2); got != want {
+			t.Errorf("Name(%s) = %s, want %s", spec, got, want)
+		}
+	}
+}
+
+func TestNewVolume(t *testing.T) {
+	for spec, want := range map[string]string{
+		`name: "d-{copy}"`:                    "d-3 10737418240 2 VOLUME_STORE_UNSPECIFIED",
+		`name: "d" size_bytes: 5 replicas: 3`: "d 5 3 VOLUME_STORE_UNSPECIFIED",
+		`name: "d" size_bytes: 5 local: true`: "d 5 1 VOLUME_STORE_LOCAL",
+	} {
+		v := NewVolume(parse[argonv1.ProgramVolume](t, spec), 3)
+		if got := fmt.Sprintf("%s %d %d %v", v.GetMeta().GetName(), v.GetSizeBytes(), v.GetReplicasWanted(), v.GetStore()); got != want {
+			t.Errorf("NewVolume(%s) = %s, want %s", spec, got, want)
+		}
+	}
+}
+
+func TestBecome(t *testing.T) {
+	st := testState(t)
+	g := program(t, `copy {networks {network_id: "n"} container {arguments: "id={copy}" environment: "N={copy}"}}
+		volumes {name: "data-{copy}" path: "/data" read_only: true}`)
+	before := proto.CloneOf(g)
+	newCopy := func(number int) *argonv1.Machine {
+		return parse[argonv1.Machine](t, fmt.Sprintf(`meta {id: "c"} copy_of {number: %d} spec {networks {network_id: "n" addresses: "10.7.0.77"}}`, number))
+	}
+	m := newCopy(1)
+	if err := Become(st, g, m); err != nil {
+		t.Fatal(err)
+	}
+	want := parse[argonv1.Container](t, `arguments: "id=1" environment: "N=1" mounts {path: "/data" read_only: true}`)
+	if !proto.Equal(m.GetSpec().GetContainer(), want) || !slices.Equal(m.GetSpec().GetVolumeIds(), []string{"v1"}) || m.GetCopyOf().GetRevision() != 4 {
+		t.Errorf("copy = %v", m)
+	}
+	if got := m.GetSpec().GetNetworks()[0].GetAddresses(); !slices.Equal(got, []string{"10.7.0.77"}) {
+		t.Errorf("addresses = %v, want the previous address", got)
+	}
+	if !proto.Equal(g, before) {
+		t.Errorf("Become changed the program to %v", g)
+	}
+	for number, want := range map[int]string{2: "volume data-2 belongs to other", 3: "volume data-3 does not exist"} {
+		if err := Become(st, g, newCopy(number)); err == nil || err.Error() != want {
+			t.Errorf("copy %d: error %v, want %q", number, err, want)
+		}
+	}
+}
+
+func TestSpare(t *testing.T) {
+	for _, tt := range []struct {
+		spec         string
+		copies, want int
+	}{{"", 1, 1}, {"", 19, 1}, {"", 50, 5}, {"min_available: 2", 5, 3}, {"min_available: 9", 5, 1}} {
+		if got := Spare(program(t, tt.spec), tt.copies); got != tt.want {
+			t.Errorf("Spare(%q, %d) = %d, want %d", tt.spec, tt.copies, got, tt.want)
+		}
+	}
+}
+
+func TestSameAndHears(t *testing.T) {
+	const current = `container {reload_signal: "SIGHUP" secrets {path: "/k" version: 1} secrets {variable: "K" version: 1}}`
+	for _, tt := range []struct {
+		name, next  string
+		same, hears bool
+	}{
+		{"priority", current + ` priority: PRIORITY_HIGH`, true, true},
+		{"memory", current + ` memory_bytes: 1`, false, false},
+		{"secret file", strings.Replace(current, `"/k" version: 1`, `"/k" version: 2`, 1), false, true},
+		{"secret variable", strings.Replace(current, `"K" version: 1`, `"K" version: 2`, 1), false, false},
+	} {
+		is, next := parse[argonv1.MachineSpec](t, current), parse[argonv1.MachineSpec](t, tt.next)
+		if same, hears := Same(is, next), Hears(is, next); same != tt.same || hears != tt.hears {
+			t.Errorf("%s: Same = %v, Hears = %v, want %v and %v", tt.name, same, hears, tt.same, tt.hears)
+		}
+	}
+}
+
+func TestAlike(t *testing.T) {
+	const volume = `volumes {name: "d" path: "/d"} `
+	for spec, want := range map[string]bool{
+		volume + `copies: 5 zone: "east" min_available: 2`:                                 true,
+		volume + `update_deadline {seconds: 9} on_update_failure: ON_UPDATE_FAILURE_PAUSE`: true,
+		`volumes {name: "d" path: "/d" size_bytes: 9}`:                                     true,
+		`volumes {name: "d" path: "/d" read_only: true}`:                                   false,
+		volume + `copy {memory_bytes: 1}`:                                                  false,
+	} {
+		if got := Alike(program(t, volume).GetSpec(), program(t, spec).GetSpec()); got != want {
+			t.Errorf("Alike(%s) = %v, want %v", spec, got, want)
+		}
+	}
+}
+
+func TestRollsBack(t *testing.T) {
+	const volume = `volumes {name: "d"} `
+	for _, tt := range []struct {
+		current, previous string
+		want              bool
+	}{
+		{"", "", true},
+		{volume, "", false},
+		{"", volume, false},
+		{volume + "on_update_failure: ON_UPDATE_FAILURE_ROLLBACK", volume, true},
+		{volume, volume + "on_update_failure: ON_UPDATE_FAILURE_ROLLBACK", false},
+		{"on_update_failure: ON_UPDATE_FAILURE_PAUSE", "", false},
+	} {
+		if got := RollsBack(program(t, tt.current).GetSpec(), program(t, tt.previous).GetSpec()); got != tt.want {
+			t.Errorf("RollsBack(%q, %q) = %v, want %v", tt.current, tt.previous, got, tt.want)
+		}
+	}
+}
+
+func TestRolledBack(t *testing.T) {
+	const kept = `copies: 5 allow_share: "billing" update_deadline {seconds: 600} on_update_failure: ON_UPDATE_FAILURE_PAUSE `
+	got := RolledBack(program(t, kept+`copy {cpus: 2}`).GetSpec(), program(t, `copies: 1 copy {cpus: 1}`).GetSpec())
+	if want := program(t, kept+`copy {cpus: 1}`).GetSpec(); !proto.Equal(got, want) {
+		t.Errorf("RolledBack = %v, want %v", got, want)
+	}
+}
+
+func TestTaskState(t *testing.T) {
+	g := program(t, `job {retries: 1}`)
+	g.Run = 2
+	for task, want := range map[string]TaskStates{
+		`copy_of {run: 1 end {}}`:                       TaskWaits,
+		`copy_of {run: 2} run {wanted: WANTED_RUNNING}`: TaskRuns,
+		`copy_of {run: 2} run {wanted: WANTED_STOPPED}`: TaskWaits,
+		`copy_of {run: 2 tries: 1 end {}}`:              TaskDone,
+		`copy_of {run: 2 tries: 1 end {code: 1}}`:       TaskWaits,
+		`copy_of {run: 2 tries: 2 end {code: 1}}`:       TaskFailed,
+	} {
+		if got := TaskState(g, parse[argonv1.Machine](t, task)); got != want {
+			t.Errorf("TaskState(%s) = %d, want %d", task, got, want)
+		}
+	}
+}
+
+func TestSchedule(t *testing.T) {
+	for _, bad := range [][2]string{{"nightly", ""}, {"0 3 * * *", "Mars/Olympus"}, {"0 0 30 2 *", ""}} {
+		if CheckTime(bad[0], bad[1]) == nil {
+			t.Errorf("CheckTime(%q, %q) accepts an invalid schedule", bad[0], bad[1])
+		}
+	}
+	g := program(t, `job {at: "0 3 * * *" time_zone: "Europe/Berlin"}`)
+	g.Meta.Created = timestamppb.New(time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC))
+	for _, tt := range []struct {
+		began *timestamppb.Timestamp
+		want  time.Time
+	}{
+		{nil, time.Date(2026, 1, 2, 2, 0, 0, 0, time.UTC)},
+		{timestamppb.New(time.Date(2026, 7, 1, 1, 0, 0, 0, time.UTC)), time.Date(2026, 7, 2, 1, 0, 0, 0, time.UTC)},
+	} {
+		g.RunBegan = tt.began
+		if got, err := Due(g); err != nil || !got.Equal(tt.want) {
+			t.Errorf("Due after %v = %v, %v, want %v", tt.began, got, err, tt.want)
+		}
+	}
+}

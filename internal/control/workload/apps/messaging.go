@@ -1,0 +1,43 @@
+package apps
+
+import (
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// AccountOn returns the NATS account of a copy that is assigned to the server, or "" for any
+// other ID.
+func AccountOn(st *catalog.State, copyID, serverID string) string {
+	m := st.Machines.Get(copyID)
+	if m.GetCopyOf() == nil || m.GetAssignment().GetServerId() != serverID {
+		return ""
+	}
+	return Account(m.GetCopyOf().GetProgram(), m.GetSpec().GetContainer())
+}
+
+// GroupMembers returns the sorted names of the other programs in the messaging group of owner.
+// A program is a member while any of its copies is, and while a rollback can make it one.
+func GroupMembers(st *catalog.State, owner string) (names []string) {
+	joins := func(s *argonv1.MachineSpec) bool { return s.GetContainer().GetShare() == owner }
+	for g := range st.Programs.Values() {
+		member := joins(g.GetSpec().GetCopy()) || joins(rollbackTarget(g).GetCopy())
+		for m := range st.CopiesOf(g.GetMeta().GetId()) {
+			member = member || joins(m.GetSpec())
+		}
+		if member && g.GetMeta().GetName() != owner {
+			names = append(names, g.GetMeta().GetName())
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// rollbackTarget returns the spec that a failure of the update in progress restores, or nil.
+func rollbackTarget(g *argonv1.Program) *argonv1.ProgramSpec {
+	if i := LastGood(g); g.GetUpdating() && i >= 0 {
+		return g.GetHistory()[i].GetSpec()
+	}
+	return nil
+}

@@ -1,0 +1,240 @@
+package machines
+
+import (
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+const gib = 1 << 30
+
+// fixture is a cluster that a test describes; names are ids.
+type fixture struct{ *catalog.State }
+
+// newFixture has servers that are alive.
+func newFixture(servers ...string) fixture {
+	f := fixture{catalog.NewState()}
+	for _, name := range servers {
+		f.Servers.Put(name, &argonv1.Server{
+			Meta: &argonv1.Meta{Id: name, Name: name}, Acceleration: argonv1.Acceleration_ACCELERATION_TCG,
+			Capacity: &argonv1.Resources{Cpus: 10, MemoryBytes: 20 * gib, DiskBytes: 100 * gib},
+		})
+		f.Leases.Put(name, &argonv1.Lease{ServerId: name})
+	}
+	return f
+}
+
+func (f fixture) local(name, server string) {
+	f.Volumes.Put(name, &argonv1.Volume{
+		Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: gib, Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL,
+		Replicas: []*argonv1.Replica{{Id: 1, ServerId: server, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}},
+	})
+}
+
+func (f fixture) machine(name, server string, volumes ...string) *argonv1.Machine {
+	m := &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: name, Name: name}, Assignment: &argonv1.Assignment{ServerId: server},
+		Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, VolumeIds: volumes}, Run: &argonv1.MachineRun{}, Status: &argonv1.MachineStatus{},
+	}
+	f.Machines.Put(name, m)
+	return m
+}
+
+func (f fixture) ledger() *placement.Ledger { return placement.NewLedger(f.Relink()) }
+
+func refused(t *testing.T, err error, why string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), why) {
+		t.Errorf("%v, want an error with %q", err, why)
+	}
+}
+
+// A machine runs where its local volumes are, or nowhere.
+func TestLocalVolumesTie(t *testing.T) {
+	f := newFixture("a", "b", "c")
+	f.local("scratch", "b")
+	f.local("other", "c")
+	m := f.machine("m", "", "scratch")
+	if on, err := Place(f.ledger(), m); on != "b" || err != nil {
+		t.Errorf("it is placed on %q, %v", on, err)
+	}
+	m.Assignment.ServerId = "b"
+	refused(t, CanReceive(f.Relink(), m, "a"), "scratch is local to server b")
+	_, err := PlaceElsewhere(f.ledger(), m)
+	refused(t, err, "scratch is local to server b")
+	if strings.Contains(err.Error(), "takes no machine") {
+		t.Errorf("server b takes machines, and yet: %v", err)
+	}
+	f.Leases.Delete("b")
+	_, err = Place(f.ledger(), m)
+	refused(t, err, "scratch is local to server b, which takes no machine now")
+	_, err = Place(f.ledger(), f.machine("torn", "", "other", "scratch"))
+	refused(t, err, "different servers")
+}
+
+// What is in a network runs where there can be some.
+func TestNetworksAreHad(t *testing.T) {
+	f := newFixture("a", "b")
+	m := f.machine("m", "", "")
+	m.Spec.VolumeIds, m.Spec.Networks = nil, []*argonv1.NetworkInterface{{NetworkId: "shop"}}
+	_, err := Place(f.ledger(), m)
+	refused(t, err, "can have networks")
+	f.Servers.Get("b").Networks = true
+	if on, err := Place(f.ledger(), m); on != "b" || err != nil {
+		t.Errorf("it is placed on %q, %v", on, err)
+	}
+	m.Assignment.ServerId = "b"
+	refused(t, CanReceive(f.Relink(), m, "a"), "in a network")
+
+	f.Servers.Get("a").Networks = true
+	f.Networks.Put("shop", &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{Lan: &argonv1.Lan{Bridge: "br0"}}}})
+	_, err = Place(f.ledger(), m)
+	refused(t, err, "bridge br0")
+	f.Servers.Get("a").Bridges = []string{"br0"}
+	if on, err := Place(f.ledger(), m); on != "a" || err != nil {
+		t.Errorf("what needs a bridge is placed on %q, %v", on, err)
+	}
+	m.Assignment.ServerId = "a"
+	refused(t, CanReceive(f.Relink(), m, "b"), "no bridge br0")
+}
+
+// What a guest is about to be given ties it already; what the last one had, and the next is
+// not to have, ties nothing.
+func TestOnlyWantedVolumesTie(t *testing.T) {
+	f := newFixture("a", "b")
+	f.local("scratch", "b")
+	before := f.machine("before", "b", "scratch")
+	before.Assignment.InForce = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: "disk"}}}
+	refused(t, CanReceive(f.Relink(), before, "a"), "scratch is local to server b")
+	after := f.machine("after", "", "disk")
+	after.Assignment.InForce = record.HardwareOf(before)
+	if on, err := Place(f.ledger(), after); on != "a" || err != nil {
+		t.Errorf("without the local volume it is placed on %q, %v", on, err)
+	}
+}
+
+// What goes on from a checkpoint goes where its memory can be used, and where it was told
+// to if that server lives.
+func TestPlaceToResume(t *testing.T) {
+	f := newFixture("a", "b", "c")
+	for _, name := range []string{"b", "c"} {
+		f.Servers.Get(name).Acceleration = argonv1.Acceleration_ACCELERATION_KVM
+	}
+	f.Checkpoints.Put("k", &argonv1.Checkpoint{Platform: &argonv1.Platform{Acceleration: argonv1.Acceleration_ACCELERATION_KVM}})
+	m := f.machine("m", "")
+	m.Run.StartOn = "a"
+	place := func(want string) {
+		t.Helper()
+		if on, err := Place(f.ledger(), m); on != want || err != nil {
+			t.Errorf("it is placed on %q, %v; want %s", on, err, want)
+		}
+	}
+	place("a")
+	m.Run.Resume = &argonv1.Resume{CheckpointId: "k"}
+	place("b")
+	m.Run.Resume.ServerId = "c"
+	place("c")
+	f.Leases.Delete("c")
+	place("b")
+	f.Leases.Delete("b")
+	_, err := Place(f.ledger(), m)
+	refused(t, err, "no server that is alive has KVM; create the machine with acceleration auto or tcg")
+}
+
+// Three servers of 18 GiB to give, with 6 GiB on each: any one may be lost, and two may not once
+// there is more.
+func TestReserve(t *testing.T) {
+	f := newFixture("a", "b", "c")
+	for _, s := range []string{"a", "b", "c"} {
+		f.Servers.Get(s).Zone = map[string]string{"a": "x", "b": "y/1", "c": "y/2"}[s]
+		f.machine("m"+s, s).Spec.MemoryBytes = 5 * gib
+	}
+	for _, m := range []string{"ma", "mb", "mc"} {
+		f.Machines.Get(m).Run.Wanted = argonv1.Wanted_WANTED_RUNNING
+	}
+	if r := Reserve(f.ledger()); r.GetServers() != 2 || len(r.GetZonesWithout()) > 0 {
+		t.Errorf("all fits on one: %v", r)
+	}
+	f.machine("more", "a").Spec.MemoryBytes = 5 * gib
+	f.Machines.Get("more").Run.Wanted = argonv1.Wanted_WANTED_RUNNING
+	if r := Reserve(f.ledger()); r.GetServers() != 1 || len(r.GetZonesWithout()) != 1 || r.GetZonesWithout()[0] != "y" {
+		t.Errorf("there is room for the loss of one, and not of zone y: %v", r)
+	}
+}
+
+// A machine with a TPM is not lost to a server that could not start it.
+func TestTPMTies(t *testing.T) {
+	f := newFixture("a", "b")
+	m := f.machine("m", "")
+	m.Spec.Model = &argonv1.Model{Profile: "windows-11"}
+	_, err := Place(f.ledger(), m)
+	refused(t, err, "install swtpm")
+	f.Servers.Get("b").Tpm = true
+	if on, err := Place(f.ledger(), m); on != "b" || err != nil {
+		t.Errorf("it is placed on %q, %v", on, err)
+	}
+	refused(t, CanReceive(f.Relink(), m, "a"), "install swtpm")
+}
+
+// A machine boots only where it finds the processors that the settings promise, and moves only where it finds
+// those that it has booted on.
+func TestProcessorsTie(t *testing.T) {
+	const kvm, v2, v3 = argonv1.Acceleration_ACCELERATION_KVM, argonv1.Processor_PROCESSOR_V2, argonv1.Processor_PROCESSOR_V3
+	for name, set := range map[string]*argonv1.Settings{"a level": {Processor: v3}, "a model": {ProcessorModel: "EPYC-Rome"}} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture("old", "new")
+			f.Cluster = &argonv1.Cluster{Settings: set}
+			for server, has := range map[string]argonv1.Processor{"old": v2, "new": v3} {
+				f.Servers.Get(server).Acceleration, f.Servers.Get(server).Processor = kvm, has
+			}
+			runs := f.machine("runs", "new") // so that the old one has more room
+			m := f.machine("m", "")
+			if on, err := Place(f.ledger(), m); on != "new" || err != nil {
+				t.Errorf("it is placed on %q, %v", on, err)
+			}
+
+			runs.Status.Acceleration, runs.Assignment.InForce = kvm, &argonv1.Hardware{Processor: v3}
+			refused(t, CanReceive(f.Relink(), runs, "old"), "level v3")
+			_, err := PlaceElsewhere(f.ledger(), runs)
+			refused(t, err, "processors that it was started on")
+			runs.Assignment.InForce.Processor = v2
+			if on, err := PlaceElsewhere(f.ledger(), runs); on != "old" || err != nil {
+				t.Errorf("one that has booted before it was set goes to %q, %v", on, err)
+			}
+
+			f.Leases.Delete("new")
+			_, err = Place(f.ledger(), m)
+			refused(t, err, "level v3")
+			m.Spec.Acceleration = argonv1.Acceleration_ACCELERATION_TCG
+			if on, err := Place(f.ledger(), m); on != "old" || err != nil {
+				t.Errorf("one that is emulated is placed on %q, %v", on, err)
+			}
+		})
+	}
+}
+
+// A bus can read every NATS account, so it never runs on a confined server.
+func TestBusAvoidsConfinedServers(t *testing.T) {
+	for _, tt := range []struct {
+		name       string
+		bus        bool
+		neverVotes bool
+		wantPlaced bool
+	}{
+		{"program on a confined server", false, true, true},
+		{"bus on a server that may vote", true, false, true},
+		{"bus on a confined server", true, true, false},
+	} {
+		f := newFixture("a")
+		f.Servers.Get("a").NeverVotes = tt.neverVotes
+		m := f.machine("m", "")
+		m.Spec.Container = &argonv1.Container{Bus: tt.bus}
+		if _, err := Place(placement.NewLedger(f.State), m); (err == nil) != tt.wantPlaced {
+			t.Errorf("%s: got error %v, want placed = %v", tt.name, err, tt.wantPlaced)
+		}
+	}
+}

@@ -1,0 +1,76 @@
+package proc
+
+import (
+	"context"
+	"strings"
+
+	"github.com/argon-cluster/argon/internal/host/cgroup"
+)
+
+// Split divides what a runner runs among two that don't know of each other: one has the
+// processes whose ids begin with prefix, which it does not see, and the other has the rest.
+func Split(r Runner, prefix string) (with, without Runner) {
+	return part{r, prefix}, rest{r, prefix}
+}
+
+type part struct {
+	all    Runner
+	prefix string
+}
+
+// Start implements Runner.
+func (p part) Start(ctx context.Context, one Process) (int, error) {
+	one.ID = p.prefix + one.ID
+	return p.all.Start(ctx, one)
+}
+
+// Kill implements Runner.
+func (p part) Kill(ctx context.Context, id string) error { return p.all.Kill(ctx, p.prefix+id) }
+
+// List implements Runner.
+func (p part) List(ctx context.Context) ([]Running, error) {
+	all, err := p.all.List(ctx)
+	mine := []Running{}
+	for _, one := range all {
+		if id, ok := strings.CutPrefix(one.ID, p.prefix); ok {
+			mine = append(mine, Running{ID: id, PID: one.PID})
+		}
+	}
+	return mine, err
+}
+
+// Limit implements Runner.
+func (p part) Limit(ctx context.Context, id string, l cgroup.Limits) error {
+	return p.all.Limit(ctx, p.prefix+id, l)
+}
+
+// Done implements Runner.
+func (p part) Done(id string) <-chan struct{} { return p.all.Done(p.prefix + id) }
+
+// Exit implements Runner.
+func (p part) Exit(id string) *Exit {
+	exit := p.all.Exit(p.prefix + id)
+	if exit == nil {
+		return nil
+	}
+	mine := *exit
+	mine.ID = id
+	return &mine
+}
+
+type rest struct {
+	Runner
+	prefix string
+}
+
+// List implements Runner.
+func (r rest) List(ctx context.Context) ([]Running, error) {
+	all, err := r.Runner.List(ctx)
+	mine := []Running{}
+	for _, one := range all {
+		if !strings.HasPrefix(one.ID, r.prefix) {
+			mine = append(mine, one)
+		}
+	}
+	return mine, err
+}

@@ -1,0 +1,61 @@
+package proc
+
+import (
+	"context"
+	"slices"
+	"testing"
+)
+
+// all is a runner that has some run.
+type all struct {
+	Runner
+	ids []string
+}
+
+func (a *all) Start(_ context.Context, p Process) (int, error) {
+	a.ids = append(a.ids, p.ID)
+	return len(a.ids), nil
+}
+
+func (a *all) List(context.Context) ([]Running, error) {
+	var list []Running
+	for i, id := range a.ids {
+		list = append(list, Running{ID: id, PID: i + 1})
+	}
+	return list, nil
+}
+
+func (a *all) Kill(_ context.Context, id string) error {
+	a.ids = slices.DeleteFunc(a.ids, func(one string) bool { return one == id })
+	return nil
+}
+
+func (a *all) Exit(id string) *Exit { return &Exit{ID: id, Code: 3} }
+
+// Two who share a runner see, end and start their own only.
+func TestSplit(t *testing.T) {
+	shared := &all{}
+	programs, machines := Split(shared, "program-")
+	for _, r := range []Runner{programs, machines} {
+		if _, err := r.Start(t.Context(), Process{ID: "a"}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if !slices.Equal(shared.ids, []string{"program-a", "a"}) {
+		t.Errorf("there are %q", shared.ids)
+	}
+	for i, r := range []Runner{programs, machines} {
+		if got, err := r.List(t.Context()); err != nil || !slices.Equal(got, []Running{{ID: "a", PID: i + 1}}) {
+			t.Errorf("one sees %v, %v", got, err)
+		}
+		if got := r.Exit("a"); got.ID != "a" || got.Code != 3 {
+			t.Errorf("one's exit is %+v", got)
+		}
+	}
+	if err := programs.Kill(t.Context(), "a"); err != nil {
+		t.Fatal(err)
+	}
+	if !slices.Equal(shared.ids, []string{"a"}) {
+		t.Errorf("there are %q", shared.ids)
+	}
+}

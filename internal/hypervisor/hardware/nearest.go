@@ -1,0 +1,94 @@
+package hardware
+
+import (
+	"fmt"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// This file finds the model for a machine that comes from elsewhere.
+
+// Had is the hardware that it had there.
+type Had struct {
+	// Bus is that of its boot disk, and Card its first network card, by the words of QEMU, libvirt or an
+	// OVF; empty: not said.
+	Bus, Card                       string
+	Q35, LocalTime, TPM, SecureBoot bool
+}
+
+// Nearest is the model with which a guest most likely boots. notes say what is other than it was.
+func Nearest(h Had) (m *argonv1.Model, notes []string) {
+	bus, sameBus := nearestBus(h)
+	card, sameCard := nearestCard(h.Card)
+	m = &argonv1.Model{Chipset: pc, DiskBus: bus, Card: card}
+	switch bus {
+	case ide, scsi:
+		m.Profile = "legacy"
+	case sata, nvme:
+		m.Profile = "modern"
+	}
+	if (h.Q35 || h.SecureBoot) && bus != ide {
+		m.Chipset = q35
+	}
+	if h.LocalTime {
+		m.Clock, m.Pointer = local, usb
+	}
+	if h.TPM {
+		m.Tpm = tpm
+	}
+	if h.SecureBoot && m.GetChipset() == q35 {
+		m.SecureBoot = secure
+	}
+	if !sameBus {
+		notes = append(notes, fmt.Sprintf("its disks were on %.30q, and are on %s here", h.Bus, record.Word(bus)))
+	}
+	if !sameCard {
+		notes = append(notes, fmt.Sprintf("its network card was %.30q, and is %s here", h.Card, record.Word(card)))
+	}
+	return m, notes
+}
+
+func nearestBus(h Had) (bus argonv1.DiskBus, same bool) {
+	switch word := strings.ToLower(h.Bus); {
+	case word == "", word == "virtio", word == "virtio-blk":
+		return virtio, true
+	case word == "ide" && !h.Q35:
+		return ide, true
+	case word == "ide", word == "sata", strings.HasSuffix(word, "ahci"):
+		return sata, true
+	case word == "lsi":
+		return scsi, true
+	case strings.Contains(word, "nvme"):
+		return nvme, true
+	case strings.HasPrefix(word, "virtio") && !h.LocalTime: // Windows starts only the driver that it was installed on
+		return virtio, false
+	}
+	return sata, false
+}
+
+func nearestCard(word string) (card argonv1.CardModel, same bool) {
+	word = strings.ToLower(word)
+	if word == "" {
+		return argonv1.CardModel_CARD_MODEL_UNSPECIFIED, true
+	}
+	for _, card := range []argonv1.CardModel{argonv1.CardModel_CARD_MODEL_VIRTIO, e1000e, e1000, rtl8139, pcnet, argonv1.CardModel_CARD_MODEL_NE2K} {
+		if strings.HasPrefix(word, record.Word(card)) {
+			return card, true
+		}
+	}
+	return e1000, false
+}
+
+// Keep is the model that a machine had, but for what was asked for. Who asks for a profile gets none of it.
+func Keep(had, asked *argonv1.Model) *argonv1.Model {
+	if had == nil || asked.GetProfile() != "" {
+		return asked
+	}
+	m := proto.CloneOf(had)
+	proto.Merge(m, asked)
+	return m
+}

@@ -1,0 +1,100 @@
+package bootcheck
+
+import (
+	"bytes"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/host/sandbox/diskfs"
+)
+
+// guest makes a disk with /boot and / in partitions. Its initramfs has microcode before it.
+const guest = `PATH=$PATH:/usr/sbin
+mkdir -p root/etc/network boot/grub early main
+printf '%s / ext4 defaults\n#/dev/hdb /old\n/dev/hdc /cdrom auto noauto\n' "$1" >root/etc/fstab
+printf ' linux /vmlinuz root=%s\n linux /other root=/dev/hdd1\n' "$1" >boot/grub/grub.cfg
+echo "iface $2 inet dhcp" >root/etc/network/interfaces
+touch boot/vmlinuz-4.9 boot/vmlinuz-4.19 early/microcode
+printf 'CONFIG_VIRTIO_PCI=y\nCONFIG_VIRTIO_BLK=m\n' >boot/config-4.19
+echo code >main/$3.ko.xz
+(cd early; find . | cpio -o -H newc; cd ../main; find . | cpio -o -H newc | $4) >boot/initrd.img-4.19
+truncate -s 12M disk
+printf '2048,8192\n,\n' | sfdisk -q disk
+mkfs.ext2 -qF -d boot -E offset=1048576 disk 4M
+mkfs.ext4 -qF -d root -E offset=5242880 disk 6M
+`
+
+func needFUSE(t *testing.T) {
+	t.Helper()
+	if f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0); err != nil || f.Close() != nil || os.Geteuid() != 0 {
+		t.Skip("needs root and FUSE")
+	}
+}
+
+// A look ends, though another mount namespace was made during it.
+func TestHideBesideAContainer(t *testing.T) {
+	needFUSE(t)
+	_, hide, err := diskfs.Mount(0, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	container := exec.Command("sleep", "3600")
+	container.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
+	err = container.Start()
+	if hide(); err != nil {
+		t.Fatal(err)
+	}
+	_, _ = container.Process.Kill(), container.Wait()
+}
+
+func TestLook(t *testing.T) {
+	needFUSE(t)
+	for _, c := range []struct {
+		guest, bus string
+		want       []string
+	}{
+		{"UUID=1 eth0 virtio_blk gzip", "virtio", nil},
+		{"UUID=1 eth0 ahci base64", "virtio", nil}, // what can't be read is not said to lack anything
+		{"UUID=1 eno1 ahci xz", "virtio", []string{"Linux 4.19 nor", "set m --hardware modern", "interfaces has the card eno1"}},
+		{"/dev/sda2 eth0 ata_piix cat", "virtio", []string{"driver", "fstab has /dev/sda2", "grub.cfg has /dev/sda2", "--disk-bus ide"}},
+		{"/dev/sda2 eth0 ata_piix gzip", "ide", nil},
+		{"UUID=1 eth0 mptspi gzip", "sata", []string{"driver", "no hardware here"}},
+	} {
+		cmd := exec.Command("sh", append([]string{"-ec", guest, "sh"}, strings.Fields(c.guest)...)...)
+		cmd.Dir = t.TempDir()
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		disk, err := os.ReadFile(filepath.Join(cmd.Dir, "disk"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		r, err := Look(t.Context(), []*io.SectionReader{io.NewSectionReader(bytes.NewReader(disk), 0, int64(len(disk)))})
+		got := r.Advice("m", c.bus)
+		if err != nil || len(got) != len(c.want) {
+			t.Fatalf("%s on %s: %q, %v", c.guest, c.bus, got, err)
+		}
+		for i, want := range c.want {
+			if !strings.Contains(got[i], want) {
+				t.Errorf("%s on %s: %q, want %q", c.guest, c.bus, got[i], want)
+			}
+		}
+	}
+}
+
+// Each file and directory has the same in it, and nothing of that may steer a terminal.
+func FuzzInspect(f *testing.F) {
+	f.Add("/dev/sda1 / vmlinuz-1 initrd-1 eno1 \x1b[2J")
+	f.Add("070701" + strings.Repeat("00000008", 13) + "ahci.ko\x00 vmlinuz-1 initrd-1")
+	f.Fuzz(func(t *testing.T, text string) {
+		d := dir{run: func(read func(io.Reader) error, _ ...string) error { return read(strings.NewReader(text)) }}
+		if said := strings.Join(inspect([]dir{d}).Advice("m", "virtio"), ""); strings.ContainsAny(said, "\x1b\r\n") {
+			t.Errorf("%q", said)
+		}
+	})
+}

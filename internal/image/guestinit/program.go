@@ -1,0 +1,140 @@
+package guestinit
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"github.com/moby/sys/user"
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/signals"
+	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
+)
+
+// runProgram runs it, and returns how it ended.
+func runProgram(o initconfig.Order, who *user.ExecUser) error {
+	args, err := o.Args()
+	if err != nil {
+		return err
+	}
+	console, err := openConsole(who)
+	if err != nil {
+		return err
+	}
+	if o.WorkDir != "" {
+		if err := makePlace(o.WorkDir, who); err != nil {
+			return err
+		}
+	}
+	cmd := command(o, args, who, console)
+	if err := cmd.Start(); err != nil {
+		return fmt.Errorf("starting %s: %w", args[0], err)
+	}
+	go onPowerButton(func() { _ = unix.Kill(cmd.Process.Pid, stopSignal(o.StopSignal)) })
+	status, err := reap(cmd.Process.Pid)
+	switch {
+	case err != nil:
+		return err
+	case status.Signaled():
+		return fmt.Errorf("%s was ended by %s", args[0], unix.SignalName(status.Signal()))
+	}
+	return fmt.Errorf("%s has ended with exit code %d", args[0], status.ExitStatus())
+}
+
+// userOf finds whom a program runs as.
+func userOf(name string) (*user.ExecUser, error) {
+	who, err := user.GetExecUserPath(name, &user.ExecUser{Home: "/"}, "/etc/passwd", "/etc/group")
+	if err != nil {
+		return nil, fmt.Errorf("the image has no user %q: %w", name, err)
+	}
+	return who, nil
+}
+
+func command(o initconfig.Order, args []string, who *user.ExecUser, console *os.File) *exec.Cmd {
+	groups := make([]uint32, len(who.Sgids))
+	for i, g := range who.Sgids {
+		groups[i] = uint32(g)
+	}
+	for _, v := range o.Env {
+		if path, ok := strings.CutPrefix(v, "PATH="); ok {
+			_ = os.Setenv("PATH", path) // by which it is found
+		}
+	}
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Env = append([]string{"HOME=" + who.Home, "TERM=vt220"}, o.Env...)
+	cmd.Dir = o.WorkDir
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = console, console, console
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Setsid: true, Setctty: true,
+		Credential: &syscall.Credential{Uid: uint32(who.Uid), Gid: uint32(who.Gid), Groups: groups},
+	}
+	return cmd
+}
+
+// openConsole opens the terminal that the kernel's console is, for a user.
+func openConsole(who *user.ExecUser) (*os.File, error) {
+	names, err := os.ReadFile("/sys/class/tty/console/active")
+	if err != nil {
+		return nil, err
+	}
+	all := strings.Fields(string(names))
+	if len(all) == 0 {
+		return nil, errors.New("the machine has no console")
+	}
+	f, err := os.OpenFile("/dev/"+all[len(all)-1], os.O_RDWR|unix.O_NOCTTY, 0)
+	if err != nil {
+		return nil, err
+	}
+	return f, f.Chown(who.Uid, who.Gid)
+}
+
+// reap waits for a process, and for all that lose their parents meanwhile.
+func reap(pid int) (status unix.WaitStatus, err error) {
+	for {
+		ended, err := unix.Wait4(-1, &status, 0, nil)
+		if ended == pid || err != nil && !errors.Is(err, unix.EINTR) {
+			return status, err
+		}
+	}
+}
+
+// stopSignal reads an image's word. One that is none can't be asked about here: it is SIGTERM.
+func stopSignal(word string) unix.Signal {
+	if n, err := signals.Number(word); err == nil {
+		return n
+	}
+	return unix.SIGTERM
+}
+
+// onPowerButton calls do each time that it is pressed.
+func onPowerButton(do func()) {
+	names, _ := filepath.Glob("/sys/class/input/event*/device/name")
+	for _, path := range names {
+		name, err := os.ReadFile(path)
+		if err != nil || strings.TrimSpace(string(name)) != "Power Button" {
+			continue
+		}
+		f, err := os.Open("/dev/input/" + filepath.Base(filepath.Dir(filepath.Dir(path))))
+		if err != nil {
+			fmt.Println("argon: the power button:", err)
+			return
+		}
+		// An event ends with its kind, its code, and its value (linux/input.h).
+		for event := make([]byte, 24); ; {
+			if _, err := f.Read(event); err != nil {
+				return
+			}
+			const key, power, pressed = 1, 116, 1
+			le := binary.LittleEndian
+			if le.Uint16(event[16:]) == key && le.Uint16(event[18:]) == power && le.Uint32(event[20:]) == pressed {
+				do()
+			}
+		}
+	}
+}

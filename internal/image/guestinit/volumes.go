@@ -1,0 +1,184 @@
+package guestinit
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"strconv"
+	"syscall"
+
+	"github.com/moby/sys/user"
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/image/guestinit/emptyfs"
+	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
+)
+
+// mountVolumes mounts the disks behind the first one, in their order. initial is the machine's
+// first root, with what volumes may need. A place that the image does not have is who's.
+func mountVolumes(mounts []initconfig.Mount, who *user.ExecUser, initial *os.Root) error {
+	for i, m := range mounts {
+		if err := makePlace(m.Path, who); err != nil {
+			return err
+		}
+		if err := mountVolume(fmt.Sprintf("/dev/vd%c", 'b'+i), m, initial); err != nil {
+			return fmt.Errorf("the volume at %s: %w", m.Path, err)
+		}
+	}
+	return nil
+}
+
+// makePlace makes a directory that is not there.
+func makePlace(dir string, who *user.ExecUser) error {
+	if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return errors.Join(os.MkdirAll(dir, 0o755), os.Chown(dir, who.Uid, who.Gid))
+}
+
+func mountVolume(device string, m initconfig.Mount, initial *os.Root) error {
+	if err := awaitFile(device); err != nil {
+		return err
+	}
+	kind, blank, err := fileSystemOn(device)
+	if err != nil {
+		return err
+	}
+	if blank {
+		kind = cmp.Or(m.FileSystem, "ext4")
+		if err := makeFiles(device, kind, initial); err != nil {
+			return fmt.Errorf("making a file system: %w", err)
+		}
+	}
+	flags, options := uintptr(0), "discard"
+	if m.ReadOnly {
+		flags = unix.MS_RDONLY
+	}
+	if kind == "xfs" {
+		if err := loadDrivers(initial, initconfig.XFSDrivers); err != nil {
+			return err
+		}
+		options = "discard,nouuid" // a copy of another one is as good
+	}
+	place, err := os.Stat(m.Path)
+	if err != nil {
+		return err
+	}
+	if err := unix.Mount(device, m.Path, kind, flags, options); err != nil {
+		return fmt.Errorf("it has no %s that can be mounted: %w", kind, err)
+	}
+	if m.ReadOnly {
+		return nil
+	}
+	if blank {
+		if err := settle(m.Path, place); err != nil {
+			return err
+		}
+	}
+	if kind == "xfs" {
+		return growXFS(device, m.Path)
+	}
+	return growFiles(device, m.Path)
+}
+
+// fileSystemOn is what a disk has.
+func fileSystemOn(device string) (kind string, blank bool, err error) {
+	f, err := os.Open(device)
+	if err != nil {
+		return "", false, err
+	}
+	defer f.Close()
+	if blank, err = emptyfs.Blank(f); blank || err != nil {
+		return "", blank, err
+	}
+	magic := make([]byte, 4)
+	if _, err := f.ReadAt(magic, 0); err != nil {
+		return "", false, err
+	}
+	if string(magic) == "XFSB" {
+		return "xfs", false, nil
+	}
+	return "ext4", false, nil
+}
+
+// makeFiles gives a blank disk a file system: the largest there is that fits.
+func makeFiles(device, kind string, initial *os.Root) error {
+	sectors, err := sizeOf(device)
+	if err != nil {
+		return err
+	}
+	dir := path.Join(initconfig.EmptyFiles, kind)
+	packs, err := fs.ReadDir(initial.FS(), dir)
+	if err != nil {
+		return fmt.Errorf("the server that made this machine's image had no mkfs.%s: %w", kind, err)
+	}
+	best, name := int64(0), ""
+	for _, p := range packs {
+		if size, err := strconv.ParseInt(p.Name(), 10, 64); err == nil && size > best && size <= sectors*sector {
+			best, name = size, p.Name()
+		}
+	}
+	if name == "" {
+		return fmt.Errorf("the volume is too small for %s", kind)
+	}
+	pack, err := fs.ReadFile(initial.FS(), path.Join(dir, name))
+	if err != nil {
+		return err
+	}
+	f, err := os.OpenFile(device, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(emptyfs.Unpack(pack, f), f.Close())
+}
+
+// settle makes a new file system what was at its place: whose it is, and empty, as some programs
+// want it.
+func settle(dir string, was os.FileInfo) error {
+	owner := was.Sys().(*syscall.Stat_t)
+	err := os.Remove(filepath.Join(dir, "lost+found"))
+	if errors.Is(err, os.ErrNotExist) {
+		err = nil
+	}
+	return errors.Join(err, os.Chown(dir, int(owner.Uid), int(owner.Gid)), os.Chmod(dir, was.Mode()))
+}
+
+// inMemory is where files are that lie on no disk.
+const inMemory = "/run/argon-files"
+
+// placeFiles shows files to the program where it expects them. They lie in memory, and only its
+// user reads them.
+func placeFiles(files []initconfig.File, who *user.ExecUser) error {
+	if err := os.MkdirAll(inMemory, 0o700); err != nil {
+		return err
+	}
+	for i, f := range files {
+		at := filepath.Join(inMemory, strconv.Itoa(i))
+		if err := errors.Join(os.WriteFile(at, f.Data, 0o400), os.Chown(at, who.Uid, who.Gid)); err != nil {
+			return err
+		}
+		place, err := openPlace(f.Path)
+		if err == nil {
+			err = errors.Join(place.Close(), unix.Mount(at, f.Path, "", unix.MS_BIND, ""))
+		}
+		if err != nil {
+			return fmt.Errorf("the file %s: %w", f.Path, err)
+		}
+	}
+	return nil
+}
+
+// openPlace opens the file that another is shown in the place of, and makes it if need be.
+func openPlace(path string) (*os.File, error) {
+	if f, err := os.Open(path); !errors.Is(err, os.ErrNotExist) {
+		return f, err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return nil, err
+	}
+	return os.OpenFile(path, os.O_CREATE|os.O_RDONLY, 0o600)
+}

@@ -1,0 +1,183 @@
+package p2v
+
+import (
+	"bytes"
+	"crypto/rand"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+)
+
+// memory is a volume.
+type memory []byte
+
+func (m memory) ReadAt(p []byte, off int64) (int, error)  { return copy(p, m[off:]), nil }
+func (m memory) WriteAt(p []byte, off int64) (int, error) { return copy(m[off:], p), nil }
+func (m memory) Flush() error                             { return nil }
+
+func quiet(string, int64, int64) {}
+
+// Each copy brings what has changed since the last one, and no more.
+func TestCopy(t *testing.T) {
+	disk := filepath.Join(t.TempDir(), "it's a disk")
+	content := make([]byte, 5*BlockSize/2)
+	_, _ = rand.Read(content[BlockSize:])
+	write := func() {
+		t.Helper()
+		if err := os.WriteFile(disk, content, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write()
+	h := Host{Shell: []string{"/bin/sh", "-s"}}
+	about, err := h.Look(t.Context(), disk)
+	if err != nil || about.Size != int64(len(content)) || about.System == "" {
+		t.Fatalf("%+v, %v", about, err)
+	}
+	volume := make(memory, len(content))
+	for _, tool := range []checksum{about.sum, "cksum", "openssl md5"} {
+		about.sum = tool
+		if _, err := exec.LookPath(strings.Fields(string(tool))[0]); err != nil {
+			continue
+		}
+		content[2*BlockSize+7]++ // in the last, short one
+		write()
+		first, err := h.Copy(t.Context(), disk, about, volume, quiet)
+		if err != nil || !bytes.Equal(volume, content) {
+			t.Fatalf("with %s: %+v, %v; they are equal: %v", tool, first, err, bytes.Equal(volume, content))
+		}
+		if again, err := h.Copy(t.Context(), disk, about, volume, quiet); err != nil || again.Copied != 0 {
+			t.Errorf("with %s, and nothing has changed: %+v, %v", tool, again, err)
+		}
+	}
+	content[0]++
+	write()
+	if p, err := h.Copy(t.Context(), disk, about, volume, quiet); err != nil || p.Copied != BlockSize || !bytes.Equal(volume, content) {
+		t.Errorf("after a change of one byte: %+v, %v", p, err)
+	}
+
+	// A disk that shrinks, or a host that goes away, is an error, and the next copy goes on.
+	if err := os.Truncate(disk, BlockSize); err != nil {
+		t.Fatal(err)
+	}
+	content[BlockSize]++
+	if _, err := h.Copy(t.Context(), disk, about, volume, quiet); err == nil {
+		t.Error("a disk that is shorter than it was is copied")
+	}
+	write()
+	if _, err := h.Copy(t.Context(), disk, about, volume, quiet); err != nil || !bytes.Equal(volume, content) {
+		t.Errorf("the copy after that: %v", err)
+	}
+}
+
+// A copy that breaks off says why, and the next one brings only the rest.
+func TestCopyBreaksOff(t *testing.T) {
+	disk, content := filepath.Join(t.TempDir(), "disk"), make([]byte, 3*BlockSize)
+	_, _ = rand.Read(content)
+	if err := os.WriteFile(disk, content, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	about := About{Size: int64(len(content)), sum: "md5sum"}
+	// whileCopying is a shell that has its way with the script that sends blocks.
+	whileCopying := func(way string) []string {
+		return []string{"/bin/sh", "-c", `s=$(cat); case $s in *END*) printf '%s\n' "$s" | ` + way + `;; *) sh -c "$s";; esac`}
+	}
+	const drops = "echo 'Connection reset by peer' >&2; exit 255"
+	for name, c := range map[string]struct {
+		host Host
+		want string
+		rest int64
+	}{
+		"dropped while comparing": {Host{Shell: []string{"/bin/sh", "-c", "sh -s | head -n 1; " + drops}}, "Connection reset by peer", 3},
+		"dropped within a block":  {Host{Shell: whileCopying("sh -s 2>/dev/null | head -c 6000000; " + drops)}, "Connection reset by peer", 2},
+		"ended without a word":    {Host{Shell: whileCopying("sh -s 2>/dev/null | head -c 6000000")}, "ceased to answer", 2},
+		"a bad sector":            {Host{Shell: whileCopying(`sed 's/dd if/[ $n != 2 ] \&\& &/' | sh -s`)}, "can't read its block 2", 1},
+		"silent for ever":         {Host{Shell: []string{"/bin/sh", "-c", "exec sleep 100000"}, Patience: time.Millisecond}, "has sent nothing", 3},
+	} {
+		volume := make(memory, len(content))
+		if _, err := c.host.Copy(t.Context(), disk, about, volume, quiet); err == nil || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), "begin again") {
+			t.Errorf("%s: %v, want %q", name, err, c.want)
+		}
+		p, err := Host{Shell: []string{"/bin/sh", "-s"}}.Copy(t.Context(), disk, about, volume, quiet)
+		if err != nil || p.Copied != c.rest*BlockSize || !bytes.Equal(volume, content) {
+			t.Errorf("%s: the next copy: %+v, %v", name, p, err)
+		}
+	}
+}
+
+// What was written past the cache of a disk, as its file systems do, is in the next copy.
+func TestCopyIsNotOfTheCache(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "disk")
+	if err := os.WriteFile(file, make([]byte, BlockSize), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.Command("losetup", "--find", "--show", file).Output()
+	if err != nil {
+		t.Skip("needs a loop device: ", err)
+	}
+	disk := strings.TrimSpace(string(out))
+	defer func() { _ = exec.Command("losetup", "--detach", disk).Run() }()
+	inUse, err := os.Open(disk)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer inUse.Close()
+	h, volume := Host{Shell: []string{"/bin/sh", "-s"}}, make(memory, BlockSize)
+	for pass := range byte(2) {
+		if err := os.WriteFile(file, bytes.Repeat([]byte{pass}, BlockSize), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := h.Copy(t.Context(), disk, About{Size: BlockSize, sum: "md5sum"}, volume, quiet); err != nil || volume[0] != pass {
+			t.Errorf("copy %d has %d: %v", pass, volume[0], err)
+		}
+	}
+}
+
+func TestScriptsSuitOldShells(t *testing.T) {
+	if all := prelude + bourne(look) + bourne(sums) + blocks; strings.Contains(all, "$(") {
+		t.Errorf("there is a $( in:\n%s", all)
+	}
+}
+
+// Systems without blockdev are asked by reading.
+func TestLook(t *testing.T) {
+	disk := filepath.Join(t.TempDir(), "disk")
+	if err := os.WriteFile(disk, make([]byte, 5<<20+512), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	// As if it were no file: what is no disk either has no size that anybody says.
+	shell := []string{"/bin/sh", "-c", `sed 's/\[ -f "$D" \]/false/' | /bin/sh -s`}
+	if about, err := (Host{Shell: shell}).Look(t.Context(), disk); err != nil || about.Size != 5<<20+512 {
+		t.Errorf("%+v, %v", about, err)
+	}
+	for _, tt := range []struct{ disk, want string }{{disk + "-not", "can't be read"}, {os.DevNull, "empty"}} {
+		if _, err := (Host{Shell: []string{"/bin/sh", "-s"}}).Look(t.Context(), tt.disk); err == nil || !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%s: %v, want %q", tt.disk, err, tt.want)
+		}
+	}
+	if got := mac.FindStringSubmatch("	ether 0:3:BA:1:2:3"); got == nil || whole(got[1]) != "00:03:ba:01:02:03" {
+		t.Errorf("a hardware address as Solaris has it is %v", got)
+	}
+}
+
+func TestProfile(t *testing.T) {
+	for _, tt := range []struct{ system, disk, want string }{
+		{"Linux 6.1.0-59-amd64", "/dev/sda", "modern"},
+		{"Linux 6.1.0-59-cloud-amd64", "/dev/vda", "virtio"},
+		{"Linux 2.6.18-8.el5", "/dev/hda", "legacy"},
+		{"Linux 2.4.21", "/dev/hda", "old-linux"},
+		{"SunOS 5.10", "/dev/rdsk/c0d0p0", "solaris-10-x86"},
+		{"SCO_SV 3.2", "/dev/rhd00", "sco-openserver"},
+		{"", "disk", "legacy"},
+	} {
+		got := About{System: tt.system}.Profile(tt.disk)
+		if _, known := hardware.Named(got); got != tt.want || !known {
+			t.Errorf("%s from %s gets %s, want %s", tt.system, tt.disk, got, tt.want)
+		}
+	}
+}

@@ -1,0 +1,133 @@
+package vmimport
+
+import (
+	"archive/tar"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+	yamlv3 "gopkg.in/yaml.v3"
+	"sigs.k8s.io/yaml"
+
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// This file reads what `incus export` and `lxc export` write of a machine.
+
+// incusFolder has all of the archive's files.
+const incusFolder = "backup/"
+
+func (m *Machine) incus(ctx context.Context, from io.Reader) error {
+	for archive := tar.NewReader(from); ; {
+		h, err := archive.Next()
+		switch {
+		case errors.Is(err, io.EOF) && len(m.Uploads) == 0:
+			return errors.New("the export has no machine's disk")
+		case errors.Is(err, io.EOF):
+			_, err := io.Copy(io.Discard, from) // the compression's checksum comes last
+			return err
+		case err != nil:
+			return fmt.Errorf("the export is damaged or truncated: %w", err)
+		case h.Name == incusFolder+"index.yaml":
+			err = m.readIncusIndex(archive)
+		case h.Name == incusFolder+"virtual-machine.img":
+			err = m.unpackIncusDisk(ctx, archive)
+		}
+		if err := cmp.Or(err, ctx.Err()); err != nil {
+			return err
+		}
+	}
+}
+
+func (m *Machine) unpackIncusDisk(ctx context.Context, from io.Reader) error {
+	raw, err := m.addRaw("its root disk")
+	if err != nil {
+		return err
+	}
+	if err := image.WriteSparse(ctx, raw, from); err != nil {
+		return fmt.Errorf("unpacking its disk: %w", err)
+	}
+	return nil
+}
+
+// incusInstance is one with what its profiles say.
+type incusInstance struct {
+	Architecture string                       `json:"architecture"`
+	Config       map[string]string            `json:"expanded_config"`
+	Devices      map[string]map[string]string `json:"expanded_devices"`
+}
+
+func (m *Machine) readIncusIndex(from io.Reader) error {
+	var index struct {
+		Type      string
+		Optimized bool
+		Config    struct{ Container, Instance *incusInstance }
+	}
+	text, err := io.ReadAll(io.LimitReader(from, maxDescription))
+	switch err := cmp.Or(err, unmarshalWithoutAliases(text, &index)); {
+	case err != nil:
+		return fmt.Errorf("its index can't be read: %w", err)
+	case index.Type != "virtual-machine":
+		return errors.New("it is no virtual machine: for containers, see `argon program`")
+	case index.Optimized:
+		return errors.New("only its own kind of pool can read it: export it without --optimized-storage")
+	}
+	instance := cmp.Or(index.Config.Container, index.Config.Instance, &incusInstance{})
+	m.takeIncus(instance)
+	return onlyX86(instance.Architecture)
+}
+
+// unmarshalWithoutAliases decodes YAML that has no aliases. Incus writes none, and each alias would
+// cost a copy of its value in memory.
+func unmarshalWithoutAliases(text []byte, to any) error {
+	var document yamlv3.Node
+	if err := yamlv3.Unmarshal(text, &document); err != nil {
+		return err
+	}
+	if hasAlias(&document) {
+		return errors.New("YAML aliases are not supported")
+	}
+	return yaml.Unmarshal(text, to)
+}
+
+func hasAlias(n *yamlv3.Node) bool {
+	return n.Kind == yamlv3.AliasNode || slices.ContainsFunc(n.Content, hasAlias)
+}
+
+func (m *Machine) takeIncus(i *incusInstance) {
+	memory, _ := humanize.ParseBytes(i.Config["limits.memory"])
+	h := had{cpus: incusCPUs(i.Config["limits.cpu"]), memoryBytes: cmp.Or(memory, 1<<30), uefi: i.Config["security.csm"] != "true"}
+	h.Q35, h.Card, h.SecureBoot = true, "virtio", i.Config["security.secureboot"] != "false"
+	h.LocalTime = strings.HasPrefix(strings.ToLower(i.Config["image.os"]), "windows")
+	for _, name := range slices.SortedFunc(maps.Keys(i.Devices), numbered) {
+		switch d := i.Devices[name]; {
+		case d["type"] == "nic":
+			h.macs = append(h.macs, cmp.Or(d["hwaddr"], i.Config["volatile."+name+".hwaddr"]))
+		case d["type"] == "tpm":
+			h.TPM = true
+		case d["type"] == "disk" && d["path"] == "/":
+			h.Bus = cmp.Or(d["io.bus"], "virtio-scsi")
+		default:
+			m.note("its device %.60q stays behind", name)
+		}
+	}
+	m.take(h)
+}
+
+// incusCPUs reads a number of processors, or counts those in a list such as "0-2,5".
+func incusCPUs(text string) (n uint64) {
+	if !strings.ContainsAny(text, ",-") {
+		return number(text)
+	}
+	for some := range strings.SplitSeq(text, ",") {
+		first, last, _ := strings.Cut(some, "-")
+		n += 1 + max(number(first), number(last)) - number(first)
+	}
+	return n
+}

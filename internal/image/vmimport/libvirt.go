@@ -1,0 +1,143 @@
+package vmimport
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/xml"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/argon-cluster/argon/internal/image/vmimport/chain"
+)
+
+// This file reads what `virsh dumpxml` prints. See libvirt's "Domain XML format".
+
+// element is any of the XML: libvirt says nearly everything by attributes.
+type element struct {
+	XMLName  xml.Name
+	Attrs    []xml.Attr `xml:",any,attr"`
+	Text     string     `xml:",chardata"`
+	Children []element  `xml:",any"`
+}
+
+func (e element) all(name string) []element {
+	return slices.DeleteFunc(slices.Clone(e.Children), func(c element) bool { return c.XMLName.Local != name })
+}
+
+// first is the first child of a name; an empty one if there is none.
+func (e element) first(name string) element { return append(e.all(name), element{})[0] }
+
+func (e element) attr(name string) string {
+	for _, a := range e.Attrs {
+		if a.Name.Local == name {
+			return a.Value
+		}
+	}
+	return ""
+}
+
+func isDomain(f *chain.File) bool {
+	head := bytes.TrimSpace(f.At(0, 4096))
+	return bytes.HasPrefix(head, []byte("<")) && bytes.Contains(head, []byte("<domain"))
+}
+
+// libvirt finds a domain's disks among the files.
+func (m *Machine) libvirt(domain *chain.File, files chain.Files) (disks []*chain.Disk, err error) {
+	described, err := m.readDomain(io.LimitReader(content(domain), maxDescription))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", domain.Name(), err)
+	}
+	for _, disk := range described {
+		f, err := files.Find(sourceOf(disk), domain)
+		if err != nil {
+			return nil, err
+		}
+		d, err := files.Disk(f, disk.first("driver").attr("type") == "raw")
+		if err != nil {
+			return nil, err
+		}
+		if base := sourceOf(disk.first("backingStore")); base != "" && d.Whole() {
+			return nil, fmt.Errorf("only %s says that %s is based on %.200q: have that file say so with `qemu-img rebase -u`", domain.Name(), f.Name(), base)
+		}
+		disks = append(disks, d)
+	}
+	return disks, nil
+}
+
+func sourceOf(disk element) string {
+	s := disk.first("source")
+	return cmp.Or(s.attr("file"), s.attr("dev"), s.attr("volume"), s.attr("name"))
+}
+
+// readDomain returns the disks, the one that boots first.
+func (m *Machine) readDomain(from io.Reader) ([]element, error) {
+	var domain element
+	if err := xml.NewDecoder(from).Decode(&domain); err != nil {
+		return nil, fmt.Errorf("it can't be read: %w", err)
+	}
+	os, devices, cpus := domain.first("os"), domain.first("devices"), domain.first("vcpu")
+	if err := onlyX86(os.first("type").attr("arch")); err != nil {
+		return nil, err
+	}
+	h := had{
+		cpus: number(cmp.Or(cpus.attr("current"), cpus.Text)), memoryBytes: scaled(domain.first("memory")),
+		uefi: os.attr("firmware") == "efi" || os.first("loader").attr("type") == "pflash",
+	}
+	h.Q35 = strings.Contains(os.first("type").attr("machine"), "q35")
+	h.LocalTime = domain.first("clock").attr("offset") == "localtime"
+	h.TPM, h.SecureBoot = len(devices.all("tpm")) > 0, os.first("loader").attr("secure") == "yes"
+	for _, card := range devices.all("interface") {
+		h.macs = append(h.macs, card.first("mac").attr("address"))
+		h.Card = cmp.Or(h.Card, card.first("model").attr("type"), "rtl8139")
+	}
+	disks := m.disksOf(devices)
+	if len(disks) > 0 {
+		h.Bus = busOf(disks[0], devices)
+	}
+	if len(devices.all("hostdev"))+len(devices.all("filesystem")) > 0 {
+		m.note("the devices and folders that it had of its host stay behind")
+	}
+	m.take(h)
+	return disks, nil
+}
+
+func (m *Machine) disksOf(devices element) (disks []element) {
+	for _, d := range devices.all("disk") {
+		if kind := d.attr("device"); kind != "cdrom" && kind != "floppy" {
+			disks = append(disks, d)
+		} else if sourceOf(d) != "" {
+			m.note("%.200q was in a drive, and stays behind", sourceOf(d))
+		}
+	}
+	order := func(d element) uint64 { return cmp.Or(number(d.first("boot").attr("order")), math.MaxUint64) }
+	slices.SortStableFunc(disks, func(a, b element) int { return cmp.Compare(order(a), order(b)) })
+	return disks
+}
+
+func busOf(disk, devices element) string {
+	bus := cmp.Or(disk.first("target").attr("bus"), "ide")
+	if bus != "scsi" {
+		return bus
+	}
+	for _, c := range devices.all("controller") {
+		if model := c.attr("model"); c.attr("type") == "scsi" && model != "" && model != "lsilogic" {
+			return model
+		}
+	}
+	return "lsi" // which is what libvirt has QEMU make for lsilogic
+}
+
+// scaled is a size in bytes. A unit of one letter is a power of 1024.
+func scaled(e element) uint64 {
+	unit := strings.TrimSuffix(cmp.Or(e.attr("unit"), "KiB"), "ytes")
+	if len(unit) == 1 && !strings.EqualFold(unit, "b") {
+		unit += "iB"
+	}
+	n, _ := humanize.ParseBytes(strings.TrimSpace(e.Text) + unit)
+	return n
+}

@@ -1,0 +1,60 @@
+package vmimport
+
+import (
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+)
+
+// had is what a description says of a machine. What is zero is not said.
+type had struct {
+	hardware.Had
+	cpus, memoryBytes uint64
+	uefi              bool
+	macs              []string
+}
+
+// take makes the spec of it.
+func (m *Machine) take(h had) {
+	const mib = 1 << 20
+	m.Spec = &argonv1.MachineSpec{
+		Cpus: uint32(min(h.cpus, math.MaxUint32)), MemoryBytes: (h.memoryBytes + mib - 1) / mib * mib, Firmware: argonv1.Firmware_FIRMWARE_BIOS,
+	}
+	if h.SecureBoot = h.SecureBoot && h.uefi; h.uefi {
+		m.Spec.Firmware = argonv1.Firmware_FIRMWARE_UEFI
+		m.note("its UEFI's boot entries stay behind")
+	}
+	if h.TPM {
+		m.note("it gets a new TPM: have the recovery keys of encrypted disks at hand")
+	}
+	model, notes := hardware.Nearest(h.Had)
+	m.Spec.Model, m.Notes = model, append(m.Notes, notes...)
+	for _, text := range h.macs {
+		card := &argonv1.NetworkInterface{}
+		if mac, err := hypervisor.ParseMAC(text); err == nil {
+			card.Mac = mac
+		}
+		m.Spec.Networks = append(m.Spec.Networks, card)
+	}
+}
+
+// number is 0 for what is none.
+func number(text string) uint64 {
+	n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 32)
+	if err != nil {
+		return 0
+	}
+	return n
+}
+
+func onlyX86(arch string) error {
+	if arch != "" && arch != "x86_64" && arch != "i686" {
+		return fmt.Errorf("its processors are %.30q, and machines here have x86", arch)
+	}
+	return nil
+}
