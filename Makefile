@@ -45,7 +45,7 @@ build: within ## bin/argon
 
 .PHONY: within
 within: ## the small programs that argon has within itself
-	$(GO) build -ldflags '-s -w' -o internal/app/container/helpers/ ./cmd/keeper ./cmd/maker
+	$(GO) build -ldflags '-s -w' -o internal/app/container/helpers/ ./cmd/shim ./cmd/setup
 	$(GO) build -ldflags '-s -w' -o internal/image/bootdisk/program ./cmd/guestinit
 
 .PHONY: deb
@@ -186,4 +186,4 @@ proto-check: ## lint the API, and find what breaks clients and catalogs that the
 
 .PHONY: clean
 clean: ## remove what was built
-	rm -rf bin build internal/app/container/helpers/{keeper,maker} internal/image/bootdisk/program
+	rm -rf bin build internal/app/container/helpers/{shim,setup} internal/image/bootdisk/program

@@ -95,7 +95,7 @@ func guestElsewhere(b *testing.B, c *harness.Cluster, home *devcluster.Server) *
 // anotherGuest waits for a guest that counts and returns the server that it is on.
 func anotherGuest(b *testing.B, c *harness.Cluster, counts func(s *devcluster.Server, pid int) bool) *devcluster.Server {
 	b.Helper()
-	deadline := time.Now().Add(harness.Patience)
+	deadline := time.Now().Add(harness.Timeout)
 	for time.Now().Before(deadline) {
 		for _, s := range c.Servers() {
 			pids, err := s.PIDs(devcluster.Guests)

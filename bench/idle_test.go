@@ -84,7 +84,7 @@ const clockTick = 10 * time.Millisecond
 // they have in memory: resident, with a page that processes share divided among them.
 func cost(b *testing.B, s *devcluster.Server) (cpu time.Duration, memory int64) {
 	b.Helper()
-	for _, part := range []devcluster.Part{devcluster.Guard, devcluster.Daemon} {
+	for _, part := range []devcluster.Part{devcluster.Supervisor, devcluster.Daemon} {
 		pids, err := s.PIDs(part)
 		must(b, err)
 		for _, pid := range pids {

@@ -21,7 +21,7 @@ import (
 func leadEtcd(b *testing.B, c *harness.Cluster, next *devcluster.Server) {
 	b.Helper()
 	c.Eventually("etcd is led by "+next.Name, func() bool {
-		ctx, cancel := context.WithTimeout(b.Context(), harness.Patience)
+		ctx, cancel := context.WithTimeout(b.Context(), harness.Timeout)
 		defer cancel()
 		wanted, err := etcdStatus(ctx, b, c, next)
 		if err != nil || wanted.Leader == wanted.Header.MemberId {

@@ -129,8 +129,8 @@ func compare(b *testing.B, loads []load, targets []target) {
 }
 
 // lacking is which of some programs are not installed.
-func lacking(programs ...string) []string {
-	return slices.DeleteFunc(programs, func(p string) bool {
+func lacking(apps ...string) []string {
+	return slices.DeleteFunc(apps, func(p string) bool {
 		_, err := exec.LookPath(p)
 		return err == nil
 	})
@@ -143,8 +143,8 @@ func aVolume(b *testing.B, c *harness.Cluster, name string) target {
 	c.Healthy(s, name)
 	v, err := c.Volume(s, name)
 	must(b, err)
-	holder := c.ByID(s, v.GetVolume().GetReplicas()[0].GetServerId())
-	uri, end, err := c.Connect(holder, name)
+	primary := c.ByID(s, v.GetVolume().GetReplicas()[0].GetServerId())
+	uri, end, err := c.Connect(primary, name)
 	must(b, err)
 	return target{name: "volume", drive: uri, args: []string{"--ioengine=nbd", "--uri=" + uri}, end: end, pids: func() []int {
 		var all []int

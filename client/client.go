@@ -50,18 +50,18 @@ type Options struct {
 // Client holds the typed clients of one server's API. It connects when it is
 // first used, and again after a lost connection. Safe for concurrent use.
 type Client struct {
-	Cluster   argonv1connect.ClusterServiceClient
-	Servers   argonv1connect.ServerServiceClient
-	Images    argonv1connect.ImageServiceClient
-	Volumes   argonv1connect.VolumeServiceClient
-	Snapshots argonv1connect.SnapshotServiceClient
-	Machines  argonv1connect.MachineServiceClient
-	Networks  argonv1connect.NetworkServiceClient
-	Addresses argonv1connect.AddressServiceClient
-	Firewall  argonv1connect.FirewallServiceClient
-	Programs  argonv1connect.ProgramServiceClient
-	Secrets   argonv1connect.SecretServiceClient
-	Events    argonv1connect.EventServiceClient
+	Cluster     argonv1connect.ClusterServiceClient
+	Servers     argonv1connect.ServerServiceClient
+	Images      argonv1connect.ImageServiceClient
+	Volumes     argonv1connect.VolumeServiceClient
+	Snapshots   argonv1connect.SnapshotServiceClient
+	Machines    argonv1connect.MachineServiceClient
+	Networks    argonv1connect.NetworkServiceClient
+	FloatingIPs argonv1connect.FloatingIPServiceClient
+	Firewall    argonv1connect.FirewallServiceClient
+	Apps        argonv1connect.AppServiceClient
+	Secrets     argonv1connect.SecretServiceClient
+	Events      argonv1connect.EventServiceClient
 
 	Checkpoints argonv1connect.CheckpointServiceClient
 
@@ -125,9 +125,9 @@ func newClient(transport *http.Transport, url string) *Client {
 		Checkpoints: argonv1connect.NewCheckpointServiceClient(h, url),
 		Machines:    argonv1connect.NewMachineServiceClient(h, url),
 		Networks:    argonv1connect.NewNetworkServiceClient(h, url),
-		Addresses:   argonv1connect.NewAddressServiceClient(h, url),
+		FloatingIPs: argonv1connect.NewFloatingIPServiceClient(h, url),
 		Firewall:    argonv1connect.NewFirewallServiceClient(h, url),
-		Programs:    argonv1connect.NewProgramServiceClient(h, url),
+		Apps:        argonv1connect.NewAppServiceClient(h, url),
 		Secrets:     argonv1connect.NewSecretServiceClient(h, url),
 		Events:      argonv1connect.NewEventServiceClient(h, url),
 		transport:   transport,

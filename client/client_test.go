@@ -38,7 +38,7 @@ type authority struct {
 	cert *x509.Certificate
 }
 
-func newAuthority(t *testing.T) *authority {
+func newCA(t *testing.T) *authority {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -171,7 +171,7 @@ func onSocket(t *testing.T) (*client.Client, *authority) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ca := newAuthority(t)
+	ca := newCA(t)
 	serve(t, l, ca, nil)
 	return dial(t, client.Options{Socket: path}), ca
 }
@@ -257,13 +257,13 @@ func serveTLS(t *testing.T, ca *authority) (address string) {
 	return l.Addr().String()
 }
 
-func TestRemoteClientRefusesAnotherAuthority(t *testing.T) {
+func TestRemoteClientRefusesAnotherCA(t *testing.T) {
 	local, _ := onSocket(t)
 	credentials, err := local.RequestCredentials(t.Context(), "alice", time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
-	stranger := serveTLS(t, newAuthority(t))
+	stranger := serveTLS(t, newCA(t))
 	remote := dial(t, client.Options{Address: stranger, Credentials: credentials})
 	if _, err := client.Call(t.Context(), remote.Cluster.Status, &argonv1.StatusRequest{}); err == nil {
 		t.Fatal("a server with another cluster's certificate was believed")

@@ -52,7 +52,7 @@ func (c *Client) RequestCredentials(ctx context.Context, name string, ttl time.D
 // RequestMetricsCredentials is RequestCredentials for a monitoring system: they are
 // good for GET /metrics of every server, and for nothing else.
 func (c *Client) RequestMetricsCredentials(ctx context.Context, name string, ttl time.Duration) (*Credentials, error) {
-	return c.requestCredentials(ctx, &argonv1.IssueClientCertificateRequest{Name: name, Ttl: durationpb.New(ttl), OnlyMetrics: true})
+	return c.requestCredentials(ctx, &argonv1.IssueClientCertificateRequest{Name: name, Ttl: durationpb.New(ttl), MetricsOnly: true})
 }
 
 // RenewCredentials has the cluster sign another certificate for a client's key, in its name

@@ -42,7 +42,7 @@ func TestOneOfSeveralServers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	down, hung, stranger, good := closed(t), frozen(t), serveTLS(t, newAuthority(t)), serveTLS(t, ca)
+	down, hung, stranger, good := closed(t), frozen(t), serveTLS(t, newCA(t)), serveTLS(t, ca)
 	c := dial(t, client.Options{Address: strings.Join([]string{down, hung, " " + stranger, good}, ","), Credentials: credentials})
 	if at := c.Answered(); at != "" {
 		t.Errorf("before the first call, %s answered", at)

@@ -61,9 +61,9 @@ func (c *Client) Close() { c.http.CloseIdleConnections() }
 // own: clientv3.New(clientv3.Config{Endpoints: []string{c.Etcd()}}).
 func (c *Client) Etcd() string { return "unix://" + c.socket }
 
-// Copy is one of the program's.
-type Copy struct {
-	Index  int    `json:"copy"`
+// Instance is one of the program's.
+type Instance struct {
+	Index  int    `json:"instance"`
 	Server string `json:"server"`
 	Zone   string `json:"zone"`
 	// Epoch grows each time the copy is given to a server.
@@ -71,13 +71,13 @@ type Copy struct {
 }
 
 // Self is the copy that asks, and its program's name.
-func (c *Client) Self(ctx context.Context) (copy Copy, program string, err error) {
+func (c *Client) Self(ctx context.Context) (copy Instance, app string, err error) {
 	var self struct {
-		Copy
-		Program string `json:"program"`
+		Instance
+		App string `json:"app"`
 	}
 	err = c.call(ctx, http.MethodGet, "/", nil, &self)
-	return self.Copy, self.Program, err
+	return self.Instance, self.App, err
 }
 
 // request is a header's name and value, if there is one.

@@ -51,9 +51,9 @@ func TestKeys(t *testing.T) {
 	if err := c.DeleteAll(ctx, "many"); err != nil {
 		t.Error(err)
 	}
-	self, program, err := c.Self(ctx)
-	if err != nil || self.Index != 1 || program != "p" {
-		t.Error(self, program, err)
+	self, app, err := c.Self(ctx)
+	if err != nil || self.Index != 1 || app != "p" {
+		t.Error(self, app, err)
 	}
 }
 

@@ -72,7 +72,7 @@ func ExampleClient_Lead() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println("copy", leader.Index, "on", leader.Server, "leads")
+	fmt.Println("instance", leader.Index, "on", leader.Server, "leads")
 	// Output: copy 1 on s1 leads
 }
 

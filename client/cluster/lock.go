@@ -78,7 +78,7 @@ func (c *Client) hold(ctx context.Context, path string) (*Lock, error) {
 
 // Holder is who has a lock, or leads.
 type Holder struct {
-	Copy
+	Instance
 	// Number is that of [Lock].
 	Number int64 `json:"number"`
 }
@@ -98,18 +98,18 @@ func (c *Client) FollowLeader(ctx context.Context) iter.Seq2[*Holder, error] {
 	}
 }
 
-type memberList struct{ Members []Copy }
+type memberList struct{ Members []Instance }
 
 // Members are the program's copies that live and have used their socket, by index.
-func (c *Client) Members(ctx context.Context) ([]Copy, error) {
+func (c *Client) Members(ctx context.Context) ([]Instance, error) {
 	var list memberList
 	err := c.call(ctx, http.MethodGet, "/members", nil, &list)
 	return list.Members, err
 }
 
 // FollowMembers yields them, and again whenever they change, until ctx ends.
-func (c *Client) FollowMembers(ctx context.Context) iter.Seq2[[]Copy, error] {
-	return func(yield func([]Copy, error) bool) {
+func (c *Client) FollowMembers(ctx context.Context) iter.Seq2[[]Instance, error] {
+	return func(yield func([]Instance, error) bool) {
 		follow(ctx, c, func() string { return "/members?follow" }, func(l memberList, err error) bool { return yield(l.Members, err) })
 	}
 }

@@ -53,7 +53,7 @@ func (l *lifetime) end() {
 }
 
 // serve serves a copy until the test ends.
-func serve(t testing.TB, etcd *clientv3.Client, program string, index int) (path string) {
+func serve(t testing.TB, etcd *clientv3.Client, app string, index int) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), services.SocketName)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -64,7 +64,7 @@ func serve(t testing.TB, etcd *clientv3.Client, program string, index int) (path
 	c := &services.Contract{Keys: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: slog.New(slog.DiscardHandler)}
 	done := make(chan error)
 	go func() {
-		done <- c.Serve(ctx, ln, services.Copy{ProgramID: program, Program: program, Index: index, Copies: 3, Epoch: 1, Server: "s1"})
+		done <- c.Serve(ctx, ln, services.Instance{AppID: app, App: app, Index: index, Copies: 3, Epoch: 1, Server: "s1"})
 	}()
 	t.Cleanup(func() {
 		cancel()

@@ -15,43 +15,43 @@ import (
 // TLS is a configuration for both ends of connections between copies. Each shows who it is, with
 // the certificate that it has then; who is of none of these programs is refused. Without names,
 // only copies of this program get in.
-func (c *Client) TLS(programs ...string) (*tls.Config, error) {
+func (c *Client) TLS(apps ...string) (*tls.Config, error) {
 	dir := filepath.Dir(c.socket)
-	authority, err := os.ReadFile(filepath.Join(dir, "ca.pem"))
+	ca, err := os.ReadFile(filepath.Join(dir, "ca.pem"))
 	if err != nil {
 		return nil, fmt.Errorf("find the copy's credentials: %w", err)
 	}
 	trusted := x509.NewCertPool()
-	if !trusted.AppendCertsFromPEM(authority) {
+	if !trusted.AppendCertsFromPEM(ca) {
 		return nil, errors.New("the copy's ca.pem has no certificate")
 	}
 	own := func() (*tls.Certificate, error) { // it is replaced every day
 		cert, err := tls.LoadX509KeyPair(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"))
 		return &cert, err
 	}
-	if len(programs) == 0 {
+	if len(apps) == 0 {
 		cert, err := own()
 		if err != nil {
 			return nil, fmt.Errorf("read the copy's credentials: %w", err)
 		}
-		programs = []string{programOf(cert.Leaf)}
+		apps = []string{appOf(cert.Leaf)}
 	}
 	return &tls.Config{
 		RootCAs: trusted, ClientCAs: trusted, ClientAuth: tls.RequireAndVerifyClientCert,
 		GetCertificate:       func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return own() },
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own() },
 		VerifyConnection: func(s tls.ConnectionState) error {
-			if is := programOf(s.PeerCertificates[0]); !slices.Contains(programs, is) {
-				return fmt.Errorf("the other end is program %q, and not %s", is, strings.Join(programs, " or "))
+			if is := appOf(s.PeerCertificates[0]); !slices.Contains(apps, is) {
+				return fmt.Errorf("the other end is program %q, and not %s", is, strings.Join(apps, " or "))
 			}
 			return nil
 		},
 	}, nil
 }
 
-// programOf is whose copy a certificate is for: it says argon://program/NAME/COPY.
-func programOf(cert *x509.Certificate) string {
-	i := slices.IndexFunc(cert.URIs, func(u *url.URL) bool { return u.Scheme == "argon" && u.Host == "program" })
+// appOf is whose copy a certificate is for: it says argon://program/NAME/COPY.
+func appOf(cert *x509.Certificate) string {
+	i := slices.IndexFunc(cert.URIs, func(u *url.URL) bool { return u.Scheme == "argon" && u.Host == "app" })
 	if i < 0 {
 		return ""
 	}

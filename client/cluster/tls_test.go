@@ -18,21 +18,21 @@ import (
 // they run; those of others and of other clusters don't, unless they are named.
 func TestTLS(t *testing.T) {
 	dirs := map[string]string{}
-	certify := func(secret, program string, now time.Time) *cluster.Client {
+	certify := func(secret, app string, now time.Time) *cluster.Client {
 		seed, err := credential.Seed([]byte(secret))
 		if err != nil {
 			t.Fatal(err)
 		}
-		authority, err := credential.Derive(seed, "1")
+		ca, err := credential.Derive(seed, "1")
 		if err != nil {
 			t.Fatal(err)
 		}
-		dir, ok := dirs[secret+program]
+		dir, ok := dirs[secret+app]
 		if !ok {
 			dir = t.TempDir()
-			dirs[secret+program] = dir
+			dirs[secret+app] = dir
 		}
-		if _, err := authority.Renew(dir, credential.Owner{Program: program, Copy: 1, Names: []string{program}}, now); err != nil {
+		if _, err := ca.Renew(dir, credential.Owner{App: app, Copy: 1, Names: []string{app}}, now); err != nil {
 			t.Fatal(err)
 		}
 		return cluster.ConnectTo(filepath.Join(dir, "cluster.sock"))

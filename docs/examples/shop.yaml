@@ -5,14 +5,14 @@
 kind: network
 name: shop
 ---
-kind: program
+kind: app
 name: shop-db
 labels: {role: db}
 spec:
-  one: true            # never two
+  singleton: true       # never two
   volumes:
     - {name: shop-db, path: /var/lib/postgresql/data, sizeBytes: 2GiB}
-  copy:
+  template:
     memoryBytes: 512MiB
     networks: [{networkId: shop}]
     container:
@@ -21,12 +21,12 @@ spec:
       secrets: [{name: db-password, variable: POSTGRES_PASSWORD}]
       health: {port: 5432}
 ---
-kind: program
+kind: app
 name: shop-web
 labels: {role: web}
 spec:
-  copies: 2
-  copy:
+  instances: 2
+  template:
     networks: [{networkId: shop}]
     ports: [{clusterPort: 8080, guestPort: 80}]     # at every server's address
     container:

@@ -1,8 +1,8 @@
 // Primes counts the primes below 20 million on all servers at once.
 //
 //	CGO_ENABLED=0 go build -o primes ./examples/primes
-//	argon program run primes ./primes --copies all
-//	argon program logs primes -f
+//	argon app run primes ./primes --instances all
+//	argon app logs primes -f
 //
 // Every copy counts parts. One leads: it hands the parts out, and adds up. Whichever copy dies, the
 // others go on, and the sum is right.

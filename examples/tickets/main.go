@@ -1,7 +1,7 @@
 // Tickets gives out numbers, as the machine in a waiting room does: none twice, whoever dies.
 //
 //	CGO_ENABLED=0 go build -o tickets ./examples/tickets
-//	argon program run tickets ./tickets --copies 3 --publish 8080:80
+//	argon app run tickets ./tickets --instances 3 --publish 8080:80
 //	curl http://SERVER:8080/
 //
 // One copy leads and counts; the others ask it. It takes a hundred numbers at a time from the

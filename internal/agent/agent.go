@@ -233,7 +233,7 @@ func (a *Agent) pass(ctx context.Context, st *catalog.State) time.Duration {
 	p.planMachines()
 	p.planCheckpoints()
 	p.planReplicas()
-	p.planUpkeep()
+	p.planMaintenance()
 	p.planUsage()
 	p.planImages()
 	next := a.carryOut(ctx, p)

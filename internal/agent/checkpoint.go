@@ -19,7 +19,7 @@ import (
 // So there is the guest or the memory, never none and never both.
 
 const (
-	cpWanted = argonv1.CheckpointState_CHECKPOINT_STATE_WANTED
+	cpWanted = argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED
 	cpTaking = argonv1.CheckpointState_CHECKPOINT_STATE_TAKING
 	cpReady  = argonv1.CheckpointState_CHECKPOINT_STATE_READY
 )
@@ -53,7 +53,7 @@ func nextForCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, serverID strin
 
 // canBeSaved reports whether the machine's guest is here, runs, and is wanted so.
 func canBeSaved(c *argonv1.Checkpoint, m *argonv1.Machine, seen machineSeen) bool {
-	if m.GetRun().GetWanted() != record.WantedFor(c) || m.GetRun().GetResume() != nil || m.GetAssignment().GetMigration() != nil || len(seen.guests) != 1 || !seen.disks.ready {
+	if m.GetRun().GetDesired() != record.WantedFor(c) || m.GetRun().GetResume() != nil || m.GetAssignment().GetMigration() != nil || len(seen.guests) != 1 || !seen.disks.ready {
 		return false
 	}
 	g := seen.guests[0]
@@ -64,7 +64,7 @@ func canBeSaved(c *argonv1.Checkpoint, m *argonv1.Machine, seen machineSeen) boo
 // checkpoint.
 func nextForSleeper(m *argonv1.Machine, disks disksSeen) machineStep {
 	switch {
-	case !m.GetRun().GetResume().GetChecked():
+	case !m.GetRun().GetResume().GetVerified():
 		return check
 	case disks.ready:
 		return restore
@@ -100,5 +100,5 @@ func beingSuspended(st *catalog.State, m *argonv1.Machine) bool {
 // sleepsAfter reports whether a machine's disks are to be let alone until its
 // checkpoint was looked at.
 func sleepsAfter(m *argonv1.Machine) bool {
-	return m.GetRun().GetResume() != nil && !m.GetRun().GetResume().GetChecked()
+	return m.GetRun().GetResume() != nil && !m.GetRun().GetResume().GetVerified()
 }

@@ -238,14 +238,14 @@ func (c *Connection) device() (device.Device, error) {
 	return dev, nil
 }
 
-// memoryPatience is how long the volume for a checkpoint's memory may take to be
+// memoryTimeout is how long the volume for a checkpoint's memory may take to be
 // made and attached.
-const memoryPatience = time.Minute
+const memoryTimeout = time.Minute
 
 // connectMemory attaches the volume of a checkpoint's memory here. It waits until
 // all its replicas are made: what came later would have to be copied.
 func (a *Agent) connectMemory(ctx context.Context, c *argonv1.Checkpoint) (*Connection, error) {
-	ctx, cancel := context.WithTimeout(ctx, memoryPatience)
+	ctx, cancel := context.WithTimeout(ctx, memoryTimeout)
 	defer cancel()
 	err := a.await(ctx, func(st *catalog.State) (bool, error) {
 		v := st.Volumes.Get(c.GetMemoryVolumeId())
@@ -421,7 +421,7 @@ func (a *Agent) commitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *
 			return ErrOvertaken
 		}
 		c.State, c.Taken, c.Pause = cpReady, timestamppb.New(t.stopped), durationpb.New(t.pause)
-		c.MemoryBytes, c.StoredBytes, c.PausedBecause = t.totals.Raw, t.totals.Stored, t.mode.Reason
+		c.MemoryBytes, c.StoredBytes, c.PauseReason = t.totals.Raw, t.totals.Stored, t.mode.Reason
 		c.Platform = &argonv1.Platform{Acceleration: accelerationOf(g.acceleration), HypervisorVersion: t.platform.Version, MachineType: t.platform.Machine}
 		if !record.ForSuspend(c) {
 			return nil

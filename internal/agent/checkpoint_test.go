@@ -46,7 +46,7 @@ func TestNextForCheckpoint(t *testing.T) {
 	}{
 		{name: "wanted", c: wantedNow, m: placed(wantRunning), seen: running, want: take},
 		{name: "wanted, no lease", c: wantedNow, m: placed(wantRunning), seen: running, barred: true, want: letBe},
-		{name: "of a machine elsewhere", c: wantedNow, m: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Wanted: wantRunning}}, seen: running, want: letBe},
+		{name: "of a machine elsewhere", c: wantedNow, m: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: running, want: letBe},
 		{name: "no guest", c: wantedNow, m: placed(wantRunning), seen: machineSeen{}, want: letBe},
 		{name: "stops", c: wantedNow, m: placed(wantStopped), seen: running, want: letBe},
 		{name: "leaves", c: wantedNow, m: on(wantRunning, func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: running, want: letBe},
@@ -90,7 +90,7 @@ func (w *world) tryCheckpoint(st *catalog.State, purpose argonv1.CheckpointPurpo
 	txn := w.store.Txn().Create(c).Create(memory)
 	if purpose == forSuspend {
 		m := proto.CloneOf(st.Machines.Get("m"))
-		m.Run.Wanted = wantSuspended
+		m.Run.Desired = wantSuspended
 		txn.Put(m)
 	}
 	return ids.Checkpoint, txn.Commit(w.t.Context())
@@ -100,7 +100,7 @@ func (w *world) tryCheckpoint(st *catalog.State, purpose argonv1.CheckpointPurpo
 func (w *world) wakeFrom(id string) {
 	w.t.Helper()
 	if _, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
-		m.Run.Wanted, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id}
+		m.Run.Desired, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id}
 		return nil
 	}); err != nil {
 		w.t.Fatal(err)
@@ -133,7 +133,7 @@ func TestCheckpointAndResume(t *testing.T) {
 			}
 			id := w.checkpoint(manual)
 			c := w.until("taken", func(st *catalog.State) bool { return st.Checkpoints.Get(id).GetState() == cpReady }).Checkpoints.Get(id)
-			if c.GetTaken() == nil || (c.GetPausedBecause() != "") != pausedOnly || c.GetSnapshots()["v"] == 0 {
+			if c.GetTaken() == nil || (c.GetPauseReason() != "") != pausedOnly || c.GetSnapshots()["v"] == 0 {
 				t.Errorf("taken: %v", c)
 			}
 			w.tells("checkpoint-taken")
@@ -158,7 +158,7 @@ func TestCheckpointAndResume(t *testing.T) {
 func TestCheckpointOfSeveralDisks(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	for _, id := range []string{"w", "x"} {
-		v := &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: gib, ReplicasWanted: 1, NextReplicaId: 2, Replicas: []*argonv1.Replica{
+		v := &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: gib, DesiredReplicas: 1, NextReplicaId: 2, Replicas: []*argonv1.Replica{
 			{Id: 1, ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_CREATING},
 		}}
 		if err := w.store.Volumes.Create(t.Context(), v); err != nil {
@@ -247,7 +247,7 @@ func TestRemovedInACheckpoint(t *testing.T) {
 	w.runs(0)
 	w.atInstant = func() error {
 		_, err := w.store.Machines.Update(context.Background(), "m", func(m *argonv1.Machine) error {
-			m.Run.Wanted, m.Run.ForceStop = wantRemoved, true
+			m.Run.Desired, m.Run.ForceStop = wantRemoved, true
 			return nil
 		})
 		return err
@@ -305,7 +305,7 @@ func TestNotWokenAfterAll(t *testing.T) {
 	w.atWake = func(g *fake.Guest) {
 		once.Do(func() {
 			_, err := w.store.Machines.Update(context.Background(), "m", func(m *argonv1.Machine) error {
-				m.Run.Wanted = wantSuspended
+				m.Run.Desired = wantSuspended
 				return nil
 			})
 			if err != nil {
@@ -367,7 +367,7 @@ func TestDaemonEndsInACheckpoint(t *testing.T) {
 // that does not know how that ended: it must not go on before the record says that
 // it was not saved.
 func TestFoundWhileItIsSuspended(t *testing.T) {
-	found := func(state argonv1.CheckpointState, wanted argonv1.Wanted) machineStep {
+	found := func(state argonv1.CheckpointState, wanted argonv1.DesiredState) machineStep {
 		g := &guest{guestSeen: runningGuest()}
 		standing(&g.guestSeen)
 		g.phase.is = arriving // as adopt has it
@@ -404,7 +404,7 @@ func TestSuspendAndResume(t *testing.T) {
 		w.hosts[m.GetAssignment().GetServerId()].kill() // as if nothing were
 		w.hosts[m.GetAssignment().GetServerId()].start()
 		if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
-			m.Run.Wanted = wantRunning
+			m.Run.Desired = wantRunning
 			return nil
 		}); err != nil {
 			t.Fatal(err)
@@ -426,7 +426,7 @@ func TestSuspendFails(t *testing.T) {
 	g.FailSave(errors.New("no room"))
 	id := w.checkpoint(forSuspend)
 	w.until("running on", func(st *catalog.State) bool {
-		return st.Checkpoints.Get(id).GetState() == cpFailed && st.Machines.Get("m").GetRun().GetWanted() == wantRunning && st.Machines.Get("m").GetStatus().GetState() == stateRunning
+		return st.Checkpoints.Get(id).GetState() == cpFailed && st.Machines.Get("m").GetRun().GetDesired() == wantRunning && st.Machines.Get("m").GetStatus().GetState() == stateRunning
 	})
 	if w.hosts["a"].guest() != g {
 		t.Error("the guest was started anew")
@@ -447,12 +447,12 @@ func TestDamagedAfterTheCheck(t *testing.T) {
 			w.until("stopped", atRest(stateStopped))
 			w.hosts["a"].hypervisor.Fail(errors.New("not yet"))
 			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
-				m.Run.Wanted, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id, OrStart: orStart}
+				m.Run.Desired, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id, BootOnFailure: orStart}
 				return nil
 			}); err != nil {
 				t.Fatal(err)
 			}
-			w.until("checked", func(st *catalog.State) bool { return st.Machines.Get("m").GetRun().GetResume().GetChecked() })
+			w.until("checked", func(st *catalog.State) bool { return st.Machines.Get("m").GetRun().GetResume().GetVerified() })
 			w.damage(st.Checkpoints.Get(id).GetMemoryVolumeId())
 			w.hosts["a"].hypervisor.Fail(nil)
 			if orStart {
@@ -497,7 +497,7 @@ func TestLostAndResumed(t *testing.T) {
 			w.create(2, "a", "b")
 			m := w.runs(0)
 			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
-				m.Spec.OnLoss = argonv1.OnLoss_ON_LOSS_RESUME
+				m.Spec.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME
 				return nil
 			}); err != nil {
 				t.Fatal(err)

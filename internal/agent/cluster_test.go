@@ -115,14 +115,14 @@ func TestMachineStopsStartsAndGoes(t *testing.T) {
 
 	w.hosts[m.GetAssignment().GetServerId()].guest().PowerDown(t.Context())
 	st := w.until("stopped from inside", stopped)
-	if got := st.Machines.Get("m"); got.GetRun().GetWanted() != wantStopped || got.GetStatus().GetReason() != "powered off from inside" {
+	if got := st.Machines.Get("m"); got.GetRun().GetDesired() != wantStopped || got.GetStatus().GetReason() != "powered off from inside" {
 		t.Fatalf("after it powered itself off: %v", got)
 	}
 
 	w.want(wantRunning)
 	w.runs(m.GetAssignment().GetEpoch())
 	_, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
-		m.Run.Wanted = wantRemoved
+		m.Run.Desired = wantRemoved
 		return nil
 	})
 	if err != nil {
@@ -320,7 +320,7 @@ func TestRecordedAlthoughTheStepEnds(t *testing.T) {
 				Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{
 					ServerId: "a", Epoch: 1, LastEpoch: 2,
 					Migration: &argonv1.Migration{Id: "i", ToServerId: "b", Epoch: 2},
-				}, Run: &argonv1.MachineRun{Wanted: wantRunning, Resume: &argonv1.Resume{CheckpointId: "c"}},
+				}, Run: &argonv1.MachineRun{Desired: wantRunning, Resume: &argonv1.Resume{CheckpointId: "c"}},
 			}
 			if err := w.store.Machines.Create(t.Context(), m); err != nil {
 				t.Fatal(err)
@@ -340,7 +340,7 @@ func TestRecordedAlthoughTheStepEnds(t *testing.T) {
 func TestReportOfThePast(t *testing.T) {
 	w := newRecords(t)
 	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1}, Run: &argonv1.MachineRun{Wanted: wantStopped},
+		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1}, Run: &argonv1.MachineRun{Desired: wantStopped},
 		Status: &argonv1.MachineStatus{State: stateStopping, ServerId: "a", Epoch: 1},
 	}
 	if err := w.store.Machines.Create(t.Context(), m); err != nil {
@@ -381,15 +381,15 @@ func TestForeignGuestIsKilled(t *testing.T) {
 	}
 }
 
-func TestGuestOfADeposedHolderIsKilled(t *testing.T) {
+func TestGuestOfADeposedPrimaryIsKilled(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
 	w.runs(0)
 	guest := w.hosts["a"].guest()
 	w.mu.Lock()
-	holder := w.holders["v"]
+	primary := w.primaries["v"]
 	w.mu.Unlock()
-	holder.end(errors.New("deposed by a test"))
+	primary.end(errors.New("deposed by a test"))
 	<-guest.Done()
 	w.until("started again", func(st *catalog.State) bool {
 		s := st.Machines.Get("m").GetStatus()
@@ -403,15 +403,15 @@ func TestFullDiskPausesTheMachine(t *testing.T) {
 	w.runs(0)
 	guest := w.hosts["a"].guest()
 	w.mu.Lock()
-	holder := w.holders["v"]
+	primary := w.primaries["v"]
 	w.mu.Unlock()
-	holder.setFull(true)
+	primary.setFull(true)
 	guest.Set(hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk})
 	w.until("paused, with the reason", func(st *catalog.State) bool {
 		s := st.Machines.Get("m").GetStatus()
 		return s.GetState() == statePaused && strings.Contains(s.GetReason(), "no room")
 	})
-	holder.setFull(false)
+	primary.setFull(false)
 	w.until("running again", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateRunning })
 	if w.hosts["a"].guest() != guest {
 		t.Error("the guest was started anew")
@@ -580,14 +580,14 @@ func TestConnectWhileDetaching(t *testing.T) {
 
 // A volume that is attached for upkeep only, however long that takes, is no
 // reason to refuse a user on another server; the upkeep goes on afterwards.
-func TestUpkeepMakesWay(t *testing.T) {
+func TestMaintenanceMakesWay(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
 	w.runs(0)
 	w.stops()
 	scrubbed := func(n uint64) {
 		_, err := w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
-			v.Scrub = &argonv1.Scrub{Wanted: 1, Finished: n}
+			v.Scrub = &argonv1.Scrub{Requested: 1, Finished: n}
 			return nil
 		})
 		if err != nil {
@@ -632,7 +632,7 @@ func TestReplicasAreMadeFromAnImage(t *testing.T) {
 		t.Fatal(err)
 	}
 	v := &argonv1.Volume{
-		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: gib, ReplicasWanted: 2, NextReplicaId: 3, Base: &argonv1.Base{ImageId: "i"},
+		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: gib, DesiredReplicas: 2, NextReplicaId: 3, Base: &argonv1.Base{ImageId: "i"},
 		Replicas: []*argonv1.Replica{
 			{Id: 1, ServerId: "b", State: argonv1.ReplicaState_REPLICA_STATE_CREATING},
 			{Id: 2, ServerId: "c", State: argonv1.ReplicaState_REPLICA_STATE_CREATING},
@@ -719,7 +719,7 @@ func (w *world) gone(server string) *catalog.State {
 	w.t.Helper()
 	st := w.until("gone from "+server, func(st *catalog.State) bool {
 		v := st.Volumes.Get("v")
-		return allInSync(v, int(v.GetReplicasWanted())) &&
+		return allInSync(v, int(v.GetDesiredReplicas())) &&
 			!slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == server })
 	})
 	w.untilHosts("without what it keeps no more", func(h *host) bool { return h.id != server || len(h.replicas) == 0 })

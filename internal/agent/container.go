@@ -16,7 +16,7 @@ import (
 // containerOf is what a copy of a program runs; nil for a machine.
 func containerOf(m *argonv1.Machine) *hypervisor.Container {
 	c := m.GetSpec().GetContainer()
-	if m.GetCopyOf() == nil {
+	if m.GetInstanceOf() == nil {
 		return nil
 	}
 	is := &hypervisor.Container{
@@ -25,7 +25,7 @@ func containerOf(m *argonv1.Machine) *hypervisor.Container {
 		LayerBytes: int64(c.GetWritableLayerBytes()), PidsLimit: c.GetPidsLimit(),
 	}
 	if h := c.GetHealth(); h != nil {
-		is.Health = &hypervisor.Health{HTTPPath: h.GetHttpPath(), Port: uint16(h.GetPort()), Command: h.GetCommand(), Every: h.GetEvery().AsDuration()}
+		is.Health = &hypervisor.Health{HTTPPath: h.GetHttpPath(), Port: uint16(h.GetPort()), Command: h.GetCommand(), Every: h.GetInterval().AsDuration()}
 	}
 	for _, at := range c.GetMounts() {
 		is.Mounts = append(is.Mounts, hypervisor.Mount{Path: at.GetPath(), ReadOnly: at.GetReadOnly(), FileSystem: at.GetFileSystem()})
@@ -38,7 +38,7 @@ type ender interface{ Code() int }
 
 // endTask writes down how a task of a job has ended: it is not started again by itself.
 func (a *Agent) endTask(ctx context.Context, m *argonv1.Machine, g *guest) error {
-	end := &argonv1.TaskEnd{Code: -1, How: g.handle.Ended(), Time: timestamppb.New(a.Now())}
+	end := &argonv1.TaskResult{Code: -1, Description: g.handle.Ended(), Time: timestamppb.New(a.Now())}
 	if e, ok := g.handle.(ender); ok {
 		end.Code = int32(e.Code())
 	}
@@ -47,8 +47,8 @@ func (a *Agent) endTask(ctx context.Context, m *argonv1.Machine, g *guest) error
 		if !belongs(m, a.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
 			return ErrOvertaken
 		}
-		m.CopyOf.End, m.Run.Wanted = end, argonv1.Wanted_WANTED_STOPPED
-		observation{state: stateStopping, reason: end.GetHow()}.apply(m, a.ServerID, a.Now())
+		m.InstanceOf.Result, m.Run.Desired = end, argonv1.DesiredState_DESIRED_STATE_STOPPED
+		observation{state: stateStopping, reason: end.GetDescription()}.apply(m, a.ServerID, a.Now())
 		return nil
 	})
 	if errors.Is(err, ErrOvertaken) || errors.Is(err, catalog.ErrNotFound) {

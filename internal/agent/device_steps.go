@@ -82,11 +82,11 @@ func (a *Agent) changeDevices(ctx context.Context, m *argonv1.Machine, g *guest)
 		}
 	}
 	for _, d := range record.InForce(m).GetNetworks() {
-		if slices.Contains(c.RemoveCards, d.GetId()) {
+		if slices.Contains(c.RemoveNICs, d.GetId()) {
 			failed = append(failed, a.removeDevice(ctx, "network card "+d.GetId(), g.plugger.RemoveNetwork, d))
 		}
 	}
-	if len(c.Detach)+len(c.RemoveCards) > 0 {
+	if len(c.Detach)+len(c.RemoveNICs) > 0 {
 		removed = errors.Join(failed...) == nil
 		if m, err = a.matchDevices(ctx, m, g); err != nil {
 			return removed, err
@@ -95,8 +95,8 @@ func (a *Agent) changeDevices(ctx context.Context, m *argonv1.Machine, g *guest)
 	for _, id := range c.Attach {
 		failed = append(failed, a.giveDisk(ctx, m, g, id))
 	}
-	for _, mac := range c.AddCards {
-		failed = append(failed, a.giveCard(ctx, m, g, mac))
+	for _, mac := range c.AddNICs {
+		failed = append(failed, a.giveNIC(ctx, m, g, mac))
 	}
 	return removed, errors.Join(append(failed, a.resize(ctx, m, g))...)
 }
@@ -130,7 +130,7 @@ func (a *Agent) resize(ctx context.Context, m *argonv1.Machine, g *guest) error 
 		return err
 	}
 	_, err = a.recordDevices(ctx, m, func(now *argonv1.Machine) error {
-		h := now.GetAssignment().GetInForce()
+		h := now.GetAssignment().GetActiveHardware()
 		if has == sizeOf(h) {
 			return catalog.ErrUnchanged
 		}
@@ -181,16 +181,16 @@ func (a *Agent) matchDevices(ctx context.Context, m *argonv1.Machine, g *guest) 
 		gone := func(slots []int) func(*argonv1.Device) bool {
 			return func(d *argonv1.Device) bool { return !slices.Contains(slots, int(d.GetSlot())) }
 		}
-		disks, cards := len(h.GetDisks()), len(h.GetNetworks())
+		disks, nics := len(h.GetDisks()), len(h.GetNetworks())
 		h.Disks, h.Networks = slices.DeleteFunc(h.Disks, gone(has.Disks)), slices.DeleteFunc(h.Networks, gone(has.Networks))
 		released := slices.DeleteFunc(slices.Clone(now.GetRun().GetDetaching()), func(id string) bool {
 			return slices.ContainsFunc(h.GetDisks(), func(d *argonv1.Device) bool { return d.GetId() == id })
 		})
-		if len(h.GetDisks()) == disks && len(h.GetNetworks()) == cards && len(released) == 0 {
+		if len(h.GetDisks()) == disks && len(h.GetNetworks()) == nics && len(released) == 0 {
 			return catalog.ErrUnchanged
 		}
 		let := func(id string) bool { return slices.Contains(released, id) }
-		now.Assignment.InForce, now.Spec.VolumeIds, now.Run.Detaching = h, slices.DeleteFunc(now.GetSpec().GetVolumeIds(), let), slices.DeleteFunc(now.GetRun().GetDetaching(), let)
+		now.Assignment.ActiveHardware, now.Spec.VolumeIds, now.Run.Detaching = h, slices.DeleteFunc(now.GetSpec().GetVolumeIds(), let), slices.DeleteFunc(now.GetRun().GetDetaching(), let)
 		return nil
 	})
 }
@@ -237,8 +237,8 @@ func (a *Agent) giveDisk(ctx context.Context, m *argonv1.Machine, g *guest, id s
 	})
 }
 
-func (a *Agent) giveCard(ctx context.Context, m *argonv1.Machine, g *guest, mac string) error {
-	return a.give(ctx, m, g, mac, hypervisor.MaxNetworks, cardList, func(ctx context.Context, d *argonv1.Device) error {
+func (a *Agent) giveNIC(ctx context.Context, m *argonv1.Machine, g *guest, mac string) error {
+	return a.give(ctx, m, g, mac, hypervisor.MaxNetworks, nicList, func(ctx context.Context, d *argonv1.Device) error {
 		n, err := a.connect(m, d)
 		if err != nil {
 			return err
@@ -252,7 +252,7 @@ func (a *Agent) giveCard(ctx context.Context, m *argonv1.Machine, g *guest, mac 
 }
 
 func diskList(h *argonv1.Hardware) *[]*argonv1.Device { return &h.Disks }
-func cardList(h *argonv1.Hardware) *[]*argonv1.Device { return &h.Networks }
+func nicList(h *argonv1.Hardware) *[]*argonv1.Device  { return &h.Networks }
 
 // give records a device, in the first place that is free, and gives it to the guest.
 func (a *Agent) give(ctx context.Context, m *argonv1.Machine, g *guest, id string, most int, list func(*argonv1.Hardware) *[]*argonv1.Device, add func(context.Context, *argonv1.Device) error) error {
@@ -263,14 +263,14 @@ func (a *Agent) give(ctx context.Context, m *argonv1.Machine, g *guest, id strin
 		devices := list(h)
 		slot := freeSlot(*devices, most)
 		switch {
-		case !slices.Contains(c.Attach, id) && !slices.Contains(c.AddCards, id):
+		case !slices.Contains(c.Attach, id) && !slices.Contains(c.AddNICs, id):
 			return ErrOvertaken
 		case slot < 0:
 			return errors.New("no place on its guest's bus is free until the guest has let go of something")
 		}
 		d = &argonv1.Device{Id: id, Slot: uint32(slot)}
 		*devices = append(*devices, d)
-		now.Assignment.InForce = h
+		now.Assignment.ActiveHardware = h
 		return nil
 	})
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 // spareVolume makes a volume that is no machine's, in sync on two servers.
 func (w *world) spareVolume(id string, on ...string) {
 	w.t.Helper()
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: gib, ReplicasWanted: uint32(len(on)), NextReplicaId: uint32(len(on) + 1)}
+	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: gib, DesiredReplicas: uint32(len(on)), NextReplicaId: uint32(len(on) + 1)}
 	for i, s := range on {
 		v.Replicas = append(v.Replicas, &argonv1.Replica{Id: uint32(i + 1), ServerId: s, State: argonv1.ReplicaState_REPLICA_STATE_CREATING})
 	}
@@ -147,7 +147,7 @@ func TestGuestClingsToADisk(t *testing.T) {
 	guest.Cling(true)
 	w.set(letGoOfDisk("x"))
 	w.until("it says so", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetDevicesDetail() != "" })
-	w.want(argonv1.Wanted_WANTED_STOPPED)
+	w.want(argonv1.DesiredState_DESIRED_STATE_STOPPED)
 	w.until("x is free", func(st *catalog.State) bool {
 		return st.Volumes.Get("x").GetAttachment() == nil && !slices.Contains(st.Machines.Get("m").GetSpec().GetVolumeIds(), "x") && st.Machines.Get("m").GetAssignment().GetServerId() == ""
 	})
@@ -168,7 +168,7 @@ func TestGuestClingsToMemory(t *testing.T) {
 		t.Helper()
 		w.until("it has its size", func(st *catalog.State) bool {
 			m := st.Machines.Get("m")
-			h := m.GetAssignment().GetInForce()
+			h := m.GetAssignment().GetActiveHardware()
 			return h.GetCpus() == 2 && h.GetMemoryBytes() == memory && m.GetStatus().GetDevicesDetail() == detail
 		})
 	}
@@ -207,7 +207,7 @@ func TestCutShortWhileADiskIsGiven(t *testing.T) {
 	w.set(func(m *argonv1.Machine) {
 		h := record.InForce(m)
 		h.Disks = append(h.Disks, &argonv1.Device{Id: "x", Slot: 5})
-		m.Assignment.InForce, m.Spec.VolumeIds = h, append(m.Spec.VolumeIds, "x")
+		m.Assignment.ActiveHardware, m.Spec.VolumeIds = h, append(m.Spec.VolumeIds, "x")
 	})
 	on.start()
 	w.has(map[string]int{"v": 0, "x": 1})

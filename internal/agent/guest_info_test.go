@@ -123,7 +123,7 @@ func TestChangedWhileItRuns(t *testing.T) {
 		})
 	}
 	change(func(m *argonv1.Machine) {
-		m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.FirstBoot = 4, 2*gib, &argonv1.FirstBoot{Revision: 1}
+		m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.CloudInit = 4, 2*gib, &argonv1.CloudInit{Revision: 1}
 		m.Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}, {ClusterPort: 8022, GuestPort: 22}}
 	})
 	publishes(80, 22)

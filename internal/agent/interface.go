@@ -35,8 +35,8 @@ func (a *Agent) connect(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Netwo
 			return n, fmt.Errorf("connect its network interface %s: %w", d.GetId(), err)
 		}
 	}
-	n.Slot, n.Card = int(d.GetSlot()), hardware.Card(m.GetSpec().GetModel())
-	n.BootROM = n.Slot == 0 && hardware.BootsFromNetwork(m.GetSpec().GetModel(), m.GetAssignment().GetInForce().GetBootOnce())
+	n.Slot, n.NIC = int(d.GetSlot()), hardware.NIC(m.GetSpec().GetModel())
+	n.BootROM = n.Slot == 0 && hardware.BootsFromNetwork(m.GetSpec().GetModel(), m.GetAssignment().GetActiveHardware().GetBootOnce())
 	return n, nil
 }
 

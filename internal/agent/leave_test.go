@@ -23,7 +23,7 @@ func TestShutDown(t *testing.T) {
 		t.Fatalf("%d guests run", n)
 	}
 	st := w.until("detached", func(st *catalog.State) bool { return st.Volumes.Get("v").GetAttachment() == nil })
-	if now := st.Machines.Get("m"); now.GetRun().GetWanted() != argonv1.Wanted_WANTED_RUNNING || now.GetAssignment().GetMove() != nil || now.GetAssignment().GetServerId() != "a" {
+	if now := st.Machines.Get("m"); now.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || now.GetAssignment().GetMove() != nil || now.GetAssignment().GetServerId() != "a" {
 		t.Errorf("the record is %v", now)
 	}
 	h.end()
@@ -97,7 +97,7 @@ func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
 	}
 	setRole("a", argonv1.VoterRole_VOTER_ROLE_VOTER)
 	if err := w.store.Volumes.Create(t.Context(), &argonv1.Volume{
-		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: gib, ReplicasWanted: 1, NextReplicaId: 2,
+		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: gib, DesiredReplicas: 1, NextReplicaId: 2,
 		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}},
 	}); err != nil {
 		t.Fatal(err)

@@ -300,11 +300,11 @@ func limitsOf(m *argonv1.Machine) hypervisor.Limits {
 // changes reports whether there is something to do about a guest's devices. What
 // another one is being made after stays as it is.
 func changes(m *argonv1.Machine, g guestSeen, disks disksSeen) bool {
-	if m.GetAssignment().GetMigration() != nil || g.status.State != hypervisor.Running || m.GetCopyOf() != nil { // that is replaced
+	if m.GetAssignment().GetMigration() != nil || g.status.State != hypervisor.Running || m.GetInstanceOf() != nil { // that is replaced
 		return false
 	}
 	c := record.Changing(m)
-	return g.hardware.asked || disks.spare || c.Resize || len(c.Detach)+len(c.AddCards)+len(c.RemoveCards) > 0
+	return g.hardware.asked || disks.spare || c.Resize || len(c.Detach)+len(c.AddNICs)+len(c.RemoveNICs) > 0
 }
 
 // secretsOf are the secrets that a machine's guest finds in files, with their versions.
@@ -391,5 +391,5 @@ func neverRan(g guestSeen) bool {
 // toldToStop reports whether a guest that runs is to obey its power button.
 func toldToStop(m *argonv1.Machine, g guestSeen) bool {
 	w := record.WantedHere(m)
-	return m != nil && w != argonv1.Wanted_WANTED_RUNNING && w != argonv1.Wanted_WANTED_SUSPENDED && g.adopted && !g.isSaved() && !inTransit(g)
+	return m != nil && w != argonv1.DesiredState_DESIRED_STATE_RUNNING && w != argonv1.DesiredState_DESIRED_STATE_SUSPENDED && g.adopted && !g.isSaved() && !inTransit(g)
 }

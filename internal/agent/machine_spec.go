@@ -25,7 +25,7 @@ func (a *Agent) hardwareOn(accel hypervisor.Acceleration) func(*argonv1.Machine)
 		}
 		if st := a.View.State(); accel == hypervisor.KVM {
 			record.SetProcessor(h, record.ProcessorNow(st.Cluster.GetSettings(), st.Servers.Values()), st.Servers.Get(a.ServerID))
-			h.ProcessorModel = st.Cluster.GetSettings().GetProcessorModel()
+			h.CpuModel = st.Cluster.GetSettings().GetCpuModel()
 		}
 		return h
 	}
@@ -49,9 +49,9 @@ func (a *Agent) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hypervi
 	g.ports.set, g.secrets.told = portsOf(m), secretsOf(m)
 	g.hardware.reported = a.initialDiskSizes(m)
 	h := record.InForce(m)
-	spec.Model, spec.Processor = hardware.Guest(m.GetSpec().GetModel(), h), hypervisor.Processor(cmp.Or(h.GetProcessorModel(), record.Word(h.GetProcessor())))
+	spec.Model, spec.Processor = hardware.Guest(m.GetSpec().GetModel(), h), hypervisor.Processor(cmp.Or(h.GetCpuModel(), record.Word(h.GetCpuLevel())))
 	spec.Room = hypervisor.Room{CPUs: int(h.GetMaxCpus()), MemoryBytes: int64(h.GetMaxMemoryBytes()), BootMemoryBytes: int64(h.GetBootMemoryBytes())}
-	if m.GetSpec().GetFirstBoot() != nil {
+	if m.GetSpec().GetCloudInit() != nil {
 		whole, err := a.Store.Whole(ctx, m)
 		if err != nil {
 			return hypervisor.Spec{}, err
@@ -77,7 +77,7 @@ func (a *Agent) disksOf(m *argonv1.Machine, h *argonv1.Hardware) (disks []hyperv
 		if err != nil {
 			return nil, err
 		}
-		if v := a.View.State().Volumes.Get(d.GetId()); m.GetCopyOf() != nil && !record.Trusted(v) {
+		if v := a.View.State().Volumes.Get(d.GetId()); m.GetInstanceOf() != nil && !record.Trusted(v) {
 			return nil, record.UntrustedError(v)
 		}
 		disks = append(disks, disk)

@@ -264,7 +264,7 @@ func (p *plan) seeMachine(key string, m *argonv1.Machine, local *machine) machin
 	case local.waitingSince.IsZero():
 		local.waitingSince = p.now
 	}
-	if len(local.guests) > 0 && !seen.disks.full && p.now.Sub(local.waitingSince) < patience {
+	if len(local.guests) > 0 && !seen.disks.full && p.now.Sub(local.waitingSince) < timeout {
 		seen.disks.waits = ""
 	}
 	if r := p.agent.jobs.failed[key]; r.err != nil {
@@ -281,7 +281,7 @@ func (p *plan) seeMachine(key string, m *argonv1.Machine, local *machine) machin
 
 // lacks says what this server does not have yet that a machine is run by; empty if nothing.
 func (p *plan) lacks(m *argonv1.Machine) string {
-	if id := m.GetSpec().GetContainer().GetImageId(); m.GetCopyOf() != nil {
+	if id := m.GetSpec().GetContainer().GetImageId(); m.GetInstanceOf() != nil {
 		if id != "" && !p.agent.images[id] {
 			return fmt.Sprintf("image %s is on its way here", cmp.Or(p.st.Images.Get(id).GetMeta().GetName(), id))
 		}
@@ -392,7 +392,7 @@ func (a *Agent) start(ctx context.Context, m *argonv1.Machine) error {
 	if err == nil {
 		var handle hypervisor.Guest
 		if handle, err = by.Start(ctx, spec); err == nil {
-			a.take(ctx, g, handle, hypervisor.Status{State: hypervisor.Running, Unwell: spec.Container != nil && spec.Container.Health != nil})
+			a.take(ctx, g, handle, hypervisor.Status{State: hypervisor.Running, Unhealthy: spec.Container != nil && spec.Container.Health != nil})
 			a.mu.Lock()
 			defer a.mu.Unlock()
 			a.machine(id).guests[epoch] = g
@@ -405,7 +405,7 @@ func (a *Agent) start(ctx context.Context, m *argonv1.Machine) error {
 
 // runs is what runs a machine here, and on what.
 func (a *Agent) runs(m *argonv1.Machine) (hypervisor.Hypervisor, hypervisor.Acceleration, error) {
-	if m.GetCopyOf() != nil {
+	if m.GetInstanceOf() != nil {
 		if a.Containers == nil {
 			return nil, "", errors.New("this server can't run copies of programs")
 		}
@@ -443,7 +443,7 @@ func (a *Agent) announce(ctx context.Context, id string, number uint64, hardware
 		if !belongs(m, a.ServerID) || m.GetAssignment().GetEpoch() != number || !record.ToRunHere(m) {
 			return ErrOvertaken
 		}
-		m.Assignment.InForce = hardware(m)
+		m.Assignment.ActiveHardware = hardware(m)
 		observation{state: stateStarting}.apply(m, a.ServerID, a.Now())
 		return nil
 	})

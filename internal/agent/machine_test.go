@@ -15,18 +15,18 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
-	wantRunning = argonv1.Wanted_WANTED_RUNNING
-	wantStopped = argonv1.Wanted_WANTED_STOPPED
-	wantRemoved = argonv1.Wanted_WANTED_REMOVED
+	wantRunning = argonv1.DesiredState_DESIRED_STATE_RUNNING
+	wantStopped = argonv1.DesiredState_DESIRED_STATE_STOPPED
+	wantRemoved = argonv1.DesiredState_DESIRED_STATE_REMOVED
 )
 
 // noon is when every decision is made.
 var noon = time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 
 // placed is a machine on server a with epoch 3.
-func placed(wanted argonv1.Wanted) *argonv1.Machine {
+func placed(wanted argonv1.DesiredState) *argonv1.Machine {
 	return &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "m", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 3}, Run: &argonv1.MachineRun{Wanted: wanted}, Spec: &argonv1.MachineSpec{StopTimeout: durationpb.New(10 * time.Second)},
+		Meta: &argonv1.Meta{Id: "m", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wanted}, Spec: &argonv1.MachineSpec{StopTimeout: durationpb.New(10 * time.Second)},
 	}
 }
 
@@ -51,7 +51,7 @@ func fresh(g *guestSeen) {
 }
 
 // on is a machine that is placed here, with changes.
-func on(wanted argonv1.Wanted, changes ...func(*argonv1.Machine)) *argonv1.Machine {
+func on(wanted argonv1.DesiredState, changes ...func(*argonv1.Machine)) *argonv1.Machine {
 	m := placed(wanted)
 	for _, change := range changes {
 		change(m)
@@ -65,13 +65,13 @@ func grown(s machineSeen) machineSeen {
 	return s
 }
 
-const wantSuspended = argonv1.Wanted_WANTED_SUSPENDED
+const wantSuspended = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 
 func resumes(checkpoint string) func(*argonv1.Machine) {
 	return func(m *argonv1.Machine) { m.Run.Resume = &argonv1.Resume{CheckpointId: checkpoint} }
 }
 
-func checked(m *argonv1.Machine) { m.Run.Resume.Checked = true }
+func checked(m *argonv1.Machine) { m.Run.Resume.Verified = true }
 
 func TestNextForMachine(t *testing.T) {
 	with := func(change func(*guestSeen)) machineSeen {
@@ -95,18 +95,18 @@ func TestNextForMachine(t *testing.T) {
 		{name: "after the pause", machine: placed(wantRunning), seen: machineSeen{disks: ready.disks, retryAt: noon}, want: start},
 		{name: "not when stopped", machine: placed(wantStopped), seen: ready, want: rest},
 		{name: "not when removed", machine: placed(wantRemoved), seen: ready, want: rest},
-		{name: "not here", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Wanted: wantRunning}}, seen: ready, want: rest},
+		{name: "not here", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: ready, want: rest},
 		{name: "its limits are others now", machine: limited(placed(wantRunning)), seen: with(func(*guestSeen) {}), want: limit},
 		{name: "its limits are not known", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.limits.unknown = true }), want: limit},
 		{name: "it has its limits", machine: limited(placed(wantRunning)), seen: with(func(g *guestSeen) { g.limits.set = limitsOf(limited(placed(wantRunning))) }), want: rest},
 		{name: "a stop comes first", machine: limited(placed(wantStopped)), seen: with(func(*guestSeen) {}), want: pressPower},
-		{name: "not anywhere", machine: &argonv1.Machine{Run: &argonv1.MachineRun{Wanted: wantRunning}, Assignment: &argonv1.Assignment{Epoch: 3}}, seen: ready, want: rest},
+		{name: "not anywhere", machine: &argonv1.Machine{Run: &argonv1.MachineRun{Desired: wantRunning}, Assignment: &argonv1.Assignment{Epoch: 3}}, seen: ready, want: rest},
 		{name: "runs", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), want: rest},
 		{name: "runs, without a lease: the guard sees to it", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), barred: true, want: rest},
 		{name: "found running", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
 		{name: "found running, of no machine", seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
 		{name: "its machine is gone", seen: with(func(*guestSeen) {}), want: kill},
-		{name: "its machine moved", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Wanted: wantRunning}}, seen: with(func(*guestSeen) {}), want: kill},
+		{name: "its machine moved", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: with(func(*guestSeen) {}), want: kill},
 		{name: "of an older epoch", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch = 2 }), want: kill},
 		{name: "of an older epoch, gone", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch, g.exited = 2, true }), want: reap},
 		{name: "its disk is over", machine: placed(wantRunning), seen: machineSeen{guests: []guestSeen{runningGuest()}, disks: disksSeen{over: "deposed"}}, want: kill},
@@ -187,7 +187,7 @@ func TestDeafGuestIsWantedAgain(t *testing.T) {
 		return o.state
 	}
 	for _, step := range []struct {
-		wanted argonv1.Wanted
+		wanted argonv1.DesiredState
 		at     time.Duration
 		press  bool
 		want   argonv1.MachineState
@@ -357,7 +357,7 @@ func TestOthersChangesAreNoWork(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	other := &argonv1.Machine{Meta: &argonv1.Meta{Id: "other", Name: "other"}, Spec: &argonv1.MachineSpec{}, Run: &argonv1.MachineRun{Wanted: wantStopped}}
+	other := &argonv1.Machine{Meta: &argonv1.Meta{Id: "other", Name: "other"}, Spec: &argonv1.MachineSpec{}, Run: &argonv1.MachineRun{Desired: wantStopped}}
 	if err := w.store.Machines.Create(t.Context(), other); err != nil {
 		t.Fatal(err)
 	}

@@ -94,7 +94,7 @@ func (a *Agent) reap(ctx context.Context, m *argonv1.Machine, g *guest, allowed 
 		record.ToRunHere(m) && g.stop.pressedAt.IsZero() && !g.killed
 	var crash string
 	switch {
-	case byItself && m.GetCopyOf().GetRun() > 0:
+	case byItself && m.GetInstanceOf().GetRun() > 0:
 		if err := a.endTask(ctx, m, g); err != nil {
 			return err
 		}
@@ -103,7 +103,7 @@ func (a *Agent) reap(ctx context.Context, m *argonv1.Machine, g *guest, allowed 
 			return err
 		}
 	case byItself && allowed:
-		if crash = "the guest's process ended unexpectedly"; m.GetCopyOf() != nil {
+		if crash = "the guest's process ended unexpectedly"; m.GetInstanceOf() != nil {
 			crash = "it has ended"
 		}
 		if how := g.handle.Ended(); how != "" {
@@ -135,7 +135,7 @@ func (a *Agent) stayOff(ctx context.Context, m *argonv1.Machine) error {
 		if !belongs(m, a.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
 			return ErrOvertaken
 		}
-		m.Run.Wanted = argonv1.Wanted_WANTED_STOPPED
+		m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 		observation{state: stateStopping, reason: why}.apply(m, a.ServerID, a.Now())
 		return nil
 	})

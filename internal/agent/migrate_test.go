@@ -72,7 +72,7 @@ func TestNextForMigration(t *testing.T) {
 		{name: "it was sent, and what then was is not recorded", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.guest = in(hypervisor.Left); s.guest.phase.of = "i" }), want: giveUp, why: "the server that sent it was interrupted"},
 		{name: "cancelled", machine: leaving(copying, func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true }), seen: with(func(s *migrationSeen) { s.sending = true }), want: giveUp, why: "it was cancelled"},
 		{name: "cancelled before it began", machine: leaving(preparing, func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true }), seen: running, want: giveUp, why: "it was cancelled"},
-		{name: "to stop", machine: leaving(copying, func(m *argonv1.Machine) { m.Run.Wanted = wantStopped }), seen: running, want: giveUp, why: "the machine is to stop"},
+		{name: "to stop", machine: leaving(copying, func(m *argonv1.Machine) { m.Run.Desired = wantStopped }), seen: running, want: giveUp, why: "the machine is to stop"},
 		{name: "the other server is lost", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.targetAlive = false }), want: giveUp, why: "server b was lost"},
 		{name: "the other server is lost while it is made ready", machine: leaving(preparing), seen: with(func(s *migrationSeen) { s.targetAlive = false }), want: giveUp, why: "server b was lost"},
 		{name: "not too late", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.lasts = 119 * time.Second }), want: send},
@@ -134,8 +134,8 @@ func TestNextForMachineOnItsWay(t *testing.T) {
 		{name: "runs by itself, and has no disks", server: "a", machine: placed(wantRunning), seen: guest(hypervisor.Running, 3, func(g *guestSeen) { g.phase.is = handingOver }), want: goOn},
 		{name: "was sent, and moved", server: "a", machine: there, seen: guest(hypervisor.Left, 3), want: kill},
 		{name: "was sent, and is to stop: first it goes on", server: "a", machine: placed(wantStopped), seen: guest(hypervisor.Left, 3), want: goOn},
-		{name: "is being sent, and is to stop: that is ended first", server: "a", machine: leaving(copying, func(m *argonv1.Machine) { m.Run.Wanted = wantStopped }), seen: guest(hypervisor.Left, 3), want: rest},
-		{name: "by force", server: "a", machine: leaving(copying, func(m *argonv1.Machine) { m.Run.Wanted, m.Run.ForceStop = wantStopped, true }), seen: guest(hypervisor.Left, 3), want: kill},
+		{name: "is being sent, and is to stop: that is ended first", server: "a", machine: leaving(copying, func(m *argonv1.Machine) { m.Run.Desired = wantStopped }), seen: guest(hypervisor.Left, 3), want: rest},
+		{name: "by force", server: "a", machine: leaving(copying, func(m *argonv1.Machine) { m.Run.Desired, m.Run.ForceStop = wantStopped, true }), seen: guest(hypervisor.Left, 3), want: kill},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -150,7 +150,7 @@ func TestNextForMachineOnItsWay(t *testing.T) {
 func TestOneServerLetsItRun(t *testing.T) {
 	states := []hypervisor.RunState{hypervisor.Running, hypervisor.Paused, hypervisor.Receiving, hypervisor.Leaving, hypervisor.Left}
 	rapid.Check(t, func(t *rapid.T) {
-		m := placed(rapid.SampledFrom([]argonv1.Wanted{wantRunning, wantStopped}).Draw(t, "wanted"))
+		m := placed(rapid.SampledFrom([]argonv1.DesiredState{wantRunning, wantStopped}).Draw(t, "wanted"))
 		m.Assignment.ServerId = rapid.SampledFrom([]string{"a", "b", ""}).Draw(t, "server")
 		if rapid.Bool().Draw(t, "on its way") {
 			m.Assignment.Migration = leaving(rapid.SampledFrom([]argonv1.MigrationPhase{preparing, copying}).Draw(t, "phase")).GetAssignment().GetMigration()

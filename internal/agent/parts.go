@@ -190,9 +190,9 @@ const (
 	recordTimeout = 5 * time.Second
 	// eventTimeout bounds how long an event may hold up its job.
 	eventTimeout = 2 * time.Second
-	// patience is how long a guest's disk may not serve before its machine
+	// timeout is how long a guest's disk may not serve before its machine
 	// counts as paused: a replica that goes away is noticed within that time.
-	patience = 2 * time.Second
+	timeout = 2 * time.Second
 	// detachTimeout is how long a volume may take to be flushed everywhere
 	// before it is given up unclean.
 	detachTimeout = 30 * time.Second

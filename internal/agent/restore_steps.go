@@ -120,10 +120,10 @@ func (a *Agent) rollDisksBack(ctx context.Context, m *argonv1.Machine, c *argonv
 		if err != nil {
 			return err
 		}
-		if !a.still(now, m) || now.GetRun().GetResume().GetChecked() {
+		if !a.still(now, m) || now.GetRun().GetResume().GetVerified() {
 			return ErrOvertaken
 		}
-		now.Run.Resume.Checked = true
+		now.Run.Resume.Verified = true
 		txn := a.Store.Txn().Put(now)
 		for _, id := range now.GetSpec().GetVolumeIds() {
 			snapshot, ok := c.GetSnapshots()[id]
@@ -164,15 +164,15 @@ func (a *Agent) refuse(ctx context.Context, m *argonv1.Machine, why error) error
 			return ErrOvertaken
 		}
 		switch {
-		case now.GetRun().GetResume().GetOrStart():
+		case now.GetRun().GetResume().GetBootOnFailure():
 			what, now.Run.Resume = "it is started instead", nil
 		case record.ForSuspend(a.View.State().Checkpoints.Get(now.GetRun().GetResume().GetCheckpointId())):
-			what, now.Run.Wanted = "it stays suspended", argonv1.Wanted_WANTED_SUSPENDED
-		case now.GetRun().GetResume().GetChecked():
-			what, now.Run.Resume, now.Run.Wanted = "nothing was started, and its disks are those of the checkpoint", nil, argonv1.Wanted_WANTED_STOPPED
+			what, now.Run.Desired = "it stays suspended", argonv1.DesiredState_DESIRED_STATE_SUSPENDED
+		case now.GetRun().GetResume().GetVerified():
+			what, now.Run.Resume, now.Run.Desired = "nothing was started, and its disks are those of the checkpoint", nil, argonv1.DesiredState_DESIRED_STATE_STOPPED
 			observation{state: stateStopping, reason: why.Error()}.apply(now, a.ServerID, a.Now())
 		default:
-			what, now.Run.Resume, now.Run.Wanted = "nothing was started or changed", nil, argonv1.Wanted_WANTED_STOPPED
+			what, now.Run.Resume, now.Run.Desired = "nothing was started or changed", nil, argonv1.DesiredState_DESIRED_STATE_STOPPED
 			observation{state: stateStopping, reason: why.Error()}.apply(now, a.ServerID, a.Now())
 		}
 		return nil

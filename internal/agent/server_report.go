@@ -92,13 +92,13 @@ func (r *ServerReport) tell(ctx context.Context, untold time.Duration) error {
 // report writes into a server's record what was observed.
 func report(s, now *argonv1.Server) {
 	s.Capacity, s.Used, s.Version = now.GetCapacity(), now.GetUsed(), now.GetVersion()
-	s.Containment, s.Confinement, s.ClosedNetwork = now.GetContainment(), now.GetConfinement(), now.GetClosedNetwork()
+	s.Containment, s.Confinement, s.NoOutboundReason = now.GetContainment(), now.GetConfinement(), now.GetNoOutboundReason()
 	s.ClosedPorts, s.DirectoryProblem = now.GetClosedPorts(), now.GetDirectoryProblem()
-	s.Networks, s.Bridges, s.Addresses, s.Firewall = now.GetNetworks(), now.GetBridges(), now.GetAddresses(), now.GetFirewall()
-	s.Cards, s.Vlans, s.Encryption = now.GetCards(), now.GetVlans(), now.GetEncryption()
-	s.HostAddresses, s.Programs, s.Renewals = now.GetHostAddresses(), now.GetPrograms(), now.GetRenewals()
+	s.Networks, s.Bridges, s.FloatingIps, s.Firewall = now.GetNetworks(), now.GetBridges(), now.GetFloatingIps(), now.GetFirewall()
+	s.Nics, s.Vlans, s.Encryption = now.GetNics(), now.GetVlans(), now.GetEncryption()
+	s.HostAddresses, s.Apps, s.Renewals = now.GetHostAddresses(), now.GetApps(), now.GetRenewals()
 	s.BusyPercent = now.GetBusyPercent()
-	s.Processor, s.ProcessorName, s.Tpm = now.GetProcessor(), now.GetProcessorName(), now.GetTpm()
+	s.CpuLevel, s.CpuName, s.Tpm = now.GetCpuLevel(), now.GetCpuName(), now.GetTpm()
 }
 
 // reportDiffers reports whether a record is wrong: by more than a little where it says

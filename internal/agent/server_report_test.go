@@ -43,7 +43,7 @@ func TestReportDiffers(t *testing.T) {
 		"a port can't be opened": {has(500, func(s *argonv1.Server) { s.ClosedPorts = []*argonv1.ClosedPort{{Port: 80}} }), true},
 		"contained another way":  {has(500, func(s *argonv1.Server) { s.Containment = "" }), true},
 		"guests run as root":     {has(500, func(s *argonv1.Server) { s.Confinement = "root" }), true},
-		"guests have no network": {has(500, func(s *argonv1.Server) { s.ClosedNetwork = "closed" }), true},
+		"guests have no network": {has(500, func(s *argonv1.Server) { s.NoOutboundReason = "closed" }), true},
 		"it can have networks":   {has(500, func(s *argonv1.Server) { s.Networks = true }), true},
 		"it knows of rules":      {has(500, func(s *argonv1.Server) { s.Firewall = true }), true},
 		"another processor":      {has(500, func(s *argonv1.Server) { s.Capacity.Cpus = 2 }), true},

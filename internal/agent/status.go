@@ -39,7 +39,7 @@ type observation struct {
 	// devices says why its devices are not as wanted yet.
 	devices string
 	// unwell: it is asked how it is, and does not answer as it should.
-	unwell bool
+	unhealthy bool
 	// diskSizes are the sizes of the disks as announced to the guest.
 	diskSizes []*argonv1.DiskSize
 }
@@ -97,7 +97,7 @@ func whyStopped(m *argonv1.Machine) string {
 }
 
 func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation {
-	o := observation{state: stateRunning, acceleration: g.acceleration, machineType: g.machineType, guest: g.info, limits: g.limits.detail, devices: g.hardware.detail, unwell: g.status.Unwell}
+	o := observation{state: stateRunning, acceleration: g.acceleration, machineType: g.machineType, guest: g.info, limits: g.limits.detail, devices: g.hardware.detail, unhealthy: g.status.Unhealthy}
 	o.diskSizes = g.hardware.reported
 	switch {
 	case record.ToSuspend(m):
@@ -129,7 +129,7 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 		State: o.state, ServerId: serverID, Epoch: m.GetAssignment().GetEpoch(), Reason: sanitize(o.reason),
 		Acceleration: accelerationOf(o.acceleration), MachineType: o.machineType, Starts: old.GetStarts(), Since: old.GetSince(),
 		Guest:        o.guest,
-		LimitsDetail: o.limits, DevicesDetail: o.devices, Unwell: o.unwell, DiskSizes: o.diskSizes,
+		LimitsDetail: o.limits, DevicesDetail: o.devices, Unhealthy: o.unhealthy, DiskSizes: o.diskSizes,
 	}
 	if record.GuestIn(o.state) && next.Acceleration == argonv1.Acceleration_ACCELERATION_UNSPECIFIED {
 		next.Acceleration = old.GetAcceleration()
@@ -137,7 +137,7 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 	if record.GuestIn(o.state) && next.MachineType == "" {
 		next.MachineType = old.GetMachineType()
 	}
-	same := old.GetState() == next.State && old.GetUnwell() == o.unwell && old.GetServerId() == serverID && old.GetEpoch() == next.Epoch
+	same := old.GetState() == next.State && old.GetUnhealthy() == o.unhealthy && old.GetServerId() == serverID && old.GetEpoch() == next.Epoch
 	if same && old.GetReason() == next.Reason && old.GetAcceleration() == next.Acceleration && proto.Equal(old.GetGuest(), next.Guest) &&
 		old.GetLimitsDetail() == o.limits && old.GetDevicesDetail() == o.devices && old.GetMachineType() == next.MachineType &&
 		slices.EqualFunc(old.GetDiskSizes(), o.diskSizes, func(a, b *argonv1.DiskSize) bool { return proto.Equal(a, b) }) {
@@ -164,9 +164,9 @@ func tell(m *argonv1.Machine, old *argonv1.MachineStatus, serverName string) *ar
 	now := m.GetStatus()
 	if now.GetState() == old.GetState() && now.GetEpoch() == old.GetEpoch() {
 		switch {
-		case now.GetUnwell() && !old.GetUnwell():
-			return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-unwell", "does not answer as it should")
-		case old.GetUnwell() && !now.GetUnwell():
+		case now.GetUnhealthy() && !old.GetUnhealthy():
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-unhealthy", "does not answer as it should")
+		case old.GetUnhealthy() && !now.GetUnhealthy():
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-well", "is well")
 		}
 		return nil

@@ -14,11 +14,11 @@ func TestContainerGetsTrustedVolumesOnly(t *testing.T) {
 	for _, c := range []struct {
 		volume  string
 		trust   argonv1.VolumeTrust
-		copyOf  *argonv1.CopyOf
+		copyOf  *argonv1.InstanceOf
 		refused bool
 	}{
-		{"untrusted-container", argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED, &argonv1.CopyOf{}, true},
-		{"trusted-container", argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED, &argonv1.CopyOf{}, false},
+		{"untrusted-container", argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED, &argonv1.InstanceOf{}, true},
+		{"trusted-container", argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED, &argonv1.InstanceOf{}, false},
 		{"untrusted-machine", argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED, nil, false},
 	} {
 		if err := w.store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Id: c.volume, Name: c.volume}, Trust: c.trust}); err != nil {
@@ -28,7 +28,7 @@ func TestContainerGetsTrustedVolumesOnly(t *testing.T) {
 			t.Fatal(err)
 		}
 		a.volumes[c.volume] = &volume{attachment: &fakeStandby{}, attached: demand{use: forMachine, machineID: "m"}}
-		m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "m"}, CopyOf: c.copyOf}
+		m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "m"}, InstanceOf: c.copyOf}
 		_, err := a.disksOf(m, &argonv1.Hardware{Disks: []*argonv1.Device{{Id: c.volume}}})
 		if (err != nil) != c.refused || err != nil && !strings.Contains(err.Error(), "argon volume trust "+c.volume) {
 			t.Errorf("%s: got %v, want refused=%t", c.volume, err, c.refused)

@@ -71,7 +71,7 @@ func TestMachinesStartInTurns(t *testing.T) {
 	for _, id := range machines {
 		txn.Create(&argonv1.Machine{
 			Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: gib},
-			Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1},
+			Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1},
 		})
 	}
 	if err := txn.Commit(t.Context()); err != nil {

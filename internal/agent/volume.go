@@ -20,7 +20,7 @@ const (
 	unused use = iota
 	// forUpkeep: nobody uses it, but its holder has something to do: copying to
 	// replicas that are behind, a snapshot, a rollback, growth, a scrub.
-	forUpkeep
+	forMaintenance
 	// forConnection: a user asked for it (`argon volume connect`).
 	forConnection
 	forMachine
@@ -103,7 +103,7 @@ func demandFor(st *catalog.State, v *argonv1.Volume, serverID string, seen volum
 	case seen.connections > 0:
 		return demand{use: forConnection}
 	case keepsUp(st, v, serverID, seen):
-		return demand{use: forUpkeep}
+		return demand{use: forMaintenance}
 	}
 	return demand{}
 }
@@ -126,7 +126,7 @@ func nextForVolume(st *catalog.State, v *argonv1.Volume, serverID string, seen v
 		return drop, ""
 	case have.use == unused && v.GetRemoving() && v.GetAttachment().GetServerId() == serverID:
 		return letGo, ""
-	case have.use == forUpkeep && want.use == forConnection:
+	case have.use == forMaintenance && want.use == forConnection:
 		return leave, "" // the same to the catalog: neither is for a machine
 	case have.use == forArrival && hasKey(guests, have.machineID) && want.use == unused && !letGoOf(st, v.GetMeta().GetId(), have.machineID, guests):
 		return leave, "" // the guest is killed first
@@ -191,7 +191,7 @@ func barred(st *catalog.State, v *argonv1.Volume, serverID string, want demand, 
 // only: that server detaches it when a user wants it elsewhere.
 func makesWay(st *catalog.State, v *argonv1.Volume) bool {
 	a := v.GetAttachment()
-	return record.ForUpkeep(a) && placement.Alive(st, a.GetServerId())
+	return record.ForMaintenance(a) && placement.Alive(st, a.GetServerId())
 }
 
 // keepsUp reports whether this server should attach a volume that nobody uses,
@@ -203,12 +203,12 @@ func keepsUp(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeS
 	if v.GetRemoving() || inUse(st, v) || seen.yields {
 		return false
 	}
-	if by := v.GetAttachment().GetWantedBy(); by != "" && by != serverID && placement.Alive(st, by) {
+	if by := v.GetAttachment().GetRequestedBy(); by != "" && by != serverID && placement.Alive(st, by) {
 		return false
 	}
 	work := hasWork(st, v)
 	if seen.attached.use != unused {
-		return work || seen.attached.use == forUpkeep && !seen.ready
+		return work || seen.attached.use == forMaintenance && !seen.ready
 	}
 	a := v.GetAttachment()
 	if a != nil && placement.Alive(st, a.GetServerId()) {
@@ -223,7 +223,7 @@ func keepsUp(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeS
 // can leave the in-sync set only through an attachment.
 func waitsAfterRestore(st *catalog.State, v *argonv1.Volume) bool {
 	removed := func(r *argonv1.Replica) bool { return !st.Servers.Has(r.GetServerId()) }
-	return record.JustRestored(v) && len(v.GetReplicas()) <= int(v.GetReplicasWanted()) && !slices.ContainsFunc(v.GetReplicas(), removed)
+	return record.JustRestored(v) && len(v.GetReplicas()) <= int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), removed)
 }
 
 // hasWork reports whether a volume's record has something that only a holder can

@@ -154,13 +154,13 @@ func (p *plan) planVolume(id string, v *argonv1.Volume, local *volume, guests ma
 		local.afresh = false
 		req := AttachRequest{AttachRequest: device.AttachRequest{
 			Store: v.GetStore(), VolumeID: id, MachineID: want.machineID, Epoch: v.GetEpoch(), GuestRuns: want.guestRuns,
-		}, ForCopy: p.st.Machines.Get(want.machineID).GetCopyOf() != nil}
+		}, ForCopy: p.st.Machines.Get(want.machineID).GetInstanceOf() != nil}
 		if local.attached.use == forArrival {
 			req.Standby = local.attachment
 		}
 		j.waits, j.run = true, func(ctx context.Context) error { return a.attach(ctx, req, want) }
 	case detach:
-		if by := v.GetAttachment().GetWantedBy(); by != "" && by != a.ServerID {
+		if by := v.GetAttachment().GetRequestedBy(); by != "" && by != a.ServerID {
 			local.yielded = p.now
 		}
 		users := local.connections
@@ -366,7 +366,7 @@ func (p *plan) disksOf(m *argonv1.Machine) []string {
 		return record.AsStarted(m).GetSpec().GetVolumeIds()
 	case c != nil:
 		woken := proto.CloneOf(m)
-		woken.Assignment.InForce = record.HardwareAt(m, c)
+		woken.Assignment.ActiveHardware = record.HardwareAt(m, c)
 		return record.AsStarted(woken).GetSpec().GetVolumeIds()
 	}
 	return record.WantedDisks(m)
@@ -454,10 +454,10 @@ func (p *plan) planConnected(v *argonv1.Volume, local *volume) {
 func (a *Agent) askForVolume(ctx context.Context, id string) error {
 	_, err := a.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 		at := v.GetAttachment()
-		if at == nil || at.GetConnected() || at.GetMachineId() != "" || at.GetWantedBy() == a.ServerID {
+		if at == nil || at.GetConnected() || at.GetMachineId() != "" || at.GetRequestedBy() == a.ServerID {
 			return ErrOvertaken
 		}
-		at.WantedBy = a.ServerID
+		at.RequestedBy = a.ServerID
 		return nil
 	})
 	if err != nil {

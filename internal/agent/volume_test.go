@@ -155,10 +155,10 @@ func TestNextForVolume(t *testing.T) {
 		{
 			name: "attached for upkeep, wanted elsewhere", step: detach,
 			change: attachedNowhere(func(v *argonv1.Volume) {
-				v.Attachment, v.Clean = &argonv1.Attachment{ServerId: "a", WantedBy: "b"}, false
-				v.Scrub = &argonv1.Scrub{Wanted: 1}
+				v.Attachment, v.Clean = &argonv1.Attachment{ServerId: "a", RequestedBy: "b"}, false
+				v.Scrub = &argonv1.Scrub{Requested: 1}
 			}),
-			seen: volumeSeen{attached: demand{use: forUpkeep}, ready: true},
+			seen: volumeSeen{attached: demand{use: forMaintenance}, ready: true},
 		},
 		{
 			name: "the last user went", step: detach,
@@ -168,7 +168,7 @@ func TestNextForVolume(t *testing.T) {
 		{
 			name: "attached for upkeep, a user comes", want: demand{use: forConnection},
 			change: attachedNowhere(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "a"} }),
-			seen:   volumeSeen{attached: demand{use: forUpkeep}, connections: 1},
+			seen:   volumeSeen{attached: demand{use: forMaintenance}, connections: 1},
 		},
 		{
 			name: "attached for upkeep, a machine comes", want: forM, step: detach,
@@ -176,7 +176,7 @@ func TestNextForVolume(t *testing.T) {
 				st.Machines.Put("m", withDisk(placed(wantRunning)))
 				v.Attachment = &argonv1.Attachment{ServerId: "a"}
 			},
-			seen: volumeSeen{attached: demand{use: forUpkeep}},
+			seen: volumeSeen{attached: demand{use: forMaintenance}},
 		},
 		{
 			name: "attached for upkeep, a machine comes elsewhere", step: detach,
@@ -187,7 +187,7 @@ func TestNextForVolume(t *testing.T) {
 				v.Attachment = &argonv1.Attachment{ServerId: "a"}
 				v.Replicas[0].State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
 			},
-			seen: volumeSeen{attached: demand{use: forUpkeep}},
+			seen: volumeSeen{attached: demand{use: forMaintenance}},
 		},
 		{
 			name: "a migrated guest releases a disk that is still on standby", step: detach,
@@ -219,7 +219,7 @@ func attachedNowhere(change func(*argonv1.Volume)) func(*catalog.State, *argonv1
 
 func TestWhoKeepsUp(t *testing.T) {
 	restored := func(_ *catalog.State, v *argonv1.Volume) {
-		v.Clean, v.ReplicasWanted, v.EqualBefore, v.Generation = false, 2, 7, 7+record.RestoreGap
+		v.Clean, v.DesiredReplicas, v.EqualBefore, v.Generation = false, 2, 7, 7+record.RestoreGap
 	}
 	behind := func(st *catalog.State, v *argonv1.Volume) {
 		st.Leases.Put("c", &argonv1.Lease{})
@@ -245,7 +245,7 @@ func TestWhoKeepsUp(t *testing.T) {
 		{"restored", restored, ""},
 		{"restored, with a surplus replica", func(st *catalog.State, v *argonv1.Volume) {
 			restored(st, v)
-			v.ReplicasWanted = 1
+			v.DesiredReplicas = 1
 		}, "b"},
 		{"restored, and a server was removed", func(st *catalog.State, v *argonv1.Volume) {
 			restored(st, v)
@@ -278,14 +278,14 @@ func TestWhoKeepsUp(t *testing.T) {
 			v.Snapshots = []*argonv1.Snapshot{{State: argonv1.SnapshotState_SNAPSHOT_STATE_READY}}
 		}, ""},
 		{"to be rolled back", func(_ *catalog.State, v *argonv1.Volume) { v.RollbackTo = 1 }, "b"},
-		{"to grow", func(_ *catalog.State, v *argonv1.Volume) { v.WantedBytes = 1 }, "b"},
-		{"has grown", func(_ *catalog.State, v *argonv1.Volume) { v.WantedBytes, v.SizeBytes = 1, 1 }, ""},
-		{"to be scrubbed", func(_ *catalog.State, v *argonv1.Volume) { v.Scrub = &argonv1.Scrub{Wanted: 2, Finished: 1} }, "b"},
+		{"to grow", func(_ *catalog.State, v *argonv1.Volume) { v.DesiredSizeBytes = 1 }, "b"},
+		{"has grown", func(_ *catalog.State, v *argonv1.Volume) { v.DesiredSizeBytes, v.SizeBytes = 1, 1 }, ""},
+		{"to be scrubbed", func(_ *catalog.State, v *argonv1.Volume) { v.Scrub = &argonv1.Scrub{Requested: 2, Finished: 1} }, "b"},
 		{"to be scrubbed, never attached", func(_ *catalog.State, v *argonv1.Volume) {
-			v.Scrub, v.Epoch, v.Clean = &argonv1.Scrub{Wanted: 1}, 0, false
+			v.Scrub, v.Epoch, v.Clean = &argonv1.Scrub{Requested: 1}, 0, false
 		}, "b"},
 		{"never attached, and a replica is still made", func(_ *catalog.State, v *argonv1.Volume) {
-			v.Scrub, v.Epoch, v.Clean = &argonv1.Scrub{Wanted: 1}, 0, false
+			v.Scrub, v.Epoch, v.Clean = &argonv1.Scrub{Requested: 1}, 0, false
 			v.Replicas[1].State = argonv1.ReplicaState_REPLICA_STATE_CREATING
 		}, ""},
 		{"being removed", func(_ *catalog.State, v *argonv1.Volume) { v.Clean, v.Removing = false, true }, ""},
@@ -311,7 +311,7 @@ func TestWhoKeepsUp(t *testing.T) {
 
 // Once attached for upkeep, a volume is let go when the attachment has served
 // and all that live are equal.
-func TestUpkeepEnds(t *testing.T) {
+func TestMaintenanceEnds(t *testing.T) {
 	const behind, inSync = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 	st, v := threeServers()
 	v.Attachment, v.Clean = &argonv1.Attachment{ServerId: "a"}, false
@@ -326,7 +326,7 @@ func TestUpkeepEnds(t *testing.T) {
 		{true, inSync, false},
 	} {
 		v.Replicas[0].State = tt.state
-		seen := volumeSeen{attached: demand{use: forUpkeep}, ready: tt.ready}
+		seen := volumeSeen{attached: demand{use: forMaintenance}, ready: tt.ready}
 		if got := keepsUp(st, v, "a", seen); got != tt.want {
 			t.Errorf("ready %v, %v: holds on: %v, want %v", tt.ready, tt.state, got, tt.want)
 		}
@@ -441,7 +441,7 @@ func TestMachineTakesVolumeFromConfinedServer(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			st, v := threeServers()
-			st.Servers.Get("b").NeverVotes, v.Attachment = tt.confined, tt.attachment
+			st.Servers.Get("b").NoVote, v.Attachment = tt.confined, tt.attachment
 			var local volume
 			for i, want := range []volumeStep{tt.first, tt.late} {
 				now := time.Unix(1, 0).Add(time.Duration(i) * releaseTimeout)

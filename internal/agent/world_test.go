@@ -45,9 +45,9 @@ type world struct {
 	view  *catalog.View
 	hosts map[string]*host
 
-	mu      sync.Mutex
-	holders map[string]*fakeAttachment       // by volume
-	content map[string]*volumetest.MemDevice // by volume, for those with memory
+	mu        sync.Mutex
+	primaries map[string]*fakeAttachment       // by volume
+	content   map[string]*volumetest.MemDevice // by volume, for those with memory
 	// rolledBack are the snapshots that volumes were rolled back to last.
 	rolledBack map[string]uint32
 	// atInstant, if it is set, is called while a guest stands still; and lateDisks
@@ -76,7 +76,7 @@ func newRecords(t *testing.T) *world {
 	}
 	w := &world{
 		t: t, cli: cli, store: store, view: catalog.NewView(store, quiet()),
-		hosts: map[string]*host{}, holders: map[string]*fakeAttachment{}, content: map[string]*volumetest.MemDevice{}, rolledBack: map[string]uint32{},
+		hosts: map[string]*host{}, primaries: map[string]*fakeAttachment{}, content: map[string]*volumetest.MemDevice{}, rolledBack: map[string]uint32{},
 	}
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = w.view.Run(ctx) })
@@ -152,7 +152,7 @@ func (w *world) join(name string) {
 func (w *world) create(replicas uint32, on ...string) {
 	w.t.Helper()
 	v := &argonv1.Volume{
-		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: gib, ReplicasWanted: replicas, NextReplicaId: uint32(len(on) + 1),
+		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: gib, DesiredReplicas: replicas, NextReplicaId: uint32(len(on) + 1),
 	}
 	for i, s := range on {
 		v.Replicas = append(v.Replicas, &argonv1.Replica{
@@ -161,7 +161,7 @@ func (w *world) create(replicas uint32, on ...string) {
 	}
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: gib, VolumeIds: []string{"v"}, Acceleration: argonv1.Acceleration_ACCELERATION_UNSPECIFIED},
-		Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING},
+		Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 	}
 	if err := w.store.Txn().Create(v).Create(m).Commit(w.t.Context()); err != nil {
 		w.t.Fatal(err)
@@ -169,10 +169,10 @@ func (w *world) create(replicas uint32, on ...string) {
 }
 
 // want changes what is wanted of the machine.
-func (w *world) want(wanted argonv1.Wanted) {
+func (w *world) want(wanted argonv1.DesiredState) {
 	w.t.Helper()
 	_, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
-		m.Run.Wanted = wanted
+		m.Run.Desired = wanted
 		return nil
 	})
 	if err != nil {
@@ -636,7 +636,7 @@ func (f *fakeVolumes) Attach(ctx context.Context, req AttachRequest) (Attachment
 		if v.GetEpoch() != req.Epoch {
 			return fmt.Errorf("epoch %d, not %d: %w", v.GetEpoch(), req.Epoch, ErrOvertaken)
 		}
-		_, err := mirror.Take(v, device.Holder{ServerID: f.host.id, MachineID: req.MachineID}, time.Now())
+		_, err := mirror.Take(v, device.Primary{ServerID: f.host.id, MachineID: req.MachineID}, time.Now())
 		return err
 	})
 	if err != nil {
@@ -646,8 +646,8 @@ func (f *fakeVolumes) Attach(ctx context.Context, req AttachRequest) (Attachment
 		MemDevice: w.contentOf(v), volumes: f, id: req.VolumeID, epoch: v.GetEpoch(), ready: make(chan struct{}), done: make(chan struct{}), stopped: make(chan struct{}),
 	}
 	w.mu.Lock()
-	old := w.holders[a.id]
-	w.holders[a.id] = a
+	old := w.primaries[a.id]
+	w.primaries[a.id] = a
 	w.mu.Unlock()
 	if old != nil {
 		old.end(device.ErrDeposed)
@@ -814,7 +814,7 @@ func (a *fakeAttachment) propose(ctx context.Context, release bool) error {
 		}
 		for _, r := range v.GetReplicas() {
 			made := r.GetState() == argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC && !r.GetRetiring() ||
-				record.InSync(r) && (!r.GetRetiring() || stay < int(v.GetReplicasWanted()))
+				record.InSync(r) && (!r.GetRetiring() || stay < int(v.GetDesiredReplicas()))
 			if lives := w.view.State().Leases.Get(r.GetServerId()) != nil; made && lives {
 				set = append(set, mirror.Member{ID: r.GetId(), Incarnation: 1})
 				same = same && record.InSync(r)

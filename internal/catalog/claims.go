@@ -42,8 +42,8 @@ func addressesOf(networkID string) string { return "address/" + networkID + "/" 
 func networkClaims() claims[*argonv1.Network] {
 	return claims[*argonv1.Network]{
 		own: func(n *argonv1.Network) []string {
-			keys := []string{"network-number/" + strconv.FormatUint(uint64(n.GetNumber()), 10)}
-			if lan := n.GetSpec().GetLan(); lan != nil {
+			keys := []string{"network-number/" + strconv.FormatUint(uint64(n.GetVni()), 10)}
+			if lan := n.GetSpec().GetBridged(); lan != nil {
 				keys = append(keys, fmt.Sprintf("lan/%s/%d", lan.GetBridge(), lan.GetVlan()))
 			}
 			return keys
@@ -79,15 +79,15 @@ func machineClaims() claims[*argonv1.Machine] {
 
 // addressClaims: an address that follows a machine is no other's. Servers hold it for all
 // their networks, so it is unique among those of all.
-func addressClaims() claims[*argonv1.Address] {
-	return claims[*argonv1.Address]{
-		own: func(a *argonv1.Address) (keys []string) {
+func addressClaims() claims[*argonv1.FloatingIP] {
+	return claims[*argonv1.FloatingIP]{
+		own: func(a *argonv1.FloatingIP) (keys []string) {
 			for _, ip := range a.GetSpec().GetIps() {
 				keys = append(keys, addressesOf(a.GetSpec().GetNetworkId())+ip, "follows/"+ip)
 			}
 			return keys
 		},
-		needs: func(a *argonv1.Address) []string {
+		needs: func(a *argonv1.FloatingIP) []string {
 			return []string{networks.key(a.GetSpec().GetNetworkId()), machines.key(a.GetSpec().GetTo().GetMachineId())}
 		},
 	}

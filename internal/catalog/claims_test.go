@@ -15,7 +15,7 @@ import (
 func TestClaims(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
-	shop := &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Number: 1}
+	shop := &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Vni: 1}
 	if err := s.Networks.Create(ctx, shop); err != nil {
 		t.Fatal(err)
 	}
@@ -29,16 +29,16 @@ func TestClaims(t *testing.T) {
 	if err := s.Machines.Create(ctx, web); err != nil {
 		t.Fatal(err)
 	}
-	leads := func(name, ip, machine string) *argonv1.Address {
-		return &argonv1.Address{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.AddressSpec{NetworkId: id, Ips: []string{ip}, To: &argonv1.AddressTarget{MachineId: machine}}}
+	leads := func(name, ip, machine string) *argonv1.FloatingIP {
+		return &argonv1.FloatingIP{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.FloatingIPSpec{NetworkId: id, Ips: []string{ip}, To: &argonv1.FloatingIPTarget{MachineId: machine}}}
 	}
 	site := leads("site", "192.0.2.50", web.GetMeta().GetId())
-	if err := s.Addresses.Create(ctx, site); err != nil {
+	if err := s.FloatingIPs.Create(ctx, site); err != nil {
 		t.Fatal(err)
 	}
 	before := content(t, cli)
 	for what, txn := range map[string]*catalog.Txn{
-		"a number that is taken":           s.Txn().Create(&argonv1.Network{Meta: &argonv1.Meta{Name: "other"}, Number: 1}),
+		"a number that is taken":           s.Txn().Create(&argonv1.Network{Meta: &argonv1.Meta{Name: "other"}, Vni: 1}),
 		"an address that is taken":         s.Txn().Create(in("db", id, "m2", "10.0.0.2")),
 		"a hardware address that is taken": s.Txn().Create(in("db", id, "m1", "10.0.0.3")),
 		"a network that is not there":      s.Txn().Create(in("db", "gone", "m2", "10.0.0.3")),
@@ -55,7 +55,7 @@ func TestClaims(t *testing.T) {
 	if after := content(t, cli); after != before {
 		t.Errorf("something was written: before\n%s\nafter\n%s", before, after)
 	}
-	if err := s.Addresses.Delete(ctx, site); err != nil {
+	if err := s.FloatingIPs.Delete(ctx, site); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Machines.Put(ctx, web); err != nil {

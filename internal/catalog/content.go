@@ -33,18 +33,18 @@ type part struct {
 
 // Apart is a first boot as it is stored: what is long is replaced by its
 // checksum. Two that are equal are so as a whole. nil for nil.
-func Apart(b *argonv1.FirstBoot) (*argonv1.FirstBoot, error) {
+func Apart(b *argonv1.CloudInit) (*argonv1.CloudInit, error) {
 	b = proto.CloneOf(b)
 	_, err := setApart(b)
 	return b, err
 }
 
 // setApart takes out of b what is long. The part's id is empty if there is none.
-func setApart(b *argonv1.FirstBoot) (part, error) {
+func setApart(b *argonv1.CloudInit) (part, error) {
 	if len(b.GetUserData()) == 0 && len(b.GetNetworkConfig()) == 0 {
 		return part{id: b.GetContentId()}, nil
 	}
-	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(&argonv1.FirstBoot{UserData: b.GetUserData(), NetworkConfig: b.GetNetworkConfig()})
+	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(&argonv1.CloudInit{UserData: b.GetUserData(), NetworkConfig: b.GetNetworkConfig()})
 	if err != nil {
 		return part{}, fmt.Errorf("catalog: encode what is for the first boot: %w", err)
 	}
@@ -59,11 +59,11 @@ func setApart(b *argonv1.FirstBoot) (part, error) {
 
 // Whole is a machine with all that is for its first boot.
 func (s *Store) Whole(ctx context.Context, m *argonv1.Machine) (*argonv1.Machine, error) {
-	id := m.GetSpec().GetFirstBoot().GetContentId()
-	if id == "" || len(m.GetSpec().GetFirstBoot().GetUserData())+len(m.GetSpec().GetFirstBoot().GetNetworkConfig()) > 0 {
+	id := m.GetSpec().GetCloudInit().GetContentId()
+	if id == "" || len(m.GetSpec().GetCloudInit().GetUserData())+len(m.GetSpec().GetCloudInit().GetNetworkConfig()) > 0 {
 		return m, nil
 	}
-	var content *argonv1.FirstBoot
+	var content *argonv1.CloudInit
 	var err error
 	if remote := s.etcd.remote(); remote != nil {
 		content, err = remote.FirstBoot(ctx, m.GetMeta().GetId(), id)
@@ -74,12 +74,12 @@ func (s *Store) Whole(ctx context.Context, m *argonv1.Machine) (*argonv1.Machine
 		return nil, fmt.Errorf("catalog: read what machine %q has for its first boot: %w", m.GetMeta().GetName(), err)
 	}
 	m = proto.CloneOf(m)
-	m.Spec.FirstBoot.UserData, m.Spec.FirstBoot.NetworkConfig = content.GetUserData(), content.GetNetworkConfig()
+	m.Spec.CloudInit.UserData, m.Spec.CloudInit.NetworkConfig = content.GetUserData(), content.GetNetworkConfig()
 	return m, nil
 }
 
 // FirstBootContent returns the user data and network configuration with a content ID. ErrNotFound.
-func (s *Store) FirstBootContent(ctx context.Context, id string) (*argonv1.FirstBoot, error) {
+func (s *Store) FirstBootContent(ctx context.Context, id string) (*argonv1.CloudInit, error) {
 	res, err := s.etcd.Get(ctx, contentPrefix+id)
 	if err != nil {
 		return nil, err
@@ -87,7 +87,7 @@ func (s *Store) FirstBootContent(ctx context.Context, id string) (*argonv1.First
 	if len(res.Kvs) == 0 {
 		return nil, ErrNotFound
 	}
-	content := &argonv1.FirstBoot{}
+	content := &argonv1.CloudInit{}
 	if err := proto.Unmarshal(res.Kvs[0].Value, content); err != nil {
 		return nil, fmt.Errorf("content %s is damaged: %w", id, err)
 	}
@@ -202,10 +202,10 @@ func (st *State) refers(record, id string) (refers bool, revision int64) {
 	switch kind {
 	case "machine":
 		m := st.Machines.Get(recordID)
-		return m.GetSpec().GetFirstBoot().GetContentId() == id, m.GetMeta().GetRevision()
+		return m.GetSpec().GetCloudInit().GetContentId() == id, m.GetMeta().GetRevision()
 	case "checkpoint":
 		c := st.Checkpoints.Get(recordID)
-		return c.GetMachine().GetSpec().GetFirstBoot().GetContentId() == id, c.GetMeta().GetRevision()
+		return c.GetMachine().GetSpec().GetCloudInit().GetContentId() == id, c.GetMeta().GetRevision()
 	}
 	return true, 0 // of a kind that a newer argon has added
 }

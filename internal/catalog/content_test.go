@@ -23,8 +23,8 @@ func contents(t testing.TB, cli *clientv3.Client) int {
 	return int(res.Count)
 }
 
-func userData(fill string) *argonv1.FirstBoot {
-	return &argonv1.FirstBoot{User: "alice", UserData: bytes.Repeat([]byte(fill), 60_000)}
+func userData(fill string) *argonv1.CloudInit {
+	return &argonv1.CloudInit{User: "alice", UserData: bytes.Repeat([]byte(fill), 60_000)}
 }
 
 // state is the catalog as it is now.
@@ -52,15 +52,15 @@ func TestLargeValuesAreKeptApart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	has := func(m *argonv1.Machine, want *argonv1.FirstBoot) {
+	has := func(m *argonv1.Machine, want *argonv1.CloudInit) {
 		t.Helper()
 		whole, err := s.Whole(ctx, m)
-		if err != nil || !bytes.Equal(whole.GetSpec().GetFirstBoot().GetUserData(), want.GetUserData()) || whole.GetSpec().GetFirstBoot().GetUser() != "alice" {
-			t.Errorf("it has user data of %d bytes, %v", len(whole.GetSpec().GetFirstBoot().GetUserData()), err)
+		if err != nil || !bytes.Equal(whole.GetSpec().GetCloudInit().GetUserData(), want.GetUserData()) || whole.GetSpec().GetCloudInit().GetUser() != "alice" {
+			t.Errorf("it has user data of %d bytes, %v", len(whole.GetSpec().GetCloudInit().GetUserData()), err)
 		}
 	}
 	a, b := machine("a"), machine("b")
-	a.Spec.FirstBoot, b.Spec.FirstBoot = userData("a"), userData("a")
+	a.Spec.CloudInit, b.Spec.CloudInit = userData("a"), userData("a")
 	if err := s.Txn().Create(a).Create(b).Commit(ctx); err != nil {
 		t.Fatal(err)
 	}
@@ -82,9 +82,9 @@ func TestLargeValuesAreKeptApart(t *testing.T) {
 		t.Fatal(err)
 	}
 	a = get(a)
-	was := a.GetSpec().GetFirstBoot().GetContentId()
-	a.Spec.FirstBoot = userData("x")
-	a.Spec.FirstBoot.ContentId = was
+	was := a.GetSpec().GetCloudInit().GetContentId()
+	a.Spec.CloudInit = userData("x")
+	a.Spec.CloudInit.ContentId = was
 	put(a)
 	has(get(a), userData("x"))
 	if err := s.Machines.Delete(ctx, get(b)); err != nil {
@@ -93,7 +93,7 @@ func TestLargeValuesAreKeptApart(t *testing.T) {
 	has(c.GetMachine(), userData("a"))
 	// And a machine may become what it was: the reference is another one then.
 	a = get(a)
-	a.Spec.FirstBoot = c.GetMachine().GetSpec().GetFirstBoot()
+	a.Spec.CloudInit = c.GetMachine().GetSpec().GetCloudInit()
 	put(a)
 	if err := s.Checkpoints.Delete(ctx, c); err != nil {
 		t.Fatal(err)
@@ -108,7 +108,7 @@ func TestLargeValuesAreKeptApart(t *testing.T) {
 	}
 	// What refers to nothing that there is can't come to be.
 	gone := machine("gone")
-	gone.Spec.FirstBoot = &argonv1.FirstBoot{ContentId: strings.Repeat("0", 64)}
+	gone.Spec.CloudInit = &argonv1.CloudInit{ContentId: strings.Repeat("0", 64)}
 	if err := s.Machines.Create(ctx, gone); !errors.Is(err, catalog.ErrNotFound) {
 		t.Errorf("a machine without its content: %v", err)
 	}
@@ -130,7 +130,7 @@ func TestRecordsOfOldKeepTheirContent(t *testing.T) {
 	ctx := t.Context()
 	m := made(t, s, "old")
 	stored := proto.CloneOf(m)
-	stored.Meta.Revision, stored.Meta.CreatedRevision, stored.Spec.FirstBoot = 0, 0, userData("o")
+	stored.Meta.Revision, stored.Meta.CreatedRevision, stored.Spec.CloudInit = 0, 0, userData("o")
 	value, err := proto.Marshal(stored)
 	if err != nil {
 		t.Fatal(err)
@@ -150,7 +150,7 @@ func TestRecordsOfOldKeepTheirContent(t *testing.T) {
 	if m, err = s.Machines.Get(ctx, m.GetMeta().GetId()); err != nil || proto.Size(m) > 1000 {
 		t.Errorf("the record has %d bytes, %v", proto.Size(m), err)
 	}
-	if m, err = s.Whole(ctx, m); err != nil || !bytes.Equal(m.GetSpec().GetFirstBoot().GetUserData(), userData("o").GetUserData()) {
+	if m, err = s.Whole(ctx, m); err != nil || !bytes.Equal(m.GetSpec().GetCloudInit().GetUserData(), userData("o").GetUserData()) {
 		t.Errorf("it has lost its user data: %v", err)
 	}
 }
@@ -161,25 +161,25 @@ func TestSweptContents(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
 	m := machine("m")
-	m.Spec.FirstBoot = userData("m")
+	m.Spec.CloudInit = userData("m")
 	if err := s.Machines.Create(ctx, m); err != nil {
 		t.Fatal(err)
 	}
 	old := state(t, s)
-	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error { m.Spec.FirstBoot = nil; return nil }); err != nil {
+	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error { m.Spec.CloudInit = nil; return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.SweepContent(ctx, old); err != nil || contents(t, cli) != 1 {
 		t.Errorf("%d contents after a sweep by an old view, which can't know: %v", contents(t, cli), err)
 	}
 	now := state(t, s)
-	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error { m.Spec.FirstBoot = userData("m"); return nil }); err != nil {
+	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error { m.Spec.CloudInit = userData("m"); return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.SweepContent(ctx, now); err != nil || contents(t, cli) != 1 {
 		t.Errorf("%d contents: it was swept though it is needed again: %v", contents(t, cli), err)
 	}
-	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error { m.Spec.FirstBoot = nil; return nil }); err != nil {
+	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error { m.Spec.CloudInit = nil; return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.SweepContent(ctx, state(t, s)); err != nil || contents(t, cli) != 0 {
@@ -208,7 +208,7 @@ func TestFullCatalog(t *testing.T) {
 		txn.LimitGrowth(state(t, s))
 		return txn.Commit(ctx)
 	}
-	boot := func(m *argonv1.Machine) { m.Spec.FirstBoot = userData("b") }
+	boot := func(m *argonv1.Machine) { m.Spec.CloudInit = userData("b") }
 	labels := func(m *argonv1.Machine) { m.Meta.Labels = map[string]string{"a": strings.Repeat("x", 100)} }
 	for what, err := range map[string]error{
 		"a new record": s.Machines.Create(ctx, machine("new")), "user data": change(boot), "a long label": change(labels),
@@ -224,7 +224,7 @@ func TestFullCatalog(t *testing.T) {
 	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), status); err != nil {
 		t.Errorf("a status: %v", err)
 	}
-	if err := change(func(m *argonv1.Machine) { m.Run.Wanted = argonv1.Wanted_WANTED_REMOVED }); err != nil {
+	if err := change(func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED }); err != nil {
 		t.Errorf("the wish to remove it: %v", err)
 	}
 	if err := s.Machines.Delete(ctx, gone); err != nil {

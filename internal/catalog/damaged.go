@@ -31,7 +31,7 @@ func (st *State) addPlaceholder(r Ref) {
 	meta := &argonv1.Meta{Id: r.ID, Name: "damaged-" + strings.ToLower(r.ID), Revision: 1}
 	switch r.Kind {
 	case KindServer:
-		st.Servers.Put(r.ID, &argonv1.Server{Meta: meta, NeverVotes: true, Renewals: true})
+		st.Servers.Put(r.ID, &argonv1.Server{Meta: meta, NoVote: true, Renewals: true})
 	case KindMachine:
 		m := &argonv1.Machine{Meta: meta}
 		machineParts(m)

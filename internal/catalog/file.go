@@ -169,7 +169,7 @@ func publicValue(key string, value []byte) ([]byte, error) {
 	}
 	rest, isRecord := strings.CutPrefix(key, statePrefix)
 	name, _, _ := strings.Cut(rest, "/")
-	if !isRecord || !slices.Contains([]string{KindMachine, KindCheckpoint, KindProgram, KindImage, KindSecret}, name) {
+	if !isRecord || !slices.Contains([]string{KindMachine, KindCheckpoint, KindApp, KindImage, KindSecret}, name) {
 		return value, nil
 	}
 	r, err := kindOf(Ref{Kind: name}).decodeValue(value)

@@ -90,12 +90,12 @@ func (st *State) find(r Record) Record {
 		return st.Checkpoints.Get(r.GetMeta().GetId())
 	case *argonv1.Network:
 		return st.Networks.Get(r.GetMeta().GetId())
-	case *argonv1.Address:
-		return st.Addresses.Get(r.GetMeta().GetId())
+	case *argonv1.FloatingIP:
+		return st.FloatingIPs.Get(r.GetMeta().GetId())
 	case *argonv1.FirewallRule:
 		return st.Firewall.Get(r.GetMeta().GetId())
-	case *argonv1.Program:
-		return st.Programs.Get(r.GetMeta().GetId())
+	case *argonv1.App:
+		return st.Apps.Get(r.GetMeta().GetId())
 	case *argonv1.Secret:
 		return st.Secrets.Get(r.GetMeta().GetId())
 	}

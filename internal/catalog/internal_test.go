@@ -102,9 +102,9 @@ func TestEdition(t *testing.T) {
 	}
 }
 
-func TestPatience(t *testing.T) {
+func TestTimeout(t *testing.T) {
 	for failures, want := range map[int]time.Duration{1: silence, 2: 2 * silence, 4: answerTimeout, 1 << 40: answerTimeout} {
-		if got := patience(failures); got != want {
+		if got := timeout(failures); got != want {
 			t.Errorf("patience(%d) = %s, want %s", failures, got, want)
 		}
 	}

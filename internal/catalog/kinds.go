@@ -30,31 +30,31 @@ var (
 		func(r *argonv1.Machine) **argonv1.Meta { return &r.Meta }).
 		having(machineParts).
 		claiming(machineClaims()).
-		booting(func(m *argonv1.Machine) *argonv1.FirstBoot { return m.GetSpec().GetFirstBoot() }).
+		booting(func(m *argonv1.Machine) *argonv1.CloudInit { return m.GetSpec().GetCloudInit() }).
 		in(func(st *State) *Records[*argonv1.Machine] { return &st.Machines }, machineLinks)
 	checkpoints = named(KindCheckpoint,
 		func() *argonv1.Checkpoint { return &argonv1.Checkpoint{} },
 		func(r *argonv1.Checkpoint) **argonv1.Meta { return &r.Meta }).
-		booting(func(r *argonv1.Checkpoint) *argonv1.FirstBoot { return r.GetMachine().GetSpec().GetFirstBoot() }).
+		booting(func(r *argonv1.Checkpoint) *argonv1.CloudInit { return r.GetMachine().GetSpec().GetCloudInit() }).
 		in(func(st *State) *Records[*argonv1.Checkpoint] { return &st.Checkpoints }, checkpointLinks)
 	networks = named(KindNetwork,
 		func() *argonv1.Network { return &argonv1.Network{} },
 		func(r *argonv1.Network) **argonv1.Meta { return &r.Meta }).
 		claiming(networkClaims()).
 		in(func(st *State) *Records[*argonv1.Network] { return &st.Networks }, networkLinks)
-	addresses = named(KindAddress,
-		func() *argonv1.Address { return &argonv1.Address{} },
-		func(r *argonv1.Address) **argonv1.Meta { return &r.Meta }).
+	floatingIPs = named(KindFloatingIP,
+		func() *argonv1.FloatingIP { return &argonv1.FloatingIP{} },
+		func(r *argonv1.FloatingIP) **argonv1.Meta { return &r.Meta }).
 		claiming(addressClaims()).
-		in(func(st *State) *Records[*argonv1.Address] { return &st.Addresses }, addressLinks)
+		in(func(st *State) *Records[*argonv1.FloatingIP] { return &st.FloatingIPs }, addressLinks)
 	firewall = named(KindFirewallRule,
 		func() *argonv1.FirewallRule { return &argonv1.FirewallRule{} },
 		func(r *argonv1.FirewallRule) **argonv1.Meta { return &r.Meta }).
 		in(func(st *State) *Records[*argonv1.FirewallRule] { return &st.Firewall }, firewallLinks)
-	programs = named(KindProgram,
-		func() *argonv1.Program { return &argonv1.Program{} },
-		func(r *argonv1.Program) **argonv1.Meta { return &r.Meta }).
-		in(func(st *State) *Records[*argonv1.Program] { return &st.Programs }, programLinks)
+	apps = named(KindApp,
+		func() *argonv1.App { return &argonv1.App{} },
+		func(r *argonv1.App) **argonv1.Meta { return &r.Meta }).
+		in(func(st *State) *Records[*argonv1.App] { return &st.Apps }, appLinks)
 	secrets = named(KindSecret,
 		func() *argonv1.Secret { return &argonv1.Secret{} },
 		func(r *argonv1.Secret) **argonv1.Meta { return &r.Meta }).
@@ -135,8 +135,8 @@ type kind interface {
 
 // stateKinds are those that a state has; txnKinds can be part of a transaction.
 var (
-	stateKinds = []kind{servers, images, volumes, machines, checkpoints, networks, addresses, firewall, programs, secrets, clients, leases, volumeStatus, usage}
-	txnKinds   = []kind{servers, images, volumes, machines, checkpoints, networks, addresses, firewall, programs, secrets, tokens}
+	stateKinds = []kind{servers, images, volumes, machines, checkpoints, networks, floatingIPs, firewall, apps, secrets, clients, leases, volumeStatus, usage}
+	txnKinds   = []kind{servers, images, volumes, machines, checkpoints, networks, floatingIPs, firewall, apps, secrets, tokens}
 )
 
 // kindOf is a record's kind; nil if a state has none of it.

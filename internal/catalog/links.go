@@ -23,8 +23,8 @@ func toCheckpoint(id string) string              { return "checkpoint/" + id }
 func toOrigin(serverID string) string            { return "origin/" + serverID }
 func toLast(serverID string) string              { return "last/" + serverID }
 func toNetwork(id string) string                 { return "network/" + id }
-func toProgram(id string) string                 { return "program/" + id }
-func toAlike(word string) string                 { return "program/" + word } // in place of a program's id
+func toApp(id string) string                     { return "app/" + id }
+func toAlike(word string) string                 { return "app/" + word } // in place of a program's id
 func toSecret(name string) string                { return "secret/" + name }
 func toOnly(serverID string) string              { return "only/" + serverID }
 func toMembers(networkID string) string          { return "members/" + networkID } // of machines only
@@ -43,8 +43,8 @@ const (
 	everywhere   = "everywhere"
 	published    = "published"
 	seated       = "seated"
-	ofCard       = "of-card"
-	anyProgram   = "program" // but this: of all programs
+	ofNIC        = "of-card"
+	anyApp       = "app" // but this: of all programs
 )
 
 func serverLinks(s *argonv1.Server) []string {
@@ -90,7 +90,7 @@ func volumeLinks(v *argonv1.Volume) []string {
 	case slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC }):
 		links = append(links, unsettled)
 	}
-	if v.GetScrub().GetWanted() > v.GetScrub().GetFinished() {
+	if v.GetScrub().GetRequested() > v.GetScrub().GetFinished() {
 		links = append(links, toBeScrubbed)
 	}
 	return links
@@ -126,8 +126,8 @@ func machineLinks(m *argonv1.Machine) []string {
 	if id := m.GetRun().GetResume().GetCheckpointId(); id != "" {
 		links = append(links, toCheckpoint(id))
 	}
-	if id := m.GetCopyOf().GetProgramId(); id != "" {
-		links = append(links, toProgram(id), toOnly(m.GetCopyOf().GetServerId()))
+	if id := m.GetInstanceOf().GetAppId(); id != "" {
+		links = append(links, toApp(id), toOnly(m.GetInstanceOf().GetServerId()))
 	}
 	links = append(links, usedSecrets(m.GetSpec())...)
 	if id := m.GetAssignment().GetMove().GetFromServerId(); id != "" {
@@ -142,13 +142,13 @@ func machineLinks(m *argonv1.Machine) []string {
 	if m.GetSpec().GetPriority() == argonv1.Priority_PRIORITY_LOW {
 		links = append(links, lowPriority)
 	}
-	if word := m.GetSpec().GetApart(); word != "" {
+	if word := m.GetSpec().GetAntiAffinity(); word != "" {
 		links = append(links, toAlike("apart/"+word))
 	}
-	if word := m.GetSpec().GetTogether(); word != "" {
+	if word := m.GetSpec().GetAffinity(); word != "" {
 		links = append(links, toAlike("together/"+word))
 	}
-	if id := m.GetAssignment().GetRanOn(); id != "" {
+	if id := m.GetAssignment().GetLastServerId(); id != "" {
 		links = append(links, toLast(id))
 	}
 	return links
@@ -156,22 +156,22 @@ func machineLinks(m *argonv1.Machine) []string {
 
 func networkLinks(n *argonv1.Network) []string {
 	links := []string{toName(n.GetMeta().GetName())}
-	if n.GetSpec().GetLan().GetCard() {
-		links = append(links, ofCard)
+	if n.GetSpec().GetBridged().GetNic() {
+		links = append(links, ofNIC)
 	}
 	return links
 }
 
-func addressLinks(a *argonv1.Address) []string {
+func addressLinks(a *argonv1.FloatingIP) []string {
 	return []string{toName(a.GetMeta().GetName()), toNetwork(a.GetSpec().GetNetworkId()), toMachine(a.GetSpec().GetTo().GetMachineId())}
 }
 
-func programLinks(g *argonv1.Program) []string {
-	links := []string{anyProgram, toName(g.GetMeta().GetName()), toImage(g.GetSpec().GetCopy().GetContainer().GetImageId())}
+func appLinks(g *argonv1.App) []string {
+	links := []string{anyApp, toName(g.GetMeta().GetName()), toImage(g.GetSpec().GetTemplate().GetContainer().GetImageId())}
 	if g.GetSpec().GetEverywhere() {
 		links = append(links, everywhere)
 	}
-	return append(links, usedSecrets(g.GetSpec().GetCopy())...)
+	return append(links, usedSecrets(g.GetSpec().GetTemplate())...)
 }
 
 func secretLinks(s *argonv1.Secret) []string { return []string{toName(s.GetMeta().GetName())} }
@@ -216,14 +216,14 @@ func (st *State) MachinesOf(volumeID string) iter.Seq[*argonv1.Machine] {
 }
 
 // CopiesOf are the copies of a program.
-func (st *State) CopiesOf(programID string) iter.Seq[*argonv1.Machine] {
-	return st.Machines.Linked(toProgram(programID))
+func (st *State) CopiesOf(appID string) iter.Seq[*argonv1.Machine] {
+	return st.Machines.Linked(toApp(appID))
 }
 
 // MachinesAlike are the copies of a program, by its id, or the machines that are "apart/WORD" or
 // "together/WORD".
 func (st *State) MachinesAlike(key string) iter.Seq[*argonv1.Machine] {
-	return st.Machines.Linked(toProgram(key))
+	return st.Machines.Linked(toApp(key))
 }
 
 // CopiesOnlyFor are the copies of programs that may run on one server only.
@@ -231,14 +231,14 @@ func (st *State) CopiesOnlyFor(serverID string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toOnly(serverID))
 }
 
-// ProgramsFrom are the programs whose copies run what an image holds.
-func (st *State) ProgramsFrom(imageID string) iter.Seq[*argonv1.Program] {
-	return st.Programs.Linked(toImage(imageID))
+// AppsFrom are the programs whose copies run what an image holds.
+func (st *State) AppsFrom(imageID string) iter.Seq[*argonv1.App] {
+	return st.Apps.Linked(toImage(imageID))
 }
 
-// ProgramsWith are the programs that use a secret of this name.
-func (st *State) ProgramsWith(secret string) iter.Seq[*argonv1.Program] {
-	return st.Programs.Linked(toSecret(secret))
+// AppsWith are the programs that use a secret of this name.
+func (st *State) AppsWith(secret string) iter.Seq[*argonv1.App] {
+	return st.Apps.Linked(toSecret(secret))
 }
 
 // MachinesWith are the machines, and the copies of programs, that do.
@@ -246,9 +246,9 @@ func (st *State) MachinesWith(secret string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toSecret(secret))
 }
 
-// ProgramsEverywhere are those that have a copy on each server.
-func (st *State) ProgramsEverywhere() iter.Seq[*argonv1.Program] {
-	return st.Programs.Linked(everywhere)
+// AppsEverywhere are those that have a copy on each server.
+func (st *State) AppsEverywhere() iter.Seq[*argonv1.App] {
+	return st.Apps.Linked(everywhere)
 }
 
 // MachinesLastOn are the machines at rest that a server ran last.
@@ -304,13 +304,13 @@ func (st *State) MachinesWithAddress(networkID, address string) iter.Seq[*argonv
 }
 
 // AddressesTo are the addresses outside that lead to a machine.
-func (st *State) AddressesTo(machineID string) iter.Seq[*argonv1.Address] {
-	return st.Addresses.Linked(toMachine(machineID))
+func (st *State) AddressesTo(machineID string) iter.Seq[*argonv1.FloatingIP] {
+	return st.FloatingIPs.Linked(toMachine(machineID))
 }
 
 // AddressesIn are the addresses of a network outside that lead to machines.
-func (st *State) AddressesIn(networkID string) iter.Seq[*argonv1.Address] {
-	return st.Addresses.Linked(toNetwork(networkID))
+func (st *State) AddressesIn(networkID string) iter.Seq[*argonv1.FloatingIP] {
+	return st.FloatingIPs.Linked(toNetwork(networkID))
 }
 
 // MachinesAt are the machines that a port of the cluster is published for.

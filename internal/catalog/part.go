@@ -90,7 +90,7 @@ func (c concerns) machine(m *argonv1.Machine) {
 	c.followed[Ref{KindMachine, id}] = struct{}{}
 	c.links[toMachine(id)] = struct{}{}
 	a := m.GetAssignment()
-	c.alive(a.GetServerId(), a.GetMigration().GetToServerId(), a.GetMove().GetFromServerId(), a.GetRanOn())
+	c.alive(a.GetServerId(), a.GetMigration().GetToServerId(), a.GetMove().GetFromServerId(), a.GetLastServerId())
 	for _, n := range m.GetSpec().GetNetworks() {
 		c.network(n.GetNetworkId())
 	}
@@ -99,9 +99,9 @@ func (c concerns) machine(m *argonv1.Machine) {
 	}
 	c.image(m.GetSpec().GetContainer().GetImageId())
 	if m.GetSpec().GetContainer().GetBus() { // it has an account for each
-		c.links[anyProgram] = struct{}{}
-		for id := range c.st.Programs.All() {
-			c.add(KindProgram, id)
+		c.links[anyApp] = struct{}{}
+		for id := range c.st.Apps.All() {
+			c.add(KindApp, id)
 		}
 	}
 	for _, use := range m.GetSpec().GetContainer().GetSecrets() {
@@ -109,14 +109,14 @@ func (c concerns) machine(m *argonv1.Machine) {
 			c.add(KindSecret, Named(&c.st.Secrets, use.GetName()).GetMeta().GetId())
 		}
 	}
-	for _, d := range m.GetAssignment().GetInForce().GetDisks() {
+	for _, d := range m.GetAssignment().GetActiveHardware().GetDisks() {
 		c.volume(d.GetId())
 	}
 	for cp := range c.st.CheckpointsOf(id) {
 		c.checkpoint(cp)
 	}
 	for a := range c.st.AddressesTo(id) {
-		c.add(KindAddress, a.GetMeta().GetId())
+		c.add(KindFloatingIP, a.GetMeta().GetId())
 		c.add(KindNetwork, a.GetSpec().GetNetworkId()) // and not who is in it
 	}
 	if id := m.GetRun().GetResume().GetCheckpointId(); id != "" {
@@ -162,7 +162,7 @@ func (c concerns) volume(id string) {
 	}
 	v := c.st.Volumes.Get(id)
 	c.add(KindMachine, v.GetAttachment().GetMachineId())
-	c.alive(v.GetAttachment().GetServerId(), v.GetAttachment().GetWantedBy())
+	c.alive(v.GetAttachment().GetServerId(), v.GetAttachment().GetRequestedBy())
 	for _, r := range v.GetReplicas() {
 		c.alive(r.GetServerId())
 	}
@@ -218,7 +218,7 @@ func brief(m *argonv1.Machine) *argonv1.Machine {
 		Meta:       &argonv1.Meta{Id: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels()},
 		Spec:       &argonv1.MachineSpec{Networks: m.GetSpec().GetNetworks()},
 		Assignment: &argonv1.Assignment{ServerId: m.GetAssignment().GetServerId()},
-		CopyOf:     m.GetCopyOf(),
+		InstanceOf: m.GetInstanceOf(),
 	}
 }
 
@@ -286,7 +286,7 @@ func leadsWhereItDid(was, is proto.Message) bool {
 	case *argonv1.Volume:
 		was, ok := was.(*argonv1.Volume)
 		a, b := was.GetAttachment(), is.GetAttachment()
-		return ok && a.GetMachineId() == b.GetMachineId() && a.GetWantedBy() == b.GetWantedBy() && proto.Equal(was.GetBase(), is.GetBase())
+		return ok && a.GetMachineId() == b.GetMachineId() && a.GetRequestedBy() == b.GetRequestedBy() && proto.Equal(was.GetBase(), is.GetBase())
 	}
 	return false
 }
@@ -321,7 +321,7 @@ func concernsAll(st *State, r Ref, record proto.Message) bool {
 	case *argonv1.Machine:
 		return len(record.GetSpec().GetPorts()) > 0
 	case *argonv1.Network:
-		return record.GetSpec().GetLan().GetCard()
+		return record.GetSpec().GetBridged().GetNic()
 	}
 	return false
 }
@@ -349,7 +349,7 @@ func tables(st *State) map[Ref]struct{} {
 	for m := range st.MachinesPublished() {
 		refs[Ref{KindMachine, m.GetMeta().GetId()}] = struct{}{}
 	}
-	for n := range st.Networks.Linked(ofCard) {
+	for n := range st.Networks.Linked(ofNIC) {
 		refs[Ref{KindNetwork, n.GetMeta().GetId()}] = struct{}{}
 	}
 	return refs

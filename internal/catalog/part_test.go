@@ -33,8 +33,8 @@ func refsOf(st *State) map[Ref]proto.Message {
 	for id, r := range st.Networks.All() {
 		refs[Ref{KindNetwork, id}] = r
 	}
-	for id, r := range st.Addresses.All() {
-		refs[Ref{KindAddress, id}] = r
+	for id, r := range st.FloatingIPs.All() {
+		refs[Ref{KindFloatingIP, id}] = r
 	}
 	for id, r := range st.Firewall.All() {
 		refs[Ref{KindFirewallRule, id}] = r
@@ -88,7 +88,7 @@ func TestPartFollows(t *testing.T) {
 			next, changes := st.Clone(), Changes{Refs: map[Ref]struct{}{}}
 			for range rapid.IntRange(1, 3).Draw(t, "changes") {
 				k := id.Draw(t, "id")
-				r := Ref{rapid.SampledFrom([]string{KindServer, KindImage, KindVolume, KindMachine, KindCheckpoint, KindNetwork, KindAddress, KindFirewallRule, KindVolumeStatus, KindLease}).Draw(t, "kind"), k}
+				r := Ref{rapid.SampledFrom([]string{KindServer, KindImage, KindVolume, KindMachine, KindCheckpoint, KindNetwork, KindFloatingIP, KindFirewallRule, KindVolumeStatus, KindLease}).Draw(t, "kind"), k}
 				if r.Kind == KindServer || r.Kind == KindLease {
 					k = server.Draw(t, "server")
 					r.ID = k
@@ -120,9 +120,9 @@ func TestPartFollows(t *testing.T) {
 					}
 					next.Volumes.Put(k, v)
 				case KindMachine:
-					m := &argonv1.Machine{Meta: meta, Spec: &argonv1.MachineSpec{VolumeIds: []string{id.Draw(t, "disk")}}, Assignment: &argonv1.Assignment{ServerId: server.Draw(t, "on"), RanOn: server.Draw(t, "ran on")}}
+					m := &argonv1.Machine{Meta: meta, Spec: &argonv1.MachineSpec{VolumeIds: []string{id.Draw(t, "disk")}}, Assignment: &argonv1.Assignment{ServerId: server.Draw(t, "on"), LastServerId: server.Draw(t, "ran on")}}
 					if disk := perhaps.Draw(t, "disk that it lets go of"); disk != "" {
-						m.Assignment.InForce = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: disk}}}
+						m.Assignment.ActiveHardware = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: disk}}}
 					}
 					if to := server.Draw(t, "to"); to != "" {
 						m.Assignment.Migration = &argonv1.Migration{ToServerId: to}
@@ -137,10 +137,10 @@ func TestPartFollows(t *testing.T) {
 					next.Machines.Put(k, m)
 				case KindNetwork:
 					next.Networks.Put(k, &argonv1.Network{Meta: meta, Spec: &argonv1.NetworkSpec{
-						Kind: &argonv1.NetworkSpec_Lan{Lan: &argonv1.Lan{Card: rapid.Bool().Draw(t, "of a card")}},
+						Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Nic: rapid.Bool().Draw(t, "of a card")}},
 					}})
-				case KindAddress:
-					next.Addresses.Put(k, &argonv1.Address{Meta: meta, Spec: &argonv1.AddressSpec{NetworkId: id.Draw(t, "outside"), To: &argonv1.AddressTarget{MachineId: id.Draw(t, "leads to")}}})
+				case KindFloatingIP:
+					next.FloatingIPs.Put(k, &argonv1.FloatingIP{Meta: meta, Spec: &argonv1.FloatingIPSpec{NetworkId: id.Draw(t, "outside"), To: &argonv1.FloatingIPTarget{MachineId: id.Draw(t, "leads to")}}})
 				case KindFirewallRule:
 					next.Firewall.Put(k, &argonv1.FirewallRule{Meta: meta, Spec: &argonv1.FirewallRuleSpec{NetworkId: id.Draw(t, "for")}})
 				case KindCheckpoint:
@@ -207,10 +207,10 @@ func TestConcerning(t *testing.T) {
 		volume("disk that comes to "+id, "other", nil)
 		machine("runs on "+id, &argonv1.Assignment{ServerId: id}, "disk of "+id)
 		machine("comes to "+id, &argonv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{ToServerId: id}}, "disk that comes to "+id)
-		machine("ran on "+id, &argonv1.Assignment{RanOn: id})
+		machine("ran on "+id, &argonv1.Assignment{LastServerId: id})
 		st.Networks.Put("outside "+id, &argonv1.Network{Meta: &argonv1.Meta{Id: "outside " + id, Name: id}})
-		st.Addresses.Put("leads to "+id, &argonv1.Address{Meta: &argonv1.Meta{Id: "leads to " + id, Name: id}, Spec: &argonv1.AddressSpec{
-			NetworkId: "outside " + id, To: &argonv1.AddressTarget{MachineId: "runs on " + id},
+		st.FloatingIPs.Put("leads to "+id, &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: "leads to " + id, Name: id}, Spec: &argonv1.FloatingIPSpec{
+			NetworkId: "outside " + id, To: &argonv1.FloatingIPTarget{MachineId: "runs on " + id},
 		}})
 		machine("has a disk on "+id, &argonv1.Assignment{ServerId: "other"}, "replica on "+id)
 	}
@@ -344,21 +344,21 @@ func BenchmarkPart(b *testing.B) {
 }
 
 // A server with a bus is told of all programs, those to come, too; others are not.
-func TestBusNeedsPrograms(t *testing.T) {
+func TestBusNeedsApps(t *testing.T) {
 	st := NewState()
 	st.Machines.Put("b", &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "b"}, Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}},
-		CopyOf: &argonv1.CopyOf{ProgramId: "bus"}, Assignment: &argonv1.Assignment{ServerId: "s1"},
+		InstanceOf: &argonv1.InstanceOf{AppId: "bus"}, Assignment: &argonv1.Assignment{ServerId: "s1"},
 	})
-	st.Programs.Put("web", &argonv1.Program{Meta: &argonv1.Meta{Id: "web", Name: "web"}})
+	st.Apps.Put("web", &argonv1.App{Meta: &argonv1.Meta{Id: "web", Name: "web"}})
 	next := st.Clone()
-	next.Programs.Put("new", &argonv1.Program{Meta: &argonv1.Meta{Id: "new", Name: "new"}})
+	next.Apps.Put("new", &argonv1.App{Meta: &argonv1.Meta{Id: "new", Name: "new"}})
 	for server, want := range map[string]bool{"s1": true, "s2": false} {
 		near := concerning(st, server, nil)
-		if has := near.extent(Ref{KindProgram, "web"}, st.Programs.Get("web")) == whole; has != want {
+		if has := near.extent(Ref{KindApp, "web"}, st.Apps.Get("web")) == whole; has != want {
 			t.Errorf("%s is told of a program: %v", server, has)
 		}
-		if has := near.changedBy(next, Changes{Refs: map[Ref]struct{}{{KindProgram, "new"}: {}}}); has != want {
+		if has := near.changedBy(next, Changes{Refs: map[Ref]struct{}{{KindApp, "new"}: {}}}); has != want {
 			t.Errorf("%s is told of a new program: %v", server, has)
 		}
 	}

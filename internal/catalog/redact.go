@@ -28,9 +28,9 @@ func (st *State) hides(serverID string, r Record) bool {
 		return hasPrivateFields(r.GetSpec()) && !AssignedTo(r, serverID)
 	case *argonv1.Checkpoint:
 		return hasPrivateFields(r.GetMachine().GetSpec()) && r.GetServerId() != serverID && !st.UsesCheckpoint(serverID, r)
-	case *argonv1.Program:
-		private := func(old *argonv1.ProgramRevision) bool { return hasPrivateFields(old.GetSpec().GetCopy()) }
-		return hasPrivateFields(r.GetSpec().GetCopy()) || slices.ContainsFunc(r.GetHistory(), private)
+	case *argonv1.App:
+		private := func(old *argonv1.AppRevision) bool { return hasPrivateFields(old.GetSpec().GetTemplate()) }
+		return hasPrivateFields(r.GetSpec().GetTemplate()) || slices.ContainsFunc(r.GetHistory(), private)
 	case *argonv1.Image:
 		return r.GetSource() != ""
 	}
@@ -58,7 +58,7 @@ func (st *State) UsesCheckpoint(serverID string, c *argonv1.Checkpoint) bool {
 }
 
 func hasPrivateFields(s *argonv1.MachineSpec) bool {
-	return s.GetFirstBoot() != nil || s.GetBootUrl() != "" || hasPrivateContainer(s)
+	return s.GetCloudInit() != nil || s.GetBootUrl() != "" || hasPrivateContainer(s)
 }
 
 func hasPrivateContainer(s *argonv1.MachineSpec) bool {
@@ -74,16 +74,16 @@ func redacted(r Record) Record {
 		redactSpec(r.GetSpec())
 	case *argonv1.Checkpoint:
 		redactSpec(r.GetMachine().GetSpec())
-	case *argonv1.Program:
-		redactSpec(r.GetSpec().GetCopy())
+	case *argonv1.App:
+		redactSpec(r.GetSpec().GetTemplate())
 		for _, old := range r.GetHistory() {
-			redactSpec(old.GetSpec().GetCopy())
+			redactSpec(old.GetSpec().GetTemplate())
 		}
 	case *argonv1.Image:
 		r.Source = ""
 	case *argonv1.Secret:
 		for _, v := range r.GetValues() {
-			v.Sealed = nil
+			v.Ciphertext = nil
 		}
 	}
 	return r
@@ -94,8 +94,8 @@ func redactSpec(s *argonv1.MachineSpec) {
 		return
 	}
 	s.BootUrl = ""
-	if b := s.GetFirstBoot(); b != nil {
-		s.FirstBoot = &argonv1.FirstBoot{Revision: b.GetRevision()}
+	if b := s.GetCloudInit(); b != nil {
+		s.CloudInit = &argonv1.CloudInit{Revision: b.GetRevision()}
 	}
 	if c := s.GetContainer(); c != nil {
 		c.Command, c.Arguments, c.Environment = nil, nil, nil
@@ -108,16 +108,16 @@ func redactSpec(s *argonv1.MachineSpec) {
 // redactedForCopy is redacted for a copy of the catalog. It also stops the workloads that lose a
 // command line or environment, so that a cluster recovered from the copy does not run them without.
 func redactedForCopy(r Record) Record {
-	const running, stopped = argonv1.Wanted_WANTED_RUNNING, argonv1.Wanted_WANTED_STOPPED
+	const running, stopped = argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.DesiredState_DESIRED_STATE_STOPPED
 	switch out := redacted(r).(type) {
 	case *argonv1.Machine:
-		if hasPrivateContainer(r.(*argonv1.Machine).GetSpec()) && out.GetRun().GetWanted() == running {
-			out.Run.Wanted = stopped
+		if hasPrivateContainer(r.(*argonv1.Machine).GetSpec()) && out.GetRun().GetDesired() == running {
+			out.Run.Desired = stopped
 		}
 		return out
-	case *argonv1.Program:
-		if hasPrivateContainer(r.(*argonv1.Program).GetSpec().GetCopy()) && out.GetWanted() == running {
-			out.Wanted = stopped
+	case *argonv1.App:
+		if hasPrivateContainer(r.(*argonv1.App).GetSpec().GetTemplate()) && out.GetDesired() == running {
+			out.Desired = stopped
 		}
 		return out
 	default:

@@ -16,17 +16,17 @@ func TestPartHidesPrivateFields(t *testing.T) {
 	meta := func(id string) *argonv1.Meta { return &argonv1.Meta{Id: id, Name: id} }
 	spec := func() *argonv1.MachineSpec {
 		return &argonv1.MachineSpec{
-			VolumeIds: []string{"v"}, BootUrl: private, FirstBoot: &argonv1.FirstBoot{PasswordHash: private, ContentId: private},
+			VolumeIds: []string{"v"}, BootUrl: private, CloudInit: &argonv1.CloudInit{PasswordHash: private, ContentId: private},
 			Container: &argonv1.Container{
 				Environment: []string{private}, Command: []string{private}, Arguments: []string{private},
-				Health: &argonv1.Health{Command: []string{private}}, Secrets: []*argonv1.SecretUse{{Name: "s"}},
+				Health: &argonv1.HealthCheck{Command: []string{private}}, Secrets: []*argonv1.SecretRef{{Name: "s"}},
 			},
 		}
 	}
 	base := NewState()
-	base.Secrets.Put("s", &argonv1.Secret{Meta: meta("s"), Values: []*argonv1.SecretValue{{Sealed: []byte(private)}}})
+	base.Secrets.Put("s", &argonv1.Secret{Meta: meta("s"), Values: []*argonv1.SecretValue{{Ciphertext: []byte(private)}}})
 	base.Checkpoints.Put("c", &argonv1.Checkpoint{Meta: meta("c"), MachineId: "m", ServerId: "other", Machine: &argonv1.Machine{Spec: spec()}})
-	base.Programs.Put("p", &argonv1.Program{Meta: meta("p"), Spec: &argonv1.ProgramSpec{Copy: spec()}})
+	base.Apps.Put("p", &argonv1.App{Meta: meta("p"), Spec: &argonv1.AppSpec{Template: spec()}})
 	base.Images.Put("i", &argonv1.Image{Meta: meta("i"), Source: private, Copies: []*argonv1.ImageCopy{{ServerId: "me"}}})
 	base.Machines.Put("bus", &argonv1.Machine{
 		Meta: meta("bus"), Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}}, Assignment: &argonv1.Assignment{ServerId: "me"},
@@ -40,7 +40,7 @@ func TestPartHidesPrivateFields(t *testing.T) {
 	}{
 		{name: "published elsewhere", assignment: &argonv1.Assignment{ServerId: "other"}, published: true},
 		{name: "with a replica here", assignment: &argonv1.Assignment{ServerId: "other"}, replica: true},
-		{name: "ran here", assignment: &argonv1.Assignment{RanOn: "me"}},
+		{name: "ran here", assignment: &argonv1.Assignment{LastServerId: "me"}},
 		{name: "assigned here", assignment: &argonv1.Assignment{ServerId: "me"}, own: true},
 		{name: "moved away", assignment: &argonv1.Assignment{ServerId: "other", Move: &argonv1.Move{FromServerId: "me"}}},
 		{name: "migrating here", assignment: &argonv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{ToServerId: "me"}}, own: true},
@@ -60,7 +60,7 @@ func TestPartHidesPrivateFields(t *testing.T) {
 		}
 		for ref, want := range map[Ref]bool{
 			{KindMachine, "m"}: step.own, {KindCheckpoint, "c"}: step.own, {KindSecret, "s"}: step.own,
-			{KindProgram, "p"}: false, {KindImage, "i"}: false,
+			{KindApp, "p"}: false, {KindImage, "i"}: false,
 		} {
 			value, err := proto.Marshal(kindOf(ref).record(part, ref.ID))
 			if got := bytes.Contains(value, []byte(private)); err != nil || got != want {

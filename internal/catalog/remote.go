@@ -19,8 +19,8 @@ type Remote interface {
 	Sources(ctx context.Context) (*argonv1.Cluster, []*argonv1.Server, error)
 	// Get returns a record as State.Visible leaves it.
 	Get(ctx context.Context, ref Ref) (Record, error)
-	// FirstBoot returns the user data and network configuration that a machine refers to.
-	FirstBoot(ctx context.Context, machineID, contentID string) (*argonv1.FirstBoot, error)
+	// CloudInit returns the user data and network configuration that a machine refers to.
+	FirstBoot(ctx context.Context, machineID, contentID string) (*argonv1.CloudInit, error)
 	// ListEvents returns the caller's newest events. An empty kind or name matches all.
 	ListEvents(ctx context.Context, limit int, kind, name string) ([]*argonv1.Event, error)
 	// Update replaces records atomically and returns the revision of the change.

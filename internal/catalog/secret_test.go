@@ -11,8 +11,8 @@ func TestSecretConcerns(t *testing.T) {
 	st := NewState()
 	st.Secrets.Put("S", &argonv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "db"}})
 	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "M", Name: "app-1"}, CopyOf: &argonv1.CopyOf{ProgramId: "G"}, Assignment: &argonv1.Assignment{ServerId: "A"},
-		Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Secrets: []*argonv1.SecretUse{{Name: "db"}, {Name: "db", Variable: "X"}}}},
+		Meta: &argonv1.Meta{Id: "M", Name: "app-1"}, InstanceOf: &argonv1.InstanceOf{AppId: "G"}, Assignment: &argonv1.Assignment{ServerId: "A"},
+		Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Secrets: []*argonv1.SecretRef{{Name: "db"}, {Name: "db", Variable: "X"}}}},
 	}
 	st.Machines.Put("M", m)
 	for server, want := range map[string]extent{"A": whole, "B": nothing} {

@@ -123,13 +123,13 @@ func (v *View) setToldBy(serverID string) {
 }
 
 // followSource follows the catalog where the server is to follow it now.
-func (v *View) followSource(ctx context.Context, patience time.Duration) (followed bool, err error) {
+func (v *View) followSource(ctx context.Context, timeout time.Duration) (followed bool, err error) {
 	if v.source == nil || v.needsAll() {
-		return v.follow(ctx, patience)
+		return v.follow(ctx, timeout)
 	}
-	at, large, err := v.teller(ctx, patience)
+	at, large, err := v.teller(ctx, timeout)
 	if errors.Is(err, ErrNotFound) { // the whole tells what became of this server
-		return v.follow(ctx, patience)
+		return v.follow(ctx, timeout)
 	}
 	if err != nil {
 		return false, err
@@ -137,11 +137,11 @@ func (v *View) followSource(ctx context.Context, patience time.Duration) (follow
 	if v.State() == nil {
 		// A voter that is cut off tells what was true: a server that has just come back
 		// would take guests of its own for ended ones.
-		if err := v.wantNewest(ctx, patience); err != nil {
+		if err := v.wantNewest(ctx, timeout); err != nil {
 			return false, err
 		}
 	}
-	followed, err = v.followAt(ctx, at, patience)
+	followed, err = v.followAt(ctx, at, timeout)
 	v.setToldBy("")
 	if errors.Is(err, errOtherSource) {
 		return followed, err
@@ -158,8 +158,8 @@ func (v *View) followSource(ctx context.Context, patience time.Duration) (follow
 }
 
 // wantNewest has the view ask for everything that is written by now.
-func (v *View) wantNewest(ctx context.Context, patience time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (v *View) wantNewest(ctx context.Context, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	revision, err := v.store.Revision(ctx)
 	if err != nil {
@@ -170,14 +170,14 @@ func (v *View) wantNewest(ctx context.Context, patience time.Duration) error {
 }
 
 // followAt follows the catalog at a voter until something breaks.
-func (v *View) followAt(ctx context.Context, at *argonv1.Server, patience time.Duration) (followed bool, err error) {
+func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Duration) (followed bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var reading sync.WaitGroup
 	defer reading.Wait()
 	defer cancel()
 	p := &pupil{view: v, stream: v.source.Follow(ctx, at), cancel: cancel}
 	answers, broken := make(chan *argonv1.FollowCatalogResponse), make(chan error, 1)
-	if err := p.ask(patience, v.State().knownServers()); err != nil {
+	if err := p.ask(timeout, v.State().knownServers()); err != nil {
 		return false, err
 	}
 	reading.Go(func() {
@@ -194,7 +194,7 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, patience time.D
 			}
 		}
 	})
-	quiet := time.NewTimer(patience) // everything may take longer than news
+	quiet := time.NewTimer(timeout) // everything may take longer than news
 	defer quiet.Stop()
 	asked := true
 	for {
@@ -205,7 +205,7 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, patience time.D
 				return followed, err
 			}
 			if !whole && !followed {
-				quiet.Reset(patience)
+				quiet.Reset(timeout)
 				continue
 			}
 			asked = false
@@ -253,7 +253,7 @@ type pupil struct {
 }
 
 // ask asks how far the catalog is. A stream that can't be written to for so long ends.
-func (p *pupil) ask(patience time.Duration, known *argonv1.KnownServers) error {
+func (p *pupil) ask(timeout time.Duration, known *argonv1.KnownServers) error {
 	v := p.view
 	v.mu.Lock()
 	revision := v.wanted
@@ -261,7 +261,7 @@ func (p *pupil) ask(patience time.Duration, known *argonv1.KnownServers) error {
 		revision = max(revision, v.state.Revision)
 	}
 	v.mu.Unlock()
-	late := time.AfterFunc(patience, p.cancel)
+	late := time.AfterFunc(timeout, p.cancel)
 	defer late.Stop()
 	err := p.stream.Send(&argonv1.FollowCatalogRequest{Revision: revision, VolumeIds: v.included(), KnownServers: known})
 	if err != nil && !errors.Is(err, io.EOF) { // after which Receive says why

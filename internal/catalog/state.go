@@ -26,9 +26,9 @@ type State struct {
 	Leases       Records[*argonv1.Lease]
 	Checkpoints  Records[*argonv1.Checkpoint]
 	Networks     Records[*argonv1.Network]
-	Addresses    Records[*argonv1.Address]
+	FloatingIPs  Records[*argonv1.FloatingIP]
 	Firewall     Records[*argonv1.FirewallRule]
-	Programs     Records[*argonv1.Program]
+	Apps         Records[*argonv1.App]
 	Secrets      Records[*argonv1.Secret]
 	Usage        Records[*argonv1.Usage]
 	// Clients are the certificates of remote administrators, by serial number.

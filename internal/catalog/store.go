@@ -57,14 +57,14 @@ type Store struct {
 	Machines *Table[*argonv1.Machine]
 	Networks *Table[*argonv1.Network]
 	Firewall *Table[*argonv1.FirewallRule]
-	Programs *Table[*argonv1.Program]
+	Apps     *Table[*argonv1.App]
 	Secrets  *Table[*argonv1.Secret]
 	Tokens   *Table[*argonv1.Token]
 	Events   *Events
 	// Audit is who has asked for what. It is kept apart, so that a lost rack's events don't push it out.
 	Audit *Events
 
-	Addresses   *Table[*argonv1.Address]
+	FloatingIPs *Table[*argonv1.FloatingIP]
 	Checkpoints *Table[*argonv1.Checkpoint]
 	Clients     *Table[*argonv1.ClientCertificate]
 }
@@ -156,9 +156,9 @@ func newStore(e etcd) *Store {
 		Volumes:     &Table[*argonv1.Volume]{e, volumes},
 		Machines:    &Table[*argonv1.Machine]{e, machines},
 		Networks:    &Table[*argonv1.Network]{e, networks},
-		Addresses:   &Table[*argonv1.Address]{e, addresses},
+		FloatingIPs: &Table[*argonv1.FloatingIP]{e, floatingIPs},
 		Firewall:    &Table[*argonv1.FirewallRule]{e, firewall},
-		Programs:    &Table[*argonv1.Program]{e, programs},
+		Apps:        &Table[*argonv1.App]{e, apps},
 		Secrets:     &Table[*argonv1.Secret]{e, secrets},
 		Checkpoints: &Table[*argonv1.Checkpoint]{e, checkpoints},
 		Clients:     &Table[*argonv1.ClientCertificate]{e, clients},

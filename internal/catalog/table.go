@@ -69,9 +69,9 @@ type traits[T Record] struct {
 	// setRevisions sets those of the last change and of the creation, where the
 	// kind has them.
 	setRevisions func(r T, changed, created int64)
-	// firstBoot is the part of a record that has what is kept apart from it;
+	// cloudInit is the part of a record that has what is kept apart from it;
 	// nil for kinds without.
-	firstBoot func(T) *argonv1.FirstBoot
+	firstBoot func(T) *argonv1.CloudInit
 	claims    claims[T]
 	// records is where a state has those of this kind, linksOf what one of them is
 	// linked to.
@@ -93,7 +93,7 @@ func (t traits[T]) having(parts func(T)) traits[T] {
 }
 
 // booting are the traits of a kind that has a first boot.
-func (t traits[T]) booting(firstBoot func(T) *argonv1.FirstBoot) traits[T] {
+func (t traits[T]) booting(firstBoot func(T) *argonv1.CloudInit) traits[T] {
 	t.firstBoot = firstBoot
 	return t
 }

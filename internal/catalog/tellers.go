@@ -98,10 +98,10 @@ func (t *Tellers) Leaves(st *State, teller string, now time.Time) bool {
 
 // teller is the server to follow the catalog at. large: the cluster is one that wants relays.
 // ErrNotFound: it does not know this server any more.
-func (v *View) teller(ctx context.Context, patience time.Duration) (at *argonv1.Server, large bool, err error) {
+func (v *View) teller(ctx context.Context, timeout time.Duration) (at *argonv1.Server, large bool, err error) {
 	st := v.State()
 	if st == nil || v.Behind() >= outdated {
-		ctx, cancel := context.WithTimeout(ctx, patience)
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		if st, err = v.readTellers(ctx); err != nil {
 			return nil, false, err

@@ -225,7 +225,7 @@ func (v *View) Run(ctx context.Context) error {
 	v.ended = ended
 	v.mu.Unlock()
 	for failures := 1; ; failures++ {
-		followed, err := v.followSource(ctx, patience(failures))
+		followed, err := v.followSource(ctx, timeout(failures))
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -261,20 +261,20 @@ func (v *View) quietFor() time.Duration {
 	return v.silence
 }
 
-// patience is how long a page of everything may take to read: short at first, as
+// timeout is how long a page of everything may take to read: short at first, as
 // another try may find another etcd.
-func patience(failures int) time.Duration {
+func timeout(failures int) time.Duration {
 	return min(silence<<min(failures-1, 10), answerTimeout)
 }
 
 // follow reads everything, if it is not there yet, and then applies changes until something
 // breaks. It returns whether the watch told anything.
-func (v *View) follow(ctx context.Context, patience time.Duration) (followed bool, err error) {
+func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	st := v.known()
 	if st == nil {
-		if st, err = v.load(ctx, patience); err != nil {
+		if st, err = v.load(ctx, timeout); err != nil {
 			return false, err
 		}
 		if err := v.begin(st, time.Now()); err != nil {
@@ -406,15 +406,15 @@ func (v *View) advance(st *State, res clientv3.WatchResponse) (*State, error) {
 }
 
 // load reads everything as it is at one revision. The first page may take for so long.
-func (v *View) load(ctx context.Context, patience time.Duration) (*State, error) {
+func (v *View) load(ctx context.Context, timeout time.Duration) (*State, error) {
 	from, end := statePrefix, clientv3.GetPrefixRangeEnd(statePrefix)
 	var st *State
 	for {
 		opts := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(pageSize)}
 		if st != nil {
-			opts, patience = append(opts, clientv3.WithRev(st.Revision), clientv3.WithLimit(laterPages)), answerTimeout
+			opts, timeout = append(opts, clientv3.WithRev(st.Revision), clientv3.WithLimit(laterPages)), answerTimeout
 		}
-		page, cancel := context.WithTimeout(ctx, patience)
+		page, cancel := context.WithTimeout(ctx, timeout)
 		res, err := v.store.etcd.Get(page, from, opts...)
 		cancel()
 		if err != nil {

@@ -35,7 +35,7 @@ type fakeAPI struct {
 	argonv1connect.UnimplementedSnapshotServiceHandler
 	argonv1connect.UnimplementedMachineServiceHandler
 	argonv1connect.UnimplementedNetworkServiceHandler
-	argonv1connect.UnimplementedAddressServiceHandler
+	argonv1connect.UnimplementedFloatingIPServiceHandler
 	argonv1connect.UnimplementedFirewallServiceHandler
 	argonv1connect.UnimplementedEventServiceHandler
 
@@ -63,7 +63,7 @@ var (
 		Capacity: &argonv1.Resources{Cpus: 4, MemoryBytes: 8 << 30, DiskBytes: 100 << 30},
 	}}
 	volume1 = &argonv1.VolumeView{Health: argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED, Advice: "add a server", Base: "image debian", Activity: []string{"growing to 20 GiB"}, Usage: usage1.GetReplicas(), Volume: &argonv1.Volume{
-		Meta: &argonv1.Meta{Id: "01V1", Name: "db", Created: created}, SizeBytes: 10 << 30, ReplicasWanted: 2,
+		Meta: &argonv1.Meta{Id: "01V1", Name: "db", Created: created}, SizeBytes: 10 << 30, DesiredReplicas: 2,
 		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "01S1", State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}},
 	}}
 	snapshot1 = &argonv1.SnapshotView{Volume: "db", Servers: []string{"s1", "s2"}, Clones: []string{"test"}, Snapshot: &argonv1.Snapshot{
@@ -74,7 +74,7 @@ var (
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/24"}, Isolated: true}},
 	}}}
 	rule1 = &argonv1.FirewallRuleView{
-		Network: "shop", From: []string{"label:role=app"}, To: []string{"db"}, Machines: []string{"db"}, Idle: []string{"nobody has that label"},
+		Network: "shop", From: []string{"label:role=app"}, To: []string{"db"}, Machines: []string{"db"}, InactiveReasons: []string{"nobody has that label"},
 		Rule: &argonv1.FirewallRule{Meta: &argonv1.Meta{Name: "db-only"}, Spec: &argonv1.FirewallRuleSpec{
 			Priority: 10, Action: argonv1.FirewallAction_FIREWALL_ACTION_ALLOW,
 			Protocol: argonv1.FirewallProtocol_FIREWALL_PROTOCOL_TCP, Ports: []*argonv1.PortRange{{First: 5432}, {First: 80, Last: 89}},
@@ -88,7 +88,7 @@ func machine(state argonv1.MachineState) *argonv1.MachineView {
 		Meta: &argonv1.Meta{Id: "01M1", Name: "web", Created: created}, Spec: &argonv1.MachineSpec{
 			Cpus: 1, MemoryBytes: 512 << 20,
 			Ports: []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}},
-		}, Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING},
+		}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 		Status: &argonv1.MachineStatus{State: state, Reason: "for a reason", Since: created},
 	}}
 }
@@ -97,7 +97,7 @@ func answer[T any](msg *T) (*connect.Response[T], error) { return connect.NewRes
 
 func (f *fakeAPI) Status(context.Context, *connect.Request[argonv1.StatusRequest]) (*connect.Response[argonv1.StatusResponse], error) {
 	return answer(&argonv1.StatusResponse{
-		Catalog: &argonv1.CatalogLoad{UsedBytes: 960 << 20, QuotaBytes: 1 << 30, Full: true},
+		Catalog: &argonv1.CatalogUsage{UsedBytes: 960 << 20, QuotaBytes: 1 << 30, Full: true},
 		State:   argonv1.ClusterState_CLUSTER_STATE_READY, Cluster: &argonv1.Cluster{Name: "office"}, Server: server1.GetServer(),
 		Servers: append([]*argonv1.ServerView{server1}, f.more...), LeaderId: "01S1", Warnings: []string{"one server only"},
 	})
@@ -163,7 +163,7 @@ func (f *fakeAPI) GetVolume(_ context.Context, r *connect.Request[argonv1.GetVol
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	v := proto.CloneOf(volume1)
-	v.Volume.Scrub = &argonv1.Scrub{Wanted: 5, Finished: 5, FinishedAt: created, Regions: 10, Repaired: 1}
+	v.Volume.Scrub = &argonv1.Scrub{Requested: 5, Finished: 5, FinishedAt: created, Regions: 10, Repaired: 1}
 	if f.busy > 0 {
 		f.busy--
 		v.Volume.RollbackTo, v.Volume.Scrub.Finished, v.Volume.Base = 1, 4, &argonv1.Base{ImageId: "i", Flattening: true}
@@ -200,7 +200,7 @@ func (f *fakeAPI) GetMachine(context.Context, *connect.Request[argonv1.GetMachin
 	defer f.mu.Unlock()
 	if len(f.states) == 0 { // whoever looks whether to go on finds that it was stopped
 		v := machine(argonv1.MachineState_MACHINE_STATE_STOPPED)
-		v.Machine.Run.Wanted = argonv1.Wanted_WANTED_STOPPED
+		v.Machine.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 		return answer(&argonv1.GetMachineResponse{Machine: v})
 	}
 	state := f.states[0]
@@ -304,7 +304,7 @@ func serveFake(t *testing.T, f *fakeAPI) (dir string) {
 	mux.Handle(argonv1connect.NewSnapshotServiceHandler(f))
 	mux.Handle(argonv1connect.NewMachineServiceHandler(f))
 	mux.Handle(argonv1connect.NewNetworkServiceHandler(f))
-	mux.Handle(argonv1connect.NewAddressServiceHandler(f))
+	mux.Handle(argonv1connect.NewFloatingIPServiceHandler(f))
 	mux.Handle(argonv1connect.NewFirewallServiceHandler(f))
 	mux.Handle(argonv1connect.NewEventServiceHandler(f))
 	var protocols http.Protocols
@@ -410,7 +410,7 @@ func TestServersErrorIsOneLine(t *testing.T) {
 }
 
 // TestReasonForPrograms: with -o json an error has a second line, which is data.
-func TestReasonForPrograms(t *testing.T) {
+func TestReasonForApps(t *testing.T) {
 	dir := serveFake(t, &fakeAPI{})
 	r := runArgon(dir, "", "volume", "show", "none", "-o", "json")
 	said, data, _ := strings.Cut(r.err, "\n")

@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
-func (a *app) applyCommand() *cobra.Command {
+func (a *session) applyCommand() *cobra.Command {
 	var paths []string
 	var dryRun bool
 	var wait waitFlags
@@ -74,7 +74,7 @@ done. Of a directory, those are read that end in .yaml or .yml.`,
 }
 
 // readDocuments reads all files, and names all mistakes in them.
-func (a *app) readDocuments(paths []string) (list []*apply.Document, err error) {
+func (a *session) readDocuments(paths []string) (list []*apply.Document, err error) {
 	files, err := filesIn(paths)
 	if err != nil {
 		return nil, err

@@ -60,7 +60,7 @@ func (a *applyTester) applyTwice(now *present, text string) (*present, error) {
 	if err != nil || len(steps) == 0 {
 		return now, err
 	}
-	cli := &app{out: io.Discard, err: io.Discard}
+	cli := &session{out: io.Discard, err: io.Discard}
 	if err := cli.carryOut(a.t.Context(), a.client, documents, steps, waitFlags{noWait: true}); err != nil {
 		return now, err
 	}
@@ -80,7 +80,7 @@ func TestApplyConverges(t *testing.T) {
 	const (
 		machine = "{kind: machine, name: m, image: debian, "
 		guest   = "{kind: machine, name: m, image: app-disk, spec: {container: {imageId: app-disk}}, "
-		program = "{kind: program, name: p, spec: {copy: {container: {imageId: app}}, "
+		app     = "{kind: app, name: p, spec: {copy: {container: {imageId: app}}, "
 	)
 	size := func(name string) func(*catalog.State) any {
 		return func(st *catalog.State) any { return catalog.Named(&st.Volumes, name).GetSizeBytes() >> 20 }
@@ -116,9 +116,9 @@ func TestApplyConverges(t *testing.T) {
 		},
 		{
 			"volumes are matched by name",
-			[]string{program + "volumes: [{name: a, path: /a, readOnly: true}, {name: b, path: /b}]}}", program + "volumes: [{name: b, path: /b}, {name: a, path: /a}]}}"},
+			[]string{app + "volumes: [{name: a, path: /a, readOnly: true}, {name: b, path: /b}]}}", app + "volumes: [{name: b, path: /b}, {name: a, path: /a}]}}"},
 			func(st *catalog.State) any {
-				v := catalog.Named(&st.Programs, "p").GetSpec().GetVolumes()
+				v := catalog.Named(&st.Apps, "p").GetSpec().GetVolumes()
 				return []any{v[0].GetName(), v[0].GetReadOnly(), v[1].GetName(), v[1].GetReadOnly()}
 			}, "[b false a true]",
 		},

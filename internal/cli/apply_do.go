@@ -18,13 +18,13 @@ import (
 
 // carryOut makes and changes things, and waits until programs and machines run. What leads to them
 // comes after that: a copy is there only then.
-func (a *app) carryOut(ctx context.Context, c *client.Client, wanted []*apply.Document, steps []step, wait waitFlags) error {
+func (a *session) carryOut(ctx context.Context, c *client.Client, wanted []*apply.Document, steps []step, wait waitFlags) error {
 	for _, s := range steps { // what can't be fetched is found before anything is made
 		if err := a.fetchImage(ctx, c, s); err != nil {
 			return fmt.Errorf("%s: %w", s.Where, err)
 		}
 	}
-	late := func(s step) bool { return s.Kind == "address" || s.Kind == "firewall" && namesMachines(s) }
+	late := func(s step) bool { return s.Kind == "floating-ip" || s.Kind == "firewall" && namesMachines(s) }
 	do := func(when bool) error {
 		for _, s := range steps {
 			if late(s) != when {
@@ -51,17 +51,17 @@ func (a *app) carryOut(ctx context.Context, c *client.Client, wanted []*apply.Do
 }
 
 // fetchImage has the cluster have the image that a step needs.
-func (a *app) fetchImage(ctx context.Context, c *client.Client, s step) (err error) {
+func (a *session) fetchImage(ctx context.Context, c *client.Client, s step) (err error) {
 	switch as := s.as.(type) {
-	case *argonv1.CreateProgramRequest:
-		if of := as.GetSpec().GetCopy().GetContainer(); !of.GetBus() && of.GetImageId() != "" {
-			of.ImageId, _, err = a.programImage(ctx, c, of.GetImageId(), s.Name)
+	case *argonv1.CreateAppRequest:
+		if of := as.GetSpec().GetTemplate().GetContainer(); !of.GetBus() && of.GetImageId() != "" {
+			of.ImageId, _, err = a.appImage(ctx, c, of.GetImageId(), s.Name)
 		}
 	case *argonv1.CreateMachineRequest:
 		switch of := as.GetSpec().GetContainer(); {
 		case len(s.changes) > 0: // its disk is there
 		case of != nil:
-			as.Image, _, err = a.imageIn(ctx, c, image.ProgramDisk, of.GetImageId(), s.Name)
+			as.Image, _, err = a.imageIn(ctx, c, image.AppDisk, of.GetImageId(), s.Name)
 			of.ImageId = ""
 		default:
 			as.Image, err = a.namedImage(ctx, c, as.GetImage())
@@ -75,15 +75,15 @@ func namesMachines(s step) bool {
 }
 
 // awaitAll waits for all programs and machines that are to run.
-func (a *app) awaitAll(ctx context.Context, c *client.Client, wanted []*apply.Document, steps []step, wait waitFlags) error {
+func (a *session) awaitAll(ctx context.Context, c *client.Client, wanted []*apply.Document, steps []step, wait waitFlags) error {
 	for _, d := range wanted {
 		switch d.Kind {
-		case "program":
-			now, err := client.Call(ctx, c.Programs.GetProgram, &argonv1.GetProgramRequest{Name: d.Name})
+		case "app":
+			now, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: d.Name})
 			if err != nil {
 				return err
 			}
-			v, err := a.followProgram(ctx, c, d.Name, now.GetProgram().GetProgram().GetRevision(), wait)
+			v, err := a.followApp(ctx, c, d.Name, now.GetApp().GetApp().GetRevision(), wait)
 			if i := slices.IndexFunc(steps, func(s step) bool { return s.Document == d }); err == nil && i >= 0 {
 				err = awaitVolumeGrowth(ctx, c, steps[i].volumesBefore, v)
 			}
@@ -95,7 +95,7 @@ func (a *app) awaitAll(ctx context.Context, c *client.Client, wanted []*apply.Do
 			if err != nil {
 				return err
 			}
-			if now.GetMachine().GetMachine().GetRun().GetWanted() != argonv1.Wanted_WANTED_RUNNING {
+			if now.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 				continue
 			}
 			line := a.startProgress(d.String())
@@ -110,7 +110,7 @@ func (a *app) awaitAll(ctx context.Context, c *client.Client, wanted []*apply.Do
 }
 
 // take carries out one step.
-func (a *app) take(ctx context.Context, c *client.Client, s step) (err error) {
+func (a *session) take(ctx context.Context, c *client.Client, s step) (err error) {
 	isNew := len(s.changes) == 0
 	switch as := s.as.(type) {
 	case *argonv1.CreateNetworkRequest:
@@ -140,12 +140,12 @@ func (a *app) take(ctx context.Context, c *client.Client, s step) (err error) {
 		if slices.ContainsFunc(s.changes, func(c apply.Change) bool { return c.Mask == "size_bytes" }) {
 			_, err = client.Call(ctx, c.Volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: s.Name, SizeBytes: as.GetSizeBytes()})
 		}
-	case *argonv1.CreateProgramRequest:
+	case *argonv1.CreateAppRequest:
 		if isNew {
-			_, err = client.Call(ctx, c.Programs.CreateProgram, as)
+			_, err = client.Call(ctx, c.Apps.CreateApp, as)
 			return err
 		}
-		_, err = client.Call(ctx, c.Programs.SetProgram, &argonv1.SetProgramRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.unlabel, DeletionProtection: s.protection(), Revision: s.revision})
+		_, err = client.Call(ctx, c.Apps.SetApp, &argonv1.SetAppRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.unlabel, DeletionProtection: s.protection(), Revision: s.revision})
 	case *argonv1.CreateMachineRequest:
 		if isNew {
 			res, err := client.Call(ctx, c.Machines.CreateMachine, as)
@@ -165,12 +165,12 @@ func (a *app) take(ctx context.Context, c *client.Client, s step) (err error) {
 			return err
 		}
 		_, err = client.Call(ctx, c.Firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Revision: s.revision})
-	case *argonv1.CreateAddressRequest:
+	case *argonv1.CreateFloatingIPRequest:
 		if isNew {
-			_, err = client.Call(ctx, c.Addresses.CreateAddress, as)
+			_, err = client.Call(ctx, c.FloatingIPs.CreateFloatingIP, as)
 			return err
 		}
-		_, err = client.Call(ctx, c.Addresses.SetAddress, &argonv1.SetAddressRequest{Name: s.Name, To: as.GetSpec().GetTo(), Revision: s.revision})
+		_, err = client.Call(ctx, c.FloatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: s.Name, To: as.GetSpec().GetTo(), Revision: s.revision})
 	}
 	return err
 }
@@ -197,7 +197,7 @@ func (s step) mask() *fieldmaskpb.FieldMask {
 }
 
 // changeMachine changes a machine's spec and ports, and has it run or stop.
-func (a *app) changeMachine(ctx context.Context, c *client.Client, s step, as *argonv1.CreateMachineRequest) error {
+func (a *session) changeMachine(ctx context.Context, c *client.Client, s step, as *argonv1.CreateMachineRequest) error {
 	now, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: s.Name})
 	if err != nil {
 		return err
@@ -228,7 +228,7 @@ func (a *app) changeMachine(ctx context.Context, c *client.Client, s step, as *a
 	if err != nil {
 		return err
 	}
-	for _, later := range res.GetNextStart() {
+	for _, later := range res.GetPendingRestart() {
 		fmt.Fprintf(a.err, "%s: from its next start on: %s\n", s.Document, later)
 	}
 	if !slices.ContainsFunc(s.changes, func(c apply.Change) bool { return c.Mask == "stopped" }) {

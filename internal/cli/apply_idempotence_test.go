@@ -28,33 +28,33 @@ var baseDocuments = map[string][]string{
 		`{image: debian, stopped: true, cd: cd, spec: {firmware: uefi, volumeIds: [data], model: {chipset: q35}}}`,
 		`{image: app-disk, spec: {container: {imageId: app-disk}}}`,
 	},
-	"program": {
+	"app": {
 		`spec: {copy: {container: {imageId: app}}}`,
 		`spec: {copies: 3, copy: {container: {imageId: app}}}`,
 		`spec: {job: {at: "0 3 * * *"}, copy: {container: {imageId: app}}}`,
 		`spec: {copy: {container: {bus: true}}}`,
 	},
-	"firewall": {`spec: {networkId: default, action: allow}`},
-	"address":  {`spec: {networkId: office, ips: [192.0.2.7], to: {machineId: target}}`},
+	"firewall":    {`spec: {networkId: default, action: allow}`},
+	"floating-ip": {`spec: {networkId: office, ips: [192.0.2.7], to: {machineId: target}}`},
 }
 
 // minimalMessages have the required fields of messages that a base document may lack.
 var minimalMessages = map[protoreflect.Name]string{
-	"AddressPort":      `{port: 80}`,
+	"FloatingIPPort":   `{port: 80}`,
 	"BgpPeer":          `{address: 192.0.2.1, as: 64512, ownAs: 64513}`,
 	"NetworkInterface": `{networkId: default}`,
 	"PortRange":        `{first: 1}`,
-	"ProgramVolume":    `{name: new, path: /data}`,
+	"AppVolume":        `{name: new, path: /data}`,
 	"PublishedPort":    `{clusterPort: 8080, guestPort: 80}`,
-	"SecretUse":        `{name: key}`,
+	"SecretRef":        `{name: key}`,
 }
 
 // fieldSamples are the values for fields that reject the generic sample of their type, and values
 // that the cluster normalises. Each must be accepted by some base document.
 var fieldSamples = map[protoreflect.FullName][]string{
-	"AddressSpec.ips":                     {`[192.0.2.9]`, `["2001:DB8:0::7", 192.0.2.9]`},
-	"AddressSpec.network_id":              {`office`},
-	"AddressTarget.machine_id":            {`target`},
+	"FloatingIPSpec.ips":                  {`[192.0.2.9]`, `["2001:DB8:0::7", 192.0.2.9]`},
+	"FloatingIPSpec.network_id":           {`office`},
+	"FloatingIPTarget.machine_id":         {`target`},
 	"BgpPeer.address":                     {`"2001:DB8::1"`},
 	"Container.environment":               {`[A=1]`},
 	"Container.image_id":                  {`app`, `ID-app`},
@@ -67,22 +67,22 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"CreateVolumeRequest.image":           {`debian`},
 	"CreateVolumeRequest.on":              {`s2`},
 	"CreateVolumeRequest.snapshot_volume": {`data`},
-	"FirewallParty.label":                 {`key=value`},
-	"FirewallParty.machine_id":            {`target`},
-	"FirewallParty.subnet":                {`192.0.2.7`, `"2001:DB8::/32"`},
+	"FirewallPeer.label":                  {`key=value`},
+	"FirewallPeer.machine_id":             {`target`},
+	"FirewallPeer.subnet":                 {`192.0.2.7`, `"2001:DB8::/32"`},
 	"FirewallRuleSpec.network_id":         {`office`},
-	"FirstBoot.network_config":            {`"version: 2"`},
-	"FirstBoot.password_hash":             {`$6$salt$hash`},
-	"FirstBoot.ssh_keys":                  {`[ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl]`},
+	"CloudInit.network_config":            {`"version: 2"`},
+	"CloudInit.password_hash":             {`$6$salt$hash`},
+	"CloudInit.ssh_keys":                  {`[ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl]`},
 	"Health.http_path":                    {`/ready`},
-	"Job.at":                              {`"0 4 * * *"`},
+	"Job.schedule":                        {`"0 4 * * *"`},
 	"Job.time_zone":                       {`Europe/Berlin`},
 	"Lan.gateway":                         {`192.0.2.1`},
 	"Lan.range":                           {`192.0.2.10-192.0.2.20`},
 	"Lan.subnets":                         {`[192.0.2.0/23]`},
 	"Limits.disk_iops":                    {`100`},
 	"Container.pids_limit":                {`100`},
-	"Container.share":                     {`subject`},
+	"Container.messaging_group":           {`subject`},
 	"MachineSpec.boot_url":                {`http://192.0.2.1/boot`},
 	"MachineSpec.max_memory_bytes":        {`4GiB`},
 	"MachineSpec.volume_ids":              {`[data]`},
@@ -91,10 +91,10 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"NetworkInterface.mac":                {`"52:54:00:AB:CD:EF"`},
 	"NetworkInterface.network_id":         {`default`, `user`},
 	"Overlay.subnets":                     {`[10.9.0.0/16]`, `["FD00:9::/64", 10.9.0.0/16]`},
-	"ProgramVolume.file_system":           {`xfs`},
-	"ProgramVolume.path":                  {`/srv//data/`},
-	"SecretUse.name":                      {`cert`},
-	"SecretUse.path":                      {`/etc//key`},
+	"AppVolume.file_system":               {`xfs`},
+	"AppVolume.path":                      {`/srv//data/`},
+	"SecretRef.name":                      {`cert`},
+	"SecretRef.path":                      {`/etc//key`},
 }
 
 // samplesFor returns non-zero values of a field, in YAML.

@@ -57,7 +57,7 @@ func (p *present) volumeCreationFields(want *argonv1.CreateVolumeRequest) (f cre
 func (p *present) machineCreationFields(have, want *argonv1.CreateMachineRequest) (f creationFields) {
 	var disk *argonv1.Volume // the disk that was created with the machine
 	for _, name := range have.GetSpec().GetVolumeIds() {
-		if v := p.volumes[name]; v.GetMadeFor() != "" && !p.auxiliary[name] {
+		if v := p.volumes[name]; v.GetOwnerMachineId() != "" && !p.auxiliary[name] {
 			disk = cmp.Or(disk, v)
 		}
 	}
@@ -72,7 +72,7 @@ func (p *present) machineCreationFields(have, want *argonv1.CreateMachineRequest
 	addIf(&f.unknown, "cd", want.GetCd() != "")
 	addIf(&f.unknown, "floppy", want.GetFloppy() != "")
 	addIf(&f.unknown, "on", want.GetOn() != "")
-	addIf(&f.unknown, "spec.firstBoot", want.GetSpec().GetFirstBoot() != nil)
+	addIf(&f.unknown, "spec.cloudInit", want.GetSpec().GetCloudInit() != nil)
 	addIf(&f.unknown, "spec.container.imageId", want.GetSpec().GetContainer().GetImageId() != "")
 	return f
 }

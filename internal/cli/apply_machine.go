@@ -31,7 +31,7 @@ func (p *present) alignMachine(have, want *argonv1.CreateMachineRequest) (resize
 	}
 	have.Spec.VolumeIds = disks
 	for _, v := range have.GetVolumes() {
-		if i := slices.IndexFunc(want.GetVolumes(), func(w *argonv1.ProgramVolume) bool { return w.GetName() == v.GetName() }); i >= 0 {
+		if i := slices.IndexFunc(want.GetVolumes(), func(w *argonv1.AppVolume) bool { return w.GetName() == v.GetName() }); i >= 0 {
 			v.SizeBytes = sizeOf(v.GetName(), want.GetVolumes()[i].GetSizeBytes())
 			v.Replicas = p.replicasOf(v.GetName(), want.GetVolumes()[i].GetReplicas())
 		}

@@ -55,7 +55,7 @@ func (p *present) refer(kind string, meta *argonv1.Meta, words ...string) {
 // readPresent asks for all that there is.
 func readPresent(ctx context.Context, c *client.Client) (*present, error) {
 	p := newPresent()
-	for _, read := range []func(context.Context, *client.Client) error{p.readImages, p.readNetworks, p.readVolumes, p.readMachines, p.readPrograms, p.readRest} {
+	for _, read := range []func(context.Context, *client.Client) error{p.readImages, p.readNetworks, p.readVolumes, p.readMachines, p.readApps, p.readRest} {
 		if err := read(ctx, c); err != nil {
 			return nil, err
 		}
@@ -75,7 +75,7 @@ func (p *present) readImages(ctx context.Context, c *client.Client) error {
 	list, err := every(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
 	for _, i := range list {
 		kind := "image"
-		if i.GetSourceFormat() == string(image.Program) {
+		if i.GetSourceFormat() == string(image.App) {
 			kind = "program image"
 		}
 		words := []string{i.GetMeta().GetName(), i.GetSource()}
@@ -102,7 +102,7 @@ func (p *present) readVolumes(ctx context.Context, c *client.Client) error {
 	for _, view := range list {
 		v := view.GetVolume()
 		p.add("volume", v.GetMeta(), &argonv1.CreateVolumeRequest{
-			Name: v.GetMeta().GetName(), SizeBytes: v.GetSizeBytes(), Replicas: v.GetReplicasWanted(),
+			Name: v.GetMeta().GetName(), SizeBytes: v.GetSizeBytes(), Replicas: v.GetDesiredReplicas(),
 			Store: cmp.Or(v.GetStore(), argonv1.VolumeStore_VOLUME_STORE_MIRROR), Storage: v.GetStorage(),
 			DeletionProtection: v.GetMeta().GetDeletionProtection(),
 			Labels:             v.GetMeta().GetLabels(),
@@ -117,24 +117,24 @@ func (p *present) readMachines(ctx context.Context, c *client.Client) error {
 	list, err := every(client.All(ctx, c.Machines.ListMachines, &argonv1.ListMachinesRequest{}, (*argonv1.ListMachinesResponse).GetMachines))
 	for _, v := range list {
 		m := v.GetMachine()
-		var volumes []*argonv1.ProgramVolume
+		var volumes []*argonv1.AppVolume
 		for i, at := range m.GetSpec().GetContainer().GetMounts() { // behind its first disk
-			volumes = append(volumes, &argonv1.ProgramVolume{Name: v.GetVolumeNames()[i+1], Path: at.GetPath(), ReadOnly: at.GetReadOnly()})
+			volumes = append(volumes, &argonv1.AppVolume{Name: v.GetVolumeNames()[i+1], Path: at.GetPath(), ReadOnly: at.GetReadOnly()})
 		}
 		p.add("machine", m.GetMeta(), &argonv1.CreateMachineRequest{
-			Volumes: volumes, Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels(), Spec: m.GetSpec(), Stopped: m.GetRun().GetWanted() != argonv1.Wanted_WANTED_RUNNING,
+			Volumes: volumes, Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels(), Spec: m.GetSpec(), Stopped: m.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING,
 			DeletionProtection: m.GetMeta().GetDeletionProtection(),
 		})
 	}
 	return err
 }
 
-func (p *present) readPrograms(ctx context.Context, c *client.Client) error {
-	list, err := every(client.All(ctx, c.Programs.ListPrograms, &argonv1.ListProgramsRequest{}, (*argonv1.ListProgramsResponse).GetPrograms))
+func (p *present) readApps(ctx context.Context, c *client.Client) error {
+	list, err := every(client.All(ctx, c.Apps.ListApps, &argonv1.ListAppsRequest{}, (*argonv1.ListAppsResponse).GetApps))
 	for _, v := range list {
-		g := v.GetProgram()
-		p.add("program", g.GetMeta(), &argonv1.CreateProgramRequest{Name: g.GetMeta().GetName(), Spec: g.GetSpec(), Labels: g.GetMeta().GetLabels(), DeletionProtection: g.GetMeta().GetDeletionProtection()})
-		for _, m := range v.GetCopies() { // rules and addresses name them as machines
+		g := v.GetApp()
+		p.add("app", g.GetMeta(), &argonv1.CreateAppRequest{Name: g.GetMeta().GetName(), Spec: g.GetSpec(), Labels: g.GetMeta().GetLabels(), DeletionProtection: g.GetMeta().GetDeletionProtection()})
+		for _, m := range v.GetInstances() { // rules and addresses name them as machines
 			p.refer("machine", m.GetMachine().GetMeta(), m.GetMachine().GetMeta().GetName())
 		}
 	}
@@ -148,9 +148,9 @@ func (p *present) readRest(ctx context.Context, c *client.Client) error {
 		r := v.GetRule()
 		p.add("firewall", r.GetMeta(), &argonv1.CreateFirewallRuleRequest{Name: r.GetMeta().GetName(), Spec: r.GetSpec()})
 	}
-	addresses, failed := every(client.All(ctx, c.Addresses.ListAddresses, &argonv1.ListAddressesRequest{}, (*argonv1.ListAddressesResponse).GetAddresses))
+	addresses, failed := every(client.All(ctx, c.FloatingIPs.ListFloatingIPs, &argonv1.ListFloatingIPsRequest{}, (*argonv1.ListFloatingIPsResponse).GetFloatingIps))
 	for _, v := range addresses {
-		p.add("address", v.GetAddress().GetMeta(), &argonv1.CreateAddressRequest{Name: v.GetAddress().GetMeta().GetName(), Spec: v.GetAddress().GetSpec()})
+		p.add("floating-ip", v.GetFloatingIp().GetMeta(), &argonv1.CreateFloatingIPRequest{Name: v.GetFloatingIp().GetMeta().GetName(), Spec: v.GetFloatingIp().GetSpec()})
 	}
 	secrets, failedToo := every(client.All(ctx, c.Secrets.ListSecrets, &argonv1.ListSecretsRequest{}, (*argonv1.ListSecretsResponse).GetSecrets))
 	for _, v := range secrets {
@@ -176,7 +176,7 @@ type step struct {
 	// resizes grow the volumes of a machine.
 	resizes []*argonv1.ResizeVolumeRequest
 	// volumesBefore are a program's volumes before the change.
-	volumesBefore []*argonv1.ProgramVolume
+	volumesBefore []*argonv1.AppVolume
 }
 
 func (s step) String() string {
@@ -192,23 +192,23 @@ func (s step) String() string {
 
 // changeable are the fields that can be changed of what is there, with all below them.
 var changeable = map[string][]string{
-	"network": {"spec.lan.range", "spec.lan.gateway", "spec.lan.bgp_peer"},
+	"network": {"spec.lan.range", "spec.lan.gateway", "spec.bridged.bgp_peer"},
 	"volume":  {"deletion_protection", "size_bytes", "replicas", "storage", "labels"},
 	"machine": {
 		"disk_bytes", "volumes.size_bytes", "replicas", "volumes.replicas",
-		"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_loss", "spec.checkpoint_every", "spec.checkpoints_kept",
-		"spec.stop_timeout", "spec.ports", "spec.moves", "spec.priority", "spec.apart", "spec.together", "spec.container",
+		"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_loss", "spec.checkpoint_interval", "spec.checkpoints_kept",
+		"spec.stop_timeout", "spec.ports", "spec.moves", "spec.priority", "spec.anti_affinity", "spec.affinity", "spec.container",
 	},
-	"program":  {"deletion_protection", "labels", "spec"},
-	"firewall": {"spec.priority", "spec.action", "spec.out", "spec.from", "spec.to", "spec.protocol", "spec.ports"},
-	"address":  {"spec.to"},
+	"app":         {"deletion_protection", "labels", "spec"},
+	"firewall":    {"spec.priority", "spec.action", "spec.out", "spec.from", "spec.to", "spec.protocol", "spec.ports"},
+	"floating-ip": {"spec.to"},
 }
 
 // onlyNew are the fields that say how a thing begins, and nothing of what it is then.
 var onlyNew = map[string][]string{
 	"volume": {"image", "snapshot_volume", "snapshot", "on", "trust"},
 	"machine": {
-		"image", "storage", "cd", "floppy", "on", "spec.first_boot", "spec.container.image_id",
+		"image", "storage", "cd", "floppy", "on", "spec.cloud_init", "spec.container.image_id",
 		"volumes.local", "volumes.file_system", "volumes.storage",
 	},
 }
@@ -223,14 +223,14 @@ func (p *present) plan(wanted []*apply.Document) (steps []step, err error) {
 		err = errors.Join(err, p.checkReferences(d, wanted))
 		apply.Rename(d.Request, p.nameOf)
 		have := p.things[d.String()]
-		if g, ok := d.Request.(*argonv1.CreateProgramRequest); ok && have == nil && g.GetSpec().GetCopy().GetContainer().GetImageId() == "" && !g.GetSpec().GetCopy().GetContainer().GetBus() {
-			err = errors.Join(err, fmt.Errorf("%s: %s: spec.copy.container.imageId: say what it runs", d.Where, d))
+		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && g.GetSpec().GetTemplate().GetContainer().GetImageId() == "" && !g.GetSpec().GetTemplate().GetContainer().GetBus() {
+			err = errors.Join(err, fmt.Errorf("%s: %s: spec.template.container.imageId: say what it runs", d.Where, d))
 		}
 		if m, ok := d.Request.(*argonv1.CreateMachineRequest); ok && have == nil && m.GetSpec().GetContainer() != nil && m.GetSpec().GetContainer().GetImageId() == "" {
 			err = errors.Join(err, fmt.Errorf("%s: %s: spec.container.imageId: say what it runs", d.Where, d))
 		}
-		if g, ok := d.Request.(*argonv1.CreateProgramRequest); ok && have == nil && startsWithoutCopies(d, g.GetSpec()) {
-			err = errors.Join(err, fmt.Errorf("%s: %s: spec.copies: a new program needs at least one copy", d.Where, d))
+		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && startsWithoutCopies(d, g.GetSpec()) {
+			err = errors.Join(err, fmt.Errorf("%s: %s: spec.instances: a new program needs at least one copy", d.Where, d))
 		}
 		if have == nil {
 			steps = append(steps, step{Document: d, as: d.Request})
@@ -243,7 +243,7 @@ func (p *present) plan(wanted []*apply.Document) (steps []step, err error) {
 			s.resizes = p.alignMachine(have, d.Request.(*argonv1.CreateMachineRequest))
 		case *argonv1.CreateVolumeRequest:
 			have.Replicas = p.replicasOf(d.Name, d.Request.(*argonv1.CreateVolumeRequest).GetReplicas())
-		case *argonv1.CreateProgramRequest:
+		case *argonv1.CreateAppRequest:
 			s.volumesBefore = proto.CloneOf(have.GetSpec()).GetVolumes()
 		}
 		var changes []apply.Change
@@ -269,14 +269,14 @@ func (p *present) plan(wanted []*apply.Document) (steps []step, err error) {
 	return steps, err
 }
 
-// startsWithoutCopies reports whether a document asks for zero copies, which CreateProgram would
+// startsWithoutCopies reports whether a document asks for zero copies, which CreateApp would
 // take for the default of one.
-func startsWithoutCopies(d *apply.Document, s *argonv1.ProgramSpec) bool {
-	if s.GetCopies() > 0 || s.GetEverywhere() || s.GetJob() != nil {
+func startsWithoutCopies(d *apply.Document, s *argonv1.AppSpec) bool {
+	if s.GetInstances() > 0 || s.GetEverywhere() || s.GetJob() != nil {
 		return false
 	}
-	created := &argonv1.CreateProgramRequest{Spec: &argonv1.ProgramSpec{Copies: 1}}
-	return slices.ContainsFunc(d.Changes(created), func(c apply.Change) bool { return c.Path == "spec.copies" })
+	created := &argonv1.CreateAppRequest{Spec: &argonv1.AppSpec{Instances: 1}}
+	return slices.ContainsFunc(d.Changes(created), func(c apply.Change) bool { return c.Path == "spec.instances" })
 }
 
 // labelsOf are those that a request gives what it makes.
@@ -302,7 +302,7 @@ func (p *present) checkReferences(d *apply.Document, wanted []*apply.Document) (
 		}
 		switch {
 		case p.names[r.Kind+" "+r.Name] != "", has(r.Kind, r.Name), r.Kind == "network" && r.Name == "":
-		case r.Kind == "machine" && (has("program", r.Name) || has("program", ofCopy.ReplaceAllString(r.Name, ""))):
+		case r.Kind == "machine" && (has("app", r.Name) || has("app", ofCopy.ReplaceAllString(r.Name, ""))):
 		case r.Kind == "program image" && r.Name != "" && !isFile(r.Name): // a registry may have it
 		case d.Kind == "machine" && r.Kind == "image" && strings.Contains(r.Name, "://"): // it is fetched
 		case r.Kind == "program image", r.Kind == "image" && isFile(r.Name):

@@ -106,15 +106,15 @@ func (s *apiServer) addFixtures() {
 		s.must(store.Servers.Create(ctx, &argonv1.Server{
 			Meta: &argonv1.Meta{Id: name, Name: name, Labels: map[string]string{"key": "value"}}, Address: "127.0.0.1", Zone: "sample",
 			Capacity: &argonv1.Resources{Cpus: 64, MemoryBytes: 1 << 40, DiskBytes: 1 << 44, LargestFileBytes: 1 << 44},
-			Disks:    []*argonv1.Disk{{Name: "main", Class: "sample"}}, Bridges: []string{"br0", "sample"}, Cards: []*argonv1.NetworkCard{{Name: "eth0"}},
-			Networks: true, Firewall: true, Addresses: true, Programs: true, Vlans: true, Tpm: true, Encryption: &argonv1.Encryption{},
+			Disks:    []*argonv1.Disk{{Name: "main", Class: "sample"}}, Bridges: []string{"br0", "sample"}, Nics: []*argonv1.HostNic{{Name: "eth0"}},
+			Networks: true, Firewall: true, FloatingIps: true, Apps: true, Vlans: true, Tpm: true, Encryption: &argonv1.Encryption{},
 		}))
 		s.must(store.PutLease(ctx, 0, &argonv1.Lease{ServerId: name, Since: timestamppb.Now()}))
 		copies = append(copies, &argonv1.ImageCopy{ServerId: name, Ready: true})
 	}
-	for name, format := range map[string]image.Format{"debian": image.QCOW2, "cd": image.ISO, "app": image.Program, "app-disk": image.ProgramDisk} {
+	for name, format := range map[string]image.Format{"debian": image.QCOW2, "cd": image.ISO, "app": image.App, "app-disk": image.AppDisk} {
 		i := &argonv1.Image{Meta: meta(name), SourceFormat: string(format), SizeBytes: 1 << 20, Copies: copies}
-		if format == image.Program {
+		if format == image.App {
 			i.Copies = copies[:1] // there is no peer that could build a boot disk from it
 		}
 		s.must(store.Images.Create(ctx, i))
@@ -130,7 +130,7 @@ func (s *apiServer) completeVolumes(ctx context.Context) {
 		changed := s.parts.View.Changed()
 		for old := range s.parts.View.State().Volumes.Values() {
 			v := proto.CloneOf(old)
-			v.SizeBytes = max(v.GetSizeBytes(), v.GetWantedBytes())
+			v.SizeBytes = max(v.GetSizeBytes(), v.GetDesiredSizeBytes())
 			var replicas []uint32
 			for _, r := range v.GetReplicas() {
 				r.State, replicas = argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, append(replicas, r.GetId())
@@ -154,8 +154,8 @@ func (s *apiServer) reset(keep *catalog.State) {
 	s.t.Helper()
 	for {
 		st, txn := s.state(), s.parts.Store.Txn()
-		n := deleteNew(txn, &st.Addresses, &keep.Addresses) + deleteNew(txn, &st.Firewall, &keep.Firewall) +
-			deleteNew(txn, &st.Programs, &keep.Programs) + deleteNew(txn, &st.Machines, &keep.Machines) +
+		n := deleteNew(txn, &st.FloatingIPs, &keep.FloatingIPs) + deleteNew(txn, &st.Firewall, &keep.Firewall) +
+			deleteNew(txn, &st.Apps, &keep.Apps) + deleteNew(txn, &st.Machines, &keep.Machines) +
 			deleteNew(txn, &st.Volumes, &keep.Volumes) + deleteNew(txn, &st.Networks, &keep.Networks)
 		if n == 0 {
 			return

@@ -22,8 +22,8 @@ func somewhat() *present {
 	p.add("machine", meta("old"), &argonv1.CreateMachineRequest{Name: "old", Labels: map[string]string{"role": "db"}, Spec: &argonv1.MachineSpec{
 		Cpus: 1, MemoryBytes: 1 << 30, VolumeIds: []string{"old", "data"}, Networks: []*argonv1.NetworkInterface{{Mac: "52:54:00:00:00:01", NetworkId: "shop", Addresses: []string{"10.7.0.9"}}},
 	}})
-	p.add("program", meta("web"), &argonv1.CreateProgramRequest{Name: "web", Spec: &argonv1.ProgramSpec{
-		Copies: 2, Copy: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "nginx-1-27"}},
+	p.add("app", meta("web"), &argonv1.CreateAppRequest{Name: "web", Spec: &argonv1.AppSpec{
+		Instances: 2, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "nginx-1-27"}},
 	}})
 	p.refer("program image", meta("nginx-1-27"), "nginx-1-27", "nginx:1.27")
 	p.refer("image", meta("debian"), "debian")
@@ -40,23 +40,23 @@ func TestApplyPlans(t *testing.T) {
 			"kind: machine\nname: old\nimage: debian\nspec: {volumeIds: [data], networks: [{networkId: shop}], memoryBytes: 2GiB}",
 			"machine old: change spec.memoryBytes 1.0 GiB → 2.0 GiB", "",
 		},
-		{"kind: program\nname: web\nspec: {copies: 2, copy: {container: {imageId: nginx:1.27}}}", "", ""},
-		{"kind: program\nname: web\nspec: {copy: {container: {imageId: ID-nginx-1-27}}}", "", ""},
-		{"kind: program\nname: web\nspec: {copy: {container: {imageId: nginx:1.28}}}", "program web: change spec.copy.container.imageId nginx-1-27 → nginx:1.28", ""},
-		{"kind: program\nname: web\nspec: {copy: {container: {imageId: ./web}}}", "", `"./web" is a file: import it first`},
-		{"kind: program\nname: web\nspec: {copy: {container: {secrets: [{name: key}]}}}", "", `spec.copy.container.secrets.name: there is no secret "key": make it`},
-		{"kind: program\nname: web\nlabels: {a: b}", "program web: change labels none → a=b", ""},
+		{"kind: app\nname: web\nspec: {copies: 2, copy: {container: {imageId: nginx:1.27}}}", "", ""},
+		{"kind: app\nname: web\nspec: {copy: {container: {imageId: ID-nginx-1-27}}}", "", ""},
+		{"kind: app\nname: web\nspec: {copy: {container: {imageId: nginx:1.28}}}", "program web: change spec.template.container.imageId nginx-1-27 → nginx:1.28", ""},
+		{"kind: app\nname: web\nspec: {copy: {container: {imageId: ./web}}}", "", `"./web" is a file: import it first`},
+		{"kind: app\nname: web\nspec: {copy: {container: {secrets: [{name: key}]}}}", "", `spec.template.container.secrets.name: there is no secret "key": make it`},
+		{"kind: app\nname: web\nlabels: {a: b}", "program web: change labels none → a=b", ""},
 		{"kind: machine\nname: old\nlabels: {role: db}", "", ""},
 		{"kind: machine\nname: old\nlabels: {role: web}", "machine old: change labels role=db → role=web", ""},
 		{"kind: machine\nname: new\nlabels: {role: web}\nimage: https://example.org/debian.qcow2", "machine new: create", ""},
 		{"kind: machine\nname: new\nimage: ./debian.qcow2", "", `"./debian.qcow2" is a file: import it first`},
-		{"kind: program\nname: new", "", "program new: spec.copy.container.imageId: say what it runs"},
+		{"kind: app\nname: new", "", "program new: spec.template.container.imageId: say what it runs"},
 		{"kind: machine\nname: new\nimage: windows", "", `machine new: image: there is no image "windows", neither in the cluster nor in a file`},
 		{
-			"kind: address\nname: site\nspec: {networkId: office, ips: [192.0.2.7], to: {machineId: db}}\n---\nkind: program\nname: db\nspec: {one: true, copy: {container: {imageId: db:1}}}\n---\nkind: network\nname: office",
+			"kind: floating-ip\nname: site\nspec: {networkId: office, ips: [192.0.2.7], to: {machineId: db}}\n---\nkind: app\nname: db\nspec: {one: true, copy: {container: {imageId: db:1}}}\n---\nkind: network\nname: office",
 			"network office: create\nprogram db: create\naddress site: create", "",
 		},
-		{"kind: address\nname: site\nspec: {networkId: office, to: {machineId: db}}", "", `there is no network "office", neither in the cluster nor in a file` + "\n" + `f, line 1: address site: spec.to.machineId: there is no machine "db"`},
+		{"kind: floating-ip\nname: site\nspec: {networkId: office, to: {machineId: db}}", "", `there is no network "office", neither in the cluster nor in a file` + "\n" + `f, line 1: address site: spec.to.machineId: there is no machine "db"`},
 	} {
 		list, err := apply.Read("f", []byte(tt.text), parseBytes)
 		if err == nil {
@@ -90,7 +90,7 @@ func TestApplyReadsFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	a := &app{in: strings.NewReader("kind: volume\nname: c\n")}
+	a := &session{in: strings.NewReader("kind: volume\nname: c\n")}
 	list, err := a.readDocuments([]string{"-", dir})
 	if err != nil || fmt.Sprint(list) != "[network a network b volume c]" {
 		t.Errorf("it reads %v, %v", list, err)

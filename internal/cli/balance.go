@@ -34,13 +34,13 @@ func balanceSettings(s *argonv1.Settings) string {
 	return text
 }
 
-func (a *app) balanceCommand() *cobra.Command {
+func (a *session) balanceCommand() *cobra.Command {
 	return group("balance", "How evenly full servers are, and what moves for that",
 		"  argon balance show\n  argon balance run --dry-run\n  argon cluster set --balance auto",
 		a.balanceShowCommand(), a.balanceRunCommand())
 }
 
-func (a *app) balanceShowCommand() *cobra.Command {
+func (a *session) balanceShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "show",
 		Short: "Show how full each server is, and what would be better elsewhere",
@@ -57,8 +57,8 @@ The score is 0 when all servers are alike.`,
 	return cmd
 }
 
-func (a *app) showBalance(ctx context.Context, c *client.Client, f format, asIfRun bool) error {
-	res, err := client.Call(ctx, c.Cluster.ShowBalance, &argonv1.ShowBalanceRequest{AsIfRun: asIfRun})
+func (a *session) showBalance(ctx context.Context, c *client.Client, f format, asIfRun bool) error {
+	res, err := client.Call(ctx, c.Cluster.ShowBalance, &argonv1.ShowBalanceRequest{AssumeRequested: asIfRun})
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (a *app) showBalance(ctx context.Context, c *client.Client, f format, asIfR
 	return a.tellBalance(res)
 }
 
-func (a *app) tellBalance(res *argonv1.ShowBalanceResponse) error {
+func (a *session) tellBalance(res *argonv1.ShowBalanceResponse) error {
 	if err := printList(a, formatTable, res.GetServers(), balanceServerColumns); err != nil {
 		return err
 	}
@@ -81,11 +81,11 @@ func (a *app) tellBalance(res *argonv1.ShowBalanceResponse) error {
 	if err := printList(a, formatTable, res.GetMoves(), balanceMoveColumns); err != nil {
 		return err
 	}
-	if left := res.GetLeft().AsDuration(); left > 0 {
+	if left := res.GetRemainingTime().AsDuration(); left > 0 {
 		fmt.Fprintf(a.out, "\nabout %s left at the pace of now\n", formatDuration(left))
 	}
-	if res.GetWaits() != "" {
-		fmt.Fprintf(a.out, "\nnothing moves now: %s\n", res.GetWaits())
+	if res.GetBlockedReason() != "" {
+		fmt.Fprintf(a.out, "\nnothing moves now: %s\n", res.GetBlockedReason())
 	}
 	return nil
 }
@@ -115,18 +115,18 @@ var balanceMoveColumns = []column[*argonv1.BalanceMove]{
 	{"from", func(m *argonv1.BalanceMove) cell { return plain(m.GetFromServerName()) }},
 	{"to", func(m *argonv1.BalanceMove) cell { return plain(m.GetToServerName()) }},
 	{"gain", func(m *argonv1.BalanceMove) cell {
-		return plain(cmp.Or(m.GetMends(), fmt.Sprintf("%.0f %%", m.GetGain())))
+		return plain(cmp.Or(m.GetViolatedRule(), fmt.Sprintf("%.0f %%", m.GetGain())))
 	}},
 	{"copies", func(m *argonv1.BalanceMove) cell { return plain(humanize.IBytes(m.GetBytes())) }},
 	{"moves", func(m *argonv1.BalanceMove) cell {
-		if m.GetUnderWay() {
+		if m.GetInProgress() {
 			return plain("is on its way")
 		}
-		return plain(cmp.Or(m.GetStays(), "by itself"))
+		return plain(cmp.Or(m.GetSkipReason(), "by itself"))
 	}},
 }
 
-func (a *app) balanceRunCommand() *cobra.Command {
+func (a *session) balanceRunCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run",
 		Short: "Move what would be better elsewhere, once",
@@ -153,8 +153,8 @@ time, until servers are evenly full. What is pinned stays.`,
 			return nil
 		}
 		fmt.Fprintf(a.out, "%s to move: `argon balance show` says how far it is\n", english.Plural(len(res.GetMoves()), "thing", ""))
-		if res.GetWaits() != "" {
-			fmt.Fprintf(a.out, "nothing moves now: %s\n", res.GetWaits())
+		if res.GetBlockedReason() != "" {
+			fmt.Fprintf(a.out, "nothing moves now: %s\n", res.GetBlockedReason())
 		}
 		return nil
 	})

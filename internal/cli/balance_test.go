@@ -29,13 +29,13 @@ func TestStatusSaysWhatItDoesNotKnow(t *testing.T) {
 
 func TestBalanceIsTold(t *testing.T) {
 	var out strings.Builder
-	err := (&app{out: &out, now: time.Now}).tellBalance(&argonv1.ShowBalanceResponse{
-		Score: 30, ScoreAfter: 12.5, Waits: "server s3 is lost", Left: durationpb.New(time.Minute),
+	err := (&session{out: &out, now: time.Now}).tellBalance(&argonv1.ShowBalanceResponse{
+		Score: 30, ScoreAfter: 12.5, BlockedReason: "server s3 is lost", RemainingTime: durationpb.New(time.Minute),
 		Servers: []*argonv1.BalanceServer{{ServerName: "s1", Cpus: 0.5, Memory: 0.25, Disk: 0.1}},
 		Moves: []*argonv1.BalanceMove{
-			{ImageName: "tiny", FromServerName: "s1", ToServerName: "s2", UnderWay: true},
+			{ImageName: "tiny", FromServerName: "s1", ToServerName: "s2", InProgress: true},
 			{VolumeName: "data", FromServerName: "s1", ToServerName: "s2", Gain: 20, Bytes: 1 << 30},
-			{MachineName: "db", FromServerName: "s1", ToServerName: "s2", Gain: 7, Stays: "it is pinned"},
+			{MachineName: "db", FromServerName: "s1", ToServerName: "s2", Gain: 7, SkipReason: "it is pinned"},
 		},
 	})
 	for _, want := range []string{

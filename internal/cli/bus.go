@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/services"
 )
 
-func (a *app) busCommand() *cobra.Command {
+func (a *session) busCommand() *cobra.Command {
 	cmd := group("bus", "What keeps programs' messages: streams, queues, objects",
 		`  argon bus create
   argon bus create orders --size 100GiB
@@ -24,19 +24,19 @@ func (a *app) busCommand() *cobra.Command {
 		a.busCreateCommand(), a.busListCommand(), a.busShowCommand(), a.busRemoveCommand(), a.busRunCommand())
 	cmd.Long = `A bus keeps messages for programs on a volume. Each program reaches it at
 /run/argon/nats.sock, with any client of NATS's JetStream, and sees its own
-streams only, or those of the messaging group that it has joined with --share.
+streams only, or those of the messaging group that it has joined with --messaging-group.
 A bus runs only on servers with the vote role.
 
-A bus is a program of one copy: "argon program" has its logs, and changes its
+A bus is a program of one copy: "argon app" has its logs, and changes its
 memory.`
 	return cmd
 }
 
-func (a *app) busCreateCommand() *cobra.Command {
+func (a *session) busCreateCommand() *cobra.Command {
 	container := &argonv1.Container{Bus: true}
-	volume := &argonv1.ProgramVolume{}
-	req := &argonv1.CreateProgramRequest{Spec: &argonv1.ProgramSpec{
-		One: true, Copies: 1, Copy: &argonv1.MachineSpec{Container: container}, Volumes: []*argonv1.ProgramVolume{volume},
+	volume := &argonv1.AppVolume{}
+	req := &argonv1.CreateAppRequest{Spec: &argonv1.AppSpec{
+		Singleton: true, Instances: 1, Template: &argonv1.MachineSpec{Container: container}, Volumes: []*argonv1.AppVolume{volume},
 	}}
 	size, memory, limit := diskSize(), memorySize(256<<20), diskSize()
 	var wait waitFlags
@@ -62,14 +62,14 @@ take more at a time.`,
 	cmd.Flags().StringVar(&req.Spec.Zone, "zone", "", "run it only on servers of this `ZONE`")
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = firstOf(append(args, bus.Standard)...)
-		volume.SizeBytes, req.Spec.Copy.MemoryBytes = size.bytes, memory.bytes
+		volume.SizeBytes, req.Spec.Template.MemoryBytes = size.bytes, memory.bytes
 		if limit.bytes > 0 {
 			container.Arguments = []string{fmt.Sprintf("--limit=%dMiB", limit.bytes>>20)}
 		}
-		if _, err := waiting(ctx, a, "making bus "+req.GetName(), c.Programs.CreateProgram, req); err != nil {
+		if _, err := waiting(ctx, a, "making bus "+req.GetName(), c.Apps.CreateApp, req); err != nil {
 			return err
 		}
-		v, err := a.followProgram(ctx, c, req.GetName(), 0, wait)
+		v, err := a.followApp(ctx, c, req.GetName(), 0, wait)
 		if err != nil {
 			return err
 		}
@@ -78,7 +78,7 @@ take more at a time.`,
 	return cmd
 }
 
-func (a *app) busListCommand() *cobra.Command {
+func (a *session) busListCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List the buses", Example: "  argon bus ls", Args: noArgs}
 	f := addFormat(cmd)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -91,7 +91,7 @@ func (a *app) busListCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) busShowCommand() *cobra.Command {
+func (a *session) busShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show NAME", Short: "Show one bus", Example: "  argon bus show default",
 		Args: takes("NAME"), ValidArgsFunction: a.complete(busNames),
@@ -102,12 +102,12 @@ func (a *app) busShowCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return showOne(a, *f, v, busColumns, programDetails)
+		return showOne(a, *f, v, busColumns, appDetails)
 	})
 	return cmd
 }
 
-func (a *app) busRemoveCommand() *cobra.Command {
+func (a *session) busRemoveCommand() *cobra.Command {
 	var force bool
 	var confirm confirmFlag
 	cmd := &cobra.Command{
@@ -124,20 +124,20 @@ with the same name has them again.`,
 			if _, err := busOf(ctx, c, name); err != nil {
 				return err
 			}
-			return a.removeProgram(ctx, c, name, force, confirm)
+			return a.removeApp(ctx, c, name, force, confirm)
 		})
 	})
 	return cmd
 }
 
 // busRunCommand is the program of a bus. Nobody else needs it.
-func (a *app) busRunCommand() *cobra.Command {
+func (a *session) busRunCommand() *cobra.Command {
 	limit := diskSize()
 	cmd := &cobra.Command{
 		Use: "run DIR", Short: "Keep messages in a directory", Example: "  argon bus run /data", Hidden: true, Args: takes("DIR"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return bus.Run(cmd.Context(), bus.Options{
-				Name: os.Getenv("ARGON_PROGRAM"), Dir: args[0], Limit: int64(limit.bytes), HealthPort: bus.HealthPort,
+				Name: os.Getenv("ARGON_APP"), Dir: args[0], Limit: int64(limit.bytes), HealthPort: bus.HealthPort,
 				Link: fmt.Sprintf("127.0.0.1:%d", bus.LinkPort), Accounts: filepath.Join(services.Dir, bus.AccountsName),
 				Log: slog.New(slog.NewTextHandler(a.err, nil)),
 			})
@@ -147,12 +147,12 @@ func (a *app) busRunCommand() *cobra.Command {
 	return cmd
 }
 
-func isBus(v *argonv1.ProgramView) bool {
-	return v.GetProgram().GetSpec().GetCopy().GetContainer().GetBus()
+func isBus(v *argonv1.AppView) bool {
+	return v.GetApp().GetSpec().GetTemplate().GetContainer().GetBus()
 }
 
-func buses(ctx context.Context, c *client.Client) (list []*argonv1.ProgramView, err error) {
-	for v, err := range client.All(ctx, c.Programs.ListPrograms, &argonv1.ListProgramsRequest{}, (*argonv1.ListProgramsResponse).GetPrograms) {
+func buses(ctx context.Context, c *client.Client) (list []*argonv1.AppView, err error) {
+	for v, err := range client.All(ctx, c.Apps.ListApps, &argonv1.ListAppsRequest{}, (*argonv1.ListAppsResponse).GetApps) {
 		if err != nil {
 			return nil, err
 		}
@@ -163,40 +163,40 @@ func buses(ctx context.Context, c *client.Client) (list []*argonv1.ProgramView, 
 	return list, nil
 }
 
-func busOf(ctx context.Context, c *client.Client, name string) (*argonv1.ProgramView, error) {
-	res, err := client.Call(ctx, c.Programs.GetProgram, &argonv1.GetProgramRequest{Name: name})
-	if err == nil && !isBus(res.GetProgram()) {
+func busOf(ctx context.Context, c *client.Client, name string) (*argonv1.AppView, error) {
+	res, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: name})
+	if err == nil && !isBus(res.GetApp()) {
 		err = fmt.Errorf("program %s is no bus: see `argon bus ls`", name)
 	}
-	return res.GetProgram(), err
+	return res.GetApp(), err
 }
 
 func busNames(ctx context.Context, c *client.Client) ([]string, error) {
 	list, err := buses(ctx, c)
-	return collect(list, (*argonv1.ProgramView).GetProgram), err
+	return collect(list, (*argonv1.AppView).GetApp), err
 }
 
-var busColumns = []column[*argonv1.ProgramView]{
-	{"name", func(v *argonv1.ProgramView) cell { return plain(v.GetProgram().GetMeta().GetName()) }},
-	{"state", func(v *argonv1.ProgramView) cell {
-		for _, m := range v.GetCopies() {
+var busColumns = []column[*argonv1.AppView]{
+	{"name", func(v *argonv1.AppView) cell { return plain(v.GetApp().GetMeta().GetName()) }},
+	{"state", func(v *argonv1.AppView) cell {
+		for _, m := range v.GetInstances() {
 			return copyState(m)
 		}
 		return plain("")
 	}},
-	{"server", func(v *argonv1.ProgramView) cell {
+	{"server", func(v *argonv1.AppView) cell {
 		var at []string
-		for _, m := range v.GetCopies() {
+		for _, m := range v.GetInstances() {
 			at = append(at, m.GetServerName())
 		}
 		return plain(strings.Join(at, ","))
 	}},
-	{"size", func(v *argonv1.ProgramView) cell {
+	{"size", func(v *argonv1.AppView) cell {
 		var size uint64
-		for _, volume := range v.GetProgram().GetSpec().GetVolumes() {
+		for _, volume := range v.GetApp().GetSpec().GetVolumes() {
 			size += volume.GetSizeBytes()
 		}
 		return plain(formatBytes(size))
 	}},
-	{"problem", func(v *argonv1.ProgramView) cell { return cell{v.GetProgram().GetProblem(), yellow} }},
+	{"problem", func(v *argonv1.AppView) cell { return cell{v.GetApp().GetProblem(), yellow} }},
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-func (a *app) checkpointCommand() *cobra.Command {
+func (a *session) checkpointCommand() *cobra.Command {
 	return group("checkpoint", "Memory and disks of machines at one instant",
 		`  argon machine checkpoint web --name before-upgrade
   argon checkpoint ls web
@@ -25,7 +25,7 @@ func checkpointNames(ctx context.Context, c *client.Client) ([]string, error) {
 	return collect(list, (*argonv1.CheckpointView).GetCheckpoint), err
 }
 
-func (a *app) checkpointListCommand() *cobra.Command {
+func (a *session) checkpointListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls [MACHINE]",
 		Short: "List the checkpoints, of all machines or of one",
@@ -56,7 +56,7 @@ func (a *app) checkpointListCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) checkpointColumns() []column[*argonv1.CheckpointView] {
+func (a *session) checkpointColumns() []column[*argonv1.CheckpointView] {
 	type view = *argonv1.CheckpointView
 	return []column[view]{
 		{"name", func(v view) cell { return plain(v.GetCheckpoint().GetMeta().GetName()) }},
@@ -67,7 +67,7 @@ func (a *app) checkpointColumns() []column[*argonv1.CheckpointView] {
 		{"pause", func(v view) cell { return plain(formatPause(v.GetCheckpoint())) }},
 		{"age", func(v view) cell { return plain(formatAge(a.now(), v.GetCheckpoint().GetMeta().GetCreated())) }},
 		{"reason", func(v view) cell {
-			return plain(firstOf(v.GetCheckpoint().GetReason(), v.GetCheckpoint().GetPausedBecause()))
+			return plain(firstOf(v.GetCheckpoint().GetReason(), v.GetCheckpoint().GetPauseReason()))
 		}},
 	}
 }
@@ -82,7 +82,7 @@ func formatPause(c *argonv1.Checkpoint) string {
 func checkpointState(v *argonv1.CheckpointView) cell {
 	c := v.GetCheckpoint()
 	switch ready := c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_READY; {
-	case ready && v.GetUnusable() == "":
+	case ready && v.GetUnusableReason() == "":
 		return cell{"ready", green}
 	case ready:
 		return cell{"unusable", red}
@@ -92,7 +92,7 @@ func checkpointState(v *argonv1.CheckpointView) cell {
 	return cell{record.Word(c.GetState()), yellow}
 }
 
-func (a *app) checkpointShowCommand() *cobra.Command {
+func (a *session) checkpointShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
 		Short:             "Show one checkpoint",
@@ -111,13 +111,13 @@ func (a *app) checkpointShowCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) printCheckpoint(f format, v *argonv1.CheckpointView) error {
+func (a *session) printCheckpoint(f format, v *argonv1.CheckpointView) error {
 	return showOne(a, f, v, a.checkpointColumns(), checkpointDetails)
 }
 
 // checkpointDetails are shown of a single checkpoint only.
 var checkpointDetails = []column[*argonv1.CheckpointView]{
-	{"unusable", func(v *argonv1.CheckpointView) cell { return plain(v.GetUnusable()) }},
+	{"unusable", func(v *argonv1.CheckpointView) cell { return plain(v.GetUnusableReason()) }},
 	{"taken", func(v *argonv1.CheckpointView) cell { return plain(formatTime(v.GetCheckpoint().GetTaken())) }},
 	{"on server", func(v *argonv1.CheckpointView) cell { return plain(v.GetServerName()) }},
 	{"memory", func(v *argonv1.CheckpointView) cell { return plain(formatBytes(v.GetCheckpoint().GetMemoryBytes())) }},
@@ -131,7 +131,7 @@ var checkpointDetails = []column[*argonv1.CheckpointView]{
 	{"id", func(v *argonv1.CheckpointView) cell { return plain(v.GetCheckpoint().GetMeta().GetId()) }},
 }
 
-func (a *app) checkpointRemoveCommand() *cobra.Command {
+func (a *session) checkpointRemoveCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "rm NAME...",
 		Short:             "Remove checkpoints; their space comes back",
@@ -148,7 +148,7 @@ func (a *app) checkpointRemoveCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) machineCheckpointCommand() *cobra.Command {
+func (a *session) machineCheckpointCommand() *cobra.Command {
 	var name string
 	cmd := &cobra.Command{
 		Use:   "checkpoint NAME",
@@ -173,7 +173,7 @@ taken; its memory is written while it goes on, where the server's kernel lets it
 	return cmd
 }
 
-func (a *app) machineSuspendCommand() *cobra.Command {
+func (a *session) machineSuspendCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "suspend NAME",
 		Short: "Put a machine's memory into the store and free its server's",
@@ -195,7 +195,7 @@ that fails the machine runs on.`,
 	return cmd
 }
 
-func (a *app) machineResumeCommand() *cobra.Command {
+func (a *session) machineResumeCommand() *cobra.Command {
 	req := &argonv1.ResumeMachineRequest{}
 	var wait waitFlags
 	cmd := &cobra.Command{
@@ -226,7 +226,7 @@ changed.`,
 	return cmd
 }
 
-func (a *app) machineCloneCommand() *cobra.Command {
+func (a *session) machineCloneCommand() *cobra.Command {
 	req := &argonv1.CloneMachineRequest{}
 	var wait waitFlags
 	cmd := &cobra.Command{

@@ -29,9 +29,9 @@ const (
 	exitFinal = 3
 )
 
-// app is what the commands share: where they read and write, and which server
+// session is what the commands share: where they read and write, and which server
 // they talk to.
-type app struct {
+type session struct {
 	in       io.Reader
 	out, err io.Writer
 	version  string
@@ -50,7 +50,7 @@ func Main(args []string, version string, in io.Reader, out, errs io.Writer) int 
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
 	out, errs = escaper{out}, escaper{errs}
-	a := &app{in: in, out: out, err: errs, version: buildVersion(version), now: time.Now}
+	a := &session{in: in, out: out, err: errs, version: buildVersion(version), now: time.Now}
 	root := a.root()
 	root.SetArgs(args)
 	root.SetIn(in)
@@ -62,7 +62,7 @@ func Main(args []string, version string, in io.Reader, out, errs io.Writer) int 
 	return code
 }
 
-func (a *app) root() *cobra.Command {
+func (a *session) root() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "argon",
 		Short: "Makes a set of Linux servers one machine",
@@ -90,7 +90,7 @@ several), or with --server and a client certificate to any server.`,
 	flags.StringVar(&a.server, "server", "", "talk to this server, `HOST[:PORT]`, over HTTPS, or to the first of several, separated by commas, that answers (default $ARGON_SERVER, or those that --certs lists)")
 	flags.StringVar(&a.certs, "certs", "", "`DIR` with a client certificate and the list of servers (default $ARGON_CERTS or ~/.config/argon)")
 	addGroup(root, "What runs", a.machineCommand(), a.imageCommand(), a.volumeCommand(), a.snapshotCommand(), a.checkpointCommand(),
-		a.programCommand(), a.busCommand(), a.secretCommand(), a.applyCommand(), a.networkCommand(), a.addressCommand(), a.firewallCommand())
+		a.appCommand(), a.busCommand(), a.secretCommand(), a.applyCommand(), a.networkCommand(), a.addressCommand(), a.firewallCommand())
 	addGroup(root, "The cluster", a.statusCommand(), a.eventsCommand(), a.logsCommand(), a.supportCommand(), a.serverCommand(), a.diskCommand(), a.initCommand(), a.joinCommand(),
 		a.tokenCommand(), a.clientCommand(), a.clusterCommand(), a.balanceCommand(), a.simCommand(), a.upgradeCommand())
 	addGroup(root, "To try it out", a.demoCommand(), a.devCommand())
@@ -128,7 +128,7 @@ func addAliases(cmd *cobra.Command) {
 
 // noteRuns notes when a command's body begins: an error from then on is not
 // one of usage.
-func (a *app) noteRuns(cmd *cobra.Command) {
+func (a *session) noteRuns(cmd *cobra.Command) {
 	if run := cmd.RunE; run != nil {
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {
 			a.runs = true
@@ -141,7 +141,7 @@ func (a *app) noteRuns(cmd *cobra.Command) {
 }
 
 // prepare runs before every command.
-func (a *app) prepare(cmd *cobra.Command, _ []string) error {
+func (a *session) prepare(cmd *cobra.Command, _ []string) error {
 	a.tellSizes(cmd)
 	local := a.dir != "" || a.socket != ""
 	switch {
@@ -156,7 +156,7 @@ func (a *app) prepare(cmd *cobra.Command, _ []string) error {
 }
 
 // dial makes the client that the flags ask for.
-func (a *app) dial() (*client.Client, error) {
+func (a *session) dial() (*client.Client, error) {
 	if a.server == "" {
 		return client.Dial(client.Options{Socket: firstOf(a.socket, client.SocketPath(a.dir))})
 	}
@@ -172,7 +172,7 @@ func (a *app) dial() (*client.Client, error) {
 }
 
 // withClient makes a command's body out of one that needs a client.
-func (a *app) withClient(run func(ctx context.Context, c *client.Client, args []string) error) func(*cobra.Command, []string) error {
+func (a *session) withClient(run func(ctx context.Context, c *client.Client, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		c, err := a.dial()
 		if err != nil {
@@ -200,7 +200,7 @@ func endOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 
 // waiting makes one call, and says on a terminal what is waited for.
 func waiting[Req, Res any](
-	ctx context.Context, a *app, what string,
+	ctx context.Context, a *session, what string,
 	method func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req,
 ) (*Res, error) {
 	defer a.startProgress(what).Stop()

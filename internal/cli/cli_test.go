@@ -133,7 +133,7 @@ func TestRecordsHaveFormats(t *testing.T) {
 }
 
 func testRoot() *cobra.Command {
-	a := &app{out: &bytes.Buffer{}, err: &bytes.Buffer{}, now: time.Now}
+	a := &session{out: &bytes.Buffer{}, err: &bytes.Buffer{}, now: time.Now}
 	return a.root()
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-func (a *app) clientCommand() *cobra.Command {
+func (a *session) clientCommand() *cobra.Command {
 	return group("client", "Remote administrators",
 		`  argon client create alice ./alice
   argon --certs ./alice status
@@ -20,7 +20,7 @@ func (a *app) clientCommand() *cobra.Command {
 		a.clientCreateCommand(), a.clientRenewCommand(), a.clientListCommand(), a.clientRemoveCommand())
 }
 
-func (a *app) clientListCommand() *cobra.Command {
+func (a *session) clientListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "ls",
 		Short:   "List the client certificates that have not expired",
@@ -38,7 +38,7 @@ func (a *app) clientListCommand() *cobra.Command {
 			{"name", func(c certificate) cell { return plain(c.GetClient()) }},
 			{"state", clientState},
 			{"good for", func(c certificate) cell {
-				if c.GetOnlyMetrics() {
+				if c.GetMetricsOnly() {
 					return plain("metrics")
 				}
 				return plain("all")
@@ -58,7 +58,7 @@ func clientState(c *argonv1.ClientCertificate) cell {
 	return cell{"good", green}
 }
 
-func (a *app) clientRemoveCommand() *cobra.Command {
+func (a *session) clientRemoveCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "rm NAME|SERIAL...",
 		Short: "Revoke client certificates",
@@ -77,7 +77,7 @@ in the list until they expire. It can't be undone: make another one instead.`,
 	}
 }
 
-func (a *app) clientRenewCommand() *cobra.Command {
+func (a *session) clientRenewCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "renew",
 		Short: "Get another certificate for this client",
@@ -108,7 +108,7 @@ the cluster trusts now: run it when ` + "`argon status`" + ` says that they chan
 	}
 }
 
-func (a *app) clientCreateCommand() *cobra.Command {
+func (a *session) clientCreateCommand() *cobra.Command {
 	var ttl time.Duration
 	var onlyMetrics bool
 	cmd := &cobra.Command{
@@ -118,17 +118,17 @@ func (a *app) clientCreateCommand() *cobra.Command {
 servers. Whoever has it administers the cluster: copy it to the other host's
 ~/.config/argon, and delete it here. Commands there talk to the first server
 that answers, and keep the list as it is now; --server or $ARGON_SERVER names
-others. One with --only-metrics is for a monitoring system: it is good for
+others. One with --metrics-only is for a monitoring system: it is good for
 GET /metrics of every server and for nothing else.`,
 		Example: `  argon client create alice ./alice --ttl 720h
   argon --certs ./alice machine ls
   argon --server 10.0.0.1,10.0.0.2 --certs ./alice machine ls
-  argon client create prometheus ./prometheus --only-metrics`,
+  argon client create prometheus ./prometheus --metrics-only`,
 		Args:              takes("NAME", "DIR"),
 		ValidArgsFunction: a.completeThenFiles(nil),
 	}
 	cmd.Flags().DurationVar(&ttl, "ttl", 365*24*time.Hour, "how long it is valid")
-	cmd.Flags().BoolVar(&onlyMetrics, "only-metrics", false, "good for reading metrics only")
+	cmd.Flags().BoolVar(&onlyMetrics, "metrics-only", false, "good for reading metrics only")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if _, err := wholeSeconds(ttl); err != nil {
 			return usage(cmd, "--ttl %v: %v", ttl, err)

@@ -22,7 +22,7 @@ import (
 
 // This file: what makes, shows and changes a cluster (init, join, status, cluster).
 
-func (a *app) initCommand() *cobra.Command {
+func (a *session) initCommand() *cobra.Command {
 	req := &argonv1.InitRequest{}
 	var set settingFlags
 	cmd := &cobra.Command{
@@ -64,7 +64,7 @@ that machines are in if nothing else is said. Other servers then join.`,
 	return cmd
 }
 
-func (a *app) tellMade(res *argonv1.InitResponse) {
+func (a *session) tellMade(res *argonv1.InitResponse) {
 	fmt.Fprintf(a.out, "cluster %s made, its first server is %s\n", res.GetCluster().GetName(), res.GetServer().GetMeta().GetName())
 	fmt.Fprintln(a.out, "to add others: `argon token create` prints what to run there")
 }
@@ -76,13 +76,13 @@ func wholeHours(d time.Duration) (*durationpb.Duration, error) {
 	return durationpb.New(d), nil
 }
 
-func (a *app) clusterCommand() *cobra.Command {
+func (a *session) clusterCommand() *cobra.Command {
 	return group("cluster", "Cluster-wide settings, and the cluster as a whole", "  argon cluster show\n  argon cluster set --scrub-interval 24h",
 		a.clusterShowCommand(), a.clusterSetCommand(), a.clusterRotateCommand(), a.clusterBackupCommand(), a.clusterRestoreCommand(),
 		a.clusterRecoverCommand(), a.clusterRejoinCommand())
 }
 
-func (a *app) clusterShowCommand() *cobra.Command {
+func (a *session) clusterShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "show",
 		Short:   "Show the cluster-wide settings",
@@ -98,16 +98,16 @@ func (a *app) clusterShowCommand() *cobra.Command {
 		if s.GetCluster() == nil {
 			return errors.New("this server is not part of a cluster: run `argon init` or `argon join`")
 		}
-		return showOne(a, *f, s.GetCluster(), clusterFields, authorityFields(s.GetAuthorityWaits()))
+		return showOne(a, *f, s.GetCluster(), clusterFields, caFields(s.GetCaRotationBlockers()))
 	})
 	return cmd
 }
 
-// authorityFields say how far a change of the authority is, and what it waits for.
-func authorityFields(waits []string) []column[*argonv1.Cluster] {
+// caFields say how far a change of the authority is, and what it waits for.
+func caFields(waits []string) []column[*argonv1.Cluster] {
 	type cluster = *argonv1.Cluster
 	fields := []column[cluster]{{"authority", func(c cluster) cell {
-		switch change := c.GetAuthorityChange(); {
+		switch change := c.GetCaRotation(); {
 		case change == nil:
 			return plain("not being changed")
 		case change.GetReplaced():
@@ -122,7 +122,7 @@ func authorityFields(waits []string) []column[*argonv1.Cluster] {
 	return fields
 }
 
-func (a *app) clusterRotateCommand() *cobra.Command {
+func (a *session) clusterRotateCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "rotate-ca",
 		Short: "Change the authority that signs certificates",
@@ -135,7 +135,7 @@ those who don't come any more are given up with ` + "`argon client rm`" + `.
 		Example: "  argon cluster rotate-ca\n  argon cluster show",
 		Args:    noArgs,
 		RunE: a.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
-			if _, err := client.Call(ctx, c.Cluster.RotateAuthority, &argonv1.RotateAuthorityRequest{}); err != nil {
+			if _, err := client.Call(ctx, c.Cluster.RotateCa, &argonv1.RotateCaRequest{}); err != nil {
 				return err
 			}
 			fmt.Fprintln(a.out, "the authority is being changed: `argon cluster show` says how far it is")
@@ -144,7 +144,7 @@ those who don't come any more are given up with ` + "`argon client rm`" + `.
 	}
 }
 
-func (a *app) clusterSetCommand() *cobra.Command {
+func (a *session) clusterSetCommand() *cobra.Command {
 	var req *argonv1.SetClusterRequest
 	var set settingFlags
 	var importAllow importAllowEdit
@@ -232,10 +232,10 @@ func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*ar
 	}
 	if has("cpu") {
 		var level bool
-		if set.Processor, level = record.FromWord[argonv1.Processor](strings.TrimPrefix(strings.TrimSuffix(s.cpu, "auto"), "x86-64-")); !level {
-			set.ProcessorModel = s.cpu
+		if set.CpuLevel, level = record.FromWord[argonv1.CpuLevel](strings.TrimPrefix(strings.TrimSuffix(s.cpu, "auto"), "x86-64-")); !level {
+			set.CpuModel = s.cpu
 		}
-		mask.Paths = append(mask.Paths, "processor", "processor_model")
+		mask.Paths = append(mask.Paths, "processor", "cpu_model")
 	}
 	if has("import-allow") {
 		set.ImportAllow = s.importAllow
@@ -303,7 +303,7 @@ var clusterFields = []column[*argonv1.Cluster]{
 		return plain(formatBytes(record.MaxUnpackedImageBytes(c.GetSettings())))
 	}},
 	{"cpu", func(c *argonv1.Cluster) cell {
-		return plain(cmp.Or(c.GetSettings().GetProcessorModel(), record.Word(c.GetSettings().GetProcessor()), "auto"))
+		return plain(cmp.Or(c.GetSettings().GetCpuModel(), record.Word(c.GetSettings().GetCpuLevel()), "auto"))
 	}},
 	{"balance", func(c *argonv1.Cluster) cell { return plain(balanceSettings(c.GetSettings())) }},
 	{"import allow", func(c *argonv1.Cluster) cell { return plain(strings.Join(c.GetSettings().GetImportAllow(), ",")) }},
@@ -317,7 +317,7 @@ func duration(d *durationpb.Duration, usual time.Duration) cell {
 	return plain(formatDuration(cmp.Or(d.AsDuration(), usual)))
 }
 
-func (a *app) joinCommand() *cobra.Command {
+func (a *session) joinCommand() *cobra.Command {
 	req := &argonv1.JoinRequest{}
 	cmd := &cobra.Command{
 		Use:   "join ADDRESS TOKEN",
@@ -355,12 +355,12 @@ Argon, run what ` + "`argon token create`" + ` prints.`,
 	return cmd
 }
 
-func (a *app) tellJoined(res *argonv1.JoinResponse) {
+func (a *session) tellJoined(res *argonv1.JoinResponse) {
 	fmt.Fprintf(a.out, "server %s joined cluster %s\n", res.GetServer().GetMeta().GetName(), res.GetCluster().GetName())
 }
 
 // readToken is the token that was given; "-" stands for standard input.
-func (a *app) readToken(ctx context.Context, given string) (string, error) {
+func (a *session) readToken(ctx context.Context, given string) (string, error) {
 	if given != "-" {
 		return given, nil
 	}
@@ -405,7 +405,7 @@ func hostName() string {
 	return host
 }
 
-func (a *app) statusCommand() *cobra.Command {
+func (a *session) statusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show the state of the cluster as this server sees it",
@@ -427,7 +427,7 @@ func (a *app) statusCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) printStatus(s *argonv1.StatusResponse) error {
+func (a *session) printStatus(s *argonv1.StatusResponse) error {
 	sheet := sheetOf(a.out)
 	if err := writeFields(sheet, s, statusFields); err != nil {
 		return err
@@ -464,11 +464,11 @@ var statusFields = []column[*argonv1.StatusResponse]{
 	{"machines", func(s *argonv1.StatusResponse) cell {
 		return plain(fmt.Sprintf("%d of %d running", s.GetMachinesRunning(), s.GetMachinesTotal()))
 	}},
-	{"programs", func(s *argonv1.StatusResponse) cell {
-		if s.GetCopiesTotal() == 0 {
+	{"apps", func(s *argonv1.StatusResponse) cell {
+		if s.GetInstancesTotal() == 0 {
 			return plain("")
 		}
-		return plain(fmt.Sprintf("%d of %d copies running", s.GetCopiesRunning(), s.GetCopiesTotal()))
+		return plain(fmt.Sprintf("%d of %d copies running", s.GetInstancesRunning(), s.GetInstancesTotal()))
 	}},
 	{"volumes", func(s *argonv1.StatusResponse) cell {
 		if d := s.GetVolumesDegraded(); d > 0 {

@@ -22,7 +22,7 @@ import (
 
 // This file: `argon cluster backup|restore|recover|rejoin`.
 
-func (a *app) clusterBackupCommand() *cobra.Command {
+func (a *session) clusterBackupCommand() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "backup FILE|-",
@@ -41,7 +41,7 @@ cluster's keys: whoever reads it can be any server or administrator of it.`,
 	return cmd
 }
 
-func (a *app) backupCluster(ctx context.Context, c *client.Client, name string, force bool) error {
+func (a *session) backupCluster(ctx context.Context, c *client.Client, name string, force bool) error {
 	if name == "-" {
 		if isTerminal(a.out) {
 			return errors.New("cluster backup: standard output is a terminal: name a file, or send it on")
@@ -98,7 +98,7 @@ func (f *recoverFlags) add(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.votersGone, "voters-gone", false, "all servers that voted are destroyed: for one that never did")
 }
 
-func (a *app) clusterRecoverCommand() *cobra.Command {
+func (a *session) clusterRecoverCommand() *cobra.Command {
 	var f recoverFlags
 	cmd := &cobra.Command{
 		Use:   "recover",
@@ -120,7 +120,7 @@ back, with their replicas, by "argon cluster rejoin".`,
 	return cmd
 }
 
-func (a *app) clusterRestoreCommand() *cobra.Command {
+func (a *session) clusterRestoreCommand() *cobra.Command {
 	var f recoverFlags
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
@@ -140,7 +140,7 @@ named. Else it is as "argon cluster recover".`,
 	return cmd
 }
 
-func (a *app) recoverCluster(ctx context.Context, file string, f recoverFlags) (err error) {
+func (a *session) recoverCluster(ctx context.Context, file string, f recoverFlags) (err error) {
 	stopped, err := daemon.OpenStopped(a.dir, file != "")
 	if err != nil {
 		return err
@@ -175,7 +175,7 @@ func (a *app) recoverCluster(ctx context.Context, file string, f recoverFlags) (
 func workloadCounts(st *catalog.State) string {
 	copies := 0
 	for m := range st.Machines.Values() {
-		if m.GetCopyOf() != nil {
+		if m.GetInstanceOf() != nil {
 			copies++
 		}
 	}
@@ -202,7 +202,7 @@ func recoveryLines(r *cluster.Recovery) []string {
 		"stop them first: two halves would go on, each by itself.")
 }
 
-func (a *app) clusterRejoinCommand() *cobra.Command {
+func (a *session) clusterRejoinCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "rejoin ADDRESS TOKEN",
 		Short: "Bring this server back into a cluster that was recovered",
@@ -218,7 +218,7 @@ afterwards. ADDRESS is any server of the recovered cluster, TOKEN comes from
 	}
 }
 
-func (a *app) rejoinCluster(ctx context.Context, address, token string) (err error) {
+func (a *session) rejoinCluster(ctx context.Context, address, token string) (err error) {
 	if token == "-" {
 		if token, err = readLine(ctx, a.in); err != nil {
 			return fmt.Errorf("cluster rejoin: reading the token from standard input: %w", err)

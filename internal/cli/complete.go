@@ -18,7 +18,7 @@ const completeWithin = time.Second
 type names func(ctx context.Context, c *client.Client) ([]string, error)
 
 // complete offers the cluster's names for each argument in turn.
-func (a *app) complete(kinds ...names) cobra.CompletionFunc {
+func (a *session) complete(kinds ...names) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		if len(args) >= len(kinds) {
 			return nil, cobra.ShellCompDirectiveNoFileComp
@@ -28,7 +28,7 @@ func (a *app) complete(kinds ...names) cobra.CompletionFunc {
 }
 
 // completeEach offers names for any number of arguments, each once.
-func (a *app) completeEach(list names) cobra.CompletionFunc {
+func (a *session) completeEach(list names) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		found, directive := a.namesOf(cmd, list)
 		return slices.DeleteFunc(found, func(name string) bool { return slices.Contains(args, name) }), directive
@@ -37,7 +37,7 @@ func (a *app) completeEach(list names) cobra.CompletionFunc {
 
 // completeThenFiles offers names for the first argument and files for those
 // after it.
-func (a *app) completeThenFiles(list names) cobra.CompletionFunc {
+func (a *session) completeThenFiles(list names) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, typed string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		switch {
 		case len(args) > 0:
@@ -49,7 +49,7 @@ func (a *app) completeThenFiles(list names) cobra.CompletionFunc {
 	}
 }
 
-func (a *app) namesOf(cmd *cobra.Command, list names) ([]cobra.Completion, cobra.ShellCompDirective) {
+func (a *session) namesOf(cmd *cobra.Command, list names) ([]cobra.Completion, cobra.ShellCompDirective) {
 	if err := a.prepare(cmd, nil); err != nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
@@ -68,7 +68,7 @@ func (a *app) namesOf(cmd *cobra.Command, list names) ([]cobra.Completion, cobra
 }
 
 // completeFlag offers names for a flag's value.
-func (a *app) completeFlag(cmd *cobra.Command, flag string, list names) {
+func (a *session) completeFlag(cmd *cobra.Command, flag string, list names) {
 	_ = cmd.RegisterFlagCompletionFunc(flag,
 		func(cmd *cobra.Command, _ []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 			return a.namesOf(cmd, list)
@@ -91,8 +91,8 @@ func networkNames(ctx context.Context, c *client.Client) ([]string, error) {
 }
 
 func addressNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := every(client.All(ctx, c.Addresses.ListAddresses, &argonv1.ListAddressesRequest{}, (*argonv1.ListAddressesResponse).GetAddresses))
-	return collect(list, (*argonv1.AddressView).GetAddress), err
+	list, err := every(client.All(ctx, c.FloatingIPs.ListFloatingIPs, &argonv1.ListFloatingIPsRequest{}, (*argonv1.ListFloatingIPsResponse).GetFloatingIps))
+	return collect(list, (*argonv1.FloatingIPView).GetFloatingIp), err
 }
 
 func volumeNames(ctx context.Context, c *client.Client) ([]string, error) {
@@ -112,7 +112,7 @@ func snapshotPaths(ctx context.Context, c *client.Client) ([]string, error) {
 
 // completeSnapshot offers volumes and then the snapshots of the one that was
 // chosen, or those of the machine that m names.
-func (a *app) completeSnapshot(m *ofMachine) cobra.CompletionFunc {
+func (a *session) completeSnapshot(m *ofMachine) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		req := &argonv1.ListSnapshotsRequest{}
 		switch {

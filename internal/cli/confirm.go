@@ -21,7 +21,7 @@ func (c *confirmFlag) add(cmd *cobra.Command) {
 
 // confirm says what is about to happen and has a person type the word. Where
 // nobody can be asked, --yes has to be given.
-func (a *app) confirm(ctx context.Context, c confirmFlag, lines []string, word string) error {
+func (a *session) confirm(ctx context.Context, c confirmFlag, lines []string, word string) error {
 	for _, line := range lines {
 		fmt.Fprintln(a.err, line)
 	}

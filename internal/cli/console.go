@@ -18,7 +18,7 @@ import (
 // detachKey is ctrl-], as in telnet.
 const detachKey = 0x1d
 
-func (a *app) machineConsoleCommand() *cobra.Command {
+func (a *session) machineConsoleCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "console NAME",
 		Short: "Use a machine's serial console; ctrl-] leaves it",
@@ -43,7 +43,7 @@ until interrupted.`,
 // console shows a machine's console until it is left or the machine is to stop. A
 // connection that ends earlier, because a daemon is restarted or the machine runs
 // on another server now, is made again, from where it ended.
-func (a *app) console(ctx context.Context, c *client.Client, name string) error {
+func (a *session) console(ctx context.Context, c *client.Client, name string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	k := &consoleLink{client: c, name: name, out: raw(a.out)}
@@ -77,7 +77,7 @@ func (a *app) console(ctx context.Context, c *client.Client, name string) error 
 
 // lastWords shows what a machine that does not run printed last, and reports whether
 // there is something.
-func (a *app) lastWords(ctx context.Context, c *client.Client, name string) bool {
+func (a *session) lastWords(ctx context.Context, c *client.Client, name string) bool {
 	log, err := client.Call(ctx, c.Machines.ReadConsoleLog, &argonv1.ReadConsoleLogRequest{Name: name})
 	if err != nil {
 		return false // that it does not run says more
@@ -96,7 +96,7 @@ func ifNotLeft(ctx context.Context, err error) error {
 }
 
 // rawTerminal hands every key to the machine, if a person is typing.
-func (a *app) rawTerminal(connected bool) (restore func(), err error) {
+func (a *session) rawTerminal(connected bool) (restore func(), err error) {
 	f, ok := a.in.(*os.File)
 	if !ok || !term.IsTerminal(int(f.Fd())) {
 		return func() {}, nil

@@ -10,13 +10,13 @@ import (
 )
 
 func TestURLPasswordsAreNotShown(t *testing.T) {
-	a := &app{}
+	a := &session{}
 	for _, source := range []string{"https://u:secret@host", "http://u:secret@host/a", "ftp://u:secret@host/a", "https://u:secret/%@host/a"} {
-		disk, program := &argonv1.ImportImageRequest_Header{}, &argonv1.ImportImageRequest_Header{}
+		disk, app := &argonv1.ImportImageRequest_Header{}, &argonv1.ImportImageRequest_Header{}
 		_, diskErr := a.openImage(source, disk)
-		_, programErr := a.openProgram(source, program)
+		_, appErr := a.openApp(source, app)
 		_, volumeErr := a.openSource(source)
-		shown := fmt.Sprint(diskErr, programErr, volumeErr, disk.GetSource(), program.GetSource(), imageNameOf(source))
+		shown := fmt.Sprint(diskErr, appErr, volumeErr, disk.GetSource(), app.GetSource(), imageNameOf(source))
 		if strings.Contains(shown, "secret") {
 			t.Errorf("%s: %s", source, shown)
 		}

@@ -18,8 +18,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 )
 
-func (a *app) demoCommand() *cobra.Command {
-	d := &demo{app: a}
+func (a *session) demoCommand() *cobra.Command {
+	d := &demo{session: a}
 	var keep bool
 	cmd := &cobra.Command{
 		Use:   "demo",
@@ -34,7 +34,7 @@ true. ` + "`make demo`" + ` builds what it needs.`,
 	cmd.Flags().IntVar(&d.servers, "servers", 3, "how many; at least 3, so that a majority survives")
 	cmd.Flags().StringVar(&d.guest, "guest", "build/tiny.img", "disk image, `FILE`, of the guest that counts")
 	completeFiles(cmd, "guest", "program")
-	cmd.Flags().StringVar(&d.program, "program", "build/program", "`FILE` that is run as a program")
+	cmd.Flags().StringVar(&d.app, "program", "build/program", "`FILE` that is run as a program")
 	cmd.Flags().BoolVar(&keep, "keep", false, "leave the cluster up and say what to try next")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if d.servers < 3 {
@@ -58,10 +58,10 @@ true. ` + "`make demo`" + ` builds what it needs.`,
 // demo is one run. Its steps follow one another; each leaves here what the
 // next ones need.
 type demo struct {
-	*app
+	*session
 	servers int
 	guest   string
-	program string
+	app     string
 
 	cluster *devcluster.Cluster
 	// home runs the machine at first and is killed; witness never runs it at
@@ -71,8 +71,8 @@ type demo struct {
 	watch         *countWatch
 	killed        time.Time
 	firstBoot     string
-	// programs is of the program that counts; nil: programs can't be run here.
-	programs *countWatch
+	// apps is of the program that counts; nil: programs can't be run here.
+	apps     *countWatch
 	firstRun string
 }
 
@@ -84,8 +84,8 @@ const (
 	demoMemory  = 128 << 20
 	// demoCounts is how far the guest must count before its server is killed.
 	demoCounts = 20
-	// demoPatience bounds each wait; a demo that needs it has failed.
-	demoPatience = 2 * time.Minute
+	// demoTimeout bounds each wait; a demo that needs it has failed.
+	demoTimeout = 2 * time.Minute
 )
 
 func (d *demo) run(ctx context.Context) error {
@@ -97,16 +97,16 @@ func (d *demo) run(ctx context.Context) error {
 		{"import the image of a small Linux", d.importGuest},
 		{"make a machine of it, its disk on two servers", d.create},
 		{"let it write: it counts, each number fsynced, then told over HTTP", d.count},
-		{"run a program in three copies, and one that counts on a volume", d.runPrograms},
+		{"run a program in three copies, and one that counts on a volume", d.runApps},
 		{"kill the machine's server: SIGKILL to all its processes at once", d.kill},
 		{"wait until the machine runs on another server", d.failover},
 		{"wait until it counts again", d.countAgain},
 		{"look for lost writes", d.prove},
-		{"look for the programs, and for what they have lost", d.provePrograms},
+		{"look for the programs, and for what they have lost", d.proveApps},
 	} {
 		began := d.now()
 		p := d.startProgress(step.what)
-		bounded, cancel := context.WithTimeout(ctx, demoPatience)
+		bounded, cancel := context.WithTimeout(ctx, demoTimeout)
 		seen, err := step.do(bounded)
 		cancel()
 		p.Stop()
@@ -120,7 +120,7 @@ func (d *demo) run(ctx context.Context) error {
 
 // end takes everything down, or says what can be done with it.
 func (d *demo) end(ctx context.Context, keep bool) error {
-	for _, w := range []*countWatch{d.watch, d.programs} {
+	for _, w := range []*countWatch{d.watch, d.apps} {
 		if w != nil {
 			w.stop()
 		}
@@ -190,7 +190,7 @@ func (d *demo) create(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	v, err := followMachine(ctx, d.api, demoMachine, waitFlags{timeout: demoPatience}, toRun(), func(string) {})
+	v, err := followMachine(ctx, d.api, demoMachine, waitFlags{timeout: demoTimeout}, toRun(), func(string) {})
 	if err != nil {
 		return "", err
 	}
@@ -239,7 +239,7 @@ func (d *demo) kill(ctx context.Context) (string, error) {
 func (d *demo) failover(ctx context.Context) (string, error) {
 	elsewhere := toRun()
 	elsewhere.reached = func(m *argonv1.Machine) bool { return record.Running(m) && m.GetStatus().GetStarts() > 1 }
-	v, err := followMachine(ctx, d.api, demoMachine, waitFlags{timeout: demoPatience}, elsewhere, func(string) {})
+	v, err := followMachine(ctx, d.api, demoMachine, waitFlags{timeout: demoTimeout}, elsewhere, func(string) {})
 	if err != nil {
 		return "", err
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
-func (a *app) devCommand() *cobra.Command {
+func (a *session) devCommand() *cobra.Command {
 	var dir string
 	cmd := group("dev", "A cluster of real servers on this machine, for trying things out",
 		`  argon dev up --servers 3
@@ -60,7 +60,7 @@ func devDir(flag string) (string, error) {
 	return filepath.Join(cache, "argon-dev"), nil
 }
 
-func (a *app) devUpCommand(dir *string) *cobra.Command {
+func (a *session) devUpCommand(dir *string) *cobra.Command {
 	var o devcluster.Options
 	cmd := &cobra.Command{
 		Use:   "up",
@@ -105,7 +105,7 @@ func dirFlag(dir string) string {
 	return " --dir " + dir
 }
 
-func (a *app) devListCommand(find findCluster) *cobra.Command {
+func (a *session) devListCommand(find findCluster) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "ls",
 		Short:   "List the servers of the dev cluster",
@@ -134,7 +134,7 @@ func (a *app) devListCommand(find findCluster) *cobra.Command {
 	return cmd
 }
 
-func (a *app) printDevServers(c *devcluster.Cluster) error {
+func (a *session) printDevServers(c *devcluster.Cluster) error {
 	return writeTable(sheetOf(a.out), c.Servers(), devColumns)
 }
 
@@ -170,7 +170,7 @@ func devCondition(s *devcluster.Server) cell {
 	return cell{condition, yellow}
 }
 
-func (a *app) devDownCommand(find findCluster) *cobra.Command {
+func (a *session) devDownCommand(find findCluster) *cobra.Command {
 	var keep bool
 	cmd := &cobra.Command{
 		Use:     "down",
@@ -191,7 +191,7 @@ func (a *app) devDownCommand(find findCluster) *cobra.Command {
 }
 
 // devServerCommand is one that does something to one server.
-func (a *app) devServerCommand(find findCluster, use, short, example string, do func(context.Context, *devcluster.Server) error) *cobra.Command {
+func (a *session) devServerCommand(find findCluster, use, short, example string, do func(context.Context, *devcluster.Server) error) *cobra.Command {
 	return &cobra.Command{
 		Use:               use + " NAME",
 		Short:             short,
@@ -227,17 +227,17 @@ func completeDev(find findCluster) cobra.CompletionFunc {
 	}
 }
 
-func (a *app) devStartCommand(find findCluster) *cobra.Command {
+func (a *session) devStartCommand(find findCluster) *cobra.Command {
 	return a.devServerCommand(find, "start", "Start a server that was killed", "  argon dev start s1",
 		func(ctx context.Context, s *devcluster.Server) error { return s.Start(ctx) })
 }
 
-func (a *app) devResumeCommand(find findCluster) *cobra.Command {
+func (a *session) devResumeCommand(find findCluster) *cobra.Command {
 	return a.devServerCommand(find, "resume", "Let a paused server go on", "  argon dev resume s1",
 		func(_ context.Context, s *devcluster.Server) error { return s.Resume() })
 }
 
-func (a *app) devKillCommand(find findCluster) *cobra.Command {
+func (a *session) devKillCommand(find findCluster) *cobra.Command {
 	var only []string
 	cmd := a.devServerCommand(find, "kill", "Kill all processes of a server at once, like a power cut",
 		"  argon dev kill s1\n  argon dev kill s1 --only daemon",
@@ -246,7 +246,7 @@ func (a *app) devKillCommand(find findCluster) *cobra.Command {
 	return cmd
 }
 
-func (a *app) devPauseCommand(find findCluster) *cobra.Command {
+func (a *session) devPauseCommand(find findCluster) *cobra.Command {
 	var only []string
 	cmd := a.devServerCommand(find, "pause", "Stop all processes of a server with SIGSTOP: silent, but not gone",
 		"  argon dev pause s1\n  argon dev pause s1 --only guests",
@@ -257,7 +257,7 @@ func (a *app) devPauseCommand(find findCluster) *cobra.Command {
 
 // addOnly lets a fault happen to some of a server's processes.
 func addOnly(cmd *cobra.Command, only *[]string) {
-	words := []string{string(devcluster.Guard), string(devcluster.Daemon), string(devcluster.Guests)}
+	words := []string{string(devcluster.Supervisor), string(devcluster.Daemon), string(devcluster.Guests)}
 	all := strings.Join(words, ", ")
 	cmd.Flags().StringSliceVar(only, "only", nil, "only these `PROCESSES`: "+all)
 	completeWords(cmd, "only", words...)
@@ -279,7 +279,7 @@ func parts(words []string) []devcluster.Part {
 	return list
 }
 
-func (a *app) devCutCommand(find findCluster) *cobra.Command {
+func (a *session) devCutCommand(find findCluster) *cobra.Command {
 	var oneWay bool
 	cmd := a.devLinkCommand(find, "cut", "Sever a server's links, or those between two servers",
 		`  argon dev cut s1
@@ -296,7 +296,7 @@ func (a *app) devCutCommand(find findCluster) *cobra.Command {
 	return cmd
 }
 
-func (a *app) devHealCommand(find findCluster) *cobra.Command {
+func (a *session) devHealCommand(find findCluster) *cobra.Command {
 	return a.devLinkCommand(find, "heal", "Undo a cut", "  argon dev heal s1\n  argon dev heal s1 s2",
 		(*devcluster.Server).Heal,
 		func(ctx context.Context, from, to *devcluster.Server) error {
@@ -306,7 +306,7 @@ func (a *app) devHealCommand(find findCluster) *cobra.Command {
 
 // devLinkCommand is one that does something to one server's links, or to those
 // between two.
-func (a *app) devLinkCommand(find findCluster, use, short, example string,
+func (a *session) devLinkCommand(find findCluster, use, short, example string,
 	one func(*devcluster.Server, context.Context) error,
 	pair func(ctx context.Context, from, to *devcluster.Server) error,
 ) *cobra.Command {

@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-func (a *app) diskCommand() *cobra.Command {
+func (a *session) diskCommand() *cobra.Command {
 	return group("disk", "The disks of servers",
 		`  argon disk add s1 /dev/nvme1n1 --class nvme
   argon disk ls
@@ -24,7 +24,7 @@ func (a *app) diskCommand() *cobra.Command {
 		a.diskListCommand(), a.diskShowCommand(), a.diskAddCommand(), a.diskSetCommand(), a.diskRemoveCommand(), a.diskReplaceCommand())
 }
 
-func (a *app) diskListCommand() *cobra.Command {
+func (a *session) diskListCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List the disks", Example: "  argon disk ls\n  argon disk ls --on s1", Args: noArgs}
 	f := addFormat(cmd)
 	var server string
@@ -62,7 +62,7 @@ func findDisk(ctx context.Context, c *client.Client, server, name string) (*argo
 	return nil, cmp.Or(err, fmt.Errorf("server %s has no disk %q: see `argon disk ls`", server, name))
 }
 
-func (a *app) diskShowCommand() *cobra.Command {
+func (a *session) diskShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show SERVER DISK", Short: "Show one disk, and what its failure would leave", Example: "  argon disk show s1 d1",
 		Args: takes("SERVER", "DISK"), ValidArgsFunction: a.complete(serverNames),
@@ -79,7 +79,7 @@ func (a *app) diskShowCommand() *cobra.Command {
 }
 
 // changingDisks completes a command that changes a server's disks, and then lists them.
-func (a *app) changingDisks(cmd *cobra.Command, change func(ctx context.Context, c *client.Client, args []string) error) *cobra.Command {
+func (a *session) changingDisks(cmd *cobra.Command, change func(ctx context.Context, c *client.Client, args []string) error) *cobra.Command {
 	f := addFormat(cmd)
 	cmd.Args, cmd.ValidArgsFunction = takes(strings.Fields(cmd.Use)[1:]...), a.complete(serverNames)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -95,7 +95,7 @@ func (a *app) changingDisks(cmd *cobra.Command, change func(ctx context.Context,
 	return cmd
 }
 
-func (a *app) diskAddCommand() *cobra.Command {
+func (a *session) diskAddCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "add SERVER PATH",
 		Short: "Give a server one more disk",
@@ -116,7 +116,7 @@ replicas are adopted.`,
 }
 
 // addDisk says first what is there.
-func (a *app) addDisk(ctx context.Context, c *client.Client, sure confirmFlag, req *argonv1.AddDiskRequest) error {
+func (a *session) addDisk(ctx context.Context, c *client.Client, sure confirmFlag, req *argonv1.AddDiskRequest) error {
 	req.DryRun = true
 	res, err := client.Call(ctx, c.Servers.AddDisk, req)
 	if err == nil && res.GetFormats() {
@@ -140,7 +140,7 @@ func (a *app) addDisk(ctx context.Context, c *client.Client, sure confirmFlag, r
 	return err
 }
 
-func (a *app) diskSetCommand() *cobra.Command {
+func (a *session) diskSetCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "set SERVER DISK", Short: "Change a disk's class, or use it again", Example: "  argon disk set s1 main --class ssd\n  argon disk set s1 main --use"}
 	class := cmd.Flags().String("class", "", "what kind it is; replicas that ask for another leave it")
 	use := cmd.Flags().Bool("use", false, "take back its removal")
@@ -158,7 +158,7 @@ func (a *app) diskSetCommand() *cobra.Command {
 	})
 }
 
-func (a *app) diskRemoveCommand() *cobra.Command {
+func (a *session) diskRemoveCommand() *cobra.Command {
 	return a.changingDisks(&cobra.Command{
 		Use:   "rm SERVER DISK",
 		Short: "Empty a disk, and give it up",
@@ -173,7 +173,7 @@ func removeDisk(ctx context.Context, c *client.Client, args []string) error {
 	return err
 }
 
-func (a *app) diskReplaceCommand() *cobra.Command {
+func (a *session) diskReplaceCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "replace SERVER DISK PATH", Short: "Add a disk of the same class, and give the old one up", Example: "  argon disk replace s1 d2 /dev/sdf",
 	}
@@ -209,7 +209,7 @@ var diskColumns = []column[*argonv1.DiskView]{
 		return plain("")
 	}},
 	{"replicas", func(v *argonv1.DiskView) cell { return number(v.GetReplicas()) }},
-	{"only here", func(v *argonv1.DiskView) cell { return number(len(v.GetLostWithIt())) }},
+	{"only here", func(v *argonv1.DiskView) cell { return number(len(v.GetVolumesLostOnFailure())) }},
 }
 
 func diskState(v *argonv1.DiskView) cell {
@@ -229,15 +229,15 @@ var diskDetails = []column[*argonv1.DiskView]{
 	{"path", func(v *argonv1.DiskView) cell { return plain(v.GetDisk().GetPath()) }},
 	{"hardware", func(v *argonv1.DiskView) cell { return plain(v.GetDisk().GetHardware()) }},
 	{"busy", func(v *argonv1.DiskView) cell { return plain(fmt.Sprintf("%d%%", v.GetUsage().GetBusyPercent())) }},
-	{"lost with it", func(v *argonv1.DiskView) cell { return cell{strings.Join(v.GetLostWithIt(), ", "), red} }},
-	{"left with one replica", func(v *argonv1.DiskView) cell { return plain(strings.Join(v.GetLeftWithOne(), ", ")) }},
+	{"lost with it", func(v *argonv1.DiskView) cell { return cell{strings.Join(v.GetVolumesLostOnFailure(), ", "), red} }},
+	{"left with one replica", func(v *argonv1.DiskView) cell { return plain(strings.Join(v.GetVolumesLeftWithOneReplica(), ", ")) }},
 }
 
 // statusDisks says what the failure of one disk would leave, at the worst.
 func statusDisks(s *argonv1.StatusResponse) cell {
 	var disks []*argonv1.DiskView
 	for _, server := range s.GetServers() {
-		if !server.GetServer().GetWitness() && !server.GetServer().GetKeepsNothing() {
+		if !server.GetServer().GetWitness() && !server.GetServer().GetNoStore() {
 			disks = append(disks, server.GetDisks()...)
 		}
 	}
@@ -245,9 +245,9 @@ func statusDisks(s *argonv1.StatusResponse) cell {
 		return plain("")
 	}
 	worst := slices.MaxFunc(disks, func(a, b *argonv1.DiskView) int {
-		return cmp.Or(cmp.Compare(len(a.GetLostWithIt()), len(b.GetLostWithIt())), cmp.Compare(len(a.GetLeftWithOne()), len(b.GetLeftWithOne())))
+		return cmp.Or(cmp.Compare(len(a.GetVolumesLostOnFailure()), len(b.GetVolumesLostOnFailure())), cmp.Compare(len(a.GetVolumesLeftWithOneReplica()), len(b.GetVolumesLeftWithOneReplica())))
 	})
-	lost, one := len(worst.GetLostWithIt()), len(worst.GetLeftWithOne())
+	lost, one := len(worst.GetVolumesLostOnFailure()), len(worst.GetVolumesLeftWithOneReplica())
 	switch {
 	case lost > 0:
 		return cell{fmt.Sprintf("%d; the failure of %s on %s would lose %s", len(disks), record.DiskName(worst.GetDisk()), worst.GetServer(), english.Plural(lost, "volume", "")), yellow}

@@ -82,7 +82,7 @@ func flagsTogether(err error) error {
 }
 
 // exit prints the error, if any, as one line and chooses the exit code.
-func (a *app) exit(err error) int {
+func (a *session) exit(err error) int {
 	if err == nil {
 		return exitOK
 	}
@@ -104,7 +104,7 @@ func (a *app) exit(err error) int {
 }
 
 // complain prints an error: in one line for programs, and in as many as it needs for a person.
-func (a *app) complain(err error) {
+func (a *session) complain(err error) {
 	text := "argon: " + describe(err)
 	if isTerminal(a.err) {
 		text = strings.Join(wrapWords(phrases(text), widthOf(a.err)), "\n")
@@ -128,7 +128,7 @@ func phrases(text string) (list []string) {
 
 // tellReason adds to the error of a command with -o json what the server says to
 // programs about it, as one line of JSON.
-func (a *app) tellReason(cmd *cobra.Command, err error) {
+func (a *session) tellReason(cmd *cobra.Command, err error) {
 	detail, f := client.DetailOf(err), cmd.Flag("output")
 	if detail == nil || f == nil || f.Value.String() != string(formatJSON) {
 		return

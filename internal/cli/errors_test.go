@@ -15,20 +15,20 @@ import (
 func TestComplain(t *testing.T) {
 	text := "machine web is in network shop, which is isolated: see `argon network show shop` for who else is there"
 	var piped bytes.Buffer
-	(&app{err: &piped}).complain(errors.New(text))
+	(&session{err: &piped}).complain(errors.New(text))
 	if piped.String() != "argon: "+text+"\n" {
 		t.Errorf("a program gets %q", &piped)
 	}
-	person, program := openTerminal(t)
+	person, app := openTerminal(t)
 	if err := unix.IoctlSetWinsize(int(person.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: 24, Col: 40}); err != nil {
 		t.Fatal(err)
 	}
-	(&app{err: program}).complain(errors.New(text))
+	(&session{err: app}).complain(errors.New(text))
 	const want = "argon: machine web is in network shop,\n" +
 		"which is isolated: see\n" +
 		"`argon network show shop` for who else\n" +
 		"is there\n"
-	_ = program.Close()
+	_ = app.Close()
 	got, _ := io.ReadAll(person) // a terminal that nobody has open any more ends in an error
 	if said := strings.ReplaceAll(string(got), "\r", ""); said != want {
 		t.Errorf("a person gets\n%s\nwant\n%s", said, want)

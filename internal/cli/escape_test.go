@@ -68,11 +68,11 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 			&argonv1.ListEventsResponse{Events: []*argonv1.Event{{Message: hostile + "\nforged row"}}}, nil),
 		argonv1connect.VolumeServiceGetVolumeProcedure: unary[argonv1.GetVolumeRequest](
 			&argonv1.GetVolumeResponse{}, connect.NewError(connect.CodeInternal, errors.New(hostile))),
-		argonv1connect.ServerServiceReadLogProcedure:         streamOf[argonv1.ReadLogRequest](&argonv1.ReadLogResponse{Lines: []string{hostile}}),
-		argonv1connect.ProgramServiceReadProgramLogProcedure: streamOf[argonv1.ReadProgramLogRequest](&argonv1.ReadProgramLogResponse{Copy: 1, Line: []byte(hostile + "\x9b")}),
-		argonv1connect.MachineServiceScreenshotProcedure:     streamOf[argonv1.ScreenshotRequest](&argonv1.ScreenshotResponse{Data: []byte(hostile)}),
+		argonv1connect.ServerServiceReadLogProcedure:     streamOf[argonv1.ReadLogRequest](&argonv1.ReadLogResponse{Lines: []string{hostile}}),
+		argonv1connect.AppServiceReadAppLogProcedure:     streamOf[argonv1.ReadAppLogRequest](&argonv1.ReadAppLogResponse{Instance: 1, Line: []byte(hostile + "\x9b")}),
+		argonv1connect.MachineServiceScreenshotProcedure: streamOf[argonv1.ScreenshotRequest](&argonv1.ScreenshotResponse{Data: []byte(hostile)}),
 	})
-	for _, command := range []string{"events", "events -o json", "events -o yaml", "volume show db", "logs", "program logs web", "program logs web -o json"} {
+	for _, command := range []string{"events", "events -o json", "events -o yaml", "volume show db", "logs", "app logs web", "app logs web -o json"} {
 		r := runArgon(dir, "", strings.Fields(command)...)
 		text := r.out + r.err
 		if !strings.Contains(text, "title") || !strings.Contains(text, "é") || strings.ContainsAny(text, "\x1b\a\u009b\r\b\x7f") ||

@@ -26,7 +26,7 @@ type eventFlags struct {
 	server       string
 }
 
-func (a *app) eventsCommand() *cobra.Command {
+func (a *session) eventsCommand() *cobra.Command {
 	var flags eventFlags
 	cmd := &cobra.Command{
 		Use:   "events",
@@ -118,7 +118,7 @@ func (m *moment) at(now time.Time) *timestamppb.Timestamp {
 var eventKinds = []string{"server", "volume", "machine", "image", "catalog", record.AuditKind}
 
 // followEvents prints until interrupted, which is its normal end.
-func (a *app) followEvents(ctx context.Context, c *client.Client, flags eventFlags, f format) error {
+func (a *session) followEvents(ctx context.Context, c *client.Client, flags eventFlags, f format) error {
 	req := &argonv1.WatchEventsRequest{Backlog: flags.limit, Kind: flags.kind, Name: flags.name, Server: flags.server, Bookmark: true}
 	needsHead := f == formatTable
 	return resumable[argonv1.WatchEventsRequest, argonv1.WatchEventsResponse]{
@@ -142,7 +142,7 @@ func (a *app) followEvents(ctx context.Context, c *client.Client, flags eventFla
 	}.run(ctx)
 }
 
-func (a *app) printEvent(e *argonv1.Event, f format) error {
+func (a *session) printEvent(e *argonv1.Event, f format) error {
 	if f == formatTable {
 		return a.printEventLine(e)
 	}
@@ -154,7 +154,7 @@ func (a *app) printEvent(e *argonv1.Event, f format) error {
 }
 
 // printOneOfMany prints data that more follow: a document of YAML, or a line of JSON.
-func (a *app) printOneOfMany(f format, data any) error {
+func (a *session) printOneOfMany(f format, data any) error {
 	if f == formatYAML {
 		fmt.Fprintln(a.out, "---")
 		return writeData(a.out, f, data)
@@ -166,7 +166,7 @@ func (a *app) printOneOfMany(f format, data any) error {
 var eventWidths = []int{len(timeLayout), len("severity"), len("machine"), 16, len("replica-out-of-sync")}
 
 // printEventLine prints one event of a table that goes on; nil: the table's head.
-func (a *app) printEventLine(e *argonv1.Event) error {
+func (a *session) printEventLine(e *argonv1.Event) error {
 	line := make([]cell, len(eventColumns))
 	for i, c := range eventColumns {
 		line[i] = cell{strings.ToUpper(c.name), bold}

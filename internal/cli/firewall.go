@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-func (a *app) firewallCommand() *cobra.Command {
+func (a *session) firewallCommand() *cobra.Command {
 	return group("firewall", "What machines in networks may be sent, and may send",
 		`  argon firewall create db-only --network shop --to db --port 5432 --from web --allow
   argon firewall create no-more --network shop --to db --deny
@@ -19,7 +19,7 @@ func (a *app) firewallCommand() *cobra.Command {
 		a.firewallCreateCommand(), a.firewallListCommand(), a.firewallShowCommand(), a.firewallSetCommand(), a.firewallRemoveCommand())
 }
 
-func (a *app) firewallCreateCommand() *cobra.Command {
+func (a *session) firewallCreateCommand() *cobra.Command {
 	req := &argonv1.CreateFirewallRuleRequest{}
 	var rule ruleFlags
 	cmd := &cobra.Command{
@@ -74,7 +74,7 @@ subnets. Without one of them that is everybody.`,
 	return cmd
 }
 
-func (a *app) firewallSetCommand() *cobra.Command {
+func (a *session) firewallSetCommand() *cobra.Command {
 	req := &argonv1.SetFirewallRuleRequest{}
 	var rule ruleFlags
 	var edits ruleEdits
@@ -118,7 +118,7 @@ single entries, use the --add-* and --remove-* flags.`,
 	return cmd
 }
 
-func (a *app) firewallListCommand() *cobra.Command {
+func (a *session) firewallListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
 		Short: "List the rules, those that are asked first first",
@@ -141,7 +141,7 @@ func (a *app) firewallListCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) firewallShowCommand() *cobra.Command {
+func (a *session) firewallShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
 		Short:             "Show one rule, and which machines it is about now",
@@ -160,7 +160,7 @@ func (a *app) firewallShowCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) firewallRemoveCommand() *cobra.Command {
+func (a *session) firewallRemoveCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "rm NAME...",
 		Short:             "Remove rules",
@@ -178,8 +178,8 @@ func (a *app) firewallRemoveCommand() *cobra.Command {
 }
 
 // printRule prints a rule that was written, and says why it does nothing, if so.
-func (a *app) printRule(f format, v *argonv1.FirewallRuleView) error {
-	for _, why := range v.GetIdle() {
+func (a *session) printRule(f format, v *argonv1.FirewallRuleView) error {
+	for _, why := range v.GetInactiveReasons() {
 		fmt.Fprintf(a.err, "rule %s does nothing now: %s\n", v.GetRule().GetMeta().GetName(), why)
 	}
 	return printOne(a, f, v, ruleColumns)
@@ -198,7 +198,9 @@ var ruleColumns = []column[*argonv1.FirewallRuleView]{
 	{"from", func(v *argonv1.FirewallRuleView) cell { return plain(firstOf(strings.Join(v.GetFrom(), ","), "any")) }},
 	{"to", func(v *argonv1.FirewallRuleView) cell { return plain(firstOf(strings.Join(v.GetTo(), ","), "any")) }},
 	{"ports", func(v *argonv1.FirewallRuleView) cell { return plain(portWords(v.GetRule().GetSpec())) }},
-	{"idle", func(v *argonv1.FirewallRuleView) cell { return cell{strings.Join(v.GetIdle(), "; "), yellow} }},
+	{"idle", func(v *argonv1.FirewallRuleView) cell {
+		return cell{strings.Join(v.GetInactiveReasons(), "; "), yellow}
+	}},
 }
 
 // ruleDetails are shown of a single rule only.

@@ -101,7 +101,7 @@ func (r *ruleEdits) complete(ctx context.Context, c *client.Client, req *argonv1
 
 // editParties edits parties, whose display names are names. Entries that stay are not resolved
 // again, because they may refer to removed machines.
-func editParties(e *listEdit, parties []*argonv1.FirewallParty, names []string) ([]*argonv1.FirewallParty, error) {
+func editParties(e *listEdit, parties []*argonv1.FirewallPeer, names []string) ([]*argonv1.FirewallPeer, error) {
 	edited, err := e.apply(slices.Clone(names))
 	result := parseParties(edited)
 	for i, name := range edited {

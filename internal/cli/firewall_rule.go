@@ -23,7 +23,7 @@ type ruleFlags struct {
 	allow, deny, out bool
 }
 
-func (r *ruleFlags) add(a *app, cmd *cobra.Command) {
+func (r *ruleFlags) add(a *session, cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringSliceVar(&r.from, "from", nil, "`WHO` sends: a machine, label:KEY=VALUE, an address or a subnet; several by commas")
 	f.StringSliceVar(&r.to, "to", nil, "`WHO` is sent it, likewise")
@@ -41,7 +41,7 @@ func (r *ruleFlags) add(a *app, cmd *cobra.Command) {
 
 // read is what the flags say, and which fields they are about.
 func (r *ruleFlags) read(cmd *cobra.Command) (*argonv1.FirewallRuleSpec, *fieldmaskpb.FieldMask, error) {
-	s := &argonv1.FirewallRuleSpec{From: parseParties(r.from), To: parseParties(r.to), Out: r.out, Priority: r.priority}
+	s := &argonv1.FirewallRuleSpec{From: parseParties(r.from), To: parseParties(r.to), Egress: r.out, Priority: r.priority}
 	if r.allow {
 		s.Action = argonv1.FirewallAction_FIREWALL_ACTION_ALLOW
 	} else if r.deny {
@@ -76,13 +76,13 @@ func (r *ruleFlags) read(cmd *cobra.Command) (*argonv1.FirewallRuleSpec, *fieldm
 	return s, mask, nil
 }
 
-func parseParties(list []string) (parties []*argonv1.FirewallParty) {
+func parseParties(list []string) (parties []*argonv1.FirewallPeer) {
 	for _, text := range list {
-		p := &argonv1.FirewallParty{Kind: &argonv1.FirewallParty_MachineId{MachineId: text}}
+		p := &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_MachineId{MachineId: text}}
 		if label, ok := strings.CutPrefix(text, "label:"); ok {
-			p.Kind = &argonv1.FirewallParty_Label{Label: label}
+			p.Kind = &argonv1.FirewallPeer_Label{Label: label}
 		} else if strings.ContainsAny(text, ".:/") { // no machine's name has any
-			p.Kind = &argonv1.FirewallParty_Subnet{Subnet: text}
+			p.Kind = &argonv1.FirewallPeer_Subnet{Subnet: text}
 		}
 		parties = append(parties, p)
 	}
@@ -106,7 +106,7 @@ func parseRange(text string) (*argonv1.PortRange, error) {
 
 // ruleWords are what a rule does.
 func ruleWords(s *argonv1.FirewallRuleSpec) string {
-	if s.GetOut() {
+	if s.GetEgress() {
 		return record.Word(s.GetAction()) + " out"
 	}
 	return record.Word(s.GetAction()) + " in"

@@ -111,7 +111,7 @@ func TestStatusFitsTheScreen(t *testing.T) {
 		},
 	}}}
 	var out strings.Builder
-	a := &app{out: &out, err: &out, now: time.Now}
+	a := &session{out: &out, err: &out, now: time.Now}
 	if err := a.printStatus(s); err != nil {
 		t.Fatal(err)
 	}

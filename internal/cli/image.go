@@ -18,14 +18,14 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-func (a *app) imageCommand() *cobra.Command {
+func (a *session) imageCommand() *cobra.Command {
 	return group("image", "What machines' disks are made from",
 		`  argon image import debian ./debian-12.qcow2
   argon image ls`,
 		a.imageImportCommand(), a.imageListCommand(), a.imageShowCommand(), a.imageSetCommand(), a.imageRemoveCommand())
 }
 
-func (a *app) imageImportCommand() *cobra.Command {
+func (a *session) imageImportCommand() *cobra.Command {
 	header := &argonv1.ImportImageRequest_Header{}
 	cmd := &cobra.Command{
 		Use:   "import NAME FILE|URL|-",
@@ -79,7 +79,7 @@ func checkImageFormat(cmd *cobra.Command, format string) error {
 
 // openImage opens what an image is made of, and fills in where it comes from. A
 // URL has no data here: the server downloads it.
-func (a *app) openImage(path string, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
+func (a *session) openImage(path string, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
 	if strings.Contains(path, "://") {
 		redacted := fetch.Redact(path)
 		switch u, err := url.Parse(path); {
@@ -126,7 +126,7 @@ func importImage(ctx context.Context, c *client.Client, header *argonv1.ImportIm
 
 // phaseBar is a progress bar that starts anew with each phase of the work.
 type phaseBar struct {
-	app   *app
+	app   *session
 	phase string
 	bar   *progressbar.ProgressBar
 }
@@ -161,7 +161,7 @@ func (b *phaseBar) finish() {
 	}
 }
 
-func (a *app) imageListCommand() *cobra.Command {
+func (a *session) imageListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "ls",
 		Short:   "List the images",
@@ -182,7 +182,7 @@ func (a *app) imageListCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) imageShowCommand() *cobra.Command {
+func (a *session) imageShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
 		Short:             "Show one image, and where it is kept",
@@ -245,7 +245,7 @@ func formatHints(h *argonv1.MachineHints) string {
 	return strings.Join(words, ", ")
 }
 
-func (a *app) imageColumns() []column[*argonv1.Image] {
+func (a *session) imageColumns() []column[*argonv1.Image] {
 	type image = *argonv1.Image
 	return []column[image]{
 		{"name", func(i image) cell { return plain(i.GetMeta().GetName()) }},
@@ -266,7 +266,7 @@ func (a *app) imageColumns() []column[*argonv1.Image] {
 	}
 }
 
-func (a *app) imageRemoveCommand() *cobra.Command {
+func (a *session) imageRemoveCommand() *cobra.Command {
 	var flatten, noWait bool
 	cmd := &cobra.Command{
 		Use:   "rm NAME...",

@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-func (a *app) imageSetCommand() *cobra.Command {
+func (a *session) imageSetCommand() *cobra.Command {
 	req := &argonv1.SetImageRequest{}
 	cmd := &cobra.Command{
 		Use:   "set NAME",

@@ -8,20 +8,20 @@ import (
 )
 
 // keeperCommand is what a server runs for each container. Nobody else needs it.
-func (a *app) keeperCommand() *cobra.Command {
+func (a *session) keeperCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "keeper DIR",
 		Short:   "Run the container whose directory this is",
 		Example: "  argon keeper /var/lib/argon/containers/web-1",
 		Hidden:  true,
-		RunE:    func(_ *cobra.Command, args []string) error { return container.Keep(args, raw(a.err)) },
+		RunE:    func(_ *cobra.Command, args []string) error { return container.RunShim(args, raw(a.err)) },
 	}
 }
 
 // makerCommand is what a keeper runs at first.
-func (a *app) makerCommand() *cobra.Command {
+func (a *session) makerCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:     "maker",
+		Use:     "setup",
 		Short:   "Make the container that a keeper asks for",
 		Example: "  argon maker",
 		Hidden:  true,

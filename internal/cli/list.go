@@ -36,7 +36,7 @@ func addLabels(cmd *cobra.Command, to *map[string]string) {
 }
 
 // addOn gives a list the flag that chooses by servers.
-func (a *app) addOn(cmd *cobra.Command, to *string, what string) {
+func (a *session) addOn(cmd *cobra.Command, to *string, what string) {
 	cmd.Flags().StringVar(to, "on", "", what)
 	a.completeFlag(cmd, "on", serverNames)
 }

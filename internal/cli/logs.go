@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-func (a *app) logsCommand() *cobra.Command {
+func (a *session) logsCommand() *cobra.Command {
 	req := &argonv1.ReadLogRequest{}
 	var since moment
 	cmd := &cobra.Command{
@@ -57,7 +57,7 @@ ended the daemon. What happened to machines and volumes is in "argon events".`,
 	return cmd
 }
 
-func (a *app) printLogLine(f format, line string) error {
+func (a *session) printLogLine(f format, line string) error {
 	if f == formatTable {
 		_, err := fmt.Fprintln(a.out, line)
 		return err

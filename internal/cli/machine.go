@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-func (a *app) machineCommand() *cobra.Command {
+func (a *session) machineCommand() *cobra.Command {
 	return group("machine", "Virtual machines",
 		`  argon machine create web --image debian --disk 10GiB --memory 1GiB --publish 8080:80
   argon machine ls
@@ -27,7 +27,7 @@ func (a *app) machineCommand() *cobra.Command {
 		a.machineImportCommand(), a.machineExportCommand(), a.profileCommand(), a.cdCommand(), a.floppyCommand(), a.machineDiskCommand())
 }
 
-func (a *app) machineListCommand() *cobra.Command {
+func (a *session) machineListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
 		Short: "List the machines",
@@ -52,7 +52,7 @@ func (a *app) machineListCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) machineShowCommand() *cobra.Command {
+func (a *session) machineShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
 		Short:             "Show one machine",
@@ -71,7 +71,7 @@ func (a *app) machineShowCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) machineColumns() []column[*argonv1.MachineView] {
+func (a *session) machineColumns() []column[*argonv1.MachineView] {
 	type view = *argonv1.MachineView
 	return []column[view]{
 		{"name", func(v view) cell { return plain(v.GetMachine().GetMeta().GetName()) }},
@@ -92,11 +92,11 @@ func (a *app) machineColumns() []column[*argonv1.MachineView] {
 	}
 }
 
-// inForce shows what a machine has, and what it gets when it starts next if that is
+// activeHardware shows what a machine has, and what it gets when it starts next if that is
 // something else.
 func inForce[T comparable](v *argonv1.MachineView, of func(*argonv1.Hardware) T, wanted T, show func(T) string) cell {
-	has := v.GetMachine().GetAssignment().GetInForce()
-	if len(v.GetNextStart()) == 0 || has == nil || of(has) == wanted {
+	has := v.GetMachine().GetAssignment().GetActiveHardware()
+	if len(v.GetPendingRestart()) == 0 || has == nil || of(has) == wanted {
 		return plain(show(wanted))
 	}
 	return cell{show(of(has)) + ", then " + show(wanted), yellow}
@@ -107,7 +107,7 @@ func formatNumber(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
 // machineDetails are shown of a single machine only.
 var machineDetails = []column[*argonv1.MachineView]{
 	{"wanted", func(v *argonv1.MachineView) cell {
-		return plain(record.Word(v.GetMachine().GetRun().GetWanted()))
+		return plain(record.Word(v.GetMachine().GetRun().GetDesired()))
 	}},
 	{"busy", func(v *argonv1.MachineView) cell {
 		if v.CpuPercent == nil {
@@ -115,8 +115,8 @@ var machineDetails = []column[*argonv1.MachineView]{
 		}
 		return plain(fmt.Sprintf("%d %% of a CPU lately", v.GetCpuPercent()))
 	}},
-	{"at next start", func(v *argonv1.MachineView) cell { return cell{strings.Join(v.GetNextStart(), "; "), yellow} }},
-	{"changing", func(v *argonv1.MachineView) cell { return cell{strings.Join(v.GetChanging(), "; "), yellow} }},
+	{"at next start", func(v *argonv1.MachineView) cell { return cell{strings.Join(v.GetPendingRestart(), "; "), yellow} }},
+	{"changing", func(v *argonv1.MachineView) cell { return cell{strings.Join(v.GetPendingHotplug(), "; "), yellow} }},
 	{"not changed", func(v *argonv1.MachineView) cell {
 		return cell{v.GetMachine().GetStatus().GetDevicesDetail(), yellow}
 	}},
@@ -135,7 +135,7 @@ var machineDetails = []column[*argonv1.MachineView]{
 		return plain(formatNetworks(v))
 	}},
 	{"first boot", func(v *argonv1.MachineView) cell {
-		return plain(formatFirstBoot(v.GetMachine().GetSpec().GetFirstBoot()))
+		return plain(formatFirstBoot(v.GetMachine().GetSpec().GetCloudInit()))
 	}},
 	{"hostname", func(v *argonv1.MachineView) cell { return plain(v.GetMachine().GetStatus().GetGuest().GetHostname()) }},
 	{"os", func(v *argonv1.MachineView) cell { return plain(v.GetMachine().GetStatus().GetGuest().GetOs()) }},
@@ -146,7 +146,7 @@ var machineDetails = []column[*argonv1.MachineView]{
 	}},
 	{"checkpoints", func(v *argonv1.MachineView) cell {
 		m := v.GetMachine()
-		every := m.GetSpec().GetCheckpointEvery().AsDuration()
+		every := m.GetSpec().GetCheckpointInterval().AsDuration()
 		if every == 0 {
 			return plain("")
 		}
@@ -198,7 +198,7 @@ func formatNetworks(v *argonv1.MachineView) string {
 	return strings.Join(list, ", ")
 }
 
-func formatFirstBoot(b *argonv1.FirstBoot) string {
+func formatFirstBoot(b *argonv1.CloudInit) string {
 	if b == nil {
 		return ""
 	}
@@ -227,7 +227,7 @@ func formatPorts(ports []*argonv1.PublishedPort) string {
 	return strings.Join(list, ",")
 }
 
-func (a *app) machineStartCommand() *cobra.Command {
+func (a *session) machineStartCommand() *cobra.Command {
 	var wait waitFlags
 	cmd := &cobra.Command{
 		Use:               "start NAME",
@@ -253,7 +253,7 @@ func (a *app) machineStartCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) machineStopCommand() *cobra.Command {
+func (a *session) machineStopCommand() *cobra.Command {
 	var wait waitFlags
 	var force bool
 	cmd := &cobra.Command{
@@ -277,7 +277,7 @@ stop timeout, or at once with --force, it is ended without asking.`,
 	return cmd
 }
 
-func (a *app) machineRemoveCommand() *cobra.Command {
+func (a *session) machineRemoveCommand() *cobra.Command {
 	req := argonv1.RemoveMachineRequest{}
 	var confirm confirmFlag
 	cmd := &cobra.Command{
@@ -314,6 +314,6 @@ confirmation. Without a terminal it needs --yes.`,
 	return cmd
 }
 
-func (a *app) printMachine(f format, v *argonv1.MachineView) error {
+func (a *session) printMachine(f format, v *argonv1.MachineView) error {
 	return printOne(a, f, v, a.machineColumns())
 }

@@ -55,7 +55,7 @@ type taken struct {
 }
 
 // absorb copies what has changed since the last copy, and makes the machine after the last one.
-func (a *app) absorb(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, f *absorbFlags) (*argonv1.MachineView, error) {
+func (a *session) absorb(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, f *absorbFlags) (*argonv1.MachineView, error) {
 	if _, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: req.GetName()}); err == nil {
 		return nil, fmt.Errorf("machine import: there is a machine %s already: choose another name", req.GetName())
 	}
@@ -70,7 +70,7 @@ func (a *app) absorb(ctx context.Context, c *client.Client, req *argonv1.CreateM
 	if about.UEFI {
 		s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_UEFI)
 	}
-	if err := a.keepCards(ctx, c, s, about.Cards); err != nil {
+	if err := a.keepNICs(ctx, c, s, about.NICs); err != nil {
 		return nil, err
 	}
 	if err := a.copyHost(ctx, f, all); err != nil {
@@ -137,7 +137,7 @@ func awaitDetached(ctx context.Context, c *client.Client, volumes []string) erro
 }
 
 // copyHost copies all disks once, and says how long the host has stood still, or will have to.
-func (a *app) copyHost(ctx context.Context, f *absorbFlags, all []taken) error {
+func (a *session) copyHost(ctx context.Context, f *absorbFlags, all []taken) error {
 	began := time.Now()
 	if f.last && f.stop != "" {
 		if err := f.reach().Do(ctx, f.stop); err != nil {
@@ -186,7 +186,7 @@ func volumeFor(ctx context.Context, c *client.Client, one taken, req *argonv1.Cr
 	return nil
 }
 
-func (a *app) copyDisk(ctx context.Context, host p2v.Host, one taken) (p2v.Pass, error) {
+func (a *session) copyDisk(ctx context.Context, host p2v.Host, one taken) (p2v.Pass, error) {
 	volume, err := nbdclient.DialURI(ctx, one.uri)
 	if err != nil {
 		return p2v.Pass{}, fmt.Errorf("reach volume %s: run this on the server that is asked: %w", one.volume, err)

@@ -32,12 +32,12 @@ func (b *bootFlags) add(cmd *cobra.Command) {
 	f.BoolVar(&b.cloudInit, "cloud-init", false, "tell cloud-init the machine's name, also without any of these")
 }
 
-// firstBoot is nil if nothing was given.
-func (b *bootFlags) firstBoot() (*argonv1.FirstBoot, error) {
+// cloudInit is nil if nothing was given.
+func (b *bootFlags) firstBoot() (*argonv1.CloudInit, error) {
 	if b.user == "" && b.hash == "" && len(b.keys) == 0 && b.userData == "" && b.network == "" && !b.cloudInit {
 		return nil, nil
 	}
-	boot := &argonv1.FirstBoot{User: b.user, PasswordHash: b.hash}
+	boot := &argonv1.CloudInit{User: b.user, PasswordHash: b.hash}
 	for _, k := range b.keys {
 		keys, err := readKeys(k)
 		if err != nil {
@@ -98,7 +98,7 @@ func readSmall(flag, path string) ([]byte, error) {
 	return data, nil
 }
 
-func (a *app) machineFirstBootCommand() *cobra.Command {
+func (a *session) machineFirstBootCommand() *cobra.Command {
 	var boot bootFlags
 	var none bool
 	cmd := &cobra.Command{
@@ -107,16 +107,16 @@ func (a *app) machineFirstBootCommand() *cobra.Command {
 		Long: `Changes what cloud-init finds in a machine, from the machine's next start on. It
 replaces all that was given before, and cloud-init takes the machine for a new
 one: it makes users, keys and host keys again.`,
-		Example: `  argon machine first-boot web --user alice --ssh-key ~/.ssh/id_ed25519.pub
-  argon machine first-boot web --user-data web.yaml
-  argon machine first-boot web --none`,
+		Example: `  argon machine cloud-init web --user alice --ssh-key ~/.ssh/id_ed25519.pub
+  argon machine cloud-init web --user-data web.yaml
+  argon machine cloud-init web --none`,
 		Args:              takes("NAME"),
 		ValidArgsFunction: a.complete(machineNames),
 	}
 	f := addFormat(cmd)
 	boot.add(cmd)
 	cmd.Flags().BoolVar(&none, "none", false, "take all of it away")
-	var given *argonv1.FirstBoot
+	var given *argonv1.CloudInit
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if given, err = boot.firstBoot(); err != nil {
 			return usage(cmd, "%v", err)
@@ -127,7 +127,7 @@ one: it makes users, keys and host keys again.`,
 		return nil
 	}
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Machines.SetFirstBoot, &argonv1.SetFirstBootRequest{Name: args[0], FirstBoot: given})
+		res, err := client.Call(ctx, c.Machines.SetCloudInit, &argonv1.SetCloudInitRequest{Name: args[0], CloudInit: given})
 		if err != nil {
 			return err
 		}

@@ -15,7 +15,7 @@ import (
 
 // This file: `argon machine create`.
 
-func (a *app) machineCreateCommand() *cobra.Command {
+func (a *session) machineCreateCommand() *cobra.Command {
 	var flags createFlags
 	var wait waitFlags
 	cmd := &cobra.Command{
@@ -67,7 +67,7 @@ address, and they reach it by its published ports, at any server's address. With
 }
 
 // showNew shows a machine that was just made: as soon as it runs, unless it is to stay stopped.
-func (a *app) showNew(ctx context.Context, c *client.Client, v *argonv1.MachineView, stopped bool, wait waitFlags, f format) error {
+func (a *session) showNew(ctx context.Context, c *client.Client, v *argonv1.MachineView, stopped bool, wait waitFlags, f format) error {
 	if stopped {
 		return a.printMachine(f, v)
 	}
@@ -84,7 +84,7 @@ type createFlags struct {
 	boot           bootFlags
 }
 
-func (c *createFlags) add(a *app, cmd *cobra.Command) {
+func (c *createFlags) add(a *session, cmd *cobra.Command) {
 	c.disk = diskSize()
 	c.addAny(a, cmd)
 	flags := cmd.Flags()
@@ -101,7 +101,7 @@ func (c *createFlags) add(a *app, cmd *cobra.Command) {
 }
 
 // addAny adds the flags that are the same whatever the machine boots from.
-func (c *createFlags) addAny(a *app, cmd *cobra.Command) {
+func (c *createFlags) addAny(a *session, cmd *cobra.Command) {
 	c.spec = usualSpec()
 	c.spec.add(cmd)
 	flags := cmd.Flags()
@@ -133,7 +133,7 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateM
 			return nil, usage(cmd, "%v", err)
 		}
 	}
-	if req.Spec.FirstBoot, err = c.boot.firstBoot(); err != nil {
+	if req.Spec.CloudInit, err = c.boot.firstBoot(); err != nil {
 		return nil, usage(cmd, "%v", err)
 	}
 	switch {

@@ -15,14 +15,14 @@ import (
 
 // This file: a machine's disks, and what is in its drives.
 
-func (a *app) cdCommand() *cobra.Command {
+func (a *session) cdCommand() *cobra.Command {
 	return a.driveCommand("CD", `The image is of an ISO file: "argon image import tools tools.iso". A guest
 that uses the CD that is there is asked to let go of it.`, func(req *argonv1.SetMachineRequest, image string) {
 		req.InsertCd, req.EjectCd = image, image == ""
 	})
 }
 
-func (a *app) floppyCommand() *cobra.Command {
+func (a *session) floppyCommand() *cobra.Command {
 	return a.driveCommand("floppy", `The image is of a file of up to 2,880 KiB. It is write-protected. A machine
 has the drive if it has a floppy when it starts.`, func(req *argonv1.SetMachineRequest, image string) {
 		req.InsertFloppy, req.EjectFloppy = image, image == ""
@@ -30,7 +30,7 @@ has the drive if it has a floppy when it starts.`, func(req *argonv1.SetMachineR
 }
 
 // driveCommand is that of a drive. put asks for an image in it, or for none.
-func (a *app) driveCommand(medium, long string, put func(req *argonv1.SetMachineRequest, image string)) *cobra.Command {
+func (a *session) driveCommand(medium, long string, put func(req *argonv1.SetMachineRequest, image string)) *cobra.Command {
 	name := strings.ToLower(medium)
 	insert := &cobra.Command{
 		Use: "insert MACHINE IMAGE", Short: "Put a " + medium + " into the drive, in the place of the one there", Args: takes("MACHINE", "IMAGE"),
@@ -47,7 +47,7 @@ func (a *app) driveCommand(medium, long string, put func(req *argonv1.SetMachine
 }
 
 // changesMachine has a command change the machine that it names first. fill gets its second argument, if any.
-func (a *app) changesMachine(cmd *cobra.Command, fill func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, second string) error) {
+func (a *session) changesMachine(cmd *cobra.Command, fill func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, second string) error) {
 	f := addFormat(cmd)
 	cmd.ValidArgsFunction = a.complete(machineNames)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -59,7 +59,7 @@ func (a *app) changesMachine(cmd *cobra.Command, fill func(ctx context.Context, 
 	})
 }
 
-func (a *app) machineDiskCommand() *cobra.Command {
+func (a *session) machineDiskCommand() *cobra.Command {
 	remove := &cobra.Command{
 		Use: "rm MACHINE VOLUME", Short: "Take a disk away; its volume stays", Args: takes("MACHINE", "VOLUME"), Example: "  argon machine disk rm db logs",
 		Long: "A guest that runs is asked to let go of it: unmount it there first.",
@@ -72,7 +72,7 @@ func (a *app) machineDiskCommand() *cobra.Command {
 	return group("disk", "A machine's disks", add.Example+"\n"+remove.Example, add, remove, a.machineDiskSetCommand())
 }
 
-func (a *app) machineDiskAddCommand() *cobra.Command {
+func (a *session) machineDiskAddCommand() *cobra.Command {
 	size := diskSize()
 	cmd := &cobra.Command{
 		Use: "add MACHINE VOLUME", Short: "Give a machine a disk, also while it runs", Args: takes("MACHINE", "VOLUME"),
@@ -98,7 +98,7 @@ func (a *app) machineDiskAddCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) machineDiskSetCommand() *cobra.Command {
+func (a *session) machineDiskSetCommand() *cobra.Command {
 	size, boots := diskSize(), false
 	cmd := &cobra.Command{
 		Use: "set MACHINE VOLUME", Short: "Let a disk grow, or be the one that boots", Args: takes("MACHINE", "VOLUME"),

@@ -22,7 +22,7 @@ import (
 // This file gives an imported machine what it had elsewhere, as far as nobody has said otherwise.
 
 // importFiles makes a machine of files, whatever product they are of.
-func (a *app) importFiles(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
+func (a *session) importFiles(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
 	if format != "" || slices.ContainsFunc(paths, onlyStreams) {
 		return a.importStreams(ctx, c, req, format, paths)
 	}
@@ -35,11 +35,11 @@ func (a *app) importFiles(ctx context.Context, c *client.Client, req *argonv1.Cr
 	s, had := req.GetSpec(), m.Spec
 	s.Cpus, s.MemoryBytes = cmp.Or(s.GetCpus(), had.GetCpus()), cmp.Or(s.GetMemoryBytes(), had.GetMemoryBytes())
 	s.Firmware, s.Model = cmp.Or(s.GetFirmware(), had.GetFirmware()), hardware.Keep(had.GetModel(), s.GetModel())
-	var cards []p2v.Card
+	var nics []p2v.NIC
 	for _, n := range had.GetNetworks() {
-		cards = append(cards, p2v.Card{MAC: n.GetMac()})
+		nics = append(nics, p2v.NIC{MAC: n.GetMac()})
 	}
-	if err := a.keepCards(ctx, c, s, cards); err != nil {
+	if err := a.keepNICs(ctx, c, s, nics); err != nil {
 		return nil, err
 	}
 	return a.importMachine(ctx, c, req, m.Uploads)
@@ -52,7 +52,7 @@ func onlyStreams(path string) bool {
 }
 
 // importStreams sends each as it comes.
-func (a *app) importStreams(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
+func (a *session) importStreams(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
 	sources, err := a.openSources(paths)
 	if err != nil {
 		return nil, fmt.Errorf("machine import: %w", err)
@@ -72,8 +72,8 @@ type subnet struct {
 	netip.Prefix
 }
 
-// keepCards is placeCards with the cluster's networks.
-func (a *app) keepCards(ctx context.Context, c *client.Client, s *argonv1.MachineSpec, had []p2v.Card) error {
+// keepNICs is placeCards with the cluster's networks.
+func (a *session) keepNICs(ctx context.Context, c *client.Client, s *argonv1.MachineSpec, had []p2v.NIC) error {
 	if len(had) == 0 {
 		return nil
 	}
@@ -92,13 +92,13 @@ func (a *app) keepCards(ctx context.Context, c *client.Client, s *argonv1.Machin
 			return fmt.Errorf("machine import: there is no network %q: see `argon network ls`", name)
 		}
 	}
-	a.warn(placeCards(s, had, subnets))
+	a.warn(placeNICs(s, had, subnets))
 	return nil
 }
 
-// placeCards gives a machine's interfaces the addresses of the cards that it had, in their order. If it has
+// placeNICs gives a machine's interfaces the addresses of the cards that it had, in their order. If it has
 // none yet, each card goes into the network that has its address; the first one else into the default one.
-func placeCards(s *argonv1.MachineSpec, had []p2v.Card, subnets []subnet) (notes []string) {
+func placeNICs(s *argonv1.MachineSpec, had []p2v.NIC, subnets []subnet) (notes []string) {
 	if len(s.GetNetworks()) == 0 {
 		s.Networks = interfacesFor(had, subnets)
 	}
@@ -127,16 +127,16 @@ func placeCards(s *argonv1.MachineSpec, had []p2v.Card, subnets []subnet) (notes
 	return notes
 }
 
-func interfacesFor(had []p2v.Card, subnets []subnet) (list []*argonv1.NetworkInterface) {
+func interfacesFor(had []p2v.NIC, subnets []subnet) (list []*argonv1.NetworkInterface) {
 	taken := map[string]bool{}
 	join := func(n *argonv1.NetworkInterface, fits func(subnet) bool) {
 		if i := slices.IndexFunc(subnets, func(s subnet) bool { return !taken[s.network] && fits(s) }); i >= 0 && n.GetNetworkId() == "" {
 			n.NetworkId, taken[subnets[i].network] = subnets[i].network, true
 		}
 	}
-	for i, card := range had[:min(len(had), hypervisor.MaxNetworks)] {
+	for i, nic := range had[:min(len(had), hypervisor.MaxNetworks)] {
 		list = append(list, &argonv1.NetworkInterface{})
-		join(list[i], func(s subnet) bool { return slices.ContainsFunc(card.Addresses, s.Contains) })
+		join(list[i], func(s subnet) bool { return slices.ContainsFunc(nic.Addresses, s.Contains) })
 	}
 	join(list[0], func(s subnet) bool { return s.network == record.DefaultNetwork })
 	return list

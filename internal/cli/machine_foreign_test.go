@@ -9,18 +9,18 @@ import (
 	"github.com/argon-cluster/argon/internal/image/p2v"
 )
 
-func TestPlaceCards(t *testing.T) {
-	card := func(mac, address string) p2v.Card {
-		return p2v.Card{MAC: mac, Addresses: []netip.Addr{netip.MustParseAddr(address)}}
+func TestPlaceNICs(t *testing.T) {
+	nic := func(mac, address string) p2v.NIC {
+		return p2v.NIC{MAC: mac, Addresses: []netip.Addr{netip.MustParseAddr(address)}}
 	}
-	had := []p2v.Card{card("a", "198.51.100.1"), card("b", "192.0.2.7"), card("c", "192.0.2.8")}
+	had := []p2v.NIC{nic("a", "198.51.100.1"), nic("b", "192.0.2.7"), nic("c", "192.0.2.8")}
 	subnets := []subnet{{"default", netip.MustParsePrefix("10.128.0.0/16")}, {"office", netip.MustParsePrefix("192.0.2.0/24")}}
 	for want, asked := range map[string][]*argonv1.NetworkInterface{
 		"2 notes; a default []; b office [192.0.2.7]; c  []": nil,
 		"1 notes; x office [192.0.2.9]":                      {{Mac: "x", NetworkId: "office", Addresses: []string{"192.0.2.9"}}},
 	} {
 		s := &argonv1.MachineSpec{Networks: asked}
-		got := fmt.Sprint(len(placeCards(s, had, subnets)), " notes")
+		got := fmt.Sprint(len(placeNICs(s, had, subnets)), " notes")
 		for _, n := range s.GetNetworks() {
 			got += fmt.Sprintf("; %s %s %v", n.GetMac(), n.GetNetworkId(), n.GetAddresses())
 		}

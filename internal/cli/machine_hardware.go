@@ -43,10 +43,10 @@ func (h *modelFlags) add(cmd *cobra.Command) {
 		newModelFlag("chipset", "chipset", "its board", func(m *argonv1.Model, e argonv1.Chipset) { m.Chipset = e }),
 		newModelFlag("disk-bus", "disk_bus", "what its disks are on", func(m *argonv1.Model, e argonv1.DiskBus) { m.DiskBus = e }),
 		newModelFlag("iothreads", "iothreads", "a thread for each virtio disk", func(m *argonv1.Model, e argonv1.Iothreads) { m.Iothreads = e }),
-		newModelFlag("card", "card", "its network cards", func(m *argonv1.Model, e argonv1.CardModel) { m.Card = e }),
+		newModelFlag("nic", "nic", "its network cards", func(m *argonv1.Model, e argonv1.NicModel) { m.Nic = e }),
 		newModelFlag("pointer", "pointer", "its mouse", func(m *argonv1.Model, e argonv1.Pointer) { m.Pointer = e }),
 		newModelFlag("keyboard", "keyboard", "its keyboard", func(m *argonv1.Model, e argonv1.Keyboard) { m.Keyboard = e }),
-		newModelFlag("screen", "screen", "what its screen is on", func(m *argonv1.Model, e argonv1.Screen) { m.Screen = e }),
+		newModelFlag("screen", "screen", "what its screen is on", func(m *argonv1.Model, e argonv1.VideoModel) { m.Screen = e }),
 		newModelFlag("tpm", "tpm", "a TPM 2.0", func(m *argonv1.Model, e argonv1.Tpm) { m.Tpm = e }),
 		newModelFlag("secure-boot", "secure_boot", "UEFI that starts only what is signed", func(m *argonv1.Model, e argonv1.SecureBoot) { m.SecureBoot = e }),
 		newModelFlag("clock", "clock", "what its clock shows", func(m *argonv1.Model, e argonv1.Clock) { m.Clock = e }),
@@ -77,7 +77,7 @@ func (h *modelFlags) fields() []specField {
 // formatModel says a machine's hardware in a line.
 func formatModel(m *argonv1.Model) string {
 	whole := hardware.Of(m)
-	parts := []string{record.Word(whole.GetChipset()), "disks on " + record.Word(whole.GetDiskBus()), "card " + record.Word(whole.GetCard())}
+	parts := []string{record.Word(whole.GetChipset()), "disks on " + record.Word(whole.GetDiskBus()), "card " + record.Word(whole.GetNic())}
 	if hardware.Iothreads(m) {
 		parts = append(parts, "iothreads")
 	}
@@ -93,11 +93,11 @@ func formatModel(m *argonv1.Model) string {
 	return whole.GetProfile() + ": " + strings.Join(parts, ", ")
 }
 
-func (a *app) profileCommand() *cobra.Command {
+func (a *session) profileCommand() *cobra.Command {
 	return group("profile", "Hardware for what people bring", "  argon machine profile ls\n  argon machine profile show legacy", a.profileListCommand(), a.profileShowCommand())
 }
 
-func (a *app) profileListCommand() *cobra.Command {
+func (a *session) profileListCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List the profiles", Args: noArgs, Example: "  argon machine profile ls"}
 	f := addFormat(cmd)
 	cmd.RunE = func(*cobra.Command, []string) error {
@@ -118,7 +118,7 @@ var profileColumns = []column[hardware.Profile]{
 	{"for", func(p hardware.Profile) cell { return plain(p.For) }},
 }
 
-func (a *app) profileShowCommand() *cobra.Command {
+func (a *session) profileShowCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "show NAME", Short: "Show what is in a profile, and why", Args: takes("NAME"), Example: "  argon machine profile show legacy"}
 	f := addFormat(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {

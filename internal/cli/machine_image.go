@@ -40,7 +40,7 @@ func imageNameOf(source string) string {
 
 // namedImage is the name of the image that --image says: a file or a URL is
 // imported first, unless an image came from that URL before.
-func (a *app) namedImage(ctx context.Context, c *client.Client, image string) (string, error) {
+func (a *session) namedImage(ctx context.Context, c *client.Client, image string) (string, error) {
 	if !isImageSource(image) {
 		return image, nil
 	}
@@ -68,7 +68,7 @@ func (a *app) namedImage(ctx context.Context, c *client.Client, image string) (s
 }
 
 // importNamed imports an image for a command that needs it, says so, and returns its name.
-func (a *app) importNamed(ctx context.Context, c *client.Client, header *argonv1.ImportImageRequest_Header, data io.Reader) (string, error) {
+func (a *session) importNamed(ctx context.Context, c *client.Client, header *argonv1.ImportImageRequest_Header, data io.Reader) (string, error) {
 	bar := &phaseBar{app: a}
 	imported, err := importImage(ctx, c, header, data, bar.show)
 	bar.finish()

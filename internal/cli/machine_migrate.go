@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-func (a *app) machineMigrateCommand() *cobra.Command {
+func (a *session) machineMigrateCommand() *cobra.Command {
 	req := &argonv1.MigrateMachineRequest{}
 	var timeout time.Duration
 	var cancel, noWait bool

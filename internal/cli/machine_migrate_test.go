@@ -16,13 +16,13 @@ func TestSettled(t *testing.T) {
 	}{
 		"it is about to go on":        {func(*argonv1.Machine) {}, false},
 		"it goes on":                  {func(m *argonv1.Machine) { m.Assignment.LastMigration.Resumed = timestamppb.Now() }, true},
-		"it was stopped":              {func(m *argonv1.Machine) { m.Run.Wanted = argonv1.Wanted_WANTED_STOPPED }, true},
+		"it was stopped":              {func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED }, true},
 		"it is started elsewhere":     {func(m *argonv1.Machine) { m.Assignment.Epoch = 5 }, true},
 		"it has no server any more":   {func(m *argonv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_PENDING }, true},
 		"its disk is full over there": {func(m *argonv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_PAUSED }, true},
 	} {
 		m := &argonv1.Machine{
-			Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING}, Assignment: &argonv1.Assignment{Epoch: 4, LastMigration: &argonv1.MigrationReport{Id: "i"}},
+			Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &argonv1.Assignment{Epoch: 4, LastMigration: &argonv1.MigrationReport{Id: "i"}},
 			Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, Epoch: 4},
 		}
 		c.change(m)

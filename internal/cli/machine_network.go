@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-func (a *app) machineNetworkCommand() *cobra.Command {
+func (a *session) machineNetworkCommand() *cobra.Command {
 	return group("network", "Networks that a machine is in",
 		`  argon machine network add web office
   argon machine network ls web`,
@@ -40,7 +40,7 @@ is stopped: published ports lead there.`,
 }
 
 // machineNetworkChange is a command that changes a machine's networks.
-func (a *app) machineNetworkChange(verb, short, long, example string, ask func(*argonv1.SetMachineRequest, *argonv1.NetworkInterface)) *cobra.Command {
+func (a *session) machineNetworkChange(verb, short, long, example string, ask func(*argonv1.SetMachineRequest, *argonv1.NetworkInterface)) *cobra.Command {
 	network := "NETWORK[,ip=IP][,mac=MAC]"
 	if verb == "rm" {
 		network = "NETWORK"
@@ -62,7 +62,7 @@ func (a *app) machineNetworkChange(verb, short, long, example string, ask func(*
 	return cmd
 }
 
-func (a *app) machineNetworkListCommand() *cobra.Command {
+func (a *session) machineNetworkListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "ls MACHINE", Short: "List a machine's networks, and its addresses there", Example: "  argon machine network ls web",
 		Args: takes("MACHINE"), ValidArgsFunction: a.complete(machineNames),
@@ -87,7 +87,7 @@ func (a *app) machineNetworkListCommand() *cobra.Command {
 }
 
 // addNetworks gives a command that makes a machine the flag for its networks.
-func (a *app) addNetworks(cmd *cobra.Command, networks *[]string) {
+func (a *session) addNetworks(cmd *cobra.Command, networks *[]string) {
 	cmd.Flags().StringArrayVar(networks, "network", nil, "be in this network, with an address of its own, `NAME[,ip=IP][,mac=MAC]`; repeated (default: the one called default, if there is one)")
 	cmd.MarkFlagsMutuallyExclusive("network", "networks")
 	a.completeFlag(cmd, "network", networkNames)

@@ -20,7 +20,7 @@ type partFlags struct {
 // partFlagNames are the flags of partFlags.
 var partFlagNames = []string{"publish", "unpublish", "attach", "detach", "boot", "label", protectionFlag}
 
-func (p *partFlags) add(a *app, cmd *cobra.Command, req *argonv1.SetMachineRequest) {
+func (p *partFlags) add(a *session, cmd *cobra.Command, req *argonv1.SetMachineRequest) {
 	flags := cmd.Flags()
 	addPublish(cmd, &p.ports)
 	flags.StringSliceVar(&p.unpublish, "unpublish", nil, "publish this `PORT[/udp]` of the cluster no more; repeated")
@@ -55,7 +55,7 @@ func (p *partFlags) read(cmd *cobra.Command, req *argonv1.SetMachineRequest) (er
 	return err
 }
 
-func (a *app) machineRenameCommand() *cobra.Command {
+func (a *session) machineRenameCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rename NAME NEWNAME",
 		Short: "Give a machine another name",
@@ -76,7 +76,7 @@ what it calls itself inside stays as it is.`,
 	return cmd
 }
 
-func (a *app) machineResetCommand() *cobra.Command {
+func (a *session) machineResetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reset NAME",
 		Short: "Press a machine's reset button",
@@ -97,7 +97,7 @@ it did not write to its disks is lost. To let it shut down first, use "restart".
 	return cmd
 }
 
-func (a *app) machineRestartCommand() *cobra.Command {
+func (a *session) machineRestartCommand() *cobra.Command {
 	var wait waitFlags
 	var force bool
 	cmd := &cobra.Command{
@@ -123,7 +123,7 @@ once with --force, it is ended without asking.`,
 	return cmd
 }
 
-func (a *app) machineCopyCommand() *cobra.Command {
+func (a *session) machineCopyCommand() *cobra.Command {
 	var wait waitFlags
 	req := &argonv1.CopyMachineRequest{}
 	cmd := &cobra.Command{

@@ -13,7 +13,7 @@ import (
 
 // This file: `argon machine run`.
 
-func (a *app) machineRunCommand() *cobra.Command {
+func (a *session) machineRunCommand() *cobra.Command {
 	var flags runFlags
 	var wait waitFlags
 	cmd := &cobra.Command{
@@ -24,7 +24,7 @@ of its own: for what must be kept apart from others better than a container does
 it. It is a machine like any other: it starts elsewhere if its server is lost,
 can be migrated, and has snapshots.
 
-` + programSources + `
+` + appSources + `
 
 A volume is given as NAME:PATH, and is made if it is not there. Behind a comma
 may follow size=SIZE (10GiB), replicas=N (2), local for one that stays on its
@@ -40,7 +40,7 @@ The kernel is that of the server that is asked, which needs to have one.`,
   argon machine run guest ./service --memory 256MiB -- --listen :80
   argon machine run files --image minio/minio --volume files:/data,xfs \
       --env-secret MINIO_ROOT_PASSWORD=files-password -- server /data`,
-		Args:              programArgs,
+		Args:              appArgs,
 		ValidArgsFunction: a.completeThenFiles(nil),
 	}
 	f := addFormat(cmd)
@@ -52,7 +52,7 @@ The kernel is that of the server that is asked, which needs to have one.`,
 		return err
 	}
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
-		disk, imported, err := a.imageIn(ctx, c, image.ProgramDisk, req.GetImage(), args[0])
+		disk, imported, err := a.imageIn(ctx, c, image.AppDisk, req.GetImage(), args[0])
 		if err != nil {
 			return err
 		}
@@ -79,7 +79,7 @@ type runFlags struct {
 	secrets, envSecrets []string
 }
 
-func (r *runFlags) add(a *app, cmd *cobra.Command) {
+func (r *runFlags) add(a *session, cmd *cobra.Command) {
 	r.disk = diskSize()
 	r.disk.bytes = usualDisk
 	r.addAny(a, cmd)
@@ -122,7 +122,7 @@ func (r *runFlags) request(cmd *cobra.Command, args []string) (*argonv1.CreateMa
 		return nil, usage(cmd, "%v", err)
 	}
 	r.container.Secrets = append(files, variables...)
-	if r.req.Volumes, err = parseProgramVolumes(r.volumes); err != nil {
+	if r.req.Volumes, err = parseAppVolumes(r.volumes); err != nil {
 		return nil, usage(cmd, "%v", err)
 	}
 	r.volumes = nil // they are not there for sure

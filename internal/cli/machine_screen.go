@@ -21,7 +21,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-func (a *app) machineVNCCommand() *cobra.Command {
+func (a *session) machineVNCCommand() *cobra.Command {
 	var listen string
 	cmd := &cobra.Command{
 		Use:   "vnc NAME",
@@ -183,7 +183,7 @@ func sendTyped(stream displayStream, viewer io.Reader) {
 	}
 }
 
-func (a *app) machineScreenshotCommand() *cobra.Command {
+func (a *session) machineScreenshotCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "screenshot NAME FILE",
 		Short: "Save what a machine's screen shows as a PNG",

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-func (a *app) machineSetCommand() *cobra.Command {
+func (a *session) machineSetCommand() *cobra.Command {
 	spec := specFlags{memory: memorySize(0)}
 	cmd := &cobra.Command{
 		Use:   "set NAME",
@@ -74,15 +74,15 @@ while it is stopped. What no server could give is refused.`,
 }
 
 // setMachine changes a machine, and says what is still to come.
-func (a *app) setMachine(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, f format) error {
+func (a *session) setMachine(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, f format) error {
 	res, err := client.Call(ctx, c.Machines.SetMachine, req)
 	if err != nil {
 		return err
 	}
-	for _, what := range res.GetNextStart() {
+	for _, what := range res.GetPendingRestart() {
 		fmt.Fprintf(a.err, "machine %s: %s from its next start on\n", req.GetName(), what)
 	}
-	for _, what := range res.GetMachine().GetChanging() {
+	for _, what := range res.GetMachine().GetPendingHotplug() {
 		fmt.Fprintf(a.err, "machine %s: %s\n", req.GetName(), what)
 	}
 	return a.printMachine(f, res.GetMachine())

@@ -65,13 +65,13 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	f.Var(&s.diskRate, "disk-rate", "at most so many bytes per second, of all its disks together, such as 50MiB; 0: no limit")
 	f.Var(&s.networkRate, "network-rate", "at most so many bytes per second each way, of each interface in a network, and of its published ports together; 0: no limit")
 	f.StringVar(&s.onLoss, "on-loss", s.onLoss, "`POLICY` for the loss of its server: restart it, or resume it from its last checkpoint")
-	f.DurationVar(&s.every, "checkpoint-every", s.every, "take a checkpoint this often; 0: never")
+	f.DurationVar(&s.every, "checkpoint-interval", s.every, "take a checkpoint this often; 0: never")
 	f.Uint32Var(&s.kept, "keep", s.kept, "how many of those are kept")
 	f.BoolVar(&s.pin, "pin", false, "never move it so that servers are evenly full")
 	f.BoolVar(&s.mayMove, "may-move", false, "move it for that while it runs, whatever the cluster's settings say")
 	f.StringVar(&s.priority, "priority", s.priority, "what runs when there is not room for all: low, ordinary, high or highest")
-	f.StringVar(&s.apart, "apart", "", "machines with the same `WORD` here run on different servers, as far as there are others")
-	f.StringVar(&s.together, "together", "", "machines with the same `WORD` here run on the same server, as far as it has room")
+	f.StringVar(&s.apart, "anti-affinity", "", "machines with the same `WORD` here run on different servers, as far as there are others")
+	f.StringVar(&s.together, "affinity", "", "machines with the same `WORD` here run on the same server, as far as it has room")
 	s.maxMemory = memorySize(0)
 	f.Uint32Var(&s.maxCPUs, "max-cpus", 0, "up to how many processors it can be given while it runs")
 	f.Var(&s.maxMemory, "max-memory", "up to how much memory it can be given while it runs")
@@ -123,23 +123,27 @@ func (s *specFlags) fields() []specField {
 		{"disk-rate", "limits.disk_bytes_per_second", put(func(m *argonv1.MachineSpec) { m.Limits.DiskBytesPerSecond = uint64(s.diskRate) })},
 		{"network-rate", "limits.network_bytes_per_second", put(func(m *argonv1.MachineSpec) { m.Limits.NetworkBytesPerSecond = uint64(s.networkRate) })},
 		{"on-loss", "on_loss", func(m *argonv1.MachineSpec) (err error) {
-			m.OnLoss, err = fromWord[argonv1.OnLoss](s.onLoss, "restart or resume")
+			m.OnLoss, err = fromWord[argonv1.FailoverPolicy](s.onLoss, "restart or resume")
 			return err
 		}},
-		{"checkpoint-every", "checkpoint_every", func(m *argonv1.MachineSpec) (err error) {
+		{"checkpoint-interval", "checkpoint_interval", func(m *argonv1.MachineSpec) (err error) {
 			if s.every != 0 {
-				m.CheckpointEvery, err = wholeSeconds(s.every)
+				m.CheckpointInterval, err = wholeSeconds(s.every)
 			}
 			return err
 		}},
-		{"pin", "moves", put(func(m *argonv1.MachineSpec) { m.Moves = movesIf(s.pin, argonv1.Moves_MOVES_NEVER) })},
-		{"may-move", "moves", put(func(m *argonv1.MachineSpec) { m.Moves = movesIf(s.mayMove, argonv1.Moves_MOVES_ALWAYS) })},
+		{"pin", "moves", put(func(m *argonv1.MachineSpec) {
+			m.Rebalance = movesIf(s.pin, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER)
+		})},
+		{"may-move", "moves", put(func(m *argonv1.MachineSpec) {
+			m.Rebalance = movesIf(s.mayMove, argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS)
+		})},
 		{"priority", "priority", func(m *argonv1.MachineSpec) (err error) {
 			m.Priority, err = parsePriority(s.priority)
 			return err
 		}},
-		{"apart", "apart", put(func(m *argonv1.MachineSpec) { m.Apart = s.apart })},
-		{"together", "together", put(func(m *argonv1.MachineSpec) { m.Together = s.together })},
+		{"anti-affinity", "anti-affinity", put(func(m *argonv1.MachineSpec) { m.AntiAffinity = s.apart })},
+		{"affinity", "affinity", put(func(m *argonv1.MachineSpec) { m.Affinity = s.together })},
 		{"keep", "checkpoints_kept", put(func(m *argonv1.MachineSpec) { m.CheckpointsKept = s.kept })},
 	}...)
 }
@@ -148,11 +152,11 @@ func parsePriority(word string) (argonv1.Priority, error) {
 	return fromWord[argonv1.Priority](strings.TrimSuffix(word, ordinary), "low, ordinary, high or highest")
 }
 
-func movesIf(said bool, m argonv1.Moves) argonv1.Moves {
+func movesIf(said bool, m argonv1.RebalancePolicy) argonv1.RebalancePolicy {
 	if said {
 		return m
 	}
-	return argonv1.Moves_MOVES_UNSPECIFIED
+	return argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED
 }
 
 // read is what was given, and which fields that is.

@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/image/vmimport"
 )
 
-func (a *app) machineImportCommand() *cobra.Command {
+func (a *session) machineImportCommand() *cobra.Command {
 	req := &argonv1.CreateMachineRequest{}
 	spec := usualSpec()
 	var format string
@@ -102,7 +102,7 @@ nothing writes there any more; then the machine takes the host's place.`,
 
 type machineImport = importStream[argonv1.ImportMachineRequest, argonv1.ImportMachineResponse]
 
-func (a *app) importMachine(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, disks []vmimport.Upload) (*argonv1.ImportMachineResponse, error) {
+func (a *session) importMachine(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, disks []vmimport.Upload) (*argonv1.ImportMachineResponse, error) {
 	bar := &phaseBar{app: a}
 	defer bar.finish()
 	send := func(stream machineImport) error {
@@ -152,7 +152,7 @@ func (w importWriter) Write(p []byte) (n int, err error) {
 	return n, nil
 }
 
-func (a *app) machineExportCommand() *cobra.Command {
+func (a *session) machineExportCommand() *cobra.Command {
 	req := &argonv1.ExportMachineRequest{}
 	var force bool
 	cmd := &cobra.Command{
@@ -188,7 +188,7 @@ products import, or the qcow2 image of one disk. The file is whole or not there.
 	return cmd
 }
 
-func (a *app) exportMachine(ctx context.Context, c *client.Client, req *argonv1.ExportMachineRequest, path string) (uint64, error) {
+func (a *session) exportMachine(ctx context.Context, c *client.Client, req *argonv1.ExportMachineRequest, path string) (uint64, error) {
 	out, err := renameio.NewPendingFile(path, renameio.WithPermissions(0o600))
 	if err != nil {
 		return 0, fmt.Errorf("machine export: %w", err)

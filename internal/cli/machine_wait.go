@@ -50,24 +50,24 @@ func (w *waitFlags) addBounded(cmd *cobra.Command, timeout time.Duration) {
 // nobody works at it any more.
 type aim struct {
 	reached func(*argonv1.Machine) bool
-	wanted  argonv1.Wanted
+	wanted  argonv1.DesiredState
 }
 
-func toRun() aim { return aim{record.Running, argonv1.Wanted_WANTED_RUNNING} }
+func toRun() aim { return aim{record.Running, argonv1.DesiredState_DESIRED_STATE_RUNNING} }
 
 // toRunAfter is toRun for one that is to be started again.
 func toRunAfter(placement uint64) aim {
-	return aim{func(m *argonv1.Machine) bool { return m.GetAssignment().GetEpoch() > placement && record.Running(m) }, argonv1.Wanted_WANTED_RUNNING}
+	return aim{func(m *argonv1.Machine) bool { return m.GetAssignment().GetEpoch() > placement && record.Running(m) }, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 }
 
-func toStand() aim { return aim{isStopped, argonv1.Wanted_WANTED_STOPPED} }
+func toStand() aim { return aim{isStopped, argonv1.DesiredState_DESIRED_STATE_STOPPED} }
 
 func isStopped(m *argonv1.Machine) bool {
 	return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED
 }
 
 // waitAndPrint shows the machine once it is as wanted.
-func (a *app) waitAndPrint(ctx context.Context, c *client.Client, name string, wait waitFlags, want aim, f format) error {
+func (a *session) waitAndPrint(ctx context.Context, c *client.Client, name string, wait waitFlags, want aim, f format) error {
 	p := a.startProgress("machine " + name)
 	v, err := followMachine(ctx, c, name, wait, want, p.Set)
 	p.Stop()
@@ -128,17 +128,17 @@ func (w *machineWait) judge(v *argonv1.MachineView, now time.Time) (done bool, e
 		return true, nil
 	}
 	reason := firstOf(m.GetStatus().GetReason(), "see `argon events --kind machine --name "+w.name+"`")
-	if m.GetRun().GetWanted() != w.aim.wanted {
-		return false, fmt.Errorf("machine %s: it is to be %s now: %s", w.name, record.Word(m.GetRun().GetWanted()), reason)
+	if m.GetRun().GetDesired() != w.aim.wanted {
+		return false, fmt.Errorf("machine %s: it is to be %s now: %s", w.name, record.Word(m.GetRun().GetDesired()), reason)
 	}
 	if w.fails(m.GetStatus(), now) {
 		return false, fmt.Errorf("machine %s: failed: %s", w.name, reason)
 	}
-	if looks := fmt.Sprint(howItDoes(v), m.GetAssignment().GetEpoch(), m.GetRun().GetResume().GetChecked()); looks != w.looks {
+	if looks := fmt.Sprint(howItDoes(v), m.GetAssignment().GetEpoch(), m.GetRun().GetResume().GetVerified()); looks != w.looks {
 		w.looks, w.changed = looks, now
 	}
 	stall := stallTime
-	if w.aim.wanted == argonv1.Wanted_WANTED_STOPPED {
+	if w.aim.wanted == argonv1.DesiredState_DESIRED_STATE_STOPPED {
 		stall += m.GetSpec().GetStopTimeout().AsDuration()
 	}
 	state := machineState(m).text

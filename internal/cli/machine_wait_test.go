@@ -17,7 +17,7 @@ func TestWaitForMachine(t *testing.T) {
 	begun := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 	is := func(state argonv1.MachineState, reason string, change ...func(*argonv1.MachineView)) *argonv1.MachineView {
 		v := &argonv1.MachineView{Machine: &argonv1.Machine{
-			Meta: &argonv1.Meta{Name: "web"}, Spec: &argonv1.MachineSpec{}, Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING},
+			Meta: &argonv1.Meta{Name: "web"}, Spec: &argonv1.MachineSpec{}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 			Status: &argonv1.MachineStatus{State: state, Reason: reason, Since: timestamppb.New(begun)},
 		}}
 		for _, c := range change {
@@ -40,9 +40,9 @@ func TestWaitForMachine(t *testing.T) {
 			v.Machine.Status.Since = timestamppb.New(begun.Add(time.Duration(s) * time.Second))
 		}
 	}
-	wanted := func(w argonv1.Wanted, timeout time.Duration) func(*argonv1.MachineView) {
+	wanted := func(w argonv1.DesiredState, timeout time.Duration) func(*argonv1.MachineView) {
 		return func(v *argonv1.MachineView) {
-			v.Machine.Run.Wanted, v.Machine.Spec.StopTimeout = w, durationpb.New(timeout)
+			v.Machine.Run.Desired, v.Machine.Spec.StopTimeout = w, durationpb.New(timeout)
 		}
 	}
 	type look struct {
@@ -91,12 +91,12 @@ func TestWaitForMachine(t *testing.T) {
 		}, "failed: no QEMU"},
 		{"its checkpoint is damaged", waitFlags{}, toRun(), []look{
 			{0, is(starting, "")},
-			{1, is(stopping, "frame 0 is damaged", wanted(argonv1.Wanted_WANTED_STOPPED, 0))},
+			{1, is(stopping, "frame 0 is damaged", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 0))},
 		}, "it is to be stopped now: frame 0 is damaged"},
 		{"a stop may take its time", waitFlags{}, toStand(), []look{
-			{0, is(stopping, "", wanted(argonv1.Wanted_WANTED_STOPPED, 600*time.Second))},
-			{599, is(stopping, "", wanted(argonv1.Wanted_WANTED_STOPPED, 600*time.Second))},
-			{601, is(argonv1.MachineState_MACHINE_STATE_STOPPED, "", wanted(argonv1.Wanted_WANTED_STOPPED, 600*time.Second))},
+			{0, is(stopping, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
+			{599, is(stopping, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
+			{601, is(argonv1.MachineState_MACHINE_STATE_STOPPED, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
 		}, ""},
 		{"at once", waitFlags{noWait: true}, toRun(), []look{{0, is(failed, "")}}, ""},
 	} {

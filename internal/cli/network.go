@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-func (a *app) networkCommand() *cobra.Command {
+func (a *session) networkCommand() *cobra.Command {
 	return group("network", "What machines reach each other by",
 		`  argon network create shop
   argon machine create web --image debian --network shop
@@ -21,7 +21,7 @@ func (a *app) networkCommand() *cobra.Command {
 		a.networkRemoveCommand())
 }
 
-func (a *app) networkCreateCommand() *cobra.Command {
+func (a *session) networkCreateCommand() *cobra.Command {
 	overlay := &argonv1.Overlay{}
 	cmd := &cobra.Command{
 		Use:   "create NAME",
@@ -52,7 +52,7 @@ are in one VLAN of what the bridge or card leads to; no addresses move then.`,
 	cmd.Flags().BoolVar(&overlay.Isolated, "isolated", false, "no way out of it")
 	cmd.Flags().BoolVar(&overlay.NoNat, "no-nat", false, "machines keep their own addresses on the way out: others must know the way back")
 	encrypt := cmd.Flags().Bool("encrypt", false, "servers encrypt what they send each other for it (default: if the kernels of all can)")
-	lan := &argonv1.Lan{}
+	lan := &argonv1.Bridged{}
 	cmd.Flags().StringVar(&lan.Bridge, "bridge", "", "the servers' bridge, or network card, to the network that machines are to be in")
 	cmd.Flags().Uint32Var(&lan.Vlan, "vlan", 0, "with --bridge: the VLAN of that network, 1 to 4094")
 	sure := confirmFlag{}
@@ -76,10 +76,10 @@ are in one VLAN of what the bridge or card leads to; no addresses move then.`,
 			if lan.BgpPeer, err = peer.parse(); err != nil {
 				return usage(cmd, "%v", err)
 			}
-			if err := a.confirmCard(ctx, c, lan, sure, *f); err != nil {
+			if err := a.confirmNIC(ctx, c, lan, sure, *f); err != nil {
 				return err
 			}
-			spec.Kind = &argonv1.NetworkSpec_Lan{Lan: lan}
+			spec.Kind = &argonv1.NetworkSpec_Bridged{Bridged: lan}
 		} else if lan.GetRange()+lan.GetGateway()+peer.address != "" || lan.GetVlan() != 0 {
 			return usage(cmd, "--range, --gateway, --vlan and --bgp-peer are of a network that is there already: name the --bridge to it")
 		}
@@ -92,7 +92,7 @@ are in one VLAN of what the bridge or card leads to; no addresses move then.`,
 	return cmd
 }
 
-func (a *app) networkListCommand() *cobra.Command {
+func (a *session) networkListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "ls",
 		Short:   "List the networks",
@@ -112,7 +112,7 @@ func (a *app) networkListCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) networkShowCommand() *cobra.Command {
+func (a *session) networkShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
 		Short:             "Show one network, and who has which address in it",
@@ -131,7 +131,7 @@ func (a *app) networkShowCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) networkRemoveCommand() *cobra.Command {
+func (a *session) networkRemoveCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rm NAME...",
 		Short: "Remove networks",
@@ -150,7 +150,7 @@ needs one.`,
 	return cmd
 }
 
-func (a *app) networkColumns() []column[*argonv1.NetworkView] {
+func (a *session) networkColumns() []column[*argonv1.NetworkView] {
 	type view = *argonv1.NetworkView
 	return []column[view]{
 		{"name", func(v view) cell { return plain(v.GetNetwork().GetMeta().GetName()) }},
@@ -162,7 +162,7 @@ func (a *app) networkColumns() []column[*argonv1.NetworkView] {
 }
 
 func whereIs(s *argonv1.NetworkSpec) string {
-	if lan := s.GetLan(); lan != nil {
+	if lan := s.GetBridged(); lan != nil {
 		return strings.Join(append([]string{record.WayTo(lan)}, lan.GetSubnets()...), ", ")
 	}
 	return strings.Join(s.GetOverlay().GetSubnets(), ", ")
@@ -224,10 +224,10 @@ var networkDetails = []column[*argonv1.GetNetworkResponse]{
 		return plain(betweenServers(r.GetNetwork().GetNetwork().GetSpec()))
 	}},
 	{"bgp peer", func(r *argonv1.GetNetworkResponse) cell {
-		return plain(peerText(r.GetNetwork().GetNetwork().GetSpec().GetLan().GetBgpPeer()))
+		return plain(peerText(r.GetNetwork().GetNetwork().GetSpec().GetBridged().GetBgpPeer()))
 	}},
 	{"not on", func(r *argonv1.GetNetworkResponse) cell {
-		return plain(firstOf(strings.Join(r.GetNetwork().GetNotOn(), ", "), "-"))
+		return plain(firstOf(strings.Join(r.GetNetwork().GetUnavailableServers(), ", "), "-"))
 	}},
 	{"problems", func(r *argonv1.GetNetworkResponse) cell {
 		return plain(firstOf(strings.Join(r.GetNetwork().GetProblems(), "; "), "-"))

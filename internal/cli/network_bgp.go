@@ -18,15 +18,15 @@ type peerFlags struct {
 
 // peerFields are what each flag says of a network; see networkSetCommand.
 var peerFields = map[string][]string{
-	"bgp-peer":     {"lan.bgp_peer.address"},
-	"bgp-as":       {"lan.bgp_peer.as", "lan.bgp_peer.own_as"},
-	"bgp-password": {"lan.bgp_peer.password"},
-	"bgp-hops":     {"lan.bgp_peer.hops"},
+	"bgp-peer":     {"bridged.bgp_peer.address"},
+	"bgp-as":       {"bridged.bgp_peer.as", "bridged.bgp_peer.own_as"},
+	"bgp-password": {"bridged.bgp_peer.password"},
+	"bgp-hops":     {"bridged.bgp_peer.hops"},
 }
 
 func addPeer(cmd *cobra.Command) *peerFlags {
 	f := &peerFlags{}
-	cmd.Flags().StringVar(&f.address, "bgp-peer", "", "the `ADDRESS` of the router there that is told by BGP which server answers for an address (see argon address)")
+	cmd.Flags().StringVar(&f.address, "bgp-peer", "", "the `ADDRESS` of the router there that is told by BGP which server answers for an address (see argon floating-ip)")
 	cmd.Flags().StringVar(&f.as, "bgp-as", "", "the AS of the servers, `AS[:AS]`, and that of the BGP peer if it is another, such as 64512:64513")
 	cmd.Flags().StringVar(&f.password, "bgp-password", "", "`FILE` with the password that the BGP peer knows, too (TCP MD5)")
 	cmd.Flags().Uint8Var(&f.hops, "bgp-hops", 0, "the BGP peer may be so many `HOPS` away (default: it is in that network)")

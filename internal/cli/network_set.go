@@ -15,8 +15,8 @@ import (
 // notAny takes away what a network may do without.
 const notAny = "none"
 
-func (a *app) networkSetCommand() *cobra.Command {
-	lan, mask := &argonv1.Lan{}, &fieldmaskpb.FieldMask{}
+func (a *session) networkSetCommand() *cobra.Command {
+	lan, mask := &argonv1.Bridged{}, &fieldmaskpb.FieldMask{}
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Change a network that is there without Argon",
@@ -44,7 +44,7 @@ again, or start anew.`,
 		fields := maps.Clone(peerFields)
 		fields["range"], fields["gateway"] = []string{"lan.range"}, []string{"lan.gateway"}
 		if lan.GetBgpPeer() == nil {
-			fields["bgp-peer"] = []string{"lan.bgp_peer"}
+			fields["bgp-peer"] = []string{"bridged.bgp_peer"}
 		}
 		cmd.Flags().Visit(func(f *pflag.Flag) { mask.Paths = append(mask.Paths, fields[f.Name]...) })
 		if len(mask.GetPaths()) == 0 {
@@ -54,13 +54,13 @@ again, or start anew.`,
 	}
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return a.setNetwork(ctx, c, *f, &argonv1.SetNetworkRequest{
-			Name: args[0], Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{Lan: lan}}, UpdateMask: mask,
+			Name: args[0], Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lan}}, UpdateMask: mask,
 		})
 	})
 	return cmd
 }
 
-func (a *app) networkRenameCommand() *cobra.Command {
+func (a *session) networkRenameCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rename NAME NEWNAME",
 		Short: "Give a network another name",
@@ -80,7 +80,7 @@ default then, or in none.`,
 	return cmd
 }
 
-func (a *app) setNetwork(ctx context.Context, c *client.Client, f format, req *argonv1.SetNetworkRequest) error {
+func (a *session) setNetwork(ctx context.Context, c *client.Client, f format, req *argonv1.SetNetworkRequest) error {
 	res, err := client.Call(ctx, c.Networks.SetNetwork, req)
 	if err != nil {
 		return err

@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-func (a *app) networkTraceCommand() *cobra.Command {
+func (a *session) networkTraceCommand() *cobra.Command {
 	req := &argonv1.TraceNetworkRequest{}
 	cmd := &cobra.Command{
 		Use:   "trace FROM TO[:PORT]",
@@ -50,7 +50,7 @@ The address that it has outside is what the sender's server says of its routes.`
 		if err != nil {
 			return err
 		}
-		if err := a.printWay(*f, res); err != nil || res.GetStopped() == "" {
+		if err := a.printWay(*f, res); err != nil || res.GetDropReason() == "" {
 			return err
 		}
 		return &toldError{exitFailed}
@@ -59,7 +59,7 @@ The address that it has outside is what the sender's server says of its routes.`
 }
 
 // printWay prints a hop on each line.
-func (a *app) printWay(f format, way *argonv1.TraceNetworkResponse) error {
+func (a *session) printWay(f format, way *argonv1.TraceNetworkResponse) error {
 	if f != formatTable {
 		return printData(a, f, way)
 	}
@@ -68,7 +68,7 @@ func (a *app) printWay(f format, way *argonv1.TraceNetworkResponse) error {
 		fmt.Fprintln(a.out, lead+hop)
 		lead = "-> "
 	}
-	if why := way.GetStopped(); why != "" {
+	if why := way.GetDropReason(); why != "" {
 		fmt.Fprintln(a.out, "stopped: "+why)
 	}
 	return nil

@@ -14,7 +14,7 @@ import (
 func (f *fakeAPI) TraceNetwork(_ context.Context, r *connect.Request[argonv1.TraceNetworkRequest]) (*connect.Response[argonv1.TraceNetworkResponse], error) {
 	way := &argonv1.TraceNetworkResponse{Hops: []string{r.Msg.GetFrom(), "bridge"}}
 	if r.Msg.GetTo() == "db" {
-		way.Stopped = "it is " + fmt.Sprint(r.Msg.GetPort())
+		way.DropReason = "it is " + fmt.Sprint(r.Msg.GetPort())
 	}
 	return answer(way)
 }

@@ -62,7 +62,7 @@ func plain(s string) cell { return cell{text: s} }
 func number[N int | uint32 | uint64](n N) cell { return cell{text: fmt.Sprint(n)} }
 
 // printList prints records as a table, a JSON array or a YAML list.
-func printList[T proto.Message](a *app, f format, records []T, columns []column[T]) error {
+func printList[T proto.Message](a *session, f format, records []T, columns []column[T]) error {
 	if f == formatTable {
 		return writeTable(sheetOf(a.out), records, columns)
 	}
@@ -78,7 +78,7 @@ func printList[T proto.Message](a *app, f format, records []T, columns []column[
 }
 
 // printOne prints one record as a table of one line, or as data.
-func printOne[T proto.Message](a *app, f format, record T, columns []column[T]) error {
+func printOne[T proto.Message](a *session, f format, record T, columns []column[T]) error {
 	if f != formatTable {
 		return printData(a, f, record)
 	}
@@ -87,7 +87,7 @@ func printOne[T proto.Message](a *app, f format, record T, columns []column[T]) 
 
 // showOne prints all that is known of one record, a line for each column, or as
 // data.
-func showOne[T proto.Message](a *app, f format, record T, columns ...[]column[T]) error {
+func showOne[T proto.Message](a *session, f format, record T, columns ...[]column[T]) error {
 	if f != formatTable {
 		return printData(a, f, record)
 	}
@@ -95,7 +95,7 @@ func showOne[T proto.Message](a *app, f format, record T, columns ...[]column[T]
 }
 
 // printData prints one record as JSON or YAML.
-func printData(a *app, f format, record proto.Message) error {
+func printData(a *session, f format, record proto.Message) error {
 	data, err := toJSON(record)
 	if err != nil {
 		return err

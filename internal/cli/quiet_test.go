@@ -17,7 +17,7 @@ import (
 )
 
 // openTerminal makes a terminal: what a person holds of it, and the other end.
-func openTerminal(t *testing.T) (person, program *os.File) {
+func openTerminal(t *testing.T) (person, app *os.File) {
 	t.Helper()
 	person, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
@@ -31,12 +31,12 @@ func openTerminal(t *testing.T) (person, program *os.File) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	program, err = os.OpenFile(filepath.Join("/dev/pts", strconv.Itoa(n)), os.O_RDWR|unix.O_NOCTTY, 0)
+	app, err = os.OpenFile(filepath.Join("/dev/pts", strconv.Itoa(n)), os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = program.Close() })
-	return person, program
+	t.Cleanup(func() { _ = app.Close() })
+	return person, app
 }
 
 // told closes a channel when a word was written to it.
@@ -72,15 +72,15 @@ func TestQuietConsoleIsLeft(t *testing.T) {
 			continue
 		}
 		for range 5 { // without the repair, some rounds end
-			person, program := openTerminal(t)
-			before, err := unix.IoctlGetTermios(int(program.Fd()), unix.TCGETS)
+			person, app := openTerminal(t)
+			before, err := unix.IoctlGetTermios(int(app.Fd()), unix.TCGETS)
 			if err != nil {
 				t.Fatal(err)
 			}
 			out := &told{word: "WEB", done: make(chan struct{})}
 			ended := make(chan int, 1)
 			go func() {
-				ended <- Main([]string{"--dir", dir, "machine", "console", "web"}, "test", program, out, io.Discard)
+				ended <- Main([]string{"--dir", dir, "machine", "console", "web"}, "test", app, out, io.Discard)
 			}()
 			<-out.done
 			if err := leave(person); err != nil {
@@ -94,7 +94,7 @@ func TestQuietConsoleIsLeft(t *testing.T) {
 			case <-time.After(30 * time.Second):
 				t.Fatalf("%s: the console of a quiet machine can't be left", name)
 			}
-			after, err := unix.IoctlGetTermios(int(program.Fd()), unix.TCGETS)
+			after, err := unix.IoctlGetTermios(int(app.Fd()), unix.TCGETS)
 			if err != nil || *after != *before {
 				t.Errorf("%s: the terminal is not as it was: %v", name, err)
 			}
@@ -117,12 +117,12 @@ func TestConsoleOfAMachineThatIsStarted(t *testing.T) {
 		}},
 	} {
 		dir := serveFake(t, &fakeAPI{states: tt.states})
-		person, program := openTerminal(t)
+		person, app := openTerminal(t)
 		out := &told{word: "WEB", done: make(chan struct{})}
 		errs := &told{word: "machine web does not run yet (for a reason): its console opens when it does; ctrl-] leaves\n", done: make(chan struct{})}
 		ended := make(chan int, 1)
 		go func() {
-			ended <- Main([]string{"--dir", dir, "machine", "console", "web"}, "test", program, out, errs)
+			ended <- Main([]string{"--dir", dir, "machine", "console", "web"}, "test", app, out, errs)
 		}()
 		await := func(what string, done <-chan struct{}) {
 			t.Helper()

@@ -15,7 +15,7 @@ import (
 )
 
 // credentialsDir is where the client certificate is.
-func (a *app) credentialsDir() (string, error) {
+func (a *session) credentialsDir() (string, error) {
 	if certs := firstOf(a.certs, os.Getenv("ARGON_CERTS")); certs != "" {
 		return certs, nil
 	}
@@ -28,7 +28,7 @@ func (a *app) credentialsDir() (string, error) {
 
 // listedServers are those that the client certificate came with, if it is to be
 // used: because somebody says where it is, or because no server runs here.
-func (a *app) listedServers() string {
+func (a *session) listedServers() string {
 	if firstOf(a.certs, os.Getenv("ARGON_CERTS")) == "" {
 		if _, err := os.Lstat(client.SocketPath(client.DefaultDir)); err == nil || os.Getenv("ARGON_DIR") != "" {
 			return ""
@@ -51,7 +51,7 @@ const followTimeout = 2 * time.Second
 // followServers keeps the list of servers beside the client certificate as it is
 // now, the one that answered first. The command has done its work: nothing that
 // fails here is told.
-func (a *app) followServers(ctx context.Context, c *client.Client) {
+func (a *session) followServers(ctx context.Context, c *client.Client) {
 	answered := c.Answered()
 	dir, err := a.credentialsDir()
 	if answered == "" || err != nil {

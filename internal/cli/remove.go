@@ -42,7 +42,7 @@ func protectionCell(meta *argonv1.Meta) cell {
 // removeConfirmed calls remove. If the server refuses because other data would be lost, it lists
 // that data, has the operator confirm by typing the name, and calls remove again with exactly the
 // losses that were shown.
-func (a *app) removeConfirmed(ctx context.Context, c confirmFlag, kind, name string, remove func(accepted []string) error) error {
+func (a *session) removeConfirmed(ctx context.Context, c confirmFlag, kind, name string, remove func(accepted []string) error) error {
 	var accepted []string
 	for {
 		err := remove(accepted)
@@ -70,7 +70,7 @@ func (a *app) removeConfirmed(ctx context.Context, c confirmFlag, kind, name str
 // unprotectCommand is the command that switches a record's deletion protection off.
 func unprotectCommand(kind, name string) string {
 	verb := "set"
-	if kind == "program" {
+	if kind == "app" {
 		verb = "update"
 	}
 	return fmt.Sprintf("argon %s %s %s --%s=false", kind, verb, name, protectionFlag)

@@ -14,7 +14,7 @@ func TestChangeReplicaCounts(t *testing.T) {
 		st := s.state()
 		var all []string
 		for _, name := range []string{"data", "vm", "box", "state"} {
-			all = append(all, fmt.Sprint(catalog.Named(&st.Volumes, name).GetReplicasWanted()))
+			all = append(all, fmt.Sprint(catalog.Named(&st.Volumes, name).GetDesiredReplicas()))
 		}
 		return strings.Join(all, " ")
 	}
@@ -37,7 +37,7 @@ func TestChangeReplicaCounts(t *testing.T) {
 	s.argon("", "volume", "set", "data", "--replicas", "2")
 	s.argon("", "machine", "set", "box", "--replicas", "2")
 	s.argon("", "image", "set", "debian", "--replicas", "3")
-	if got, image := counts(), catalog.Named(&s.state().Images, "debian"); got != "2 3 2 1" || image.GetReplicasWanted() != 3 {
-		t.Errorf("replica counts after set: %s, and %d of the image", got, image.GetReplicasWanted())
+	if got, image := counts(), catalog.Named(&s.state().Images, "debian"); got != "2 3 2 1" || image.GetDesiredReplicas() != 3 {
+		t.Errorf("replica counts after set: %s, and %d of the image", got, image.GetDesiredReplicas())
 	}
 }

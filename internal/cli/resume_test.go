@@ -49,14 +49,14 @@ func TestFollowingResumes(t *testing.T) {
 			func(r *argonv1.ReadLogRequest) *argonv1.ReadLogResponse {
 				return &argonv1.ReadLogResponse{Cursor: "2", Lines: []string{second(r.GetCursor() == "1" && r.GetLines() == 0)}}
 			}),
-		argonv1connect.ProgramServiceReadProgramLogProcedure: reloading(
-			[]*argonv1.ReadProgramLogResponse{{}, {Copy: 2, Time: printed, Line: []byte("first")}},
-			func(r *argonv1.ReadProgramLogRequest) *argonv1.ReadProgramLogResponse {
-				resumed := r.GetCopySince()[2].AsTime().Equal(time.Unix(100, 1)) && r.GetLines() == 0
-				return &argonv1.ReadProgramLogResponse{Copy: 2, Line: []byte(second(resumed))}
+		argonv1connect.AppServiceReadAppLogProcedure: reloading(
+			[]*argonv1.ReadAppLogResponse{{}, {Instance: 2, Time: printed, Line: []byte("first")}},
+			func(r *argonv1.ReadAppLogRequest) *argonv1.ReadAppLogResponse {
+				resumed := r.GetInstanceSince()[2].AsTime().Equal(time.Unix(100, 1)) && r.GetLines() == 0
+				return &argonv1.ReadAppLogResponse{Instance: 2, Line: []byte(second(resumed))}
 			}),
 	})
-	for command, lines := range map[string]int{"events -f": 3, "logs -f": 2, "program logs web -f": 2} {
+	for command, lines := range map[string]int{"events -f": 3, "logs -f": 2, "app logs web -f": 2} {
 		r := runArgon(dir, "", strings.Fields(command)...)
 		if strings.Count(r.out, "first") != 1 || !strings.HasSuffix(r.out, "second\n") || strings.Count(r.out, "\n") != lines || r.err != "argon: the end\n" {
 			t.Errorf("%s: %+v", command, r)

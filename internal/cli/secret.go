@@ -16,10 +16,10 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-func (a *app) secretCommand() *cobra.Command {
+func (a *session) secretCommand() *cobra.Command {
 	cmd := group("secret", "Passwords and keys that programs need, and nobody reads",
 		`  argon secret set db-password --file password.txt
-  argon program run db --image postgres:16 --one \
+  argon app run db --image postgres:16 --singleton \
       --env-secret POSTGRES_PASSWORD=db-password
   argon secret ls`,
 		a.secretSetCommand(), a.secretListCommand(), a.secretRemoveCommand(), a.secretRotateCommand())
@@ -33,7 +33,7 @@ says.`
 // longestSecret is more than the cluster takes: it says so then.
 const longestSecret = 1 << 20
 
-func (a *app) secretSetCommand() *cobra.Command {
+func (a *session) secretSetCommand() *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Make a secret, or change what it says",
@@ -43,7 +43,7 @@ part of the secret.
 
 The copies of programs that use it are replaced, one after the other. If they do
 not become healthy, a program without volumes is rolled back to the previous
-value, and the update of a program with volumes pauses (see "argon program
+value, and the update of a program with volumes pauses (see "argon app
 update --help"). Machines have the new one when they start next.`,
 		Example: `  argon secret set db-password
   argon secret set tls-key --file server.key
@@ -62,7 +62,7 @@ update --help"). Machines have the new one when they start next.`,
 		if err != nil {
 			return err
 		}
-		switch users := res.GetSecret().GetPrograms(); {
+		switch users := res.GetSecret().GetApps(); {
 		case res.GetUnchanged():
 			fmt.Fprintf(a.err, "secret %s says that already\n", args[0])
 		case len(users) > 0:
@@ -77,7 +77,7 @@ update --help"). Machines have the new one when they start next.`,
 }
 
 // readSecret reads what a secret is to say.
-func (a *app) readSecret(ctx context.Context, name, file string) (value []byte, err error) {
+func (a *session) readSecret(ctx context.Context, name, file string) (value []byte, err error) {
 	in, ok := a.in.(*os.File)
 	switch {
 	case file != "-":
@@ -100,7 +100,7 @@ func (a *app) readSecret(ctx context.Context, name, file string) (value []byte, 
 }
 
 // askSecret has a person type it, twice, unseen.
-func (a *app) askSecret(ctx context.Context, name string, terminal int) ([]byte, error) {
+func (a *session) askSecret(ctx context.Context, name string, terminal int) ([]byte, error) {
 	was, err := term.GetState(terminal)
 	if err != nil {
 		return nil, err
@@ -134,7 +134,7 @@ func (a *app) askSecret(ctx context.Context, name string, terminal int) ([]byte,
 	return typed[0], nil
 }
 
-func (a *app) secretListCommand() *cobra.Command {
+func (a *session) secretListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "ls", Short: "List the secrets, and who uses them", Example: "  argon secret ls", Args: noArgs,
 	}
@@ -151,7 +151,7 @@ func (a *app) secretListCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) secretRemoveCommand() *cobra.Command {
+func (a *session) secretRemoveCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "rm NAME...", Short: "Remove secrets that no program uses", Example: "  argon secret rm db-password",
 		Args: takesSome("NAME"), ValidArgsFunction: a.completeEach(secretNames),
@@ -164,7 +164,7 @@ func (a *app) secretRemoveCommand() *cobra.Command {
 	}
 }
 
-func (a *app) secretRotateCommand() *cobra.Command {
+func (a *session) secretRotateCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "rotate-key", Short: "Seal all secrets with another key",
 		Long: `Makes a new key, brings it to all servers with the vote role, seals all secrets
@@ -206,7 +206,7 @@ func secretNames(ctx context.Context, c *client.Client) ([]string, error) {
 
 var secretColumns = []column[*argonv1.SecretView]{
 	{"name", func(v *argonv1.SecretView) cell { return plain(v.GetSecret().GetMeta().GetName()) }},
-	{"programs", func(v *argonv1.SecretView) cell { return plain(strings.Join(v.GetPrograms(), ", ")) }},
+	{"apps", func(v *argonv1.SecretView) cell { return plain(strings.Join(v.GetApps(), ", ")) }},
 	{"machines", func(v *argonv1.SecretView) cell { return plain(strings.Join(v.GetMachines(), ", ")) }},
 	{"set", func(v *argonv1.SecretView) cell {
 		values := v.GetSecret().GetValues()
@@ -221,7 +221,7 @@ func addSecrets(cmd *cobra.Command, files, variables *[]string) {
 }
 
 // parseSecretFiles reads NAME[:PATH[:ro]].
-func parseSecretFiles(specs []string) (uses []*argonv1.SecretUse, err error) {
+func parseSecretFiles(specs []string) (uses []*argonv1.SecretRef, err error) {
 	for _, spec := range specs {
 		name, path, _ := strings.Cut(spec, ":")
 		path, option, hasOption := strings.Cut(path, ":")
@@ -231,19 +231,19 @@ func parseSecretFiles(specs []string) (uses []*argonv1.SecretUse, err error) {
 		if name == "" || path != "" && !strings.HasPrefix(path, "/") {
 			return nil, fmt.Errorf("--secret %q is not NAME or NAME:PATH, such as tls-key:/etc/tls/key", spec)
 		}
-		uses = append(uses, &argonv1.SecretUse{Name: name, Path: path})
+		uses = append(uses, &argonv1.SecretRef{Name: name, Path: path})
 	}
 	return uses, nil
 }
 
 // parseSecretVariables reads VARIABLE=SECRET.
-func parseSecretVariables(specs []string) (uses []*argonv1.SecretUse, err error) {
+func parseSecretVariables(specs []string) (uses []*argonv1.SecretRef, err error) {
 	for _, spec := range specs {
 		variable, name, _ := strings.Cut(spec, "=")
 		if variable == "" || name == "" {
 			return nil, fmt.Errorf("--env-secret %q is not VARIABLE=SECRET, such as POSTGRES_PASSWORD=db-password", spec)
 		}
-		uses = append(uses, &argonv1.SecretUse{Name: name, Variable: variable})
+		uses = append(uses, &argonv1.SecretRef{Name: name, Variable: variable})
 	}
 	return uses, nil
 }

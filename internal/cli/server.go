@@ -4,7 +4,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func (a *app) serverCommand() *cobra.Command {
+func (a *session) serverCommand() *cobra.Command {
 	cmd := group("server", "Run a server, or see, change and remove servers",
 		`  argon server                                    # run this host's server
   argon server --dir /srv/argon --address 10.0.0.1

@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-func (a *app) serverSetCommand() *cobra.Command {
+func (a *session) serverSetCommand() *cobra.Command {
 	req := &argonv1.SetServerRequest{}
 	var labels labelFlags
 	cmd := &cobra.Command{
@@ -28,7 +28,7 @@ With --roles, a server is only for some of: compute (it runs machines and
 programs), store (it keeps volumes and images), vote (it may keep the catalog).
 What it has of the rest goes to other servers.
 
-By labels, programs choose their servers ("argon program run --on-label").`,
+By labels, programs choose their servers ("argon app run --on-label").`,
 		Example: `  argon server set s2 --label disk=fast
   argon server set s2 --address 10.0.1.2
   argon server set s2 --data-address 10.9.0.2
@@ -78,7 +78,7 @@ func addRoles(cmd *cobra.Command, roles *[]argonv1.Role) {
 	cmd.Flags().Lookup("roles").Usage = "what it is for: compute, store, vote; a joining server gets those of its token by default"
 }
 
-func (a *app) setRoles(ctx context.Context, c *client.Client, f format, req *argonv1.SetServerRolesRequest) error {
+func (a *session) setRoles(ctx context.Context, c *client.Client, f format, req *argonv1.SetServerRolesRequest) error {
 	res, err := client.Call(ctx, c.Servers.SetServerRoles, req)
 	if err != nil {
 		return err
@@ -86,7 +86,7 @@ func (a *app) setRoles(ctx context.Context, c *client.Client, f format, req *arg
 	return printOne(a, f, res.GetServer(), a.serverColumns())
 }
 
-func (a *app) serverMeetCommand() *cobra.Command {
+func (a *session) serverMeetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "meet ADDRESS...",
 		Short: "Lead this server to others that have new addresses",
@@ -99,13 +99,13 @@ other of those that they have met: naming all others on one server is enough.`,
 	}
 	f := addFormat(cmd)
 	cmd.RunE = a.withClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Servers.MeetServers, &argonv1.MeetServersRequest{Addresses: args})
+		res, err := client.Call(ctx, c.Servers.DiscoverServers, &argonv1.DiscoverServersRequest{Addresses: args})
 		if err != nil {
 			return err
 		}
-		return printList(a, *f, res.GetMet(), []column[*argonv1.Whereabouts]{
-			{"name", func(w *argonv1.Whereabouts) cell { return plain(w.GetName()) }},
-			{"address", func(w *argonv1.Whereabouts) cell { return plain(w.GetAddress()) }},
+		return printList(a, *f, res.GetDiscovered(), []column[*argonv1.ServerEndpoint]{
+			{"name", func(w *argonv1.ServerEndpoint) cell { return plain(w.GetName()) }},
+			{"address", func(w *argonv1.ServerEndpoint) cell { return plain(w.GetAddress()) }},
 		})
 	})
 	return cmd

@@ -15,7 +15,7 @@ import (
 // drainWord is what a person types to have machines moved.
 const drainWord = "move them"
 
-func (a *app) serverDrainCommand() *cobra.Command {
+func (a *session) serverDrainCommand() *cobra.Command {
 	req := &argonv1.DrainServerRequest{}
 	var wait waitFlags
 	var sure confirmFlag
@@ -50,7 +50,7 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 		if err != nil {
 			return err
 		}
-		if machines, copies := before.GetServer().GetMachines(), before.GetServer().GetCopies(); machines+copies > 0 {
+		if machines, copies := before.GetServer().GetMachines(), before.GetServer().GetInstances(); machines+copies > 0 {
 			what := fmt.Sprintf("what runs on server %s (machines: %d, program copies: %d) is moved while it runs; what can't be is shut down there and started elsewhere", req.GetName(), machines, copies)
 			if err := a.confirm(ctx, sure, []string{what}, drainWord); err != nil {
 				return fmt.Errorf("draining server %s: %w", req.GetName(), err)
@@ -74,7 +74,7 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 
 // waitDrained waits until nothing is to leave the server any more, and shows what
 // is.
-func (a *app) waitDrained(ctx context.Context, c *client.Client, v *argonv1.ServerView, wait waitFlags) (*argonv1.ServerView, error) {
+func (a *session) waitDrained(ctx context.Context, c *client.Client, v *argonv1.ServerView, wait waitFlags) (*argonv1.ServerView, error) {
 	name := v.GetServer().GetMeta().GetName()
 	p := a.startProgress("draining server " + name)
 	defer p.Stop()
@@ -104,7 +104,7 @@ func (a *app) waitDrained(ctx context.Context, c *client.Client, v *argonv1.Serv
 	return v, nil
 }
 
-func (a *app) serverActivateCommand() *cobra.Command {
+func (a *session) serverActivateCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "activate NAME",
 		Short:             "Let a drained server take machines and replicas again",

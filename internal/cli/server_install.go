@@ -26,7 +26,7 @@ type newServer struct {
 	completion                         string
 }
 
-func (a *app) serverInstallCommand() *cobra.Command {
+func (a *session) serverInstallCommand() *cobra.Command {
 	n := &newServer{}
 	cmd := &cobra.Command{
 		Use:   "install",
@@ -74,7 +74,7 @@ from the cluster.`,
 }
 
 // install makes this host a server, and the server part of a cluster.
-func (a *app) install(ctx context.Context, n *newServer) error {
+func (a *session) install(ctx context.Context, n *newServer) error {
 	token := ""
 	if n.join != "" {
 		var err error
@@ -108,7 +108,7 @@ func (a *app) install(ctx context.Context, n *newServer) error {
 }
 
 // untilAnswers waits for the server that was just started.
-func (a *app) untilAnswers(ctx context.Context, c *client.Client) (*argonv1.StatusResponse, error) {
+func (a *session) untilAnswers(ctx context.Context, c *client.Client) (*argonv1.StatusResponse, error) {
 	defer a.startProgress("starting the server").Stop()
 	ctx, cancel := context.WithTimeout(ctx, answersWithin)
 	defer cancel()
@@ -126,7 +126,7 @@ func (a *app) untilAnswers(ctx context.Context, c *client.Client) (*argonv1.Stat
 }
 
 // becomePart makes or joins a cluster, unless the server is part of one.
-func (a *app) becomePart(ctx context.Context, c *client.Client, n *newServer, token string, now *argonv1.StatusResponse) error {
+func (a *session) becomePart(ctx context.Context, c *client.Client, n *newServer, token string, now *argonv1.StatusResponse) error {
 	switch {
 	case now.GetState() != argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED:
 		fmt.Fprintln(a.out, "the server runs; it is part of a cluster: `argon status` shows it")

@@ -14,7 +14,7 @@ import (
 
 // This file: `argon server ls|show|rm`. The daemon itself is in server.go.
 
-func (a *app) serverListCommand() *cobra.Command {
+func (a *session) serverListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
 		Short: "List the servers of the cluster",
@@ -37,7 +37,7 @@ func (a *app) serverListCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) serverShowCommand() *cobra.Command {
+func (a *session) serverShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
 		Short:             "Show one server",
@@ -61,7 +61,7 @@ func (a *app) serverShowCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) serverRemoveCommand() *cobra.Command {
+func (a *session) serverRemoveCommand() *cobra.Command {
 	var force bool
 	var sure confirmFlag
 	cmd := &cobra.Command{
@@ -96,12 +96,12 @@ until its lease has expired.`,
 }
 
 // confirmRemoval says what the removal by force costs, if anything.
-func (a *app) confirmRemoval(ctx context.Context, c *client.Client, sure confirmFlag, name string) error {
+func (a *session) confirmRemoval(ctx context.Context, c *client.Client, sure confirmFlag, name string) error {
 	res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: name})
 	if err != nil {
 		return err
 	}
-	costs := res.GetServer().GetRemovalCosts()
+	costs := res.GetServer().GetRemovalRisks()
 	alive, confined := res.GetServer().GetAlive(), record.Confined(res.GetServer().GetServer())
 	if alive && confined {
 		costs = append(costs, "the server is running: its certificate is revoked, and its workloads are stopped")
@@ -129,7 +129,7 @@ func serversByID(ctx context.Context, c *client.Client) (map[string]string, erro
 	return names, err
 }
 
-func (a *app) serverColumns() []column[*argonv1.ServerView] {
+func (a *session) serverColumns() []column[*argonv1.ServerView] {
 	type view = *argonv1.ServerView
 	return []column[view]{
 		{"name", func(v view) cell { return plain(v.GetServer().GetMeta().GetName()) }},
@@ -150,7 +150,7 @@ func (a *app) serverColumns() []column[*argonv1.ServerView] {
 		{"zone", func(v view) cell { return plain(v.GetServer().GetZone()) }},
 		{"role", func(v view) cell { return plain(serverRole(v)) }},
 		{"machines", func(v view) cell { return number(v.GetMachines()) }},
-		{"copies", func(v view) cell { return number(v.GetCopies()) }},
+		{"copies", func(v view) cell { return number(v.GetInstances()) }},
 		{"replicas", func(v view) cell { return number(v.GetReplicas()) }},
 		{"cpus", func(v view) cell {
 			return plain(fmt.Sprintf("%d/%d", v.GetAllocated().GetCpus(), v.GetServer().GetCapacity().GetCpus()))
@@ -190,7 +190,7 @@ var serverDetails = []column[*argonv1.ServerView]{
 	{"containment", func(v *argonv1.ServerView) cell { return plain(v.GetServer().GetContainment()) }},
 	{"confinement", func(v *argonv1.ServerView) cell { return plain(v.GetServer().GetConfinement()) }},
 	{"guests' network", func(v *argonv1.ServerView) cell {
-		if why := v.GetServer().GetClosedNetwork(); why != "" {
+		if why := v.GetServer().GetNoOutboundReason(); why != "" {
 			return cell{"published ports only, no connections of their own: " + why, yellow}
 		}
 		return plain("leads outside, not to this host's loopback")
@@ -240,9 +240,9 @@ func serverRole(v *argonv1.ServerView) string {
 		return role + ", witness"
 	}
 	switch {
-	case s.GetRunsNothing():
+	case s.GetNoCompute():
 		return role + ", store only"
-	case s.GetKeepsNothing():
+	case s.GetNoStore():
 		return role + ", compute only"
 	}
 	return role

@@ -81,7 +81,7 @@ func (f *serverFlags) check(cmd *cobra.Command) (slog.Level, error) {
 
 // runServer is `argon server`: the guard, which starts this program again as
 // the daemon.
-func (a *app) runServer(cmd *cobra.Command, f *serverFlags) error {
+func (a *session) runServer(cmd *cobra.Command, f *serverFlags) error {
 	level, err := f.check(cmd)
 	if err != nil {
 		return err

@@ -21,7 +21,7 @@ func TestTablesFitTheScreen(t *testing.T) {
 	for i := range 12 {
 		addresses = append(addresses, fmt.Sprintf("2001:db8:1234:5678:9abc:def0:1234:%x", 0x1000+i))
 	}
-	a := &app{now: time.Now}
+	a := &session{now: time.Now}
 	server := &argonv1.ServerView{Alive: true, Server: &argonv1.Server{
 		Meta: meta, Address: addresses[0], Zone: name, Capacity: &argonv1.Resources{Cpus: 128, MemoryBytes: 1027 << 29, DiskBytes: 1027 << 30},
 	}}

@@ -28,7 +28,7 @@ type trial struct {
 	like string
 }
 
-func (a *app) simCommand() *cobra.Command {
+func (a *session) simCommand() *cobra.Command {
 	var t trial
 	cmd := &cobra.Command{
 		Use:   "sim [BACKUP]",
@@ -92,7 +92,7 @@ func backupTo(ctx context.Context, c *client.Client, file string) error {
 }
 
 // play tries it on the catalog in a file, and prints what came of it.
-func (a *app) play(file string, t trial, f format) error {
+func (a *session) play(file string, t trial, f format) error {
 	st, head, err := cluster.ReadCopy(file)
 	if err != nil {
 		return fmt.Errorf("sim: %w", err)
@@ -112,7 +112,7 @@ func (a *app) play(file string, t trial, f format) error {
 	return a.tellTrial(r)
 }
 
-func (a *app) playThrough(st *catalog.State, at time.Time, lost []string, like *argonv1.Server, add int) *trialResult {
+func (a *session) playThrough(st *catalog.State, at time.Time, lost []string, like *argonv1.Server, add int) *trialResult {
 	line := a.startProgress("playing it through")
 	defer line.Stop()
 	p := sim.NewPlay(st, at)
@@ -215,7 +215,7 @@ type trialLine struct{ what, now, then string }
 // mostIssues is how many machines and volumes are named on a screen.
 const mostIssues = 20
 
-func (a *app) tellTrial(r *trialResult) error {
+func (a *session) tellTrial(r *trialResult) error {
 	count := func(what string, now, then int) trialLine { return trialLine{what, fmt.Sprint(now), fmt.Sprint(then)} }
 	part := func(what string, now, then float64) trialLine {
 		return trialLine{what, fmt.Sprintf("%.0f %%", now), fmt.Sprintf("%.0f %%", then)}

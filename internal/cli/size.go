@@ -78,7 +78,7 @@ func (s *wholeSize) Set(text string) error {
 }
 
 // tellSizes says what the sizes among a command's flags were taken for.
-func (a *app) tellSizes(cmd *cobra.Command) {
+func (a *session) tellSizes(cmd *cobra.Command) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		if s, ok := f.Value.(*wholeSize); ok {
 			a.tellSize("--"+f.Name, *s)
@@ -86,7 +86,7 @@ func (a *app) tellSizes(cmd *cobra.Command) {
 	})
 }
 
-func (a *app) tellSize(what string, s wholeSize) {
+func (a *session) tellSize(what string, s wholeSize) {
 	if s.note != "" {
 		fmt.Fprintf(a.err, "%s: %s\n", what, s.note)
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-func (a *app) snapshotCommand() *cobra.Command {
+func (a *session) snapshotCommand() *cobra.Command {
 	return group("snapshot", "What volumes held at one instant",
 		`  argon snapshot create db monday
   argon snapshot create --machine web before-upgrade
@@ -29,7 +29,7 @@ func (a *app) snapshotCommand() *cobra.Command {
 // then they are about all volumes of a machine.
 type ofMachine struct{ name string }
 
-func (m *ofMachine) add(a *app, cmd *cobra.Command) {
+func (m *ofMachine) add(a *session, cmd *cobra.Command) {
 	cmd.Flags().StringVar(&m.name, "machine", "", "of all volumes of this machine, instead of VOLUME")
 	a.completeFlag(cmd, "machine", machineNames)
 }
@@ -88,7 +88,7 @@ func (m *ofMachine) title(p snapshotPath) string {
 	return "snapshot " + p.volume + "/" + p.name
 }
 
-func (a *app) snapshotCreateCommand() *cobra.Command {
+func (a *session) snapshotCreateCommand() *cobra.Command {
 	var m ofMachine
 	var labels map[string]string
 	cmd := &cobra.Command{
@@ -112,7 +112,7 @@ With --machine all of its volumes are taken at the same instant.`,
 	return cmd
 }
 
-func (a *app) takeSnapshot(ctx context.Context, c *client.Client, f format, req *argonv1.CreateSnapshotRequest) error {
+func (a *session) takeSnapshot(ctx context.Context, c *client.Client, f format, req *argonv1.CreateSnapshotRequest) error {
 	res, err := waiting(ctx, a, "taking snapshot "+req.GetName(), c.Snapshots.CreateSnapshot, req)
 	if err != nil {
 		return err
@@ -122,7 +122,7 @@ func (a *app) takeSnapshot(ctx context.Context, c *client.Client, f format, req 
 }
 
 // machineSnapshotCommand is the way to it that starts at the machine.
-func (a *app) machineSnapshotCommand() *cobra.Command {
+func (a *session) machineSnapshotCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "snapshot NAME SNAPSHOT",
 		Short: "Take a snapshot of all volumes of a machine, at the same instant",
@@ -141,7 +141,7 @@ back to it with argon snapshot ls|rm|rollback --machine NAME.`,
 	return cmd
 }
 
-func (a *app) snapshotListCommand() *cobra.Command {
+func (a *session) snapshotListCommand() *cobra.Command {
 	var m ofMachine
 	cmd := &cobra.Command{
 		Use:   "ls [VOLUME]",
@@ -176,7 +176,7 @@ func (a *app) snapshotListCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) snapshotColumns() []column[*argonv1.SnapshotView] {
+func (a *session) snapshotColumns() []column[*argonv1.SnapshotView] {
 	type view = *argonv1.SnapshotView
 	return []column[view]{
 		{"volume", func(v view) cell { return plain(v.GetVolume()) }},
@@ -200,7 +200,7 @@ func snapshotState(s *argonv1.Snapshot) cell {
 	return cell{record.Word(s.GetState()), yellow}
 }
 
-func (a *app) snapshotShowCommand() *cobra.Command {
+func (a *session) snapshotShowCommand() *cobra.Command {
 	var m ofMachine // none
 	cmd := &cobra.Command{
 		Use:               "show VOLUME NAME",
@@ -240,7 +240,7 @@ var snapshotDetails = []column[*argonv1.SnapshotView]{
 	{"generation", func(v *argonv1.SnapshotView) cell { return number(v.GetSnapshot().GetGeneration()) }},
 }
 
-func (a *app) snapshotRemoveCommand() *cobra.Command {
+func (a *session) snapshotRemoveCommand() *cobra.Command {
 	var m ofMachine
 	var flatten, noWait bool
 	var confirm confirmFlag
@@ -294,7 +294,7 @@ func snapshotGone(ctx context.Context, c *client.Client, machine string, p snaps
 	return !left, err
 }
 
-func (a *app) snapshotRollbackCommand() *cobra.Command {
+func (a *session) snapshotRollbackCommand() *cobra.Command {
 	var m ofMachine
 	var noWait bool
 	cmd := &cobra.Command{

@@ -27,7 +27,7 @@ import (
 // supportSilence is how long a server may send nothing before it is passed over.
 const supportSilence = 20 * time.Second
 
-func (a *app) supportCommand() *cobra.Command {
+func (a *session) supportCommand() *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use:   "support",
@@ -77,7 +77,7 @@ its directory.`,
 }
 
 // gather asks all servers, by the one that c talks to. Its error is about writing.
-func (a *app) gather(ctx context.Context, c *client.Client, s *supportFile) error {
+func (a *session) gather(ctx context.Context, c *client.Client, s *supportFile) error {
 	line := a.startProgress("asking for the cluster's state")
 	defer line.Stop()
 	status, err := client.Call(ctx, c.Cluster.Status, &argonv1.StatusRequest{})
@@ -111,7 +111,7 @@ func (a *app) gather(ctx context.Context, c *client.Client, s *supportFile) erro
 
 // gatherStopped reads what the local server has left in its directory, if that is what
 // does not answer.
-func (a *app) gatherStopped(ctx context.Context, why error, s *supportFile) error {
+func (a *session) gatherStopped(ctx context.Context, why error, s *supportFile) error {
 	var unreachable *client.UnreachableError
 	if !errors.As(why, &unreachable) || !unreachable.Local {
 		return why

@@ -54,7 +54,7 @@ const (
 )
 
 // startProgress shows text until Stop.
-func (a *app) startProgress(text string) *progress {
+func (a *session) startProgress(text string) *progress {
 	p := &progress{w: raw(a.err), stop: make(chan struct{}), text: text}
 	if redraws(a.err) {
 		p.done.Go(p.spin)

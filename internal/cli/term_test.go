@@ -7,7 +7,7 @@ import (
 
 func TestProgressIsSilentWithoutTerminal(t *testing.T) {
 	var errs bytes.Buffer
-	a := &app{err: &errs}
+	a := &session{err: &errs}
 	p := a.startProgress("waiting")
 	p.Set("still waiting")
 	p.Stop()

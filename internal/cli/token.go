@@ -15,7 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-func (a *app) tokenCommand() *cobra.Command {
+func (a *session) tokenCommand() *cobra.Command {
 	return group("token", "Allow servers to join",
 		`  argon token create --servers 2
   argon token ls
@@ -23,7 +23,7 @@ func (a *app) tokenCommand() *cobra.Command {
 		a.tokenCreateCommand(), a.tokenListCommand(), a.tokenRemoveCommand())
 }
 
-func (a *app) tokenCreateCommand() *cobra.Command {
+func (a *session) tokenCreateCommand() *cobra.Command {
 	var ttl time.Duration
 	req := &argonv1.CreateTokenRequest{}
 	cmd := &cobra.Command{
@@ -72,7 +72,7 @@ cannot admit a voter.`,
 	return cmd
 }
 
-func (a *app) tokenListCommand() *cobra.Command {
+func (a *session) tokenListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "ls",
 		Short:   "List the tokens",
@@ -100,7 +100,7 @@ func (a *app) tokenListCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) tokenState(t *argonv1.Token, servers map[string]string) cell {
+func (a *session) tokenState(t *argonv1.Token, servers map[string]string) cell {
 	var used []string
 	for _, id := range t.GetAdmitted() {
 		used = append(used, firstOf(servers[id], id))
@@ -122,7 +122,7 @@ func (a *app) tokenState(t *argonv1.Token, servers map[string]string) cell {
 	return cell{"fresh", green}
 }
 
-func (a *app) tokenRemoveCommand() *cobra.Command {
+func (a *session) tokenRemoveCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:               "rm ID...",
 		Short:             "Remove tokens, so that they can't be used any more",
@@ -140,7 +140,7 @@ func (a *app) tokenRemoveCommand() *cobra.Command {
 
 // forEach does the same to each name, and says so, also to those behind one that fails. It
 // returns the last error, and has told of the others.
-func (a *app) forEach(names []string, done string, do func(name string) error) (last error) {
+func (a *session) forEach(names []string, done string, do func(name string) error) (last error) {
 	for _, name := range names {
 		err := do(name)
 		switch {

@@ -13,7 +13,7 @@ import (
 
 func TestTokenState(t *testing.T) {
 	now := time.Now()
-	a := &app{err: new(strings.Builder), now: func() time.Time { return now }}
+	a := &session{err: new(strings.Builder), now: func() time.Time { return now }}
 	servers := map[string]string{"1": "s1", "2": "s2"}
 	later, before := timestamppb.New(now.Add(time.Hour)), timestamppb.New(now.Add(-time.Hour))
 	for _, tt := range []struct {

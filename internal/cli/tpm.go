@@ -7,7 +7,7 @@ import (
 )
 
 // tpmCommand is what a server runs for a guest that has a TPM. Nobody else needs it.
-func (a *app) tpmCommand() *cobra.Command {
+func (a *session) tpmCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "tpm OPTIONS [COMMAND...]", Short: "Keep a guest's TPM", Example: "  argon tpm {} qemu-system-x86_64",
 		Hidden: true, DisableFlagParsing: true, Args: cobra.ArbitraryArgs,

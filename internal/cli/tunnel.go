@@ -7,7 +7,7 @@ import (
 )
 
 // tunnelCommand is what a server runs where the kernel can't encrypt. Nobody else needs it.
-func (a *app) tunnelCommand() *cobra.Command {
+func (a *session) tunnelCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "tunnel DEVICE",
 		Short:   "Encrypt what comes through a network device",

@@ -30,7 +30,7 @@ func TestUnitKnowsWhatIsFinal(t *testing.T) {
 		{cluster.ErrNotRunning, exitFailed},
 		{os.ErrPermission, exitFailed}, // a disk may be mounted read-only, and repaired
 	} {
-		a := &app{err: new(strings.Builder), runs: true}
+		a := &session{err: new(strings.Builder), runs: true}
 		if got := a.exit(fmt.Errorf("server: %w", errors.Join(tt.err, errors.New("and more")))); got != tt.want {
 			t.Errorf("%v: exit code %d, want %d", tt.err, got, tt.want)
 		}

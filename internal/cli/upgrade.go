@@ -14,12 +14,12 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-func (a *app) upgradeCommand() *cobra.Command {
+func (a *session) upgradeCommand() *cobra.Command {
 	return group("upgrade", "Help with rolling an upgrade over the cluster", "  argon upgrade check",
 		a.upgradeCheckCommand())
 }
 
-func (a *app) upgradeCheckCommand() *cobra.Command {
+func (a *session) upgradeCheckCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check",
 		Short: "Say whether the daemon of the next server may be replaced",

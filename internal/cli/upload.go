@@ -86,7 +86,7 @@ type source struct {
 }
 
 // openSource opens a file of this host; "-" is standard input.
-func (a *app) openSource(path string) (*source, error) {
+func (a *session) openSource(path string) (*source, error) {
 	switch {
 	case path == "-" && isTerminal(a.in):
 		return nil, errors.New("standard input is a terminal: name a file, or lead one in with <")
@@ -115,7 +115,7 @@ func (a *app) openSource(path string) (*source, error) {
 
 // openSources opens several files, and none of them if it can't open all: what is
 // wrong with the last one shows before the first one is sent.
-func (a *app) openSources(paths []string) ([]*source, error) {
+func (a *session) openSources(paths []string) ([]*source, error) {
 	var list []*source
 	for _, path := range paths {
 		s, err := a.openSource(path)

@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-func (a *app) volumeCommand() *cobra.Command {
+func (a *session) volumeCommand() *cobra.Command {
 	return group("volume", "Replicated virtual disks",
 		`  argon volume create db --size 20GiB --replicas 2
   argon volume create test --snapshot db/monday
@@ -26,7 +26,7 @@ func (a *app) volumeCommand() *cobra.Command {
 		a.volumeExportCommand(), a.volumeImportCommand(), a.volumeTrustCommand())
 }
 
-func (a *app) volumeCreateCommand() *cobra.Command {
+func (a *session) volumeCreateCommand() *cobra.Command {
 	req := &argonv1.CreateVolumeRequest{}
 	size := diskSize()
 	cmd := &cobra.Command{
@@ -99,13 +99,13 @@ func checkReplicas(cmd *cobra.Command, n uint32) error {
 }
 
 // warn shows what the server noticed while it did what was asked.
-func (a *app) warn(warnings []string) {
+func (a *session) warn(warnings []string) {
 	for _, w := range warnings {
 		fmt.Fprintln(a.err, "warning: "+w)
 	}
 }
 
-func (a *app) volumeListCommand() *cobra.Command {
+func (a *session) volumeListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
 		Short: "List the volumes",
@@ -132,14 +132,14 @@ func (a *app) volumeListCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) volumeColumns() []column[*argonv1.VolumeView] {
+func (a *session) volumeColumns() []column[*argonv1.VolumeView] {
 	type view = *argonv1.VolumeView
 	return []column[view]{
 		{"name", func(v view) cell { return plain(v.GetVolume().GetMeta().GetName()) }},
 		{"size", func(v view) cell { return plain(formatBytes(v.GetVolume().GetSizeBytes())) }},
 		{"health", volumeHealth},
 		{"in-sync", func(v view) cell {
-			return plain(fmt.Sprintf("%d/%d", len(record.InSyncSet(v.GetVolume())), v.GetVolume().GetReplicasWanted()))
+			return plain(fmt.Sprintf("%d/%d", len(record.InSyncSet(v.GetVolume())), v.GetVolume().GetDesiredReplicas()))
 		}},
 		{"attached", func(v view) cell {
 			switch at := v.GetVolume().GetAttachment(); {
@@ -173,7 +173,7 @@ func volumeHealth(v *argonv1.VolumeView) cell {
 	return c
 }
 
-func (a *app) volumeRemoveCommand() *cobra.Command {
+func (a *session) volumeRemoveCommand() *cobra.Command {
 	var confirm confirmFlag
 	cmd := &cobra.Command{
 		Use:   "rm NAME...",
@@ -196,7 +196,7 @@ it lists them and asks for confirmation. Without a terminal it needs --yes.`,
 	return cmd
 }
 
-func (a *app) volumeConnectCommand() *cobra.Command {
+func (a *session) volumeConnectCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "connect NAME",
 		Short: "Attach a volume on this server and print an NBD URI",
@@ -232,7 +232,7 @@ socket there, until interrupted. Any NBD client can then use the volume.`,
 	}
 }
 
-func (a *app) volumePromoteCommand() *cobra.Command {
+func (a *session) volumePromoteCommand() *cobra.Command {
 	req := &argonv1.PromoteReplicaRequest{}
 	cmd := &cobra.Command{
 		Use:   "promote NAME SERVER",

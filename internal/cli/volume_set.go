@@ -35,7 +35,7 @@ func addStorage(cmd *cobra.Command, to **argonv1.Storage) {
 	})
 }
 
-func (a *app) volumeSetCommand() *cobra.Command {
+func (a *session) volumeSetCommand() *cobra.Command {
 	var said *argonv1.Storage
 	var removeOnlyOn []string
 	var replicas uint32

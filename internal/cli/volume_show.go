@@ -16,7 +16,7 @@ import (
 
 // This file: `argon volume show`.
 
-func (a *app) volumeShowCommand() *cobra.Command {
+func (a *session) volumeShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
 		Short:             "Show one volume with its replicas",
@@ -38,7 +38,7 @@ func (a *app) volumeShowCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) showVolume(ctx context.Context, c *client.Client, v *argonv1.VolumeView) error {
+func (a *session) showVolume(ctx context.Context, c *client.Client, v *argonv1.VolumeView) error {
 	byID, err := serversByID(ctx, c)
 	if err != nil {
 		return err
@@ -65,7 +65,7 @@ func (a *app) showVolume(ctx context.Context, c *client.Client, v *argonv1.Volum
 	return writeTable(sheet, list, a.snapshotColumns())
 }
 
-func (a *app) replicaColumns(v *argonv1.VolumeView, byID map[string]string) []column[*argonv1.Replica] {
+func (a *session) replicaColumns(v *argonv1.VolumeView, byID map[string]string) []column[*argonv1.Replica] {
 	type replica = *argonv1.Replica
 	usage := func(r replica) *argonv1.ReplicaUsage {
 		for _, u := range v.GetUsage() {
@@ -101,7 +101,7 @@ func (a *app) replicaColumns(v *argonv1.VolumeView, byID map[string]string) []co
 }
 
 // volumeDetails are shown of a single volume only.
-func (a *app) volumeDetails(servers map[string]string) []column[*argonv1.VolumeView] {
+func (a *session) volumeDetails(servers map[string]string) []column[*argonv1.VolumeView] {
 	type view = *argonv1.VolumeView
 	return []column[view]{
 		{"store", func(v view) cell {
@@ -149,12 +149,12 @@ func usedBytes(v *argonv1.VolumeView) string {
 	return text
 }
 
-func (a *app) scrubState(s *argonv1.Scrub) cell {
+func (a *session) scrubState(s *argonv1.Scrub) cell {
 	switch {
 	case s.GetFinishedAt() == nil:
 		return plain("never")
-	case s.GetUnclear() > 0:
-		return cell{fmt.Sprintf("%s ago: %s, nothing tells which copy is right", formatAge(a.now(), s.GetFinishedAt()), regionsDiffer(s.GetUnclear())), red}
+	case s.GetUnresolved() > 0:
+		return cell{fmt.Sprintf("%s ago: %s, nothing tells which copy is right", formatAge(a.now(), s.GetFinishedAt()), regionsDiffer(s.GetUnresolved())), red}
 	case s.GetRepaired() > 0:
 		return cell{fmt.Sprintf("%s ago: %s repaired", formatAge(a.now(), s.GetFinishedAt()), english.Plural(int(s.GetRepaired()), "region", "")), yellow}
 	}

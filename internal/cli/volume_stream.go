@@ -22,7 +22,7 @@ import (
 // exportFormats are what volume export can write.
 var exportFormats = []string{"raw", "qcow2", "stream"}
 
-func (a *app) volumeExportCommand() *cobra.Command {
+func (a *session) volumeExportCommand() *cobra.Command {
 	req := &argonv1.ExportVolumeRequest{}
 	var force bool
 	cmd := &cobra.Command{
@@ -126,7 +126,7 @@ type exportFile struct {
 	size  int64
 }
 
-func (a *app) openExport(name string, force bool) (*exportFile, error) {
+func (a *session) openExport(name string, force bool) (*exportFile, error) {
 	if name == "-" {
 		if isTerminal(a.out) {
 			return nil, errors.New("volume export: standard output is a terminal: name a file, or send it on")
@@ -159,7 +159,7 @@ func mayOverwrite(name string, force bool) error {
 }
 
 // sayWritten tells of a file that is whole now.
-func (a *app) sayWritten(name string, size uint64) {
+func (a *session) sayWritten(name string, size uint64) {
 	fmt.Fprintf(a.err, "%s: %s\n", name, formatBytes(size))
 }
 
@@ -207,7 +207,7 @@ func (e *exportFile) end(whole bool) error {
 	return nil
 }
 
-func (a *app) exportVolume(ctx context.Context, c *client.Client, req *argonv1.ExportVolumeRequest, out *exportFile) error {
+func (a *session) exportVolume(ctx context.Context, c *client.Client, req *argonv1.ExportVolumeRequest, out *exportFile) error {
 	stream, err := c.Volumes.ExportVolume(ctx, connect.NewRequest(req))
 	if err != nil {
 		return err
@@ -239,7 +239,7 @@ func (a *app) exportVolume(ctx context.Context, c *client.Client, req *argonv1.E
 	return stream.Err()
 }
 
-func (a *app) volumeImportCommand() *cobra.Command {
+func (a *session) volumeImportCommand() *cobra.Command {
 	header := &argonv1.ImportVolumeRequest_Header{}
 	cmd := &cobra.Command{
 		Use:   "import NAME FILE|-",

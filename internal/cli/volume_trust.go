@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-func (a *app) volumeTrustCommand() *cobra.Command {
+func (a *session) volumeTrustCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "trust NAME",
 		Short: "Allow containers to mount a volume that was written outside Argon",

@@ -125,19 +125,19 @@ func sourceTowards(ctx context.Context, hostPort string) netip.Addr {
 }
 
 const (
-	// addressPatience is how long a member's address may be missing before another
+	// addressTimeout is how long a member's address may be missing before another
 	// one of the host is taken: a network comes up after the server does.
-	addressPatience = 30 * time.Second
-	addressPause    = time.Second
+	addressTimeout = 30 * time.Second
+	addressPause   = time.Second
 )
 
 // addressWait is how a member finds that its address has changed.
 type addressWait struct {
 	look func() ([]hostAddress, error)
 	// find finds another one; nil: none will do.
-	find            func(ctx context.Context) (string, error)
-	patience, pause time.Duration
-	log             *slog.Logger
+	find           func(ctx context.Context) (string, error)
+	timeout, pause time.Duration
+	log            *slog.Logger
 }
 
 // AwaitAddress waits until a member's address is one of this host. Where it stays
@@ -157,7 +157,7 @@ func AwaitGivenAddress(ctx context.Context, given string, log *slog.Logger) erro
 }
 
 func newAddressWait(log *slog.Logger) addressWait {
-	return addressWait{look: hostAddresses, patience: addressPatience, pause: addressPause, log: log}
+	return addressWait{look: hostAddresses, timeout: addressTimeout, pause: addressPause, log: log}
 }
 
 func (w addressWait) await(ctx context.Context, own string) (string, error) {
@@ -175,7 +175,7 @@ func (w addressWait) await(ctx context.Context, own string) (string, error) {
 			return own, nil
 		}
 		missing := fmt.Errorf("%s is not an address of this host", own)
-		if w.find != nil && time.Since(began) >= w.patience {
+		if w.find != nil && time.Since(began) >= w.timeout {
 			now, err := w.find(ctx)
 			if err == nil {
 				w.log.Info("this server's address is gone; it takes the one that the host has now", "was", own, "address", now)

@@ -80,12 +80,12 @@ func TestAwaitAddress(t *testing.T) {
 		return all
 	}
 	for _, tt := range []struct {
-		name     string
-		own      string
-		looks    [][]hostAddress
-		patience time.Duration
-		found    []string // "": nothing clear
-		want     string
+		name    string
+		own     string
+		looks   [][]hostAddress
+		timeout time.Duration
+		found   []string // "": nothing clear
+		want    string
 	}{
 		{"it is there", "10.0.0.1", [][]hostAddress{has("10.0.0.1", "10.0.0.2")}, 0, nil, "10.0.0.1"},
 		{"it comes", "10.0.0.1", [][]hostAddress{has(), has("10.0.0.2"), has("10.0.0.2", "10.0.0.1")}, time.Hour, nil, "10.0.0.1"},
@@ -110,7 +110,7 @@ func TestAwaitAddress(t *testing.T) {
 					}
 					return now, nil
 				},
-				patience: tt.patience, log: slog.New(slog.DiscardHandler),
+				timeout: tt.timeout, log: slog.New(slog.DiscardHandler),
 			}
 			if tt.found == nil {
 				w.find = nil // as for an address that was given
@@ -122,7 +122,7 @@ func TestAwaitAddress(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	w := addressWait{look: func() ([]hostAddress, error) { return nil, nil }, patience: time.Hour, pause: time.Hour, log: slog.New(slog.DiscardHandler)}
+	w := addressWait{look: func() ([]hostAddress, error) { return nil, nil }, timeout: time.Hour, pause: time.Hour, log: slog.New(slog.DiscardHandler)}
 	if _, err := w.await(ctx, "10.0.0.1"); !errors.Is(err, context.Canceled) {
 		t.Errorf("stopped: %v", err)
 	}

@@ -106,7 +106,7 @@ func (m *Member) admit(ctx context.Context, p *parts, tok token, req *argonv1.Ad
 	if !req.GetServer().GetRenewals() {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("its argon is too old for this cluster, whose servers renew their certificates: upgrade it first"))
 	}
-	ca, err := p.authorityOf(ctx, c.GetCaCertificatePem())
+	ca, err := p.caOf(ctx, c.GetCaCertificatePem())
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +114,7 @@ func (m *Member) admit(ctx context.Context, p *parts, tok token, req *argonv1.Ad
 	if err != nil {
 		return nil, err
 	}
-	noteCertificate(server, cert, record.AuthorityIDs(c))
+	noteCertificate(server, cert, record.CAIDs(c))
 	admit(rec, server.GetMeta().GetId())
 	// Addresses are unique: two admissions at once meet at the oldest record.
 	txn := p.store.Txn().Put(rec)
@@ -160,7 +160,7 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 		Meta:    &argonv1.Meta{Id: catalog.NewID(), Name: s.GetMeta().GetName(), Labels: s.GetMeta().GetLabels()},
 		Address: s.GetAddress(), DataAddress: s.GetDataAddress(), HostAddresses: s.GetHostAddresses(),
 		ApiPort: s.GetApiPort(), DataPort: s.GetDataPort(), PeerPort: s.GetPeerPort(), EtcdPort: s.GetEtcdPort(),
-		Zone: s.GetZone(), Witness: s.GetWitness(), RunsNothing: s.GetRunsNothing(), KeepsNothing: s.GetKeepsNothing(), NeverVotes: s.GetNeverVotes(),
+		Zone: s.GetZone(), Witness: s.GetWitness(), NoCompute: s.GetNoCompute(), NoStore: s.GetNoStore(), NoVote: s.GetNoVote(),
 		VoterRole: argonv1.VoterRole_VOTER_ROLE_CLIENT, Renewals: s.GetRenewals(),
 		Capacity: s.GetCapacity(), Acceleration: s.GetAcceleration(), Version: s.GetVersion(),
 	}, nil
@@ -208,7 +208,7 @@ func checkNetworks(s *argonv1.Server, networks []*argonv1.Network) error {
 				return fmt.Errorf("address %s of its host is one of %s, which network %s gives to machines: give the host another, or remove that network", address, lan, n.GetMeta().GetName())
 			}
 			for _, subnet := range record.Subnets(n) {
-				if n.GetSpec().GetLan() == nil && subnet.Contains(address) {
+				if n.GetSpec().GetBridged() == nil && subnet.Contains(address) {
 					return fmt.Errorf("address %s of its host is in %s, the subnet of network %s: give the host another, or remove that network", address, subnet, n.GetMeta().GetName())
 				}
 			}
@@ -242,17 +242,17 @@ func (m *Member) IssueClient(ctx context.Context, req *argonv1.IssueClientCertif
 	if err != nil {
 		return "", err
 	}
-	caPEM, err := p.clientAuthority(ctx)
+	caPEM, err := p.clientCA(ctx)
 	if err != nil {
 		return "", err
 	}
-	ca, err := p.authorityOf(ctx, caPEM)
+	ca, err := p.caOf(ctx, caPEM)
 	if err != nil {
 		return "", err
 	}
 	now := m.opts.Now()
 	who := Identity{Kind: KindClient, ID: req.GetName()}
-	if req.GetOnlyMetrics() {
+	if req.GetMetricsOnly() {
 		who.Kind = KindMonitor
 	}
 	cert, err := ca.issueClient(req.GetCertificateRequest(), who, life, now)
@@ -264,7 +264,7 @@ func (m *Member) IssueClient(ctx context.Context, req *argonv1.IssueClientCertif
 	}
 	err = p.store.Clients.Create(ctx, &argonv1.ClientCertificate{
 		Serial: serialOf(cert), Client: who.ID, Created: timestamppb.New(now), Expires: timestamppb.New(cert.NotAfter), IssuedBy: by,
-		OnlyMetrics: req.GetOnlyMetrics(), Authority: record.AuthorityID(caPEM),
+		MetricsOnly: req.GetMetricsOnly(), Authority: record.CAID(caPEM),
 	})
 	if err != nil {
 		return "", err
@@ -296,18 +296,18 @@ func (p *parts) dropExpiredClients(ctx context.Context, now time.Time) error {
 	return nil
 }
 
-// authority is the one that signs for servers now.
-func (p *parts) authority(ctx context.Context) (*authority, error) {
+// ca is the one that signs for servers now.
+func (p *parts) ca(ctx context.Context) (*certAuthority, error) {
 	c, err := p.store.Cluster(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return p.authorityOf(ctx, c.GetCaCertificatePem())
+	return p.caOf(ctx, c.GetCaCertificatePem())
 }
 
 // issueCredentials generates a key and a certificate for a server.
 func (p *parts) issueCredentials(ctx context.Context, s *argonv1.Server, now time.Time) (*credentials, error) {
-	ca, err := p.authority(ctx)
+	ca, err := p.ca(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -326,7 +326,7 @@ func (p *parts) issueCredentials(ctx context.Context, s *argonv1.Server, now tim
 	return newCredentials(encodeCertificate(ca.cert), encodeCertificate(cert), keyPEM)
 }
 
-// authorityOf reads an authority's key; it is kept nowhere but in the catalog.
-func (p *parts) authorityOf(ctx context.Context, certPEM string) (*authority, error) {
-	return findAuthority(certPEM, func(name string) ([]byte, error) { return p.store.GetSecret(ctx, name) })
+// caOf reads an authority's key; it is kept nowhere but in the catalog.
+func (p *parts) caOf(ctx context.Context, certPEM string) (*certAuthority, error) {
+	return findCA(certPEM, func(name string) ([]byte, error) { return p.store.GetSecret(ctx, name) })
 }

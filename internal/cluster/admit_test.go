@@ -75,7 +75,7 @@ func TestCheckNetworks(t *testing.T) {
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/16"}}},
 	}}
 	lan := &argonv1.Network{Meta: &argonv1.Meta{Name: "office"}, Spec: &argonv1.NetworkSpec{
-		Kind: &argonv1.NetworkSpec_Lan{Lan: &argonv1.Lan{Subnets: []string{"192.0.2.0/24"}, Range: "192.0.2.100-192.0.2.150"}},
+		Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Subnets: []string{"192.0.2.0/24"}, Range: "192.0.2.100-192.0.2.150"}},
 	}}
 	for _, tt := range []struct {
 		address  string
@@ -104,7 +104,7 @@ func TestCheckTunnels(t *testing.T) {
 	shop := &argonv1.Network{Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/16"}}},
 	}}
-	lan := &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{Lan: &argonv1.Lan{Bridge: "br0"}}}}
+	lan := &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}}
 	for _, tt := range []struct {
 		own, other string
 		witness    bool

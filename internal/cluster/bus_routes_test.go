@@ -69,7 +69,7 @@ func TestMeshRoutesNeedTrust(t *testing.T) {
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = mesh.Serve(t.Context(), ln, bus.Client{CopyID: "c", Account: "p"}) })
 	t.Cleanup(serving.Wait)
-	client, err := nats.Connect("nats://argon", nats.SetCustomDialer(unixDialer(socket)), nats.Timeout(patience), nats.NoReconnect())
+	client, err := nats.Connect("nats://argon", nats.SetCustomDialer(unixDialer(socket)), nats.Timeout(timeout), nats.NoReconnect())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -41,7 +41,7 @@ func TestBusBetweenServers(t *testing.T) {
 		var serving sync.WaitGroup
 		serving.Go(func() { _ = b.Serve(ctx, ln, bus.Client{CopyID: "c", Account: "p"}) })
 		t.Cleanup(func() { cancel(); serving.Wait() })
-		c, err := nats.Connect("nats://argon", nats.SetCustomDialer(unixDialer(socket)), nats.Timeout(patience))
+		c, err := nats.Connect("nats://argon", nats.SetCustomDialer(unixDialer(socket)), nats.Timeout(timeout))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -52,7 +52,7 @@ func TestBusBetweenServers(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.until("an answer from the other server", func() error {
-		_, err := copies[1].Request("who", nil, patience)
+		_, err := copies[1].Request("who", nil, timeout)
 		return err
 	})
 }

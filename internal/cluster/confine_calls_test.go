@@ -141,9 +141,9 @@ func TestCompromisedServer(t *testing.T) {
 		const private = "hunter2"
 		create := func(name, serverID string) *argonv1.Machine {
 			m := &argonv1.Machine{
-				Meta: &argonv1.Meta{Name: name}, Assignment: &argonv1.Assignment{ServerId: serverID}, Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING},
+				Meta: &argonv1.Meta{Name: name}, Assignment: &argonv1.Assignment{ServerId: serverID}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 				Spec: &argonv1.MachineSpec{
-					FirstBoot: &argonv1.FirstBoot{UserData: []byte(private + name)}, Container: &argonv1.Container{Environment: []string{private}},
+					CloudInit: &argonv1.CloudInit{UserData: []byte(private + name)}, Container: &argonv1.Container{Environment: []string{private}},
 				},
 			}
 			mustSucceed(t, voter.Machines.Create(ctx, m))
@@ -152,15 +152,15 @@ func TestCompromisedServer(t *testing.T) {
 			return stored
 		}
 		mine, theirs := create("mine", me), create("theirs", a.member.ID())
-		mustSucceed(t, voter.Secrets.Create(ctx, &argonv1.Secret{Meta: &argonv1.Meta{Name: "s"}, Values: []*argonv1.SecretValue{{Sealed: []byte(private)}}}))
-		if m, err := store.Whole(ctx, mine); err != nil || string(m.GetSpec().GetFirstBoot().GetUserData()) != private+"mine" {
+		mustSucceed(t, voter.Secrets.Create(ctx, &argonv1.Secret{Meta: &argonv1.Meta{Name: "s"}, Values: []*argonv1.SecretValue{{Ciphertext: []byte(private)}}}))
+		if m, err := store.Whole(ctx, mine); err != nil || string(m.GetSpec().GetCloudInit().GetUserData()) != private+"mine" {
 			t.Errorf("its own machine is %v, %v", m, err)
 		}
 		if m, err := store.Machines.Get(ctx, theirs.GetMeta().GetId()); err != nil || strings.Contains(m.String(), private) {
 			t.Errorf("another server's machine is %v, %v", m, err)
 		}
 		for _, m := range []*argonv1.Machine{mine, theirs} {
-			if _, err := typed.FirstBoot(ctx, m.GetMeta().GetId(), theirs.GetSpec().GetFirstBoot().GetContentId()); status.Code(err) != codes.PermissionDenied {
+			if _, err := typed.FirstBoot(ctx, m.GetMeta().GetId(), theirs.GetSpec().GetCloudInit().GetContentId()); status.Code(err) != codes.PermissionDenied {
 				t.Errorf("foreign user data by way of machine %s: got %v, want a refusal", m.GetMeta().GetName(), err)
 			}
 		}
@@ -214,14 +214,14 @@ func TestDemotedServer(t *testing.T) {
 	ctx, etcd := t.Context(), b.member.Client()
 	watch := etcd.Watch(ctx, "news", clientv3.WithCreatedNotify())
 	<-watch
-	_, err := a.member.Store().Servers.Update(ctx, b.member.ID(), func(s *argonv1.Server) error { s.NeverVotes = true; return nil })
+	_, err := a.member.Store().Servers.Update(ctx, b.member.ID(), func(s *argonv1.Server) error { s.NoVote = true; return nil })
 	mustSucceed(t, errors.Join(err, a.view.Sync(ctx)))
 	_, err = a.member.Client().Put(ctx, "news", "not for it")
 	mustSucceed(t, err)
 	if res := <-watch; len(res.Events) > 0 {
 		t.Error("its watch survived")
 	}
-	if _, err := b.member.Store().GetSecret(ctx, authoritySecret); !errors.Is(err, errConfined) {
+	if _, err := b.member.Store().GetSecret(ctx, caSecret); !errors.Is(err, errConfined) {
 		t.Errorf("reading the CA key: got %v, want %v", err, errConfined)
 	}
 	b.works()
@@ -235,13 +235,13 @@ func TestDemotedServer(t *testing.T) {
 }
 
 func TestCertificateNamesAreFixed(t *testing.T) {
-	ca, err := newAuthority("c", time.Now())
+	ca, err := newCA("c", time.Now())
 	mustSucceed(t, err)
 	_, request, err := newRequest()
 	mustSucceed(t, err)
 	for _, text := range []string{serverHostname, "SERVER.argon.internal", "*.argon.internal", "192.0.2.1"} {
 		for neverVotes, want := range map[bool]string{false: serverHostname, true: confinedHostname} {
-			s := &argonv1.Server{Meta: &argonv1.Meta{Id: "id", Name: text}, Address: text, NeverVotes: neverVotes}
+			s := &argonv1.Server{Meta: &argonv1.Meta{Id: "id", Name: text}, Address: text, NoVote: neverVotes}
 			cert, err := ca.issueServer(request, s, "", time.Now())
 			mustSucceed(t, err)
 			if !slices.Equal(cert.DNSNames, []string{want}) || neverVotes && len(cert.IPAddresses) > 0 {
@@ -267,7 +267,7 @@ func TestTokenRoles(t *testing.T) {
 		{name: "fewer roles", token: roles{compute, storage}, asked: roles{storage}, want: roles{storage}},
 		{name: "a token without roles", asked: roles{compute, vote}, want: roles{compute, vote}},
 		{name: "the vote role", token: roles{compute, storage}, asked: roles{compute, vote}},
-		{name: "the vote role in the record only", token: roles{compute}, asked: roles{compute}, change: func(s *argonv1.Server) { s.NeverVotes = false }},
+		{name: "the vote role in the record only", token: roles{compute}, asked: roles{compute}, change: func(s *argonv1.Server) { s.NoVote = false }},
 		{name: "a witness", token: roles{compute}, change: func(s *argonv1.Server) { s.Witness = true }},
 		{name: "a reserved address", token: roles{compute}, change: func(s *argonv1.Server) { s.Address = serverHostname }},
 		{name: "its own labels", token: roles{compute}, change: func(s *argonv1.Server) { s.Meta.Labels = map[string]string{"pci": "yes"} }},

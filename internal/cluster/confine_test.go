@@ -45,10 +45,10 @@ func TestServerThatNeverVotes(t *testing.T) {
 		t.Fatal(err)
 	}
 	for what, try := range map[string]func() error{
-		"the authority's key": func() error { _, err := store.GetSecret(t.Context(), authoritySecret); return err },
+		"the authority's key": func() error { _, err := store.GetSecret(t.Context(), caSecret); return err },
 		"a token":             func() error { _, _, err := b.member.CreateToken(t.Context(), 1, time.Hour); return err },
 		"a vote": func() error {
-			_, err := store.Servers.Update(t.Context(), b.member.ID(), func(s *argonv1.Server) error { s.NeverVotes = false; return nil })
+			_, err := store.Servers.Update(t.Context(), b.member.ID(), func(s *argonv1.Server) error { s.NoVote = false; return nil })
 			return err
 		},
 		"another server's record": func() error {
@@ -68,7 +68,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 	if err := b.member.copyCatalog(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	key, err := a.member.Store().GetSecret(t.Context(), authoritySecret)
+	key, err := a.member.Store().GetSecret(t.Context(), caSecret)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -113,7 +113,7 @@ func TestServerComesToVote(t *testing.T) {
 	c.up()
 	set := func(never bool) {
 		t.Helper()
-		_, err := a.member.Store().Servers.Update(t.Context(), c.member.ID(), func(s *argonv1.Server) error { s.NeverVotes = never; return nil })
+		_, err := a.member.Store().Servers.Update(t.Context(), c.member.ID(), func(s *argonv1.Server) error { s.NoVote = never; return nil })
 		if err != nil && !errors.Is(err, catalog.ErrConflict) {
 			t.Fatal(err)
 		}

@@ -169,7 +169,7 @@ func (m *Member) askCopy(ctx context.Context, path string) error {
 	return fmt.Errorf("have a voter copy the catalog: %w", why)
 }
 
-func (m *Member) askCopyOf(ctx context.Context, s whereabouts, path string) (err error) {
+func (m *Member) askCopyOf(ctx context.Context, s endpoint, path string) (err error) {
 	voter, done := s.client(m.ClientTLS(s.ServerID))
 	defer done()
 	stream, err := voter.BackupCluster(ctx, connect.NewRequest(&argonv1.BackupClusterRequest{}))

@@ -37,8 +37,8 @@ type papers struct {
 	successions [][]byte
 }
 
-func newCredentials(authoritiesPEM, certPEM, keyPEM []byte) (*credentials, error) {
-	trusted, err := parseCertificates(authoritiesPEM)
+func newCredentials(casPEM, certPEM, keyPEM []byte) (*credentials, error) {
+	trusted, err := parseCertificates(casPEM)
 	if err != nil {
 		return nil, fmt.Errorf("the certificate authority: %w", err)
 	}

@@ -31,7 +31,7 @@ type identity struct {
 	// may have become voters since.
 	Endpoints []string `json:"endpoints"`
 	// Servers are those that the endpoints are of, and where they are.
-	Servers []whereabouts `json:"servers,omitempty"`
+	Servers []endpoint `json:"servers,omitempty"`
 }
 
 // directory is what this package keeps on disk.

@@ -68,7 +68,7 @@ func (m *Member) init(ctx context.Context, req *argonv1.InitRequest, address str
 	server.Networks = server.GetWitness() || m.opts.Networks(address)
 	server.Encryption = m.opts.Encryption()
 
-	ca, err := newAuthority(cluster.Id, now)
+	ca, err := newCA(cluster.Id, now)
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +100,7 @@ func (m *Member) init(ctx context.Context, req *argonv1.InitRequest, address str
 }
 
 // certifyFirst gives the first server its certificate.
-func (m *Member) certifyFirst(ca *authority, server *argonv1.Server) (*credentials, error) {
+func (m *Member) certifyFirst(ca *certAuthority, server *argonv1.Server) (*credentials, error) {
 	key, request, err := newRequest()
 	if err != nil {
 		return nil, err
@@ -109,7 +109,7 @@ func (m *Member) certifyFirst(ca *authority, server *argonv1.Server) (*credentia
 	if err != nil {
 		return nil, err
 	}
-	noteCertificate(server, cert, authorityIDs([]*x509.Certificate{ca.cert}))
+	noteCertificate(server, cert, caIDs([]*x509.Certificate{ca.cert}))
 	keyPEM, err := encodeKey(key)
 	if err != nil {
 		return nil, err
@@ -126,7 +126,7 @@ func fillCatalog(ctx context.Context, p *parts, caKey crypto.Signer, server *arg
 	if err != nil {
 		return nil, err
 	}
-	if err := store.PutSecret(ctx, authoritySecret, keyPEM); err != nil {
+	if err := store.PutSecret(ctx, caSecret, keyPEM); err != nil {
 		return nil, err
 	}
 	return store, store.Servers.Create(ctx, server)

@@ -118,7 +118,7 @@ func (d directory) keepAnswer(res *argonv1.AdmitResponse, key crypto.Signer, tok
 	if _, err := verifyServer(own, ca); err != nil {
 		return nil, err
 	}
-	creds, err := d.saveCredentials([]byte(record.AuthorityBundle(res.GetCluster())), []byte(res.GetCertificatePem()), keyPEM)
+	creds, err := d.saveCredentials([]byte(record.CABundle(res.GetCluster())), []byte(res.GetCertificatePem()), keyPEM)
 	if err != nil {
 		return nil, err
 	}

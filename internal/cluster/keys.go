@@ -35,8 +35,8 @@ const (
 func (d directory) keys(id string) string { return filepath.Join(d.path("keys"), id) }
 
 // keysMember is a server's part in the programs' etcd; nil if it has none.
-func keysMember(c *argonv1.Cluster, serverID string) *argonv1.KeysMember {
-	for _, one := range c.GetKeys().GetMembers() {
+func keysMember(c *argonv1.Cluster, serverID string) *argonv1.AppEtcdMember {
+	for _, one := range c.GetAppEtcd().GetMembers() {
 		if one.GetServerId() == serverID {
 			return one
 		}
@@ -47,7 +47,7 @@ func keysMember(c *argonv1.Cluster, serverID string) *argonv1.KeysMember {
 // keysEndpoints is where clients find the programs' etcd; nowhere, if it has not begun.
 func keysEndpoints(st *catalog.State) []string {
 	var urls []string
-	for _, one := range st.Cluster.GetKeys().GetMembers() {
+	for _, one := range st.Cluster.GetAppEtcd().GetMembers() {
 		if s := st.Servers.Get(one.GetServerId()); s != nil && one.GetMemberId() != 0 && !one.GetLearner() {
 			urls = append(urls, urlString(s.GetAddress(), KeysPort))
 		}
@@ -137,7 +137,7 @@ func (p *parts) wantKeys(ctx context.Context, st *catalog.State) error {
 
 func wantKeys(ctx context.Context, store *catalog.Store, st *catalog.State) error {
 	begins := func(c *argonv1.Cluster) bool {
-		return slices.ContainsFunc(c.GetKeys().GetMembers(), func(one *argonv1.KeysMember) bool {
+		return slices.ContainsFunc(c.GetAppEtcd().GetMembers(), func(one *argonv1.AppEtcdMember) bool {
 			return one.GetMemberId() != 0 || st.Leases.Get(one.GetServerId()) != nil
 		})
 	}
@@ -152,7 +152,7 @@ func wantKeys(ctx context.Context, store *catalog.Store, st *catalog.State) erro
 	}
 	_, err := store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
 		if !begins(c) {
-			c.Keys = &argonv1.Keys{Id: catalog.NewID(), Members: []*argonv1.KeysMember{{ServerId: first}}}
+			c.AppEtcd = &argonv1.AppEtcd{Id: catalog.NewID(), Members: []*argonv1.AppEtcdMember{{ServerId: first}}}
 		}
 	})
 	return err
@@ -180,7 +180,7 @@ func (m *Member) keysAssembly(p *parts, st *catalog.State) (*assembly, error) {
 }
 
 func (m *Member) keysConfig(st *catalog.State) etcdConfig {
-	id, keys := m.about(), st.Cluster.GetKeys().GetId()
+	id, keys := m.about(), st.Cluster.GetAppEtcd().GetId()
 	c := m.etcdConfig(&id)
 	c.clusterID, c.data, c.quota = keys, m.dir.keys(keys), keysQuota
 	guard := &keysGuard{confinement: &m.confinement}
@@ -212,20 +212,20 @@ func (m *Member) settledKeys(p *parts, st *catalog.State) (*assembly, error) {
 // recordKeys writes down who the members are. That is what makes a server start or stop its
 // part.
 func (l *voterLeader) recordKeys(ctx context.Context, st *catalog.State, members []member) error {
-	var all []*argonv1.KeysMember
+	var all []*argonv1.AppEtcdMember
 	for _, m := range members {
 		if m.server != "" {
-			all = append(all, &argonv1.KeysMember{ServerId: m.server, MemberId: m.id, Learner: m.learner})
+			all = append(all, &argonv1.AppEtcdMember{ServerId: m.server, MemberId: m.id, Learner: m.learner})
 		}
 	}
-	slices.SortFunc(all, func(a, b *argonv1.KeysMember) int { return cmp.Compare(a.GetServerId(), b.GetServerId()) })
-	id := st.Cluster.GetKeys().GetId()
-	if proto.Equal(st.Cluster.GetKeys(), &argonv1.Keys{Id: id, Members: all}) {
+	slices.SortFunc(all, func(a, b *argonv1.AppEtcdMember) int { return cmp.Compare(a.GetServerId(), b.GetServerId()) })
+	id := st.Cluster.GetAppEtcd().GetId()
+	if proto.Equal(st.Cluster.GetAppEtcd(), &argonv1.AppEtcd{Id: id, Members: all}) {
 		return nil
 	}
 	_, err := l.parts.store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
-		if c.GetKeys().GetId() == id {
-			c.Keys.Members = all
+		if c.GetAppEtcd().GetId() == id {
+			c.AppEtcd.Members = all
 		}
 	})
 	return err
@@ -233,7 +233,7 @@ func (l *voterLeader) recordKeys(ctx context.Context, st *catalog.State, members
 
 // followKeys starts or stops this server's part in the programs' etcd.
 func (m *Member) followKeys(ctx context.Context, p *parts, st *catalog.State) error {
-	id := st.Cluster.GetKeys().GetId()
+	id := st.Cluster.GetAppEtcd().GetId()
 	if id == "" {
 		return nil
 	}
@@ -306,7 +306,7 @@ func (m *Member) beginKeys(ctx context.Context, p *parts, config etcdConfig) err
 	mine := false
 	_, err := p.store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
 		one := keysMember(c, p.id.ServerID)
-		if mine = one != nil && c.GetKeys().GetId() == config.clusterID; mine && one.GetMemberId() == 0 {
+		if mine = one != nil && c.GetAppEtcd().GetId() == config.clusterID; mine && one.GetMemberId() == 0 {
 			one.MemberId = running
 		}
 	})

@@ -20,13 +20,13 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
 
-// program serves a copy of a program on each server, and returns their clients.
-func (w *world) program() []*client.Client {
+// app serves a copy of a program on each server, and returns their clients.
+func (w *world) app() []*client.Client {
 	w.t.Helper()
 	parts, err := w.all[0].member.running()
 	if err == nil {
 		// What a program keeps that is not in the catalog goes.
-		err = parts.store.Programs.Create(w.t.Context(), &argonv1.Program{Meta: &argonv1.Meta{Id: "p", Name: "p"}})
+		err = parts.store.Apps.Create(w.t.Context(), &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}})
 	}
 	if err != nil {
 		w.t.Fatal(err)
@@ -44,7 +44,7 @@ func (w *world) program() []*client.Client {
 		}
 		var serving sync.WaitGroup
 		serving.Go(func() {
-			if err := c.Serve(ctx, ln, services.Copy{ProgramID: "p", Index: i, Server: s.member.Name()}); err != nil {
+			if err := c.Serve(ctx, ln, services.Instance{AppID: "p", Index: i, Server: s.member.Name()}); err != nil {
 				w.t.Error(err)
 			}
 		})
@@ -91,7 +91,7 @@ func faulty(t *testing.T) (copies []*client.Client, killed <-chan struct{}) {
 	w.votes(a, a, b, c)
 	a.keys()
 	w.keepKeys(a, a, b, c)
-	copies = w.program()
+	copies = w.app()
 	if _, err := copies[0].Put(t.Context(), "x", []byte("0")); err != nil {
 		t.Fatal(err)
 	}
@@ -222,7 +222,7 @@ func locksDoNotOverlap(t *testing.T, copies []*client.Client, killed <-chan stru
 		for range 2 {
 			all.Go(func() {
 				for !isClosed(killed) {
-					ctx, cancel := context.WithTimeout(t.Context(), patience)
+					ctx, cancel := context.WithTimeout(t.Context(), timeout)
 					l, err := c.Lock(ctx, "x")
 					cancel()
 					if err != nil {
@@ -293,7 +293,7 @@ func queueLosesNothing(t *testing.T, copies []*client.Client, killed <-chan stru
 		}
 	}
 	adding.Wait()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(timeout)
 	for left := -1; left != 0 && time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
 		left = 0
 		mu.Lock()

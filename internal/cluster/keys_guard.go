@@ -125,7 +125,7 @@ func (g *keysGuard) scope(ctx context.Context, serverID string) (appetcd.Scope, 
 	}
 	scope := appetcd.Scope{}
 	for m := range st.MachinesOn(serverID) {
-		id := m.GetCopyOf().GetProgramId()
+		id := m.GetInstanceOf().GetAppId()
 		if id == "" {
 			continue
 		}
@@ -147,7 +147,7 @@ func (g *keysGuard) containers(serverID string, confinedCert bool) int64 {
 	n := int64(1)
 	if st := g.confinement.state(); st != nil {
 		for m := range st.MachinesOn(serverID) {
-			if m.GetCopyOf() != nil {
+			if m.GetInstanceOf() != nil {
 				n++
 			}
 		}
@@ -155,17 +155,17 @@ func (g *keysGuard) containers(serverID string, confinedCert bool) int64 {
 	return n
 }
 
-func (g *keysGuard) number(ctx context.Context, programID string) (int64, error) {
-	if number, ok := g.numbers.Load(programID); ok {
+func (g *keysGuard) number(ctx context.Context, appID string) (int64, error) {
+	if number, ok := g.numbers.Load(appID); ok {
 		return number.(int64), nil
 	}
 	server, err := g.server()
 	if err != nil {
 		return 0, err
 	}
-	number, err := appetcd.NumberOf(ctx, server.KV(), programID)
+	number, err := appetcd.NumberOf(ctx, server.KV(), appID)
 	if number != 0 {
-		g.numbers.Store(programID, number)
+		g.numbers.Store(appID, number)
 	}
 	return number, err
 }

@@ -33,10 +33,10 @@ func (w *world) joinConfined(voter *testServer) *testServer {
 	return s
 }
 
-// programClient returns the client that a container of the program has on this server.
-func (s *testServer) programClient(programID string) *clientv3.Client {
+// appClient returns the client that a container of the program has on this server.
+func (s *testServer) appClient(appID string) *clientv3.Client {
 	s.w.t.Helper()
-	p, err := appetcd.Open(s.w.t.Context(), s.keys(), programID)
+	p, err := appetcd.Open(s.w.t.Context(), s.keys(), appID)
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
@@ -47,7 +47,7 @@ func (s *testServer) programClient(programID string) *clientv3.Client {
 
 func errorOf[T any](_ T, err error) error { return err }
 
-func TestConfinedServerReachesOnlyItsPrograms(t *testing.T) {
+func TestConfinedServerReachesOnlyItsApps(t *testing.T) {
 	t.Parallel()
 	w, ctx := newWorld(t), t.Context()
 	must := func(err error) {
@@ -60,21 +60,21 @@ func TestConfinedServerReachesOnlyItsPrograms(t *testing.T) {
 	confined := w.joinConfined(voter)
 	store := voter.member.Store()
 	for id, on := range map[string]*testServer{"own": confined, "foreign": voter} {
-		must(store.Programs.Create(ctx, &argonv1.Program{Meta: &argonv1.Meta{Id: id, Name: id}}))
+		must(store.Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: id, Name: id}}))
 		must(store.Machines.Create(ctx, &argonv1.Machine{
-			Meta: &argonv1.Meta{Id: id + "-1", Name: id + "-1"}, CopyOf: &argonv1.CopyOf{ProgramId: id, Program: id},
+			Meta: &argonv1.Meta{Id: id + "-1", Name: id + "-1"}, InstanceOf: &argonv1.InstanceOf{AppId: id, App: id},
 			Assignment: &argonv1.Assignment{ServerId: on.member.ID()},
 		}))
 	}
 	raw := confined.keys() // the first use starts the programs' etcd
-	foreign := voter.programClient("foreign")
+	foreign := voter.appClient("foreign")
 	must(errorOf(foreign.Put(ctx, "k", "secret")))
 	must(errorOf(foreign.Grant(ctx, 600)))
 	all, err := voter.keys().Leases(ctx)
 	must(err)
 	foreignLease := all.Leases[0].ID
 
-	own := confined.programClient("own")
+	own := confined.appClient("own")
 	lease, err := own.Grant(ctx, 600)
 	must(err)
 	put, err := own.Put(ctx, "k", "1", clientv3.WithLease(lease.ID))
@@ -106,7 +106,7 @@ func TestConfinedServerReachesOnlyItsPrograms(t *testing.T) {
 		"get from own key on":      errorOf(raw.Get(ctx, ownKey, clientv3.WithFromKey())),
 		"get past own data":        errorOf(raw.Get(ctx, ownKey, clientv3.WithRange("data/z"))),
 		"get a longer ID":          errorOf(raw.Get(ctx, "data/own", clientv3.WithPrefix())),
-		"list programs":            errorOf(raw.Get(ctx, "program/own", clientv3.WithRange("q"))),
+		"list programs":            errorOf(raw.Get(ctx, "app/own", clientv3.WithRange("q"))),
 		"stream a range":           errorOf(rangeStream.Recv()),
 		"watch":                    errorOf(watch(foreignKey, 1)),
 		"compare":                  errorOf(raw.Txn(ctx).If(clientv3.Compare(clientv3.Value(foreignKey), ">", "s")).Commit()),
@@ -115,7 +115,7 @@ func TestConfinedServerReachesOnlyItsPrograms(t *testing.T) {
 		"delete":                   errorOf(raw.Delete(ctx, foreignKey)),
 		"lift own quota":           errorOf(raw.Delete(ctx, "full/own")),
 		"block all programs":       errorOf(raw.Put(ctx, appetcd.FullKey, "")),
-		"take a foreign number":    txn(clientv3.OpPut("program/own", "1"), clientv3.OpPut("programs", "1")),
+		"take a foreign number":    txn(clientv3.OpPut("app/own", "1"), clientv3.OpPut("apps", "1")),
 		"register a program":       errorOf(appetcd.Open(ctx, raw, "new")),
 		"attach a foreign lease":   errorOf(raw.Put(ctx, ownKey, "x", clientv3.WithLease(foreignLease))),
 		"grant outside own number": errorOf(raw.Grant(ctx, 60)),
@@ -135,7 +135,7 @@ func TestConfinedServerReachesOnlyItsPrograms(t *testing.T) {
 	must(err)
 	must(errorOf(store.Machines.Update(ctx, "own-1", func(m *argonv1.Machine) error { m.Assignment.ServerId = voter.member.ID(); return nil })))
 	must(voter.view.Sync(ctx))
-	must(errorOf(voter.programClient("own").Put(ctx, "k", "2")))
+	must(errorOf(voter.appClient("own").Put(ctx, "k", "2")))
 	if res, err := stream.Recv(); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("watch after the program has left the server: got %v, %v; want PermissionDenied", res, err)
 	}
@@ -146,10 +146,10 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 	ctx := t.Context()
 	voter := newWorld(t).first()
 	// The keys of a program without a record would be swept.
-	if err := voter.member.Store().Programs.Create(ctx, &argonv1.Program{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
+	if err := voter.member.Store().Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
 		t.Fatal(err)
 	}
-	c := voter.programClient("p")
+	c := voter.appClient("p")
 	var each, rewrites []clientv3.Op
 	for i := range 6 {
 		key := fmt.Sprint("big/", i)
@@ -217,7 +217,7 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 func TestLargeRequestsAreSpacedInTheRaftLog(t *testing.T) {
 	t.Parallel()
 	voter := newWorld(t).first()
-	c := voter.programClient("p")
+	c := voter.appClient("p")
 	before, err := etcdserverpb.NewMaintenanceClient(voter.keys().ActiveConnection()).Status(t.Context(), &etcdserverpb.StatusRequest{})
 	if err != nil {
 		t.Fatal(err)
@@ -239,7 +239,7 @@ func TestLargeRequestsAreSpacedInTheRaftLog(t *testing.T) {
 
 // socketSays makes a GET request to a container's socket, and reports whether a line of the
 // response contains want.
-func (s *testServer) socketSays(programID, path, want string) bool {
+func (s *testServer) socketSays(appID, path, want string) bool {
 	t := s.w.t
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -252,8 +252,8 @@ func (s *testServer) socketSays(programID, path, want string) bool {
 	defer cancel()
 	etcd := s.keys()
 	c := &services.Contract{Keys: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: s.options.Log}
-	serving.Go(func() { _ = c.Serve(ctx, ln, services.Copy{ProgramID: programID}) })
-	res, err := (&http.Client{Timeout: patience}).Get("http://" + ln.Addr().String() + path)
+	serving.Go(func() { _ = c.Serve(ctx, ln, services.Instance{AppID: appID}) })
+	res, err := (&http.Client{Timeout: timeout}).Get("http://" + ln.Addr().String() + path)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,7 +11,7 @@ import (
 
 func (s *testServer) keys() *clientv3.Client {
 	s.w.t.Helper()
-	ctx, cancel := context.WithTimeout(s.w.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.w.t.Context(), timeout)
 	defer cancel()
 	cli, err := s.member.Keys(ctx, s.view)
 	if err != nil {
@@ -28,8 +28,8 @@ func (w *world) keepKeys(asked *testServer, servers ...*testServer) {
 		if err != nil {
 			return err
 		}
-		if len(c.GetKeys().GetMembers()) != len(servers) {
-			return fmt.Errorf("%v", c.GetKeys())
+		if len(c.GetAppEtcd().GetMembers()) != len(servers) {
+			return fmt.Errorf("%v", c.GetAppEtcd())
 		}
 		for _, s := range servers {
 			own := keysMember(c, s.member.ID())
@@ -53,7 +53,7 @@ func TestKeysFollowVoters(t *testing.T) {
 	if a.keys(); !isClosed(a.member.keys.ready()) {
 		t.Error("it is recorded before it is ready: if it were stopped now, it might never be")
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	if _, err := a.keys().Put(ctx, "a", "1"); err != nil {
 		t.Fatal(err)

@@ -18,13 +18,13 @@ import (
 
 func TestVoterLimitsWatchCost(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*timeout)
 	defer cancel()
 	voter := newWorld(t).first()
-	if err := voter.member.Store().Programs.Create(ctx, &argonv1.Program{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
+	if err := voter.member.Store().Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
 		t.Fatal(err)
 	}
-	c := voter.programClient("p")
+	c := voter.appClient("p")
 	put := func(key, value string) int64 {
 		res, err := c.Put(ctx, key, value)
 		if err != nil {

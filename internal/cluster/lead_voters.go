@@ -72,7 +72,7 @@ type voterLeader struct {
 func (m *Member) newVoterLeader(p *parts, view *catalog.View) *voterLeader {
 	return &voterLeader{
 		parts: p, member: m, view: view, missing: map[string]time.Duration{}, told: map[uint64]string{},
-		barred: (*argonv1.Server).GetNeverVotes,
+		barred: (*argonv1.Server).GetNoVote,
 	}
 }
 
@@ -172,7 +172,7 @@ func (a *assembly) membersOf(list []*etcdserverpb.Member, servers *catalog.Recor
 		}
 		members[i] = member{
 			id: m.ID, server: owner, learner: m.IsLearner, started: m.Name != "",
-			moved: s != nil && (s.GetMoves() > 0 && told[m.ID] != a.peerURL(s) || !slices.Equal(m.PeerURLs, []string{a.peerURL(s)})),
+			moved: s != nil && (s.GetAddressChanges() > 0 && told[m.ID] != a.peerURL(s) || !slices.Equal(m.PeerURLs, []string{a.peerURL(s)})),
 		}
 	}
 	return members

@@ -100,7 +100,7 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 	}
 }
 
-func TestDemotedServerLosesProgramsEtcd(t *testing.T) {
+func TestDemotedServerLosesAppsEtcd(t *testing.T) {
 	t.Parallel()
 	w, ctx := newWorld(t), t.Context()
 	must := func(err error) {
@@ -111,17 +111,17 @@ func TestDemotedServerLosesProgramsEtcd(t *testing.T) {
 	}
 	voter := w.first()
 	demoted := w.join()
-	must(voter.member.Store().Programs.Create(ctx, &argonv1.Program{Meta: &argonv1.Meta{Id: "p", Name: "p"}}))
+	must(voter.member.Store().Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}))
 	const key = "data/p/keys/k"
-	program, raw := voter.programClient("p"), demoted.keys()
+	app, raw := voter.appClient("p"), demoted.keys()
 	watch, err := etcdserverpb.NewWatchClient(raw.ActiveConnection()).Watch(ctx)
 	must(err)
 	must(watch.Send(&etcdserverpb.WatchRequest{RequestUnion: &etcdserverpb.WatchRequest_CreateRequest{CreateRequest: &etcdserverpb.WatchCreateRequest{Key: []byte(key)}}}))
 	must(errorOf(watch.Recv()))
 
-	must(errorOf(voter.member.Store().Servers.Update(ctx, demoted.member.ID(), func(s *argonv1.Server) error { s.NeverVotes = true; return nil })))
+	must(errorOf(voter.member.Store().Servers.Update(ctx, demoted.member.ID(), func(s *argonv1.Server) error { s.NoVote = true; return nil })))
 	must(voter.view.Sync(ctx))
-	must(errorOf(program.Put(ctx, "k", "secret")))
+	must(errorOf(app.Put(ctx, "k", "secret")))
 	for name, err := range map[string]error{"get": errorOf(raw.Get(ctx, key)), "open watch": errorOf(watch.Recv())} {
 		if status.Code(err) != codes.PermissionDenied {
 			t.Errorf("%s with the old certificate: got %v, want PermissionDenied", name, err)

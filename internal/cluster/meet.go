@@ -44,7 +44,7 @@ const (
 )
 
 // remember keeps where the servers are for when the catalog can't be read.
-func (m *Member) remember(servers []whereabouts) error {
+func (m *Member) remember(servers []endpoint) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity == nil {
@@ -53,7 +53,7 @@ func (m *Member) remember(servers []whereabouts) error {
 	return m.rememberLocked(servers)
 }
 
-func (m *Member) rememberLocked(servers []whereabouts) error {
+func (m *Member) rememberLocked(servers []endpoint) error {
 	endpoints := endpointsOf(servers)
 	if slices.Equal(endpoints, m.identity.Endpoints) && slices.Equal(servers, m.identity.Servers) {
 		return nil
@@ -82,7 +82,7 @@ func (m *Member) recordedAsConfined(serverID string) bool {
 // learn takes up where a server has shown that it is. If an operator has named the server, its
 // certificate alone decides whether it is confined: it may have been given the vote role while
 // this server was off.
-func (m *Member) learn(news whereabouts, byOperator bool) error {
+func (m *Member) learn(news endpoint, byOperator bool) error {
 	if len(news.Name) > maxIntroducedName {
 		return fmt.Errorf("server %s has a name of %d bytes (limit %d)", news.ServerID, len(news.Name), maxIntroducedName)
 	}
@@ -134,8 +134,8 @@ func (m *Member) whenLearned() <-chan struct{} {
 }
 
 // self is what this server says of itself.
-func (id *identity) self() whereabouts {
-	return whereabouts{ServerID: id.ServerID, Name: id.ServerName, Address: id.Address, Ports: id.Ports}
+func (id *identity) self() endpoint {
+	return endpoint{ServerID: id.ServerID, Name: id.ServerName, Address: id.Address, Ports: id.Ports}
 }
 
 // Introduce hears from a server where it is, and tells it where others may be. who
@@ -145,7 +145,7 @@ func (m *Member) Introduce(who Identity, req *argonv1.IntroduceRequest) (*argonv
 	if id.ServerID == "" {
 		return nil, ErrUnconfigured
 	}
-	caller := whereaboutsFrom(req.GetSelf())
+	caller := endpointFrom(req.GetSelf())
 	if who.Kind != KindServer || who.ID != caller.ServerID || !record.ValidAddress(caller.Address) {
 		return nil, fmt.Errorf("server %q at %q: only a server says where it is, and only of itself", caller.ServerID, caller.Address)
 	}
@@ -165,8 +165,8 @@ func (m *Member) Introduce(who Identity, req *argonv1.IntroduceRequest) (*argonv
 
 // Meet leads this server to others of its cluster, at the addresses of their APIs,
 // and them to it. It fails if one of them does not answer.
-func (m *Member) Meet(ctx context.Context, addresses []string) ([]*argonv1.Whereabouts, error) {
-	var met []*argonv1.Whereabouts
+func (m *Member) Meet(ctx context.Context, addresses []string) ([]*argonv1.ServerEndpoint, error) {
+	var met []*argonv1.ServerEndpoint
 	for _, address := range addresses {
 		res, err := m.introduce(ctx, withPort(address, DefaultAPIPort), "")
 		if err != nil {
@@ -205,7 +205,7 @@ func (m *Member) introduce(ctx context.Context, hostPort, serverID string) (*arg
 	if err != nil {
 		return nil, introductionError(hostPort, err)
 	}
-	there := whereaboutsFrom(res.Msg.GetSelf())
+	there := endpointFrom(res.Msg.GetSelf())
 	// Where it answers is where it is, whatever it calls that itself.
 	if there.Address, _, err = net.SplitHostPort(hostPort); err != nil || there.ServerID != who.ID {
 		return nil, fmt.Errorf("at %s answers server %s, and says that it is %s", hostPort, who.ID, there.ServerID)
@@ -222,19 +222,19 @@ func introductionError(hostPort string, err error) error {
 	return fmt.Errorf("no server of this cluster answers at %s: %w", hostPort, err)
 }
 
-func (w whereabouts) api() string { return net.JoinHostPort(w.Address, strconv.Itoa(w.Ports.API)) }
+func (w endpoint) api() string { return net.JoinHostPort(w.Address, strconv.Itoa(w.Ports.API)) }
 
 // seek introduces this server to those that it remembers and to those that they
 // hint at, until ctx ends.
 func (m *Member) seek(ctx context.Context) {
-	hints := map[string]whereabouts{}
+	hints := map[string]endpoint{}
 	for ctx.Err() == nil {
 		for _, w := range m.about().Servers {
 			hints[w.ServerID+w.api()] = w
 		}
-		heard := make(chan whereabouts)
+		heard := make(chan endpoint)
 		var hearing sync.WaitGroup
-		next := map[string]whereabouts{}
+		next := map[string]endpoint{}
 		hearing.Go(func() {
 			for w := range heard {
 				next[w.ServerID+w.api()] = w
@@ -252,7 +252,7 @@ func (m *Member) seek(ctx context.Context) {
 					m.opts.Log.Debug("a server was not met", "server", w.Name, "address", w.Address, "err", err)
 				}
 				for _, other := range res.GetOthers() {
-					heard <- whereaboutsFrom(other)
+					heard <- endpointFrom(other)
 				}
 				return nil
 			})
@@ -277,7 +277,7 @@ func (m *Member) LeadIntroductions(ctx context.Context, view *catalog.View) erro
 				continue
 			}
 			calls.Go(func() error {
-				if _, err := m.introduce(ctx, whereaboutsOf(s).api(), id); err != nil {
+				if _, err := m.introduce(ctx, endpointOf(s).api(), id); err != nil {
 					m.opts.Log.Debug("a lost server was not met", "server", s.GetMeta().GetName(), "err", err)
 				}
 				return nil

@@ -22,7 +22,7 @@ func TestIntroductionLimitsTheResponse(t *testing.T) {
 	w := newWorld(t)
 	voter := w.first()
 	hostile := w.joinConfined(voter)
-	body, err := proto.Marshal(&argonv1.IntroduceResponse{Self: &argonv1.Whereabouts{ServerId: hostile.member.ID(), Name: strings.Repeat("x", 2<<20)}})
+	body, err := proto.Marshal(&argonv1.IntroduceResponse{Self: &argonv1.ServerEndpoint{ServerId: hostile.member.ID(), Name: strings.Repeat("x", 2<<20)}})
 	mustSucceed(t, err)
 	api := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/proto")
@@ -100,7 +100,7 @@ func TestDemotedServerIsNoEtcdEndpoint(t *testing.T) {
 	forgetful := &Member{opts: voter.options, dir: directory(t.TempDir()), identity: &identity{ServerID: voter.member.ID()}}
 	forgetful.confinement.view.Store(voter.view)
 
-	self := whereabouts{ServerID: hostile.member.ID(), Address: voter.options.Address, Ports: Ports{Etcd: KeysPort}}
+	self := endpoint{ServerID: hostile.member.ID(), Address: voter.options.Address, Ports: Ports{Etcd: KeysPort}}
 	for name, m := range map[string]*Member{"known from server.json": stopped, "known from the view": forgetful} {
 		want := m.about().Endpoints
 		_, err := m.Introduce(Identity{Kind: KindServer, ID: self.ServerID}, &argonv1.IntroduceRequest{Self: self.proto()})
@@ -120,7 +120,7 @@ func TestDemotedServerIsNoEtcdEndpoint(t *testing.T) {
 func TestConfinedServerCannotRewriteIdentity(t *testing.T) {
 	t.Parallel()
 	m := &Member{opts: Options{Log: slog.New(slog.DiscardHandler)}, dir: directory(t.TempDir()), identity: &identity{ServerID: "voter"}}
-	self := whereabouts{ServerID: "hostile", Name: "s4", Address: "192.0.2.4", Confined: true}
+	self := endpoint{ServerID: "hostile", Name: "s4", Address: "192.0.2.4", Confined: true}
 	_, err := m.Introduce(Identity{Kind: KindServer, ID: self.ServerID, Confined: true}, &argonv1.IntroduceRequest{Self: self.proto()})
 	mustSucceed(t, err)
 	if got := m.about().Servers; len(got) > 0 {

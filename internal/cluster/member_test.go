@@ -177,7 +177,7 @@ func TestVotersFollowServers(t *testing.T) {
 }
 
 // All voters stop, and start again in another order.
-func TestMajorityIsLostAndReturns(t *testing.T) {
+func TestQuorumIsLostAndReturns(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b, c := w.first(), w.join(), w.join()
@@ -201,7 +201,7 @@ func TestMajorityIsLostAndReturns(t *testing.T) {
 }
 
 // A voter that waits for the others in vain can be stopped.
-func TestStopWithoutAMajority(t *testing.T) {
+func TestStopWithoutAQuorum(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b, c := w.first(), w.join(), w.join()
@@ -219,7 +219,7 @@ func TestStopWithoutAMajority(t *testing.T) {
 		if err == nil {
 			t.Error("one voter of three starts alone")
 		}
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Fatal("it does not stop")
 	}
 }
@@ -296,7 +296,7 @@ func TestOnlyVoterIsRemoved(t *testing.T) {
 	if err := b.member.Store().Servers.Delete(t.Context(), rec); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	if err := a.view.Sync(ctx); err != nil {
 		t.Fatal(err)

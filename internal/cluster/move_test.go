@@ -188,7 +188,7 @@ func TestLogDoesNotLeadBack(t *testing.T) {
 	server := a.member.seat.etcd.etcd.Server
 	select {
 	case <-server.ReadyNotify():
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Fatal("it does not start")
 	}
 	members := server.Cluster().Members()

@@ -60,7 +60,7 @@ func (m *Member) RunVoters(ctx context.Context, view *catalog.View) error {
 				continue
 			}
 			p.creds.demoted.Store(record.Confined(own))
-			if trust.tell(ctx, m.followAuthorities(ctx, p, st)) {
+			if trust.tell(ctx, m.followCAs(ctx, p, st)) {
 				wait = ownVoterRetry
 			}
 			if moved.tell(ctx, m.keepRecord(ctx, p, st)) {
@@ -95,11 +95,11 @@ func (m *Member) keepRecord(ctx context.Context, p *parts, st *catalog.State) er
 	log, now := m.opts.Log, p.creds.now()
 	is := &argonv1.Server{
 		Address: p.id.Address, CertificateExpires: timestamppb.New(now.who.Expires),
-		Authorities: m.trusts(p), Authority: authorityIDs([]*x509.Certificate{now.signer})[0],
+		TrustedCas: m.trusts(p), IssuingCa: caIDs([]*x509.Certificate{now.signer})[0],
 	}
 	holds := func(s *argonv1.Server) bool {
 		return s.GetAddress() == is.GetAddress() && proto.Equal(s.GetCertificateExpires(), is.GetCertificateExpires()) &&
-			slices.Equal(s.GetAuthorities(), is.GetAuthorities()) && s.GetAuthority() == is.GetAuthority()
+			slices.Equal(s.GetTrustedCas(), is.GetTrustedCas()) && s.GetIssuingCa() == is.GetIssuingCa()
 	}
 	if holds(st.Servers.Get(p.id.ServerID)) {
 		return nil
@@ -111,10 +111,10 @@ func (m *Member) keepRecord(ctx context.Context, p *parts, st *catalog.State) er
 		if was = s.GetAddress(); holds(s) {
 			return catalog.ErrUnchanged
 		}
-		s.CertificateExpires, s.Authorities, s.Authority = is.GetCertificateExpires(), is.GetAuthorities(), is.GetAuthority()
+		s.CertificateExpires, s.TrustedCas, s.IssuingCa = is.GetCertificateExpires(), is.GetTrustedCas(), is.GetIssuingCa()
 		if was != p.id.Address {
 			s.Address = p.id.Address
-			s.Moves++
+			s.AddressChanges++
 		}
 		return nil
 	})

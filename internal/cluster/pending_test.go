@@ -36,7 +36,7 @@ func (s *testServer) startMesh() {
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = mesh.Serve(t.Context(), ln, bus.Client{CopyID: "c", Account: "p"}) })
 	t.Cleanup(serving.Wait)
-	client, err := nats.Connect("nats://argon", nats.SetCustomDialer(unixDialer(socket)), nats.Timeout(patience), nats.NoReconnect())
+	client, err := nats.Connect("nats://argon", nats.SetCustomDialer(unixDialer(socket)), nats.Timeout(timeout), nats.NoReconnect())
 	mustSucceed(t, err)
 	client.Close()
 }
@@ -53,13 +53,13 @@ func TestFloodOfUnauthenticatedConnections(t *testing.T) {
 		conn, err := net.Dial("tcp", net.JoinHostPort(voter.options.Address, strconv.Itoa(port)))
 		mustSucceed(t, err)
 		t.Cleanup(func() { _ = conn.Close() })
-		mustSucceed(t, conn.SetDeadline(time.Now().Add(patience)))
+		mustSucceed(t, conn.SetDeadline(time.Now().Add(timeout)))
 		return conn
 	}
 	// track adds a connection of the test, and returns its other end.
 	track := func() net.Conn {
 		ours, theirs := net.Pipe()
-		mustSucceed(t, ours.SetDeadline(time.Now().Add(patience/4)))
+		mustSucceed(t, ours.SetDeadline(time.Now().Add(timeout/4)))
 		pending.Track(theirs)
 		return ours
 	}

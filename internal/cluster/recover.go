@@ -182,7 +182,7 @@ func (r *Recovery) Carry(ctx context.Context) (kept string, err error) {
 	if err != nil {
 		return "", err
 	}
-	own.NeverVotes = false // there is nobody else
+	own.NoVote = false // there is nobody else
 	staged := directory(filepath.Join(r.work, "staged"))
 	if err := os.Mkdir(string(staged), 0o700); err != nil {
 		return "", fmt.Errorf("make a directory for the recovery: %w", err)
@@ -253,8 +253,8 @@ func (r *Recovery) free(s *argonv1.Server) error {
 }
 
 // succeed makes the next incarnation's authority, and has the last one certify it.
-func (r *Recovery) succeed(staged directory) (*argonv1.Cluster, *authority, error) {
-	former, err := r.formerAuthority()
+func (r *Recovery) succeed(staged directory) (*argonv1.Cluster, *certAuthority, error) {
+	former, err := r.formerCA()
 	if errors.Is(err, catalog.ErrNotFound) && r.opts.VotersGone {
 		former, err = nil, nil
 	}
@@ -268,9 +268,9 @@ func (r *Recovery) succeed(staged directory) (*argonv1.Cluster, *authority, erro
 	c := proto.CloneOf(r.State.Cluster)
 	c.Incarnation++
 	if _, err := (&secret.Keys{Dir: secret.Dir(r.opts.Dir)}).Own(c.GetSecretKeyId()); err != nil {
-		c.SecretKeyId, c.ProgramsAuthority = "", nil // what was sealed with it can be read once somebody brings it back
+		c.SecretKeyId, c.AppsCa = "", nil // what was sealed with it can be read once somebody brings it back
 	}
-	ca, err := newAuthority(c.GetId(), r.opts.Now())
+	ca, err := newCA(c.GetId(), r.opts.Now())
 	if err != nil {
 		return nil, nil, err
 	}
@@ -281,19 +281,19 @@ func (r *Recovery) succeed(staged directory) (*argonv1.Cluster, *authority, erro
 		}
 		c.SuccessionCertificatesPem = append(c.GetSuccessionCertificatesPem(), string(encodeCertificate(succession)))
 	}
-	c.FormerCaCertificatesPem = append(c.GetFormerCaCertificatesPem(), record.Authorities(c)...)
-	c.AuthorityChange = nil // this is one
+	c.FormerCaCertificatesPem = append(c.GetFormerCaCertificatesPem(), record.CAs(c)...)
+	c.CaRotation = nil // this is one
 	c.CaCertificatePem = string(encodeCertificate(ca.cert))
 	return c, ca, staged.saveSuccessions(c)
 }
 
-// formerAuthority is the one in the records.
-func (r *Recovery) formerAuthority() (*authority, error) {
-	return findAuthority(r.State.Cluster.GetCaCertificatePem(), func(name string) ([]byte, error) { return catalog.ReadSecret(r.raw, name) })
+// formerCA is the one in the records.
+func (r *Recovery) formerCA() (*certAuthority, error) {
+	return findCA(r.State.Cluster.GetCaCertificatePem(), func(name string) ([]byte, error) { return catalog.ReadSecret(r.raw, name) })
 }
 
 // certify gives a server a key and its certificate by an authority, in a directory.
-func certify(d directory, ca *authority, s *argonv1.Server, now time.Time) (*credentials, error) {
+func certify(d directory, ca *certAuthority, s *argonv1.Server, now time.Time) (*credentials, error) {
 	key, request, err := newRequest()
 	if err != nil {
 		return nil, err
@@ -302,7 +302,7 @@ func certify(d directory, ca *authority, s *argonv1.Server, now time.Time) (*cre
 	if err != nil {
 		return nil, err
 	}
-	noteCertificate(s, cert, authorityIDs([]*x509.Certificate{ca.cert}))
+	noteCertificate(s, cert, caIDs([]*x509.Certificate{ca.cert}))
 	keyPEM, err := encodeKey(key)
 	if err != nil {
 		return nil, err
@@ -311,7 +311,7 @@ func certify(d directory, ca *authority, s *argonv1.Server, now time.Time) (*cre
 }
 
 // fill makes etcd's data.
-func (r *Recovery) fill(ctx context.Context, staged directory, c *argonv1.Cluster, ca *authority, own *argonv1.Server) (err error) {
+func (r *Recovery) fill(ctx context.Context, staged directory, c *argonv1.Cluster, ca *certAuthority, own *argonv1.Server) (err error) {
 	name, peer := own.GetMeta().GetId(), urlString(own.GetAddress(), int(own.GetPeerPort()))
 	if err := restoreSnapshot(r.raw, staged.etcd(), name, peer, fmt.Sprintf("%s-%d-%s", c.GetId(), c.GetIncarnation(), catalog.NewID())); err != nil {
 		return err
@@ -334,7 +334,7 @@ func (r *Recovery) fill(ctx context.Context, staged directory, c *argonv1.Cluste
 	if err != nil {
 		return err
 	}
-	if err := store.Succeed(ctx, c, authoritySecret, keyPEM, own); err != nil {
+	if err := store.Succeed(ctx, c, caSecret, keyPEM, own); err != nil {
 		return err
 	}
 	if err := r.advanceGenerations(ctx, store); err != nil {
@@ -353,10 +353,10 @@ func (r *Recovery) fill(ctx context.Context, staged directory, c *argonv1.Cluste
 // Losses are what may be lost, in lines.
 func (r *Recovery) Losses() []string {
 	lines := []string{"what was changed after these records; " + cmp.Or(lastEvent(r.LastEvent), "they have no event that says when that is")}
-	if data, err := r.ownKeys(); r.State.Cluster.GetKeys() != nil && (data == "" || err != nil) {
+	if data, err := r.ownKeys(); r.State.Cluster.GetAppEtcd() != nil && (data == "" || err != nil) {
 		lines = append(lines, "what programs kept in the cluster: their keys, queues and jobs")
 	}
-	if _, err := r.formerAuthority(); errors.Is(err, catalog.ErrNotFound) {
+	if _, err := r.formerCA(); errors.Is(err, catalog.ErrNotFound) {
 		lines = append(lines, "cloud-init data, secret values, and the commands and environment variables of workloads: a non-voting server's "+
 			"copy does not have them. Workloads that had a command or variables are stopped until you set these again")
 	}

@@ -15,7 +15,7 @@ import (
 
 // ownKeys is where this server has what programs kept; empty: it has nothing of that.
 func (r *Recovery) ownKeys() (data string, err error) {
-	id := r.State.Cluster.GetKeys().GetId()
+	id := r.State.Cluster.GetAppEtcd().GetId()
 	if id == "" || r.id == nil {
 		return "", nil
 	}
@@ -28,7 +28,7 @@ func (r *Recovery) ownKeys() (data string, err error) {
 // keepKeys has the programs' etcd go on with this server as its only member, by a copy of
 // what it has; or begin anew, if that is nothing.
 func (r *Recovery) keepKeys(ctx context.Context, staged directory, c *argonv1.Cluster, own *argonv1.Server) error {
-	c.Keys = nil
+	c.AppEtcd = nil
 	from, err := r.ownKeys()
 	if from == "" || err != nil {
 		return err
@@ -42,7 +42,7 @@ func (r *Recovery) keepKeys(ctx context.Context, staged directory, c *argonv1.Cl
 	if err != nil {
 		return err
 	}
-	c.Keys = &argonv1.Keys{Id: id, Members: []*argonv1.KeysMember{{ServerId: own.GetMeta().GetId(), MemberId: uint64(e.server.MemberID())}}}
+	c.AppEtcd = &argonv1.AppEtcd{Id: id, Members: []*argonv1.AppEtcdMember{{ServerId: own.GetMeta().GetId(), MemberId: uint64(e.server.MemberID())}}}
 	_, err = e.client.AlarmDisarm(ctx, &clientv3.AlarmMember{}) // of members that are gone
 	return errors.Join(err, e.close())
 }

@@ -86,12 +86,12 @@ func (m *mirroredVolume) attach(unreachable uint32) {
 	v, err := m.GetVolume(m.t.Context(), m.id)
 	mustSucceed(m.t, err)
 	config := mirror.DefaultConfig()
-	config.Patience, config.DropAfter = time.Hour, 0
+	config.Timeout, config.DropAfter = time.Hour, 0
 	if unreachable != noReplica {
-		config.Patience = 0
+		config.Timeout = 0
 	}
 	m.attachment, err = mirror.Attach(m.t.Context(), mirror.Options{
-		VolumeID: m.id, Holder: volume.Holder{ServerID: "primary"}, Epoch: v.GetEpoch(),
+		VolumeID: m.id, Primary: volume.Primary{ServerID: "primary"}, Epoch: v.GetEpoch(),
 		Catalog: m, View: m, Dialer: m, Config: config, Log: slog.New(slog.DiscardHandler),
 		Note: func(n volume.Note) {
 			if n.Reason == "replica-in-sync" {

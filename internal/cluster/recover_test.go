@@ -151,7 +151,7 @@ func TestRecoverFromOwnEtcd(t *testing.T) {
 // untilSuperseded runs what a daemon runs until the server finds that its time is
 // over.
 func (s *testServer) untilSuperseded() error {
-	ctx, cancel := context.WithTimeout(s.ctx, patience)
+	ctx, cancel := context.WithTimeout(s.ctx, timeout)
 	defer cancel()
 	if err := s.member.Start(ctx); err != nil {
 		return err
@@ -416,12 +416,12 @@ func TestSuperfluous(t *testing.T) {
 // TestSuccessionIsProven: only who belongs to the later incarnation can say so.
 func TestSuccessionIsProven(t *testing.T) {
 	now := time.Now()
-	first, second := newTestAuthority(t), newTestAuthority(t)
+	first, second := newTestCA(t), newTestCA(t)
 	succession, err := first.certifySuccession(second, "c", 2, now)
 	if err != nil {
 		t.Fatal(err)
 	}
-	show := func(a *authority) *credentials {
+	show := func(a *certAuthority) *credentials {
 		d := directory(t.TempDir())
 		creds, err := certify(d, a, &argonv1.Server{Meta: &argonv1.Meta{Id: "x", Name: "x"}, Address: net.IPv4(127, 0, 0, 1).String()}, now)
 		if err != nil {
@@ -432,7 +432,7 @@ func TestSuccessionIsProven(t *testing.T) {
 	if n := supersededBy(append(chainOf(t, show(second)), succession), first.cert); n != 2 {
 		t.Errorf("a proof of incarnation 2 counts as %d", n)
 	}
-	third := newTestAuthority(t) // the second incarnation's authority was changed
+	third := newTestCA(t) // the second incarnation's authority was changed
 	change, err := second.certifySuccession(third, "c", 2, now)
 	if err != nil {
 		t.Fatal(err)
@@ -440,17 +440,17 @@ func TestSuccessionIsProven(t *testing.T) {
 	if n := supersededBy(append(chainOf(t, show(third)), succession, change), first.cert); n != 2 {
 		t.Errorf("a proof over a change of the authority counts as %d", n)
 	}
-	if n := supersededBy(append(chainOf(t, show(newTestAuthority(t))), succession), first.cert); n != 0 {
+	if n := supersededBy(append(chainOf(t, show(newTestCA(t))), succession), first.cert); n != 0 {
 		t.Errorf("a proof in foreign hands counts as %d", n)
 	}
-	if n := supersededBy(append(chainOf(t, show(second)), succession), newTestAuthority(t).cert); n != 0 {
+	if n := supersededBy(append(chainOf(t, show(second)), succession), newTestCA(t).cert); n != 0 {
 		t.Errorf("a proof for another cluster counts as %d", n)
 	}
 }
 
-func newTestAuthority(t *testing.T) *authority {
+func newTestCA(t *testing.T) *certAuthority {
 	t.Helper()
-	a, err := newAuthority("c", time.Now())
+	a, err := newCA("c", time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -36,7 +36,7 @@ func TestRestoreOfAttachedVolumeKeepsChecksumsValid(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "backup")
 	for restores := range 3 {
 		v, err := s.member.Store().Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
-			return errorOf(mirror.Take(v, volume.Holder{ServerID: s.member.ID()}, time.Now()))
+			return errorOf(mirror.Take(v, volume.Primary{ServerID: s.member.ID()}, time.Now()))
 		})
 		mustSucceed(t, err)
 		session, _, err := r.Seal(v.GetEpoch())

@@ -61,7 +61,7 @@ func askAgain(ctx context.Context, id *identity, creds *credentials, address str
 	if err != nil {
 		return nil, nil, err
 	}
-	s := &argonv1.Server{Meta: &argonv1.Meta{Id: id.ServerID, Name: id.ServerName}, Version: version, Renewals: true, NeverVotes: confinedBy(own.Leaf)}
+	s := &argonv1.Server{Meta: &argonv1.Meta{Id: id.ServerID, Name: id.ServerName}, Version: version, Renewals: true, NoVote: confinedBy(own.Leaf)}
 	s.Networks, s.Firewall = true, true // as in join: admission checks that this version supports them
 	place(s, id.Address, id.Ports)
 	res, err := askAdmission(ctx, address, tok, &argonv1.AdmitRequest{

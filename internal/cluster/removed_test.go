@@ -13,7 +13,7 @@ import (
 // A server that was removed reads nothing, writes nothing and keeps no lease alive, and finds out why.
 func TestRemovedServer(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*timeout)
 	defer cancel()
 	w := newWorld(t)
 	a, b := w.first(), w.join()
@@ -36,7 +36,7 @@ func TestRemovedServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	for what, try := range map[string]func() error{
-		"reads the authority's key": func() error { _, err := store.GetSecret(ctx, authoritySecret); return err },
+		"reads the authority's key": func() error { _, err := store.GetSecret(ctx, caSecret); return err },
 		"reads records":             func() error { _, err := store.Servers.List(ctx); return err },
 		"reads programs' keys":      func() error { _, err := keys.Get(ctx, "k"); return err },
 		"puts itself back":          func() error { return store.Servers.Create(ctx, rec) },

@@ -179,7 +179,7 @@ func (m *Member) certifyAnew(ctx context.Context, was *papers) (*papers, error) 
 // certifySelf signs with what this server's etcd has. It needs no majority: where all were
 // off for long there is none before.
 func (m *Member) certifySelf(ctx context.Context, was *papers, request []byte) (*x509.Certificate, error) {
-	ca, err := findAuthority(string(encodeCertificate(was.ca())), func(name string) ([]byte, error) { return m.seat.secret(ctx, name) })
+	ca, err := findCA(string(encodeCertificate(was.ca())), func(name string) ([]byte, error) { return m.seat.secret(ctx, name) })
 	if err != nil {
 		return nil, err
 	}
@@ -203,19 +203,19 @@ func (m *Member) askRenewal(ctx context.Context, was *papers, request []byte) (*
 }
 
 // anyVoters are those that this server knows, in any order.
-func (m *Member) anyVoters() []whereabouts {
-	voters := slices.DeleteFunc(slices.Clone(m.about().Servers), func(w whereabouts) bool { return !w.Votes })
+func (m *Member) anyVoters() []endpoint {
+	voters := slices.DeleteFunc(slices.Clone(m.about().Servers), func(w endpoint) bool { return !w.Votes })
 	rand.Shuffle(len(voters), func(i, j int) { voters[i], voters[j] = voters[j], voters[i] })
 	return voters
 }
 
 // client is of a server's API, until done is called.
-func (w whereabouts) client(config *tls.Config) (_ argonv1connect.ClusterServiceClient, done func()) {
+func (w endpoint) client(config *tls.Config) (_ argonv1connect.ClusterServiceClient, done func()) {
 	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true}
 	return argonv1connect.NewClusterServiceClient(&http.Client{Transport: transport}, "https://"+w.api()), transport.CloseIdleConnections
 }
 
-func (m *Member) askRenewalOf(ctx context.Context, s whereabouts, was *papers, request []byte) (*x509.Certificate, error) {
+func (m *Member) askRenewalOf(ctx context.Context, s endpoint, was *papers, request []byte) (*x509.Certificate, error) {
 	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
 	config := m.ClientTLS(s.ServerID)
@@ -260,7 +260,7 @@ func (m *Member) Renew(ctx context.Context, req *argonv1.RenewCertificateRequest
 	if s.GetCertificateSerial() != who.Serial {
 		return nil, connect.NewError(connect.CodePermissionDenied, fmt.Errorf("server %s: %w", who.ID, ErrRemoved))
 	}
-	ca, err := p.authority(ctx)
+	ca, err := p.ca(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -54,7 +54,7 @@ func (s *testServer) aged(left time.Duration) []byte {
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
-	ca, err := s.member.parts.authority(s.w.t.Context())
+	ca, err := s.member.parts.ca(s.w.t.Context())
 	if err != nil {
 		s.w.t.Fatal(err)
 	}

@@ -19,12 +19,12 @@ import (
 // This file: the cluster gets another authority while it runs. The record says how far that
 // is, and record.AuthorityWaits what is missing for the next step, which the leader takes.
 
-// authorityLook is the longest time between two looks at whether a step can be taken: a
+// caLook is the longest time between two looks at whether a step can be taken: a
 // client's certificate ends without a change of any record.
-const authorityLook = time.Minute
+const caLook = time.Minute
 
-// RotateAuthority begins the change, unless one is under way. It returns the cluster's record.
-func (m *Member) RotateAuthority(ctx context.Context) (*argonv1.Cluster, error) {
+// RotateCA begins the change, unless one is under way. It returns the cluster's record.
+func (m *Member) RotateCA(ctx context.Context) (*argonv1.Cluster, error) {
 	p, err := m.running()
 	if err != nil {
 		return nil, err
@@ -39,10 +39,10 @@ func (m *Member) RotateAuthority(ctx context.Context) (*argonv1.Cluster, error) 
 		}
 	}
 	c, err := p.store.Cluster(ctx)
-	if err != nil || c.GetAuthorityChange() != nil {
+	if err != nil || c.GetCaRotation() != nil {
 		return c, err
 	}
-	next, err := newAuthority(c.GetId(), m.opts.Now())
+	next, err := newCA(c.GetId(), m.opts.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +55,7 @@ func (m *Member) RotateAuthority(ctx context.Context) (*argonv1.Cluster, error) 
 	if err := p.store.PutSecret(ctx, secretOf(certPEM), keyPEM); err != nil {
 		return nil, err
 	}
-	present, err := p.authorityOf(ctx, c.GetCaCertificatePem())
+	present, err := p.caOf(ctx, c.GetCaCertificatePem())
 	if err != nil {
 		return nil, err
 	}
@@ -64,35 +64,35 @@ func (m *Member) RotateAuthority(ctx context.Context) (*argonv1.Cluster, error) 
 		return nil, err
 	}
 	return p.store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
-		if c.AuthorityChange != nil {
+		if c.CaRotation != nil {
 			return
 		}
-		c.AuthorityChange = &argonv1.AuthorityChange{Started: timestamppb.New(m.opts.Now()), OtherCaCertificatePem: certPEM}
+		c.CaRotation = &argonv1.CaRotation{Started: timestamppb.New(m.opts.Now()), OtherCaCertificatePem: certPEM}
 		// Without it servers of an earlier incarnation would not learn that there is a later one.
 		c.SuccessionCertificatesPem = append(c.GetSuccessionCertificatesPem(), string(encodeCertificate(succession)))
 	})
 }
 
-// clientAuthority is the one that signs for clients: the next one, as soon as all servers
+// clientCA is the one that signs for clients: the next one, as soon as all servers
 // trust it.
-func (p *parts) clientAuthority(ctx context.Context) (string, error) {
+func (p *parts) clientCA(ctx context.Context) (string, error) {
 	c, err := p.store.Cluster(ctx)
-	if err != nil || c.GetAuthorityChange() == nil || c.GetAuthorityChange().GetReplaced() {
+	if err != nil || c.GetCaRotation() == nil || c.GetCaRotation().GetReplaced() {
 		return c.GetCaCertificatePem(), err
 	}
 	servers, err := p.store.Servers.List(ctx)
 	if err != nil {
 		return "", err
 	}
-	if slices.ContainsFunc(servers, func(s *argonv1.Server) bool { return !record.TrustsAuthorities(s, c) }) {
+	if slices.ContainsFunc(servers, func(s *argonv1.Server) bool { return !record.TrustsCAs(s, c) }) {
 		return c.GetCaCertificatePem(), nil
 	}
-	return c.GetAuthorityChange().GetOtherCaCertificatePem(), nil
+	return c.GetCaRotation().GetOtherCaCertificatePem(), nil
 }
 
-// LeadAuthorities takes the steps of a change of the authority until ctx ends. The leader
+// LeadCAs takes the steps of a change of the authority until ctx ends. The leader
 // runs it.
-func (m *Member) LeadAuthorities(ctx context.Context, view *catalog.View) error {
+func (m *Member) LeadCAs(ctx context.Context, view *catalog.View) error {
 	p, err := m.running()
 	if err != nil {
 		return err
@@ -100,10 +100,10 @@ func (m *Member) LeadAuthorities(ctx context.Context, view *catalog.View) error 
 	trouble := logLimiter{log: m.opts.Log, about: "the authority can't be changed; trying again"}
 	for ctx.Err() == nil {
 		changed := view.ChangedAmong(catalog.KindServer, catalog.KindClient, catalog.KindCluster)
-		if st := view.State(); st != nil && st.Cluster.GetAuthorityChange() != nil {
-			trouble.tell(ctx, m.stepAuthority(ctx, p, st))
+		if st := view.State(); st != nil && st.Cluster.GetCaRotation() != nil {
+			trouble.tell(ctx, m.stepCA(ctx, p, st))
 		}
-		t := time.NewTimer(authorityLook)
+		t := time.NewTimer(caLook)
 		select {
 		case <-changed:
 		case <-t.C:
@@ -114,28 +114,28 @@ func (m *Member) LeadAuthorities(ctx context.Context, view *catalog.View) error 
 	return nil
 }
 
-func (m *Member) stepAuthority(ctx context.Context, p *parts, st *catalog.State) error {
+func (m *Member) stepCA(ctx context.Context, p *parts, st *catalog.State) error {
 	was := st.Cluster
-	if len(record.AuthorityWaits(was, slices.Collect(st.Servers.Values()), slices.Collect(st.Clients.Values()), m.opts.Now())) > 0 {
+	if len(record.CAWaits(was, slices.Collect(st.Servers.Values()), slices.Collect(st.Clients.Values()), m.opts.Now())) > 0 {
 		return nil
 	}
 	reason, message := "authority-replaced", "the new authority signs for servers now"
-	if was.GetAuthorityChange().GetReplaced() {
+	if was.GetCaRotation().GetReplaced() {
 		reason, message = "authority-forgotten", "all have certificates of the new authority, and nobody trusts the last one any more"
-		if err := p.forgetAuthorities(ctx, was); err != nil {
+		if err := p.forgetCAs(ctx, was); err != nil {
 			return err
 		}
 	}
 	done := false
 	_, err := p.store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
-		if done = proto.Equal(c.GetAuthorityChange(), was.GetAuthorityChange()); !done {
+		if done = proto.Equal(c.GetCaRotation(), was.GetCaRotation()); !done {
 			return
 		}
-		if c.GetAuthorityChange().GetReplaced() {
-			c.AuthorityChange = nil
+		if c.GetCaRotation().GetReplaced() {
+			c.CaRotation = nil
 			return
 		}
-		next := c.AuthorityChange
+		next := c.CaRotation
 		c.CaCertificatePem, next.OtherCaCertificatePem, next.Replaced = next.GetOtherCaCertificatePem(), c.GetCaCertificatePem(), true
 	})
 	if err != nil || !done {
@@ -148,19 +148,19 @@ func (m *Member) stepAuthority(ctx context.Context, p *parts, st *catalog.State)
 	})
 }
 
-// forgetAuthorities removes what is left of all but the present one.
-func (p *parts) forgetAuthorities(ctx context.Context, c *argonv1.Cluster) error {
+// forgetCAs removes what is left of all but the present one.
+func (p *parts) forgetCAs(ctx context.Context, c *argonv1.Cluster) error {
 	clients, err := p.store.Clients.List(ctx)
 	if err != nil {
 		return err
 	}
 	for _, one := range clients {
-		if one.GetAuthority() == record.AuthorityID(c.GetCaCertificatePem()) {
+		if one.GetAuthority() == record.CAID(c.GetCaCertificatePem()) {
 			continue
 		}
 		if err := p.store.Clients.Delete(ctx, one); err != nil && !errors.Is(err, catalog.ErrNotFound) {
 			return err
 		}
 	}
-	return p.store.KeepSecret(ctx, authoritySecret, secretOf(c.GetCaCertificatePem()))
+	return p.store.KeepSecret(ctx, caSecret, secretOf(c.GetCaCertificatePem()))
 }

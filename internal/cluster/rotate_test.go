@@ -31,7 +31,7 @@ func (s *testServer) client(name string) string {
 	}
 	for _, ca := range s.member.creds.now().trusted {
 		if cert.CheckSignatureFrom(ca) == nil {
-			return record.AuthorityID(string(encodeCertificate(ca)))
+			return record.CAID(string(encodeCertificate(ca)))
 		}
 	}
 	s.w.t.Fatal("nobody trusts who signed for the client")
@@ -43,7 +43,7 @@ func (w *world) waitsFor(asked *testServer, what string) {
 	w.t.Helper()
 	w.until("the change of the authority", func() error {
 		st := asked.view.State()
-		waits := record.AuthorityWaits(st.Cluster, slices.Collect(st.Servers.Values()), slices.Collect(st.Clients.Values()), time.Now())
+		waits := record.CAWaits(st.Cluster, slices.Collect(st.Servers.Values()), slices.Collect(st.Clients.Values()), time.Now())
 		if len(waits) != 1 || !strings.HasPrefix(waits[0], what) {
 			return fmt.Errorf("it waits for %q", waits)
 		}
@@ -53,7 +53,7 @@ func (w *world) waitsFor(asked *testServer, what string) {
 
 // The authority is changed while all servers work: first everybody trusts both, then the
 // clients get certificates, then the servers, and the last one is forgotten.
-func TestAuthorityIsChanged(t *testing.T) {
+func TestCAIsChanged(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b, c, d := w.first(), w.join(), w.join(), w.join()
@@ -62,23 +62,23 @@ func TestAuthorityIsChanged(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.keepKeys(a, a, b, c)
-	before := authorityIDs(a.member.creds.now().trusted)[0]
+	before := caIDs(a.member.creds.now().trusted)[0]
 	if by := a.client("alice"); by != before {
 		t.Errorf("signed by %s, want %s", by, before)
 	}
 	old := d.member.creds.now().own
-	changed, err := a.member.RotateAuthority(t.Context())
+	changed, err := a.member.RotateCA(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if again, err := b.member.RotateAuthority(t.Context()); err != nil || again.GetAuthorityChange().GetOtherCaCertificatePem() != changed.GetAuthorityChange().GetOtherCaCertificatePem() {
+	if again, err := b.member.RotateCA(t.Context()); err != nil || again.GetCaRotation().GetOtherCaCertificatePem() != changed.GetCaRotation().GetOtherCaCertificatePem() {
 		t.Errorf("a second change at once: %v", err)
 	}
-	next := record.AuthorityID(changed.GetAuthorityChange().GetOtherCaCertificatePem())
+	next := record.CAID(changed.GetCaRotation().GetOtherCaCertificatePem())
 	w.waitsFor(a, "client alice ")
 	for _, s := range w.all {
 		s.works()
-		if got := s.member.creds.now(); record.AuthorityID(string(encodeCertificate(got.signer))) != before {
+		if got := s.member.creds.now(); record.CAID(string(encodeCertificate(got.signer))) != before {
 			t.Errorf("%s shows a certificate that alice can't know", s.member.Name())
 		}
 	}
@@ -87,7 +87,7 @@ func TestAuthorityIsChanged(t *testing.T) {
 	}
 	w.until("the end of the change", func() error {
 		for _, s := range w.all {
-			if got := authorityIDs(s.member.creds.now().trusted); !slices.Equal(got, []string{next}) {
+			if got := caIDs(s.member.creds.now().trusted); !slices.Equal(got, []string{next}) {
 				return fmt.Errorf("%s trusts %q", s.member.Name(), got)
 			}
 			for _, etcd := range []*seat{&s.member.seat, &s.member.keys} {
@@ -104,7 +104,7 @@ func TestAuthorityIsChanged(t *testing.T) {
 	if res, err := d.keys().Get(t.Context(), "k"); err != nil || len(res.Kvs) != 1 {
 		t.Errorf("what programs keep: %v, %v", res, err)
 	}
-	if _, err := a.member.Store().GetSecret(t.Context(), authoritySecret); !errors.Is(err, catalog.ErrNotFound) {
+	if _, err := a.member.Store().GetSecret(t.Context(), caSecret); !errors.Is(err, catalog.ErrNotFound) {
 		t.Errorf("the last authority's key: %v", err)
 	}
 	// Who has a certificate of the last one is nobody: not even to etcd.

@@ -43,7 +43,7 @@ func (s *seat) restart(ctx context.Context, c etcdConfig) error {
 
 // begin needs mu held.
 func (s *seat) begin(ctx context.Context, c etcdConfig) error {
-	trusted, err := c.dir.authorities()
+	trusted, err := c.dir.cas()
 	if err != nil {
 		return err
 	}

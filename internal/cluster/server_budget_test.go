@@ -43,7 +43,7 @@ func accepted(limit int, try func() error) (n int, err error) {
 func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	t.Parallel()
 	const maxLeases, budgets = 3, 2 // one copy, and the spare budget
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*timeout)
 	defer cancel()
 	w := newWorld(t)
 	voter := w.server()
@@ -51,13 +51,13 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	voter.create()
 	attacker := w.joinConfined(voter)
 	store := voter.member.Store()
-	mustSucceed(t, store.Programs.Create(ctx, &argonv1.Program{Meta: &argonv1.Meta{Id: "p", Name: "p"}}))
+	mustSucceed(t, store.Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}))
 	mustSucceed(t, store.Machines.Create(ctx, &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "p-1", Name: "p-1"}, CopyOf: &argonv1.CopyOf{ProgramId: "p", Program: "p"},
+		Meta: &argonv1.Meta{Id: "p-1", Name: "p-1"}, InstanceOf: &argonv1.InstanceOf{AppId: "p", App: "p"},
 		Assignment: &argonv1.Assignment{ServerId: attacker.member.ID()},
 	}))
 	mustSucceed(t, voter.view.Sync(ctx))
-	program := voter.programClient("p")
+	app := voter.appClient("p")
 	attacker.down() // its own lease and streams would count too
 	catalogPort, keysPort := attacker.dialEtcd(voter, voter.options.Ports.Etcd), attacker.dialEtcd(voter, KeysPort)
 	key := []byte("data/p/keys/k")
@@ -68,10 +68,10 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 		}
 	}
 
-	first, err := program.Put(ctx, "k", "")
+	first, err := app.Put(ctx, "k", "")
 	mustSucceed(t, err)
 	for range 13 {
-		mustSucceed(t, errorOf(program.Put(ctx, "k", strings.Repeat("x", 1<<20))))
+		mustSucceed(t, errorOf(app.Put(ctx, "k", strings.Repeat("x", 1<<20))))
 	}
 	// The filter keeps the history from being delivered, as a stream that is not read would.
 	history := &etcdserverpb.WatchCreateRequest{
@@ -101,7 +101,7 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	})
 
 	// The program's first lease is granted elsewhere, as at another voter.
-	mustSucceed(t, errorOf(program.Grant(ctx, 600)))
+	mustSucceed(t, errorOf(app.Grant(ctx, 600)))
 	all, err := voter.keys().Leases(ctx)
 	mustSucceed(t, err)
 	id := int64(all.Leases[0].ID)

@@ -54,7 +54,7 @@ func TestSilentStreamEndsBeforeALease(t *testing.T) {
 	}()
 	t.Cleanup(func() { _ = server.Close(); <-served })
 
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	cli := s.member.Client()
 	if _, err := cli.MemberAddAsLearner(ctx, []string{urlString(other, 7442)}); err != nil {

@@ -34,12 +34,12 @@ const (
 )
 
 // certifySuccession has a former authority certify its successor.
-func (a *authority) certifySuccession(next *authority, clusterID string, incarnation uint32, now time.Time) (*x509.Certificate, error) {
+func (a *certAuthority) certifySuccession(next *certAuthority, clusterID string, incarnation uint32, now time.Time) (*x509.Certificate, error) {
 	serial, err := newSerial()
 	if err != nil {
 		return nil, err
 	}
-	template := authorityTemplate(serial, clusterID, now)
+	template := caTemplate(serial, clusterID, now)
 	template.URIs = []*url.URL{{Scheme: identityScheme, Host: successionHost, Path: "/" + clusterID + "/" + strconv.FormatUint(uint64(incarnation), 10)}}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, next.key.Public(), a.key)
 	if err != nil {

@@ -25,35 +25,35 @@ import (
 // the next one's turn comes.
 const leaderSoon = 10 * time.Second
 
-// authorityIDs are the short names of authorities.
-func authorityIDs(all []*x509.Certificate) []string {
+// caIDs are the short names of authorities.
+func caIDs(all []*x509.Certificate) []string {
 	ids := make([]string, len(all))
 	for i, ca := range all {
-		ids[i] = record.AuthorityID(string(encodeCertificate(ca)))
+		ids[i] = record.CAID(string(encodeCertificate(ca)))
 	}
 	return ids
 }
 
-// authorities are the short names of those in the directory.
-func (d directory) authorities() ([]string, error) {
+// cas are the short names of those in the directory.
+func (d directory) cas() ([]string, error) {
 	text, err := os.ReadFile(d.caFile())
 	if err != nil {
 		return nil, fmt.Errorf("read whom this server trusts: %w", err)
 	}
 	all, err := parseCertificates(text)
-	return authorityIDs(all), err
+	return caIDs(all), err
 }
 
-func sameAuthorities(a, b []string) bool {
+func sameCAs(a, b []string) bool {
 	return slices.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b)))
 }
 
-// followAuthorities has this server trust whom the record names, and its etcds, too.
-func (m *Member) followAuthorities(ctx context.Context, p *parts, st *catalog.State) error {
+// followCAs has this server trust whom the record names, and its etcds, too.
+func (m *Member) followCAs(ctx context.Context, p *parts, st *catalog.State) error {
 	if err := m.believe(p.creds, st.Cluster); err != nil {
 		return err
 	}
-	want := record.AuthorityIDs(st.Cluster)
+	want := record.CAIDs(st.Cluster)
 	id := m.about()
 	for _, one := range []struct {
 		seat   *seat
@@ -62,7 +62,7 @@ func (m *Member) followAuthorities(ctx context.Context, p *parts, st *catalog.St
 		{&m.seat, func() etcdConfig { return m.etcdConfig(&id) }},
 		{&m.keys, func() etcdConfig { return m.keysConfig(st) }},
 	} {
-		if has := one.seat.trusts(); has == nil || sameAuthorities(has, want) || !mayRestart(st, p.id.ServerID) {
+		if has := one.seat.trusts(); has == nil || sameCAs(has, want) || !mayRestart(st, p.id.ServerID) {
 			continue
 		}
 		m.opts.Log.Info("etcd is started again, to trust the authorities of now")
@@ -79,10 +79,10 @@ func (m *Member) followAuthorities(ctx context.Context, p *parts, st *catalog.St
 // believe takes up whom to trust, in the file first.
 func (m *Member) believe(creds *credentials, c *argonv1.Cluster) error {
 	now, successions := creds.now(), blocksOf([]byte(strings.Join(c.GetSuccessionCertificatesPem(), "")))
-	if slices.Equal(authorityIDs(now.trusted), record.AuthorityIDs(c)) && slices.EqualFunc(now.successions, successions, bytes.Equal) {
+	if slices.Equal(caIDs(now.trusted), record.CAIDs(c)) && slices.EqualFunc(now.successions, successions, bytes.Equal) {
 		return nil
 	}
-	bundle := []byte(record.AuthorityBundle(c))
+	bundle := []byte(record.CABundle(c))
 	trusted, err := parseCertificates(bundle)
 	if err != nil {
 		return fmt.Errorf("the cluster's authorities: %w", err)
@@ -107,7 +107,7 @@ func (m *Member) believe(creds *credentials, c *argonv1.Cluster) error {
 func mayRestart(st *catalog.State, self string) bool {
 	for id, s := range st.Servers.All() {
 		runs := s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER || s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_LEARNER
-		if runs && id != self && (!st.Leases.Has(id) || id < self && !record.TrustsAuthorities(s, st.Cluster)) {
+		if runs && id != self && (!st.Leases.Has(id) || id < self && !record.TrustsCAs(s, st.Cluster)) {
 			return false
 		}
 	}
@@ -117,9 +117,9 @@ func mayRestart(st *catalog.State, self string) bool {
 // trusts are the authorities that this server does, for its record: as long as an etcd here
 // trusts others, those.
 func (m *Member) trusts(p *parts) []string {
-	own := authorityIDs(p.creds.now().trusted)
+	own := caIDs(p.creds.now().trusted)
 	for _, s := range []*seat{&m.seat, &m.keys} {
-		if has := s.trusts(); has != nil && !sameAuthorities(has, own) {
+		if has := s.trusts(); has != nil && !sameCAs(has, own) {
 			return has
 		}
 	}

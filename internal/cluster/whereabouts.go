@@ -7,9 +7,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// whereabouts is where a server is reached, as server.json keeps it for the time
+// endpoint is where a server is reached, as server.json keeps it for the time
 // in which the catalog can't be.
-type whereabouts struct {
+type endpoint struct {
 	ServerID string `json:"server_id"`
 	Name     string `json:"name"`
 	Address  string `json:"address"`
@@ -25,10 +25,10 @@ const maxRemembered = 16
 
 // remembered are the servers that lead to the catalog: the voters, then some that
 // may become voters.
-func remembered(servers []*argonv1.Server) []whereabouts {
-	var voters, others []whereabouts
+func remembered(servers []*argonv1.Server) []endpoint {
+	var voters, others []endpoint
 	for _, s := range servers {
-		w := whereaboutsOf(s)
+		w := endpointOf(s)
 		switch {
 		case w.Votes:
 			voters = append(voters, w)
@@ -39,8 +39,8 @@ func remembered(servers []*argonv1.Server) []whereabouts {
 	return append(voters, others...)
 }
 
-func whereaboutsOf(s *argonv1.Server) whereabouts {
-	return whereabouts{
+func endpointOf(s *argonv1.Server) endpoint {
+	return endpoint{
 		ServerID: s.GetMeta().GetId(), Name: s.GetMeta().GetName(), Address: s.GetAddress(),
 		Ports: Ports{API: int(s.GetApiPort()), Data: int(s.GetDataPort()), Peer: int(s.GetPeerPort()), Etcd: int(s.GetEtcdPort())},
 		Votes: s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER, Confined: record.Confined(s),
@@ -49,7 +49,7 @@ func whereaboutsOf(s *argonv1.Server) whereabouts {
 
 // endpointsOf are the places to look for etcd. They exclude confined servers: one could name, or
 // relay to, another port of a voter, such as the programs' etcd, which has the same certificate.
-func endpointsOf(servers []whereabouts) []string {
+func endpointsOf(servers []endpoint) []string {
 	var urls []string
 	for _, s := range servers {
 		if s.Votes || !s.Confined {
@@ -62,8 +62,8 @@ func endpointsOf(servers []whereabouts) []string {
 // learned is what is known after a server has shown where it is; changed is false
 // if that is nothing new. Who was not known before counts as one that does not
 // vote: that it does is for the records to say.
-func learned(known []whereabouts, news whereabouts) (all []whereabouts, changed bool) {
-	i := slices.IndexFunc(known, func(w whereabouts) bool { return w.ServerID == news.ServerID })
+func learned(known []endpoint, news endpoint) (all []endpoint, changed bool) {
+	i := slices.IndexFunc(known, func(w endpoint) bool { return w.ServerID == news.ServerID })
 	if i < 0 {
 		news.Votes = false
 		return append(slices.Clone(known), news), true
@@ -77,16 +77,16 @@ func learned(known []whereabouts, news whereabouts) (all []whereabouts, changed 
 	return all, true
 }
 
-func (w whereabouts) proto() *argonv1.Whereabouts {
-	return &argonv1.Whereabouts{
-		ServerId: w.ServerID, Name: w.Name, Address: w.Address, Votes: w.Votes,
+func (w endpoint) proto() *argonv1.ServerEndpoint {
+	return &argonv1.ServerEndpoint{
+		ServerId: w.ServerID, Name: w.Name, Address: w.Address, Voter: w.Votes,
 		ApiPort: uint32(w.Ports.API), DataPort: uint32(w.Ports.Data), PeerPort: uint32(w.Ports.Peer), EtcdPort: uint32(w.Ports.Etcd),
 	}
 }
 
-func whereaboutsFrom(w *argonv1.Whereabouts) whereabouts {
-	return whereabouts{
-		ServerID: w.GetServerId(), Name: w.GetName(), Address: w.GetAddress(), Votes: w.GetVotes(),
+func endpointFrom(w *argonv1.ServerEndpoint) endpoint {
+	return endpoint{
+		ServerID: w.GetServerId(), Name: w.GetName(), Address: w.GetAddress(), Votes: w.GetVoter(),
 		Ports: Ports{API: int(w.GetApiPort()), Data: int(w.GetDataPort()), Peer: int(w.GetPeerPort()), Etcd: int(w.GetEtcdPort())},
 	}
 }

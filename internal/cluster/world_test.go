@@ -40,7 +40,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, options...)
 }
 
-const patience = time.Minute // a hang, not a measure
+const timeout = time.Minute // a hang, not a measure
 
 // world is several servers in one process, each with real etcd and sockets.
 type world struct {
@@ -143,7 +143,7 @@ func (s *testServer) serve() {
 // join runs the rest.
 func (s *testServer) join() {
 	s.w.t.Helper()
-	ctx, cancel := context.WithTimeout(s.ctx, patience)
+	ctx, cancel := context.WithTimeout(s.ctx, timeout)
 	defer cancel()
 	if err := s.member.Start(ctx); err != nil {
 		s.w.t.Error(err)
@@ -158,7 +158,7 @@ func (s *testServer) join() {
 		func() error { return s.view.Run(ctx) },
 		func() error { return s.member.KeepLease(ctx, s.view, nil, s.renewed) },
 		func() error { return s.member.RunVoters(ctx, s.view) },
-		func() error { return s.member.RunUpkeep(ctx, s.view) },
+		func() error { return s.member.RunMaintenance(ctx, s.view) },
 		func() error { return s.member.KeepCertificate(ctx, s.view) },
 		func() error {
 			if s.member.Confined() {
@@ -170,7 +170,7 @@ func (s *testServer) join() {
 				var all sync.WaitGroup
 				defer all.Wait()
 				all.Go(func() { _ = s.member.LeadIntroductions(ctx, s.view) })
-				all.Go(func() { _ = s.member.LeadAuthorities(ctx, s.view) })
+				all.Go(func() { _ = s.member.LeadCAs(ctx, s.view) })
 				return s.member.LeadVoters(ctx, s.view)
 			})
 		},
@@ -236,7 +236,7 @@ func (i introduction) Introduce(ctx context.Context, req *connect.Request[argonv
 func (s *testServer) follow(ctx context.Context, at *argonv1.Server) catalog.Stream {
 	transport := &http.Transport{TLSClientConfig: s.member.ClientTLS(at.GetMeta().GetId()), ForceAttemptHTTP2: true, DisableKeepAlives: true}
 	api := &http.Client{Transport: client.EndWithContext(transport)}
-	return argonv1connect.NewCatalogServiceClient(api, "https://"+whereaboutsOf(at).api()).FollowCatalog(ctx)
+	return argonv1connect.NewCatalogServiceClient(api, "https://"+endpointOf(at).api()).FollowCatalog(ctx)
 }
 
 // catalogService is the other end of follow.
@@ -335,7 +335,7 @@ func (s *testServer) joinWith(token, name string, roles ...argonv1.Role) error {
 func (w *world) until(what string, f func() error) {
 	w.t.Helper()
 	var err error
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 		if err = f(); err == nil {
 			return
 		}

@@ -18,7 +18,7 @@ func (s *server) Introduce(who rpc.Caller, req *argonv1.IntroduceRequest) (*argo
 }
 
 // Meet implements rpc.Local.
-func (s *server) Meet(ctx context.Context, addresses []string) ([]*argonv1.Whereabouts, error) {
+func (s *server) Meet(ctx context.Context, addresses []string) ([]*argonv1.ServerEndpoint, error) {
 	return s.member.Meet(ctx, addresses)
 }
 

@@ -107,13 +107,13 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		links:  dataLinks{now: time.Now},
 	}
 	m.secrets = &secret.Keys{Dir: secret.Dir(s.paths.dir), Ask: m.askSecretKey}
-	programs, err := newProgramImages(s.paths, m.settings)
+	apps, err := newAppImages(s.paths, m.settings)
 	if err != nil {
 		return nil, err
 	}
-	programs.transport = fetch.NewTransport(func() fetch.Policy { return importPolicy(m.view.State()) })
-	downloads := &http.Client{Transport: programs.transport}
-	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), HTTP: downloads, Free: host.FreeIn, Programs: programs, Log: s.Log}); err != nil {
+	apps.transport = fetch.NewTransport(func() fetch.Policy { return importPolicy(m.view.State()) })
+	downloads := &http.Client{Transport: apps.transport}
+	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), HTTP: downloads, Free: host.FreeIn, Apps: apps, Log: s.Log}); err != nil {
 		return nil, err
 	}
 	if m.disks, err = s.openDisks(ctx, clusterID, own, m.images); err != nil {
@@ -122,9 +122,9 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.replicas = &m.disks.replicas
 	guestPorts := publish.NewGuests(id)
 	m.ports = s.newPorts(m, guestPorts)
-	m.networks = newNetworks(id, s.Address, s.paths.wireguardKey(), m.view, s.cards, s.Log)
+	m.networks = newNetworks(id, s.Address, s.paths.wireguardKey(), m.view, s.nics, s.Log)
 	served := metrics.NewVolumes(m.view.State)
-	meeting := &mirror.Meeting{Patience: meetPatience}
+	meeting := &mirror.Meeting{Timeout: meetTimeout}
 	store := &mirror.Store{
 		ServerID: id, ClusterID: clusterID, Replicas: m.replicas, Connect: m.peers.dialData,
 		Catalog: volumeRecords{m.store}, View: volumeView{m.view}, Group: meeting, Note: volumeNotes(m.events, m.view), Log: s.Log,
@@ -227,12 +227,12 @@ func (s *server) newReport(m *memberParts) *agent.ServerReport {
 			processor, called := host.Processor()
 			return &argonv1.Server{
 				Capacity: capacity, Used: used, Version: s.Version(),
-				Containment: s.Containment, Confinement: s.Confinement, ClosedNetwork: s.ClosedNetwork,
+				Containment: s.Containment, Confinement: s.Confinement, NoOutboundReason: s.ClosedNetwork,
 				ClosedPorts: m.closed.List(), DirectoryProblem: s.ballast.Problem(),
-				Networks: m.networks.known(), Bridges: m.networks.bridges(), Addresses: true, Firewall: true,
-				Cards: m.networks.listCards(), Vlans: m.networks.vlans() == nil, Encryption: m.networks.encryption(),
-				HostAddresses: hostAddresses(s.Log), Programs: s.runner != nil && programsPossible() == nil, Renewals: true,
-				BusyPercent: busy, Processor: processor, ProcessorName: called, Tpm: tpm.Possible(),
+				Networks: m.networks.known(), Bridges: m.networks.bridges(), FloatingIps: true, Firewall: true,
+				Nics: m.networks.listNICs(), Vlans: m.networks.vlans() == nil, Encryption: m.networks.encryption(),
+				HostAddresses: hostAddresses(s.Log), Apps: s.runner != nil && appsPossible() == nil, Renewals: true,
+				BusyPercent: busy, CpuLevel: processor, CpuName: called, Tpm: tpm.Possible(),
 			}, errors.Join(err, busyErr)
 		},
 		PortsChanged: m.closed.Changed(), RoomChanged: s.ballast.Changed(), Log: s.Log,

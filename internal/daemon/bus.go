@@ -23,7 +23,7 @@ func (m *memberParts) giveBus(to *containerdriver.Service, sockets map[string]fu
 	if err != nil {
 		return fmt.Errorf("find Argon's own program: %w", err)
 	}
-	to.Mounts = append(to.Mounts, container.Mount{Source: self, Target: bus.Program, ReadOnly: true})
+	to.Mounts = append(to.Mounts, container.Mount{Source: self, Target: bus.App, ReadOnly: true})
 	to.Ports[bus.LinkPort] = bus.LinkName
 	sockets[bus.LinkName] = m.messages.ServeLinks
 	sockets[bus.AccountsName] = func(ctx context.Context, l net.Listener) error { return m.messages.ServeAccounts(ctx, l, m.accounts) }
@@ -38,7 +38,7 @@ func (m *memberParts) accounts(ctx context.Context) iter.Seq[[]string] {
 		for last := []string(nil); ctx.Err() == nil; {
 			changed := m.view.Changed()
 			st, changes := feed.Take()
-			if ofPrograms(changes) {
+			if ofApps(changes) {
 				list := apps.Accounts(st)
 				if !slices.Equal(list, last) && !yield(list) {
 					return
@@ -53,10 +53,10 @@ func (m *memberParts) accounts(ctx context.Context) iter.Seq[[]string] {
 	}
 }
 
-// ofPrograms reports whether a program may have changed.
-func ofPrograms(c catalog.Changes) bool {
+// ofApps reports whether a program may have changed.
+func ofApps(c catalog.Changes) bool {
 	for r := range c.Refs {
-		if r.Kind == catalog.KindProgram {
+		if r.Kind == catalog.KindApp {
 			return true
 		}
 	}

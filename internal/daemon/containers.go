@@ -36,8 +36,8 @@ import (
 // has.
 const ofCopies = "copy-"
 
-// programsPossible says why this server can't run copies of programs.
-func programsPossible() error {
+// appsPossible says why this server can't run copies of programs.
+func appsPossible() error {
 	if os.Geteuid() != 0 {
 		return errors.New("it does not run as root")
 	}
@@ -53,16 +53,16 @@ func programsPossible() error {
 // engineOf runs containers. A copy's have one directory, one after the other: what it has printed
 // stays.
 func engineOf(p paths, runner proc.Runner) (*container.Engine, error) {
-	keeper, err := helpers.Keeper(p.dir)
+	keeper, err := helpers.Shim(p.dir)
 	if err != nil {
 		return nil, err
 	}
-	maker, err := helpers.Maker(p.dir)
+	maker, err := helpers.Setup(p.dir)
 	if err != nil {
 		return nil, err
 	}
 	return container.New(container.Options{
-		Runner: runner, Keeper: keeper, Maker: maker, Dir: func(id string) string { return p.container(agent.MachineOf(id)) },
+		Runner: runner, Shim: keeper, Setup: maker, Dir: func(id string) string { return p.container(agent.MachineOf(id)) },
 	}), nil
 }
 
@@ -91,22 +91,22 @@ func (s *server) newContainers(m *memberParts) (hypervisor.Hypervisor, *containe
 // unpacked is an image that lies here, unpacked once. Without an id it is empty: what runs Argon's
 // own program has that mounted.
 func unpacked(ctx context.Context, p paths, images *image.Store, settings *argonv1.Settings, id string) (rootfs.Tree, error) {
-	dir := p.program(id)
+	dir := p.app(id)
 	if t, err := rootfs.Open(dir); err == nil {
 		return t, nil
 	}
-	if err := os.MkdirAll(p.program(""), 0o700); err != nil {
+	if err := os.MkdirAll(p.app(""), 0o700); err != nil {
 		return rootfs.Tree{}, err
 	}
 	if id == "" {
-		root := p.program("empty")
+		root := p.app("empty")
 		return rootfs.Tree{Root: root}, os.MkdirAll(root, 0o755)
 	}
 	return unpackImage(ctx, images.Path(id), dir, p.spool(), settings)
 }
 
-// programImages implements image.Programs.
-type programImages struct {
+// appImages implements image.Programs.
+type appImages struct {
 	spool string
 	// kernels are where one for machines is looked for.
 	kernels []string
@@ -117,7 +117,7 @@ type programImages struct {
 }
 
 // Pack implements image.Programs.
-func (p programImages) Pack(path, name string, w io.Writer) error {
+func (p appImages) Pack(path, name string, w io.Writer) error {
 	limit, err := newUnpackLimit(p.settings(), p.spool)
 	if err != nil {
 		return err
@@ -131,7 +131,7 @@ func (p programImages) Pack(path, name string, w io.Writer) error {
 }
 
 // Pull implements image.Programs.
-func (p programImages) Pull(ctx context.Context, reference string, w io.Writer) error {
+func (p appImages) Pull(ctx context.Context, reference string, w io.Writer) error {
 	img, err := rootfs.Pull(ctx, reference, p.transport)
 	if err != nil {
 		return err
@@ -144,7 +144,7 @@ func (n *networks) plugCopy(m *argonv1.Machine, i *argonv1.NetworkInterface) (is
 	is = hypervisor.Network{Kind: hypervisor.Cable, MAC: i.GetMac()}
 	network := n.view.State().Networks.Get(i.GetNetworkId())
 	is.Domain = network.GetMeta().GetName() + "." + dhcp.Domain
-	lan := network.GetSpec().GetLan()
+	lan := network.GetSpec().GetBridged()
 	for _, text := range slices.Concat(network.GetSpec().GetOverlay().GetSubnets(), lan.GetSubnets()) {
 		p, err := netip.ParsePrefix(text)
 		if err != nil {
@@ -186,16 +186,16 @@ type copies struct {
 	view *catalog.View
 }
 
-// ForgetProgram implements rpc.Copies.
-func (c copies) ForgetProgram(ctx context.Context, programID string) error {
-	if c.view.State().Cluster.GetKeys() == nil {
+// ForgetApp implements rpc.Copies.
+func (c copies) ForgetApp(ctx context.Context, appID string) error {
+	if c.view.State().Cluster.GetAppEtcd() == nil {
 		return nil // no program has any
 	}
 	etcd, err := c.keys(ctx)
 	if err != nil {
 		return err
 	}
-	return appetcd.Remove(ctx, etcd, programID)
+	return appetcd.Remove(ctx, etcd, appID)
 }
 
 func (c copies) ReadLog(ctx context.Context, copyID string, q logfile.Query, send func(container.Line) error) error {

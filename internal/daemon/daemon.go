@@ -131,13 +131,13 @@ func Run(ctx context.Context, o Options) error {
 	if s.member.Configured() {
 		close(s.configured)
 	}
-	s.cards = hostnic.New(hostnic.Options{ServerID: s.member.ID, Notes: s.paths.cards(), Log: o.Log})
-	if err := s.cards.Restore(ctx); err != nil {
+	s.nics = hostnic.New(hostnic.Options{ServerID: s.member.ID, Notes: s.paths.nics(), Log: o.Log})
+	if err := s.nics.Restore(ctx); err != nil {
 		o.Log.Error("this host's network cards are not as they should be", "err", err)
 	}
 	err = s.run(ctx)
 	if errors.Is(err, cluster.ErrRemoved) {
-		err = errors.Join(err, s.cards.Release(), clearNetworks(s.member.ID(), o.Log))
+		err = errors.Join(err, s.nics.Release(), clearNetworks(s.member.ID(), o.Log))
 	}
 	return err
 }
@@ -153,7 +153,7 @@ type server struct {
 	disks     *host.Disks
 	ballast   *host.Ballast
 	metrics   *metrics.Server
-	cards     *hostnic.Cards
+	nics      *hostnic.NICs
 	// listening is closed once the ports are there, configured once this server
 	// is part of a cluster, ready once its parts are there, stopped once they are
 	// not to come.
@@ -271,7 +271,7 @@ func (s *server) Parts() *rpc.Parts {
 	return s.parts
 }
 
-const waitsForMajority = "waits for a majority of the cluster's voters: start the others"
+const waitsForQuorum = "waits for a majority of the cluster's voters: start the others"
 
 // Condition implements rpc.Local.
 func (s *server) Condition() (state argonv1.ClusterState, detail string) {
@@ -279,7 +279,7 @@ func (s *server) Condition() (state argonv1.ClusterState, detail string) {
 	case !isClosed(s.configured):
 		return argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED, ""
 	case !isClosed(s.ready):
-		return argonv1.ClusterState_CLUSTER_STATE_STARTING, "this server " + waitsForMajority
+		return argonv1.ClusterState_CLUSTER_STATE_STARTING, "this server " + waitsForQuorum
 	}
 	return argonv1.ClusterState_CLUSTER_STATE_READY, ""
 }

@@ -18,10 +18,10 @@ import (
 // This file: a server's data address, on a link of its own beside the ordinary one.
 
 const (
-	// linkPatience is how long a data address may take to answer, and silentFor how
+	// linkTimeout is how long a data address may take to answer, and silentFor how
 	// long one that did not is left alone: each new connection would wait for it.
-	linkPatience = 500 * time.Millisecond
-	silentFor    = 10 * time.Second
+	linkTimeout = 500 * time.Millisecond
+	silentFor   = 10 * time.Second
 	// linkPause is between two tries to listen at an address that is not there yet.
 	linkPause = time.Second
 )
@@ -38,12 +38,12 @@ type dataLinks struct {
 
 // connect connects by the data address if there is one that answers, else by the
 // ordinary one.
-func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(address string, patience time.Duration) (*tls.Conn, error)) (*tls.Conn, error) {
+func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(address string, timeout time.Duration) (*tls.Conn, error)) (*tls.Conn, error) {
 	link := s.GetDataAddress()
 	if link == "" || l.isSilent(link) {
 		return dial(s.GetAddress(), handshakeTimeout)
 	}
-	conn, err := dial(link, linkPatience)
+	conn, err := dial(link, linkTimeout)
 	if err == nil {
 		return conn, nil
 	}
@@ -56,7 +56,7 @@ func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(ad
 		return conn, err
 	}
 	// A server that starts lets nobody in before it listens at both (serveData).
-	better, err := dial(link, linkPatience)
+	better, err := dial(link, linkTimeout)
 	if err != nil {
 		return conn, nil
 	}

@@ -60,14 +60,14 @@ func newTwoDisks(t *testing.T, group mirror.Group) *twoDisks {
 		info, err := replicas.Create(replica.CreateSpec{VolumeID: id, ReplicaID: 1, Size: size})
 		must(t, err)
 		must(t, store.Volumes.Create(ctx, &argonv1.Volume{
-			Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: size, ReplicasWanted: 1, NextSnapshotId: 1,
+			Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: size, DesiredReplicas: 1, NextSnapshotId: 1,
 			Replicas: []*argonv1.Replica{{Id: 1, ServerId: "S", State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, Incarnation: info.Incarnation}},
 		}))
 	}
 	must(t, view.Sync(ctx))
 	for _, id := range []string{"A", "B"} {
 		d.disks[id], err = mirror.Attach(ctx, mirror.Options{
-			VolumeID: id, Holder: volume.Holder{ServerID: "S", MachineID: "m"}, Catalog: volumeRecords{store}, View: volumeView{view},
+			VolumeID: id, Primary: volume.Primary{ServerID: "S", MachineID: "m"}, Catalog: volumeRecords{store}, View: volumeView{view},
 			Dialer: &mirror.Store{ServerID: "S", ClusterID: "C", Replicas: replicas}, Config: mirror.DefaultConfig(), Group: group, Log: log,
 		})
 		must(t, err)
@@ -207,7 +207,7 @@ func TestGroupIsOfOneInstant(t *testing.T) {
 		wg.Wait()
 		return wrong
 	}
-	if n := wrong(&mirror.Meeting{Patience: time.Minute}, times, func() {}); n > 0 {
+	if n := wrong(&mirror.Meeting{Timeout: time.Minute}, times, func() {}); n > 0 {
 		t.Errorf("%d of %d snapshots are of two instants", n, times)
 	}
 	// And it would be seen if they did not wait for each other.

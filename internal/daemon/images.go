@@ -32,7 +32,7 @@ func (s seeds) Write(ctx context.Context, dir string, m *argonv1.Machine) (strin
 			return "", err
 		}
 		m = proto.CloneOf(m)
-		if m.Spec.FirstBoot.UserData, err = orderFor(m.GetSpec().GetContainer(), secrets).UserData(); err != nil {
+		if m.Spec.CloudInit.UserData, err = orderFor(m.GetSpec().GetContainer(), secrets).UserData(); err != nil {
 			return "", err
 		}
 	}
@@ -64,7 +64,7 @@ func (c imageCopies) Has(_ context.Context, imageID string) (bool, error) {
 // Remove implements agent.Images. What replicas here still read stays.
 func (c imageCopies) Remove(_ context.Context, imageID string) error {
 	return c.replicas.RemoveImage(imageID, func() error {
-		return errors.Join(c.store.Remove(imageID), os.RemoveAll(c.paths.program(imageID)))
+		return errors.Join(c.store.Remove(imageID), os.RemoveAll(c.paths.app(imageID)))
 	})
 }
 

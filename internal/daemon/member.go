@@ -99,12 +99,12 @@ func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 		m.agent.Run,
 		m.ports.Run,
 		m.networks.run,
-		m.networks.runCards,
+		m.networks.runNICs,
 		m.observer.Run,
 		m.agent.Arrive,
 		func(ctx context.Context) error { return m.keepSecretKey(ctx, s.Log) },
 		func(ctx context.Context) error { return s.member.RunVoters(ctx, m.view) },
-		func(ctx context.Context) error { return s.member.RunUpkeep(ctx, m.view) },
+		func(ctx context.Context) error { return s.member.RunMaintenance(ctx, m.view) },
 		func(ctx context.Context) error { return s.member.KeepCopies(ctx, m.view) },
 		func(ctx context.Context) error { return s.member.KeepCertificate(ctx, m.view) },
 		s.member.WatchSuccession,
@@ -125,7 +125,7 @@ func (s *server) lead(ctx context.Context, m *memberParts) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return s.member.LeadVoters(ctx, m.view) })
 	g.Go(func() error { return s.member.LeadRelays(ctx, m.view, s.relays) })
-	g.Go(func() error { return s.member.LeadAuthorities(ctx, m.view) })
+	g.Go(func() error { return s.member.LeadCAs(ctx, m.view) })
 	g.Go(func() error { return s.member.LeadIntroductions(ctx, m.view) })
 	g.Go(func() error { return m.leadSecretKey(ctx, s.Log) })
 	g.Go(func() error {

@@ -46,7 +46,7 @@ type networks struct {
 	possible, vlans func() error
 	// hasIPv6 reports whether this host's kernel can do IPv6.
 	hasIPv6 func() bool
-	cards   *hostnic.Cards
+	nics    *hostnic.NICs
 	// encryption is by what it encrypts for others.
 	encryption func() *argonv1.Encryption
 
@@ -62,9 +62,9 @@ type networks struct {
 	served  []layout.Network
 }
 
-func newNetworks(serverID, address, key string, view *catalog.View, cards *hostnic.Cards, log *slog.Logger) *networks {
+func newNetworks(serverID, address, key string, view *catalog.View, nics *hostnic.NICs, log *slog.Logger) *networks {
 	n := &networks{
-		serverID: serverID, view: view, log: log, feed: view.Feed(), cards: cards, vlans: sync.OnceValue(fabric.VLANsPossible),
+		serverID: serverID, view: view, log: log, feed: view.Feed(), nics: nics, vlans: sync.OnceValue(fabric.VLANsPossible),
 		services: []*gateway.Set{
 			gateway.New(dhcp.Begin), gateway.New(dhcp.Begin6), gateway.New(advertise.Begin), gateway.New(dns.Begin),
 			gateway.NewAt(layout.Network.Asking, dhcp.BeginAt),
@@ -177,7 +177,7 @@ func (n *networks) follow(st *catalog.State, c catalog.Changes) (list []layout.N
 		case catalog.KindServer:
 			anew = anew || layout.ChangedByServer(n.state.Servers.Get(r.ID), st.Servers.Get(r.ID))
 			concerned = concerned || r.ID == n.serverID // it may have a way to another router
-		case catalog.KindAddress:
+		case catalog.KindFloatingIP:
 			concerned = true
 		case catalog.KindMachine:
 			if anew {
@@ -224,7 +224,7 @@ func (n *networks) bridges() []string {
 		n.log.Warn("this host's bridges are not known", "err", err)
 		return n.view.State().Servers.Get(n.serverID).GetBridges()
 	}
-	return append(list, n.cards.Made()...)
+	return append(list, n.nics.Made()...)
 }
 
 // answer has machines in these networks find their addresses and each other.
@@ -238,7 +238,7 @@ func (n *networks) answer(list []layout.Network) error {
 
 // Plug implements agent.Networks.
 func (n *networks) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {
-	if m.GetCopyOf() != nil {
+	if m.GetInstanceOf() != nil {
 		is, err := n.plugCopy(m, i)
 		is.MTU = n.mtu(i)
 		return is, err
@@ -251,7 +251,7 @@ func (n *networks) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hyperv
 // mtu is what an interface is told; 0: nothing, as all hosts in its network know it.
 func (n *networks) mtu(i *argonv1.NetworkInterface) int {
 	switch spec := n.view.State().Networks.Get(i.GetNetworkId()).GetSpec(); {
-	case spec.GetLan() != nil:
+	case spec.GetBridged() != nil:
 		return 0
 	case spec.GetOverlay().GetEncrypted():
 		return layout.EncryptedMTU

@@ -31,7 +31,7 @@ func TestConcernNetworks(t *testing.T) {
 		{of(catalog.KindNetwork), true},
 		{of(catalog.KindFirewallRule), true},
 		{of(catalog.KindServer), true},
-		{of(catalog.KindAddress), true},
+		{of(catalog.KindFloatingIP), true},
 	} {
 		n := &networks{serverID: "a", state: catalog.NewState()}
 		if _, got := n.follow(now, tt.changes); got != tt.want {

@@ -34,7 +34,7 @@ func (p paths) local() string        { return filepath.Join(p.volumes(), localDi
 func (p paths) spool() string        { return filepath.Join(p.dir, "spool") }
 func (p paths) kernel() string       { return filepath.Join(p.dir, "kernel") }
 func (p paths) consoles() string     { return filepath.Join(p.dir, "consoles") }
-func (p paths) cards() string        { return filepath.Join(p.dir, "cards.json") }
+func (p paths) nics() string         { return filepath.Join(p.dir, "cards.json") }
 func (p paths) leftovers() string    { return filepath.Join(p.dir, "leftovers") }
 func (p paths) wireguardKey() string { return filepath.Join(p.dir, "wireguard.key") }
 func (p paths) console(machineID string) string {
@@ -45,7 +45,7 @@ func (p paths) console(machineID string) string {
 func (p paths) container(copyID string) string {
 	return filepath.Join(p.dir, "containers", filepath.Base(copyID))
 }
-func (p paths) program(imageID string) string { return filepath.Join(p.dir, "programs", imageID) }
+func (p paths) app(imageID string) string { return filepath.Join(p.dir, "apps", imageID) }
 
 func (p paths) machine(guestID string) string { return filepath.Join(p.runDir, "machines", guestID) }
 

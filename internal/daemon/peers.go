@@ -108,13 +108,13 @@ func (p *peers) Machines(serverID string) (argonv1connect.MachineServiceClient, 
 	return argonv1connect.NewMachineServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
 }
 
-// Programs implements rpc.Peers.
-func (p *peers) Programs(serverID string) (argonv1connect.ProgramServiceClient, error) {
+// Apps implements rpc.Peers.
+func (p *peers) Apps(serverID string) (argonv1connect.AppServiceClient, error) {
 	c, err := p.api(serverID)
 	if err != nil {
 		return nil, err
 	}
-	return argonv1connect.NewProgramServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
+	return argonv1connect.NewAppServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
 }
 
 // Volumes implements rpc.Peers.
@@ -151,14 +151,14 @@ func (p *peers) dialData(ctx context.Context, serverID string, protocols ...stri
 	if s == nil {
 		return nil, fmt.Errorf("server %s is not part of the cluster", serverID)
 	}
-	return p.links.connect(ctx, s, func(address string, patience time.Duration) (*tls.Conn, error) {
-		return p.dialDataAt(ctx, s, address, patience, protocols...)
+	return p.links.connect(ctx, s, func(address string, timeout time.Duration) (*tls.Conn, error) {
+		return p.dialDataAt(ctx, s, address, timeout, protocols...)
 	})
 }
 
 // dialDataAt is dialData at one address, which may take so long to answer.
-func (p *peers) dialDataAt(ctx context.Context, s *argonv1.Server, address string, patience time.Duration, protocols ...string) (*tls.Conn, error) {
-	dialer := net.Dialer{Timeout: patience}
+func (p *peers) dialDataAt(ctx context.Context, s *argonv1.Server, address string, timeout time.Duration, protocols ...string) (*tls.Conn, error) {
+	dialer := net.Dialer{Timeout: timeout}
 	nc, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(address, strconv.Itoa(int(s.GetDataPort()))))
 	if err != nil {
 		return nil, fmt.Errorf("connecting to the data port of server %s: %w", s.GetMeta().GetName(), err)

@@ -22,14 +22,14 @@ func TestPeersLimitResponses(t *testing.T) {
 	}))
 	// The constructors fail only for an unknown server.
 	machines, _ := p.Machines("s")
-	programs, _ := p.Programs("s")
+	apps, _ := p.Apps("s")
 	volumes, _ := p.Volumes("s")
 	servers, _ := p.Servers("s")
 	images, _ := p.Images("s")
 	ctx := t.Context()
 	for name, err := range map[string]error{
 		"machines": errorOf(machines.ListMachines(ctx, connect.NewRequest(&argonv1.ListMachinesRequest{}))),
-		"programs": errorOf(programs.ListPrograms(ctx, connect.NewRequest(&argonv1.ListProgramsRequest{}))),
+		"apps":     errorOf(apps.ListApps(ctx, connect.NewRequest(&argonv1.ListAppsRequest{}))),
 		"volumes":  errorOf(volumes.ListVolumes(ctx, connect.NewRequest(&argonv1.ListVolumesRequest{}))),
 		"servers":  errorOf(servers.ListServers(ctx, connect.NewRequest(&argonv1.ListServersRequest{}))),
 		"images":   errorOf(images.ListImages(ctx, connect.NewRequest(&argonv1.ListImagesRequest{}))),

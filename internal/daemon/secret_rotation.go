@@ -57,15 +57,15 @@ func (m *memberParts) stepSecretKey(ctx context.Context, st *catalog.State, r se
 
 func (m *memberParts) switchSecretKey(ctx context.Context, c *argonv1.Cluster) error {
 	next := c.GetNextSecretKeyId()
-	seed, err := authoritySeed(m.secrets, c)
+	seed, err := caSeed(m.secrets, c)
 	if err != nil {
 		return err
 	}
-	authority, err := m.secrets.Seal(ctx, next, ofAuthority, seed)
+	ca, err := m.secrets.Seal(ctx, next, ofCA, seed)
 	if err != nil {
 		return err
 	}
-	_, err = m.store.ChangeCluster(ctx, func(c *argonv1.Cluster) { secret.SwitchTo(c, next, authority) })
+	_, err = m.store.ChangeCluster(ctx, func(c *argonv1.Cluster) { secret.SwitchTo(c, next, ca) })
 	return err
 }
 
@@ -97,14 +97,14 @@ func (m *memberParts) forgetSecretKey(ctx context.Context, former string) error 
 	return err
 }
 
-// ofAuthority is what the programs' authority is sealed as.
-const ofAuthority = "programs' authority"
+// ofCA is what the programs' authority is sealed as.
+const ofCA = "programs' authority"
 
-// authoritySeed is what the programs' authority is computed from. It stays the same when the key of
+// caSeed is what the programs' authority is computed from. It stays the same when the key of
 // secrets does not: programs trust it for as long as they run.
-func authoritySeed(keys *secret.Keys, c *argonv1.Cluster) ([]byte, error) {
-	if c.GetProgramsAuthority() != nil {
-		return keys.Unseal(c.GetProgramsAuthority(), ofAuthority)
+func caSeed(keys *secret.Keys, c *argonv1.Cluster) ([]byte, error) {
+	if c.GetAppsCa() != nil {
+		return keys.Unseal(c.GetAppsCa(), ofCA)
 	}
 	key, err := keys.Own(c.GetSecretKeyId()) // keepSecretKey fetches it
 	if err != nil {

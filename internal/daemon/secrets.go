@@ -193,7 +193,7 @@ func (m *memberParts) secretsOf(ctx context.Context, of *argonv1.Machine) (f fou
 }
 
 // secretValue decrypts a secret that a machine uses. A confined server asks a voter to.
-func (m *memberParts) secretValue(ctx context.Context, of *argonv1.Machine, use *argonv1.SecretUse) ([]byte, error) {
+func (m *memberParts) secretValue(ctx context.Context, of *argonv1.Machine, use *argonv1.SecretRef) ([]byte, error) {
 	st := m.view.State()
 	if record.Confined(st.Servers.Get(m.serverID)) {
 		return m.fetchSecretValue(ctx, st, &argonv1.FetchSecretValueRequest{MachineId: of.GetMeta().GetId(), Name: use.GetName(), Version: use.GetVersion()})

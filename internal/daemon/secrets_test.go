@@ -28,7 +28,7 @@ func TestConfinedServerDeletesItsSecretKey(t *testing.T) {
 	}{{"", false}, {id, true}, {id, true}} {
 		st := catalog.NewState()
 		st.Cluster = &argonv1.Cluster{SecretKeyId: id}
-		st.Servers.Put("worker", &argonv1.Server{NeverVotes: true})
+		st.Servers.Put("worker", &argonv1.Server{NoVote: true})
 		st.Servers.Put("voter", &argonv1.Server{VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER, SecretKeyId: tt.voterHas})
 		if err := m.followSecretKey(t.Context(), keyGoalOf(st, m.serverID)); err != nil {
 			t.Fatal(err)

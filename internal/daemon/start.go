@@ -159,7 +159,7 @@ func (s *server) tellCondition(ctx context.Context) error {
 		until <-chan struct{}
 	}{
 		{"serves; it is not part of a cluster yet: run `argon init` or `argon join`", s.configured},
-		{"serves; " + waitsForMajority, s.ready},
+		{"serves; " + waitsForQuorum, s.ready},
 		{"serves its cluster", nil},
 	} {
 		if step.until != nil && isClosed(step.until) {

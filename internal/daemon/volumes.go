@@ -166,7 +166,7 @@ func (v *volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.R
 
 const (
 	inspectTimeout = 5 * time.Second
-	// meetPatience is how long a volume may stand still for the others that it
+	// meetTimeout is how long a volume may stand still for the others that it
 	// is snapshotted with.
-	meetPatience = 5 * time.Second
+	meetTimeout = 5 * time.Second
 )

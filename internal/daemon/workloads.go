@@ -79,7 +79,7 @@ func (w *workloads) usage(now time.Time, used map[string]cgroup.Use, devices map
 
 // link is the speed of the card that has the server's address; 0 if that is not known.
 func (w *workloads) link() uint64 {
-	for _, c := range w.state().Servers.Get(w.serverID).GetCards() {
+	for _, c := range w.state().Servers.Get(w.serverID).GetNics() {
 		if c.GetOwn() {
 			return hostnic.Speed(c.GetName())
 		}

@@ -61,16 +61,16 @@ func (h hardware) String() string {
 }
 
 // output runs a program of a Debian package. Its error has the first line of what that said.
-func output(ctx context.Context, debian, program string, args ...string) ([]byte, error) {
-	cmd := exec.CommandContext(ctx, program, args...)
+func output(ctx context.Context, debian, app string, args ...string) ([]byte, error) {
+	cmd := exec.CommandContext(ctx, app, args...)
 	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
 	if exit := new(exec.ExitError); errors.As(err, &exit) {
 		line, _, _ := strings.Cut(string(exit.Stderr), "\n")
-		return out, fmt.Errorf("%s: %s", program, cmp.Or(line, err.Error()))
+		return out, fmt.Errorf("%s: %s", app, cmp.Or(line, err.Error()))
 	}
 	if errors.Is(err, exec.ErrNotFound) {
-		return nil, fmt.Errorf("that needs %s: install %s", program, debian)
+		return nil, fmt.Errorf("that needs %s: install %s", app, debian)
 	}
 	return out, err
 }

@@ -163,8 +163,8 @@ type Network struct {
 	Slot int
 	Kind NetworkKind
 	MAC  string // empty: the hypervisor's choice
-	// Card is what the guest finds.
-	Card Card
+	// NIC is what the guest finds.
+	NIC NIC
 	// BootROM: the guest can boot by it (PXE).
 	BootROM bool
 	// Device is a Tap's other end. It stays the caller's, who closes it once the guest
@@ -244,7 +244,7 @@ const (
 type Status struct {
 	State RunState
 	// Unwell: it runs, and does not answer its Health.
-	Unwell bool
+	Unhealthy bool
 	// Reason is empty unless it is Paused.
 	Reason PauseReason
 }

@@ -80,17 +80,17 @@ const (
 	Idle Bus = "idle"
 )
 
-// Card is a kind of network card.
-type Card string
+// NIC is a kind of network card.
+type NIC string
 
 // The cards. The zero value is VirtIOCard.
 const (
-	VirtIOCard Card = ""
-	E1000E     Card = "e1000e"
-	E1000      Card = "e1000"
-	RTL8139    Card = "rtl8139"
-	PCnet      Card = "pcnet"
-	NE2K       Card = "ne2k"
+	VirtIONIC NIC = ""
+	E1000E    NIC = "e1000e"
+	E1000     NIC = "e1000"
+	RTL8139   NIC = "rtl8139"
+	PCnet     NIC = "pcnet"
+	NE2K      NIC = "ne2k"
 )
 
 // Pointer is what a guest's mouse is.

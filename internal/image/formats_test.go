@@ -42,13 +42,13 @@ func convert(t testing.TB, raw []byte, options ...string) []byte {
 }
 
 // pack compresses with the program of that name.
-func pack(t *testing.T, program string, b []byte, args ...string) []byte {
+func pack(t *testing.T, app string, b []byte, args ...string) []byte {
 	t.Helper()
-	cmd := exec.Command(program, append(args, "-c")...)
+	cmd := exec.Command(app, append(args, "-c")...)
 	cmd.Stdin = bytes.NewReader(b)
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("%s: %v", program, err)
+		t.Fatalf("%s: %v", app, err)
 	}
 	return out
 }

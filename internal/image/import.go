@@ -76,8 +76,8 @@ func (g *Staged) Discard() error {
 // error nothing is left behind. Errors: ErrNotImage, ErrChecksum, ErrNoSpace,
 // or what reading Data returned. progress is called from this goroutine.
 func (s *Store) Import(ctx context.Context, id string, r Request, progress func(Progress)) (*Staged, error) {
-	if r.Format == Program || r.Format == ProgramDisk {
-		return s.importProgram(ctx, id, r, progress)
+	if r.Format == App || r.Format == AppDisk {
+		return s.importApp(ctx, id, r, progress)
 	}
 	path, err := s.path(id)
 	if err != nil {

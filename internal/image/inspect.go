@@ -31,7 +31,7 @@ const (
 )
 
 // formats are all of them, for those who are asked for one.
-var formats = []Format{QCOW2, Raw, VMDK, VDI, VHDX, OVA, Program}
+var formats = []Format{QCOW2, Raw, VMDK, VDI, VHDX, OVA, App}
 
 // ParseFormat checks a user's word for a format; "" is to be found by looking.
 func ParseFormat(word string) (Format, error) {

@@ -25,7 +25,7 @@ func ovfModel(own string, controller ovfItem, items []ovfItem) (*argonv1.Model, 
 		had.Bus = "ide"
 	}
 	if i := slices.IndexFunc(items, func(item ovfItem) bool { return item.Type == ovfEthernet }); i >= 0 {
-		had.Card = items[i].SubType
+		had.NIC = items[i].SubType
 	}
 	return hardware.Nearest(had)
 }
@@ -41,10 +41,10 @@ func ovfController(m *argonv1.Model) (kind int, subtype string, disks int) {
 	return ovfSCSI, "lsilogic", 7
 }
 
-// ovfCard is the same for its cards.
-func ovfCard(m *argonv1.Model) string {
-	words := map[argonv1.CardModel]string{argonv1.CardModel_CARD_MODEL_E1000E: "E1000e", argonv1.CardModel_CARD_MODEL_PCNET: "PCNet32"}
-	return cmp.Or(words[hardware.Of(m).GetCard()], "E1000")
+// ovfNIC is the same for its cards.
+func ovfNIC(m *argonv1.Model) string {
+	words := map[argonv1.NicModel]string{argonv1.NicModel_NIC_MODEL_E1000E: "E1000e", argonv1.NicModel_NIC_MODEL_PCNET: "PCNet32"}
+	return cmp.Or(words[hardware.Of(m).GetNic()], "E1000")
 }
 
 // virtualBoxHardware is what VirtualBox says only in a section of its own.
@@ -52,7 +52,7 @@ type virtualBoxHardware struct {
 	Firmware struct {
 		Type string `xml:"type,attr"`
 	}
-	Cards []struct {
+	NICs []struct {
 		Enabled string `xml:"enabled,attr"`
 		MAC     string `xml:"MACAddress,attr"`
 	} `xml:"Network>Adapter"`
@@ -63,9 +63,9 @@ func (v virtualBoxHardware) addTo(d *described) {
 		d.hints.Firmware = "uefi"
 	}
 	macs := d.macs
-	for _, card := range v.Cards {
-		if card.Enabled == "true" && len(macs) > 0 {
-			macs[0] = cmp.Or(macs[0], ovfMAC(card.MAC))
+	for _, nic := range v.NICs {
+		if nic.Enabled == "true" && len(macs) > 0 {
+			macs[0] = cmp.Or(macs[0], ovfMAC(nic.MAC))
 			macs = macs[1:]
 		}
 	}

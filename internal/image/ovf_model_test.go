@@ -15,8 +15,8 @@ func TestModelInOthersWords(t *testing.T) {
 	const vbox = `<Machine><Hardware><Firmware type="EFI64"/><Network><Adapter MACAddress="080027000001"/>
 <Adapter enabled="true" MACAddress="080027000002"/></Network></Hardware></Machine></VirtualSystem>`
 	for _, want := range []*argonv1.Model{
-		{Chipset: argonv1.Chipset_CHIPSET_PC, Profile: "legacy", DiskBus: argonv1.DiskBus_DISK_BUS_IDE, Card: argonv1.CardModel_CARD_MODEL_PCNET},
-		{Chipset: argonv1.Chipset_CHIPSET_PC, Profile: "modern", DiskBus: argonv1.DiskBus_DISK_BUS_SATA, Card: argonv1.CardModel_CARD_MODEL_E1000E},
+		{Chipset: argonv1.Chipset_CHIPSET_PC, Profile: "legacy", DiskBus: argonv1.DiskBus_DISK_BUS_IDE, Nic: argonv1.NicModel_NIC_MODEL_PCNET},
+		{Chipset: argonv1.Chipset_CHIPSET_PC, Profile: "modern", DiskBus: argonv1.DiskBus_DISK_BUS_SATA, Nic: argonv1.NicModel_NIC_MODEL_E1000E},
 	} {
 		text := writeOVF(Description{Model: want, MACs: []string{""}}, []Source{{Size: mib}, {Size: 2 * mib}, {Size: 3 * mib}}, nil)
 		text = regexp.MustCompile(`<argon:.*|ovf:fileRef="\w+"`).ReplaceAllString(text, "")

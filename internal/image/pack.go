@@ -246,7 +246,7 @@ func writeOVF(about Description, disks []Source, files []packedFile) string {
 			address = "<rasd:Address>" + mac + "</rasd:Address>"
 		}
 		item(40+i, fmt.Sprintf("network%d", i+1), address+"<rasd:AutomaticAllocation>true</rasd:AutomaticAllocation><rasd:Connection>network</rasd:Connection>",
-			fmt.Sprintf("<rasd:ResourceSubType>%s</rasd:ResourceSubType><rasd:ResourceType>%d</rasd:ResourceType>", ovfCard(about.Model), ovfEthernet))
+			fmt.Sprintf("<rasd:ResourceSubType>%s</rasd:ResourceSubType><rasd:ResourceType>%d</rasd:ResourceType>", ovfNIC(about.Model), ovfEthernet))
 	}
 	if about.Firmware == "uefi" {
 		b.WriteString("      <vmw:Config ovf:required=\"false\" vmw:key=\"firmware\" vmw:value=\"efi\"/>\n")

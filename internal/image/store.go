@@ -43,8 +43,8 @@ type Options struct {
 	// Free says how many bytes of Dir's file system are free, and how many it
 	// has; nil: ask the kernel.
 	Free func(dir string) (free, total uint64, err error)
-	// Programs makes images of programs; nil: there are none.
-	Programs Programs
+	// Apps makes images of programs; nil: there are none.
+	Apps Apps
 }
 
 // Store keeps images as DIR/<id>.raw: sparse, complete, and durable once there
@@ -56,7 +56,7 @@ type Store struct {
 	http *http.Client
 	free func(dir string) (free, total uint64, err error)
 
-	programs Programs
+	apps Apps
 
 	mu sync.Mutex
 	// Stored, but perhaps not recorded yet: see Staged.
@@ -66,7 +66,7 @@ type Store struct {
 // NewStore opens the images of a directory and deletes what an interrupted
 // import left in it.
 func NewStore(o Options) (*Store, error) {
-	s := &Store{dir: o.Dir, log: o.Log, tool: o.Tool, http: o.HTTP, free: o.Free, programs: o.Programs, fresh: map[string]bool{}}
+	s := &Store{dir: o.Dir, log: o.Log, tool: o.Tool, http: o.HTTP, free: o.Free, apps: o.Apps, fresh: map[string]bool{}}
 	if s.tool == "" {
 		s.tool = "qemu-img"
 	}

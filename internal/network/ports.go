@@ -25,7 +25,7 @@ type Publication struct {
 	// when it changes.
 	Placement uint64
 	// Unwell: others of the same port are better. Several of one are copies of a program.
-	Unwell bool
+	Unhealthy bool
 }
 
 // leadsTo reports whether two publications lead to the same guest.
@@ -196,9 +196,9 @@ func (l *listener) turns() []Publication {
 	list := slices.Concat(l.pubs[at:], l.pubs[:at])
 	slices.SortStableFunc(list, func(a, b Publication) int {
 		switch {
-		case a.Unwell == b.Unwell:
+		case a.Unhealthy == b.Unhealthy:
 			return 0
-		case a.Unwell:
+		case a.Unhealthy:
 			return 1
 		}
 		return -1

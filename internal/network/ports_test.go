@@ -384,7 +384,7 @@ func TestCopies(t *testing.T) {
 	var pubs []Publication
 	for _, id := range []string{"M1", "M2", "M3", "M4"} {
 		at := Target{MachineID: id, GuestPort: 80}
-		pubs = append(pubs, Publication{Port: 8080, Target: at, ServerID: "a", Unwell: id == "M3"})
+		pubs = append(pubs, Publication{Port: 8080, Target: at, ServerID: "a", Unhealthy: id == "M3"})
 		if id != "M4" { // that does not listen
 			w.listens(at, func(conn net.Conn) { _, _ = io.WriteString(conn, id) })
 		}

@@ -40,7 +40,7 @@ func activity(st *catalog.State, v *argonv1.Volume) []string {
 			progress(status.GetRollbackDoneBytes(), status.GetRollbackTotalBytes(), nil, nil))
 	}
 	if record.Growing(v) {
-		say("growing to %s", humanize.IBytes(v.GetWantedBytes()))
+		say("growing to %s", humanize.IBytes(v.GetDesiredSizeBytes()))
 	}
 	if record.ScrubPending(v) {
 		switch name := status.GetScrubbedSnapshot(); {

@@ -53,9 +53,9 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(argonv1connect.NewMachineServiceHandler(machineService{a}, options...))
 	mux.Handle(argonv1connect.NewCheckpointServiceHandler(checkpointService{a}, options...))
 	mux.Handle(argonv1connect.NewNetworkServiceHandler(networkService{a}, options...))
-	mux.Handle(argonv1connect.NewAddressServiceHandler(addressService{a}, options...))
+	mux.Handle(argonv1connect.NewFloatingIPServiceHandler(addressService{a}, options...))
 	mux.Handle(argonv1connect.NewFirewallServiceHandler(firewallService{a}, options...))
-	mux.Handle(argonv1connect.NewProgramServiceHandler(programService{a}, options...))
+	mux.Handle(argonv1connect.NewAppServiceHandler(appService{a}, options...))
 	mux.Handle(argonv1connect.NewSecretServiceHandler(secretService{a}, options...))
 	mux.Handle(argonv1connect.NewEventServiceHandler(eventService{a}, options...))
 	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogService{a}, options...))
@@ -63,7 +63,7 @@ func (a *API) Handler() http.Handler {
 	mux.HandleFunc("GET "+metricsPath, a.metrics)
 	mux.Handle("/debug/pprof/", a.profiles())
 	mux.HandleFunc("GET "+installPath+"{token}", a.installScript)
-	mux.HandleFunc("GET "+installPath+"{token}/argon", a.installProgram)
+	mux.HandleFunc("GET "+installPath+"{token}/argon", a.installApp)
 	return a.whileAuthorized(a.throughVoter(mux))
 }
 

@@ -51,12 +51,12 @@ type world struct {
 	volumes  argonv1connect.VolumeServiceClient
 	machines argonv1connect.MachineServiceClient
 	networks argonv1connect.NetworkServiceClient
-	follows  argonv1connect.AddressServiceClient
+	follows  argonv1connect.FloatingIPServiceClient
 	firewall argonv1connect.FirewallServiceClient
 	snaps    argonv1connect.SnapshotServiceClient
 	checks   argonv1connect.CheckpointServiceClient
 	events   argonv1connect.EventServiceClient
-	programs argonv1connect.ProgramServiceClient
+	apps     argonv1connect.AppServiceClient
 	secrets  argonv1connect.SecretServiceClient
 }
 
@@ -91,10 +91,10 @@ func (l *fakeLocal) Join(context.Context, *argonv1.JoinRequest) (*argonv1.JoinRe
 }
 
 func (l *fakeLocal) Introduce(who Caller, _ *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
-	return &argonv1.IntroduceResponse{Self: &argonv1.Whereabouts{ServerId: who.ID}}, nil
+	return &argonv1.IntroduceResponse{Self: &argonv1.ServerEndpoint{ServerId: who.ID}}, nil
 }
 
-func (l *fakeLocal) Meet(context.Context, []string) ([]*argonv1.Whereabouts, error) {
+func (l *fakeLocal) Meet(context.Context, []string) ([]*argonv1.ServerEndpoint, error) {
 	return nil, errors.New("nobody answers there")
 }
 
@@ -184,12 +184,12 @@ func (w *world) serve(h http.Handler) {
 	w.volumes = argonv1connect.NewVolumeServiceClient(c, s.URL)
 	w.machines = argonv1connect.NewMachineServiceClient(c, s.URL)
 	w.networks = argonv1connect.NewNetworkServiceClient(c, s.URL)
-	w.follows = argonv1connect.NewAddressServiceClient(c, s.URL)
+	w.follows = argonv1connect.NewFloatingIPServiceClient(c, s.URL)
 	w.firewall = argonv1connect.NewFirewallServiceClient(c, s.URL)
 	w.snaps = argonv1connect.NewSnapshotServiceClient(c, s.URL)
 	w.checks = argonv1connect.NewCheckpointServiceClient(c, s.URL)
 	w.events = argonv1connect.NewEventServiceClient(c, s.URL)
-	w.programs = argonv1connect.NewProgramServiceClient(c, s.URL)
+	w.apps = argonv1connect.NewAppServiceClient(c, s.URL)
 	w.secrets = argonv1connect.NewSecretServiceClient(c, s.URL)
 }
 
@@ -226,7 +226,7 @@ func (w *world) agentsPass(ctx context.Context, st *catalog.State) {
 		}
 	}
 	for m := range st.Machines.Values() {
-		if m.GetRun().GetWanted() == argonv1.Wanted_WANTED_REMOVED {
+		if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
 			_ = w.store.Machines.Delete(ctx, m)
 		}
 	}
@@ -247,7 +247,7 @@ func carryOut(v *argonv1.Volume) {
 			s.State, s.ReplicaIds = taken, all
 		}
 	}
-	v.SizeBytes = max(v.GetSizeBytes(), v.GetWantedBytes())
+	v.SizeBytes = max(v.GetSizeBytes(), v.GetDesiredSizeBytes())
 }
 
 type fakeMembers struct{}
@@ -260,7 +260,7 @@ func (fakeMembers) Renew(context.Context, *argonv1.RenewCertificateRequest) (*ar
 	return &argonv1.RenewCertificateResponse{}, nil
 }
 
-func (fakeMembers) RotateAuthority(context.Context) (*argonv1.Cluster, error) {
+func (fakeMembers) RotateCA(context.Context) (*argonv1.Cluster, error) {
 	return &argonv1.Cluster{}, nil
 }
 
@@ -290,8 +290,8 @@ func (fakeMembers) Backup(_ context.Context, _ bool, send func([]byte) error) er
 
 func (fakeMembers) LeaderID(context.Context) string { return "A" }
 
-func (fakeMembers) CatalogLoad(context.Context) (*argonv1.CatalogLoad, error) {
-	return &argonv1.CatalogLoad{UsedBytes: 600, QuotaBytes: 1000, FileBytes: 700}, nil
+func (fakeMembers) CatalogLoad(context.Context) (*argonv1.CatalogUsage, error) {
+	return &argonv1.CatalogUsage{UsedBytes: 600, QuotaBytes: 1000, FileBytes: 700}, nil
 }
 
 type fakeVolumes struct {

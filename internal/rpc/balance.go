@@ -28,14 +28,14 @@ func (s clusterService) ShowBalance(ctx context.Context, req *connect.Request[ar
 	if err != nil {
 		return nil, err
 	}
-	running, now := st.Cluster.GetBalancing(), p.Now()
-	if req.Msg.GetAsIfRun() {
+	running, now := st.Cluster.GetRebalanceRequested(), p.Now()
+	if req.Msg.GetAssumeRequested() {
 		st = asIfRun(st, now)
 	}
 	ledger := p.Ledgers.Of(st)
 	loads := ledger.Loads()
 	res := &argonv1.ShowBalanceResponse{
-		Balance: st.Cluster.GetSettings().GetBalance(), Running: running, Waits: balance.Waits(st, now, p.Lost()), Score: balance.Score(loads),
+		Balance: st.Cluster.GetSettings().GetBalance(), Running: running, BlockedReason: balance.Waits(st, now, p.Lost()), Score: balance.Score(loads),
 	}
 	for _, l := range loads {
 		if l.Runs || l.Keeps {
@@ -47,7 +47,7 @@ func (s clusterService) ShowBalance(ctx context.Context, req *connect.Request[ar
 	}
 	for _, m := range balance.UnderWay(st) {
 		move := moveView(st, m)
-		move.UnderWay = true
+		move.InProgress = true
 		res.Moves = append(res.Moves, move)
 	}
 	// What moves by itself, what would if it were asked to, and what would if nothing held it.
@@ -62,35 +62,35 @@ func (s clusterService) ShowBalance(ctx context.Context, req *connect.Request[ar
 		for _, m := range list {
 			move := moveView(st, m)
 			if round > 0 && m.Machine != nil {
-				move.Stays = cmp.Or(asked.Stays(m.Machine), first.Stays(m.Machine))
+				move.SkipReason = cmp.Or(asked.Stays(m.Machine), first.Stays(m.Machine))
 			}
-			if move.GetStays() != "" {
+			if move.GetSkipReason() != "" {
 				proposed = true
 			} else if proposed {
-				move.Stays = "it is only proposed: see `argon balance run`"
+				move.SkipReason = "it is only proposed: see `argon balance run`"
 			}
 			res.Moves = append(res.Moves, move)
 		}
 	}
 	res.ScoreAfter = scores[1]
 	if left := balance.Left(st, moves[0], now); left > 0 {
-		res.Left = durationpb.New(left)
+		res.RemainingTime = durationpb.New(left)
 	}
 	return answer(res, nil)
 }
 
-// asIfRun is a state with the order to move all once.
+// assumeRequested is a state with the order to move all once.
 func asIfRun(st *catalog.State, now time.Time) *catalog.State {
 	next := st.Clone()
 	next.Cluster = proto.CloneOf(st.Cluster)
-	next.Cluster.Balancing = timestamppb.New(now)
+	next.Cluster.RebalanceRequested = timestamppb.New(now)
 	return next
 }
 
 func moveView(st *catalog.State, m balance.Move) *argonv1.BalanceMove {
 	return &argonv1.BalanceMove{
 		MachineName: m.Machine.GetMeta().GetName(), VolumeName: m.Volume.GetMeta().GetName(), ImageName: m.Image.GetMeta().GetName(),
-		FromServerName: serverName(st, m.From), ToServerName: serverName(st, m.To), Gain: 100 * m.Worth, Bytes: m.Bytes, Mends: m.Mends,
+		FromServerName: serverName(st, m.From), ToServerName: serverName(st, m.To), Gain: 100 * m.Worth, Bytes: m.Bytes, ViolatedRule: m.Mends,
 	}
 }
 
@@ -106,7 +106,7 @@ func (s clusterService) RunBalance(ctx context.Context, _ *connect.Request[argon
 	}
 	now := p.Now()
 	st = asIfRun(st, now)
-	res := &argonv1.RunBalanceResponse{Waits: balance.Waits(st, now, p.Lost())}
+	res := &argonv1.RunBalanceResponse{BlockedReason: balance.Waits(st, now, p.Lost())}
 	for _, m := range balance.Find(p.Ledgers.Of(st), balance.Options{Most: mostMoves, Replicas: true, Stays: balance.NewHolds(st, now).Stays}) {
 		res.Moves = append(res.Moves, moveView(st, m))
 	}
@@ -115,8 +115,8 @@ func (s clusterService) RunBalance(ctx context.Context, _ *connect.Request[argon
 	}
 	bounded, cancel := context.WithTimeout(ctx, catalogTimeout)
 	defer cancel()
-	if _, err := p.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) { c.Balancing = timestamppb.New(now) }); err != nil {
-		return nil, noMajority(ctx, err)
+	if _, err := p.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) { c.RebalanceRequested = timestamppb.New(now) }); err != nil {
+		return nil, noQuorum(ctx, err)
 	}
 	return answer(res, nil)
 }

@@ -11,13 +11,13 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-func sized(mebibytes uint64, moves argonv1.Moves) func(*argonv1.Machine) {
-	return func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Spec.Moves = mebibytes*mib, moves }
+func sized(mebibytes uint64, moves argonv1.RebalancePolicy) func(*argonv1.Machine) {
+	return func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Spec.Rebalance = mebibytes*mib, moves }
 }
 
 func (w *world) showBalance(asIfRun bool) *argonv1.ShowBalanceResponse {
 	w.t.Helper()
-	res, err := call(w.t, w.cluster.ShowBalance, &argonv1.ShowBalanceRequest{AsIfRun: asIfRun})
+	res, err := call(w.t, w.cluster.ShowBalance, &argonv1.ShowBalanceRequest{AssumeRequested: asIfRun})
 	w.must(err)
 	return res
 }
@@ -25,10 +25,10 @@ func (w *world) showBalance(asIfRun bool) *argonv1.ShowBalanceResponse {
 // What is pinned is shown as that, and neither counts as moved nor takes the place of what does move.
 func TestBalanceIsOfWhatWillMove(t *testing.T) {
 	w := newWorld(t)
-	w.runs("pinned-1", sized(1024, argonv1.Moves_MOVES_NEVER))
-	w.runs("pinned-2", sized(1024, argonv1.Moves_MOVES_NEVER))
+	w.runs("pinned-1", sized(1024, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER))
+	w.runs("pinned-2", sized(1024, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER))
 	shown := w.showBalance(false)
-	if moves := shown.GetMoves(); len(moves) != 1 || moves[0].GetStays() != "it is pinned" || shown.GetScoreAfter() != shown.GetScore() {
+	if moves := shown.GetMoves(); len(moves) != 1 || moves[0].GetSkipReason() != "it is pinned" || shown.GetScoreAfter() != shown.GetScore() {
 		t.Errorf("all is pinned: %v", shown)
 	}
 	ran, err := call(t, w.cluster.RunBalance, &argonv1.RunBalanceRequest{})
@@ -36,10 +36,10 @@ func TestBalanceIsOfWhatWillMove(t *testing.T) {
 		t.Errorf("all is pinned, and there is to move %v, %v", ran, err)
 	}
 
-	w.runs("free", sized(2048, argonv1.Moves_MOVES_UNSPECIFIED))
+	w.runs("free", sized(2048, argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED))
 	for asIfRun, stays := range map[bool]bool{false: true, true: false} {
 		shown = w.showBalance(asIfRun)
-		if moves := shown.GetMoves(); len(moves) != 1 || moves[0].GetMachineName() != "free" || moves[0].GetStays() != "" != stays ||
+		if moves := shown.GetMoves(); len(moves) != 1 || moves[0].GetMachineName() != "free" || moves[0].GetSkipReason() != "" != stays ||
 			shown.GetScoreAfter() >= shown.GetScore() || shown.GetRunning() != nil {
 			t.Errorf("as if run: %v: %v", asIfRun, shown)
 		}
@@ -48,16 +48,16 @@ func TestBalanceIsOfWhatWillMove(t *testing.T) {
 	since := time.Now()
 	w.parts.Lost = func() map[string]time.Time { return map[string]time.Time{"B": since} }
 	ran, err = call(t, w.cluster.RunBalance, &argonv1.RunBalanceRequest{})
-	if err != nil || len(ran.GetMoves()) != 1 || ran.GetMoves()[0].GetMachineName() != "free" || !strings.Contains(ran.GetWaits(), "server b is lost") {
+	if err != nil || len(ran.GetMoves()) != 1 || ran.GetMoves()[0].GetMachineName() != "free" || !strings.Contains(ran.GetBlockedReason(), "server b is lost") {
 		t.Errorf("there is to move %v, %v", ran, err)
 	}
-	if shown = w.showBalance(false); shown.GetRunning() == nil || shown.GetWaits() != ran.GetWaits() || shown.GetMoves()[0].GetStays() != "" {
+	if shown = w.showBalance(false); shown.GetRunning() == nil || shown.GetBlockedReason() != ran.GetBlockedReason() || shown.GetMoves()[0].GetSkipReason() != "" {
 		t.Errorf("after the order: %v", shown)
 	}
 }
 
 // A program whose volumes could lie nowhere is refused, and does not wait for ever.
-func TestProgramVolumesMustHaveAPlace(t *testing.T) {
-	g := &argonv1.Program{Spec: &argonv1.ProgramSpec{Volumes: []*argonv1.ProgramVolume{{Name: "d", Path: "/d", Storage: &argonv1.Storage{Class: "tape"}}}}}
-	wantError(t, programVolumes(catalog.NewState(), g), connect.CodeInvalidArgument, "no disk is of class")
+func TestAppVolumesMustHaveAPlace(t *testing.T) {
+	g := &argonv1.App{Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "d", Path: "/d", Storage: &argonv1.Storage{Class: "tape"}}}}}
+	wantError(t, appVolumes(catalog.NewState(), g), connect.CodeInvalidArgument, "no disk is of class")
 }

@@ -22,13 +22,13 @@ func (p *Parts) fresh(ctx context.Context) (*catalog.State, error) {
 	bounded, cancel := context.WithTimeout(ctx, catalogTimeout)
 	defer cancel()
 	if err := p.View.Sync(bounded); err != nil {
-		return nil, noMajority(ctx, err)
+		return nil, noQuorum(ctx, err)
 	}
 	return p.View.State(), nil
 }
 
-// noMajority explains why the catalog could not be read or written.
-func noMajority(ctx context.Context, err error) error {
+// noQuorum explains why the catalog could not be read or written.
+func noQuorum(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -38,7 +38,7 @@ func noMajority(ctx context.Context, err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) && !catalog.Unavailable(err) {
 		return err
 	}
-	return failure(reasonNoMajority, "the cluster has no majority of its voters, so nothing can be read or changed: start the servers that are down (see `argon status`); if they are gone for good, see `argon help cluster recover`")
+	return failure(reasonNoQuorum, "the cluster has no majority of its voters, so nothing can be read or changed: start the servers that are down (see `argon status`); if they are gone for good, see `argon help cluster recover`")
 }
 
 // change makes one transaction of what plan puts into it, and begins anew when
@@ -62,7 +62,7 @@ func (p *Parts) change(ctx context.Context, plan func(st *catalog.State, txn *ca
 			return nil
 		}
 		if !errors.Is(err, catalog.ErrConflict) && !errors.Is(err, catalog.ErrNotFound) {
-			return noMajority(ctx, err)
+			return noQuorum(ctx, err)
 		}
 	}
 	return failure(reasonConflict, "the records change all the time: try again")

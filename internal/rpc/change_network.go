@@ -18,7 +18,7 @@ import (
 
 // changeable are the fields of a network that its machines and servers can learn anew. With any
 // other it would be another network.
-var changeable = []string{"lan.range", "lan.gateway", "lan.bgp_peer"}
+var changeable = []string{"lan.range", "lan.gateway", "bridged.bgp_peer"}
 
 // SetNetwork answers once the change is recorded. Servers carry it out from then on; machines
 // hear of a new gateway when they ask for their address again.
@@ -67,9 +67,9 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 		switch {
 		case !slices.ContainsFunc(changeable, below):
 			return nil, invalid("%s: %s can't be changed: make another network, and have the machines move there", is, path)
-		case old.GetSpec().GetLan() == nil:
+		case old.GetSpec().GetBridged() == nil:
 			return nil, invalid("%s: only networks that were made with --bridge have that", is)
-		case !below("lan.bgp_peer") && len(old.GetSpec().GetLan().GetSubnets()) == 0:
+		case !below("bridged.bgp_peer") && len(old.GetSpec().GetBridged().GetSubnets()) == 0:
 			return nil, invalid("%s: its machines get their addresses from others there, and the gateway as well", is)
 		}
 		if err := setField(n.GetSpec().ProtoReflect(), proto.CloneOf(req.GetSpec()).ProtoReflect(), path); err != nil {
@@ -77,7 +77,7 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 		}
 	}
 	if len(paths) > 0 {
-		if err := checkChanged(st, is, old, n.GetSpec().GetLan()); err != nil {
+		if err := checkChanged(st, is, old, n.GetSpec().GetBridged()); err != nil {
 			return nil, err
 		}
 	}
@@ -91,14 +91,14 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 }
 
 // checkChanged refuses what would leave out those who are in a LAN, or be in their way.
-func checkChanged(st *catalog.State, is resource, old *argonv1.Network, lan *argonv1.Lan) error {
+func checkChanged(st *catalog.State, is resource, old *argonv1.Network, lan *argonv1.Bridged) error {
 	if err := checkAddresses(st, is, lan); err != nil {
 		return err
 	}
 	if err := checkPeer(is, lan); err != nil {
 		return err
 	}
-	had, has := record.Range(old), record.Range(&argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{Lan: lan}}})
+	had, has := record.Range(old), record.Range(&argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lan}}})
 	for _, m := range members(st, old) {
 		a := firstAddress(m)
 		switch {
@@ -109,7 +109,7 @@ func checkChanged(st *catalog.State, is resource, old *argonv1.Network, lan *arg
 		}
 	}
 	for a := range st.AddressesIn(old.GetMeta().GetId()) {
-		follows := resource{"address", a.GetMeta().GetName()}
+		follows := resource{"floating-ip", a.GetMeta().GetName()}
 		for _, text := range a.GetSpec().GetIps() {
 			ip, _ := netip.ParseAddr(text) // the catalog has good ones only
 			if text == lan.GetGateway() {

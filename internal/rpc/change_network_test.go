@@ -20,11 +20,11 @@ func TestSetNetwork(t *testing.T) {
 		})
 		w.must(err)
 	}
-	lab := &argonv1.Lan{
+	lab := &argonv1.Bridged{
 		Bridge: "br1", Subnets: []string{"192.0.2.0/24"}, Range: "192.0.2.100-192.0.2.110", Gateway: "192.0.2.1",
 		BgpPeer: &argonv1.BgpPeer{Address: "192.0.2.1", As: 64512, OwnAs: 64512, Password: "secret"},
 	}
-	res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "lab", Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{Lan: lab}}})
+	res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "lab", Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lab}}})
 	if w.must(err); strings.Contains(res.String(), "secret") {
 		t.Errorf("it tells the router's password: %v", res)
 	}
@@ -36,33 +36,33 @@ func TestSetNetwork(t *testing.T) {
 	w.must(w.follow("far", "lab", "203.0.113.7", "web", 80))
 	for _, tc := range []struct {
 		what, network string
-		lan           *argonv1.Lan
+		lan           *argonv1.Bridged
 		paths         string
 		want          argonv1.ErrorReason
 		says          string
 	}{
-		{"without a machine's address", "lab", &argonv1.Lan{Range: "192.0.2.100-192.0.2.104"}, "lan.range", reasonInUse, "machine high has 192.0.2.105"},
-		{"with one that follows", "lab", &argonv1.Lan{Range: "192.0.2.50-192.0.2.110"}, "lan.range", reasonInUse, "address near has 192.0.2.50"},
-		{"outside of its subnet", "lab", &argonv1.Lan{Range: "192.0.2.100-192.0.3.110"}, "lan.range", reasonInvalid, "192.0.3.110 is not in"},
+		{"without a machine's address", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.2.104"}, "lan.range", reasonInUse, "machine high has 192.0.2.105"},
+		{"with one that follows", "lab", &argonv1.Bridged{Range: "192.0.2.50-192.0.2.110"}, "lan.range", reasonInUse, "address near has 192.0.2.50"},
+		{"outside of its subnet", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.3.110"}, "lan.range", reasonInvalid, "192.0.3.110 is not in"},
 		{"no range", "lab", nil, "lan.range", reasonInvalid, "which are free"},
-		{"a gateway outside", "lab", &argonv1.Lan{Gateway: "192.0.3.1"}, "lan.gateway", reasonInvalid, "192.0.3.1 is not in"},
-		{"a machine's", "lab", &argonv1.Lan{Gateway: "192.0.2.20"}, "lan.gateway", reasonInUse, "machine low has 192.0.2.20"},
-		{"one that follows", "lab", &argonv1.Lan{Gateway: "192.0.2.50"}, "lan.gateway", reasonInUse, "address near is 192.0.2.50"},
-		{"no router, which an address needs", "lab", nil, "lan.bgp_peer", reasonInUse, "address far"},
-		{"no AS", "lab", &argonv1.Lan{BgpPeer: &argonv1.BgpPeer{Address: "192.0.2.1"}}, "lan.bgp_peer", reasonInvalid, "which AS"},
-		{"another bridge", "lab", &argonv1.Lan{Bridge: "br0"}, "lan.bridge", reasonInvalid, "can't be changed"},
-		{"another kind", "shop", &argonv1.Lan{Gateway: "192.0.2.1"}, "lan.gateway", reasonInvalid, "--bridge"},
-		{"addresses from others", "office", &argonv1.Lan{Gateway: "192.0.2.1"}, "lan.gateway", reasonInvalid, "from others"},
+		{"a gateway outside", "lab", &argonv1.Bridged{Gateway: "192.0.3.1"}, "lan.gateway", reasonInvalid, "192.0.3.1 is not in"},
+		{"a machine's", "lab", &argonv1.Bridged{Gateway: "192.0.2.20"}, "lan.gateway", reasonInUse, "machine low has 192.0.2.20"},
+		{"one that follows", "lab", &argonv1.Bridged{Gateway: "192.0.2.50"}, "lan.gateway", reasonInUse, "address near is 192.0.2.50"},
+		{"no router, which an address needs", "lab", nil, "bridged.bgp_peer", reasonInUse, "address far"},
+		{"no AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "192.0.2.1"}}, "bridged.bgp_peer", reasonInvalid, "which AS"},
+		{"another bridge", "lab", &argonv1.Bridged{Bridge: "br0"}, "lan.bridge", reasonInvalid, "can't be changed"},
+		{"another kind", "shop", &argonv1.Bridged{Gateway: "192.0.2.1"}, "lan.gateway", reasonInvalid, "--bridge"},
+		{"addresses from others", "office", &argonv1.Bridged{Gateway: "192.0.2.1"}, "lan.gateway", reasonInvalid, "from others"},
 		{"no network", "none", nil, "lan.gateway", reasonNotFound, "none"},
-		{"more addresses", "lab", &argonv1.Lan{Range: "192.0.2.90-192.0.2.120"}, "lan.range", 0, ""},
-		{"a password too long", "lab", &argonv1.Lan{BgpPeer: &argonv1.BgpPeer{Password: strings.Repeat("x", 81)}}, "lan.bgp_peer.password", reasonInvalid, "80 bytes"},
-		{"too far", "lab", &argonv1.Lan{BgpPeer: &argonv1.BgpPeer{Hops: 256}}, "lan.bgp_peer.hops", reasonInvalid, "255 hops"},
-		{"another router", "lab", &argonv1.Lan{BgpPeer: &argonv1.BgpPeer{Address: "2001:db8::1"}}, "lan.bgp_peer.address", 0, ""},
-		{"another AS", "lab", &argonv1.Lan{BgpPeer: &argonv1.BgpPeer{As: 64513}}, "lan.bgp_peer.as", 0, ""},
+		{"more addresses", "lab", &argonv1.Bridged{Range: "192.0.2.90-192.0.2.120"}, "lan.range", 0, ""},
+		{"a password too long", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Password: strings.Repeat("x", 81)}}, "bridged.bgp_peer.password", reasonInvalid, "80 bytes"},
+		{"too far", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Hops: 256}}, "bridged.bgp_peer.hops", reasonInvalid, "255 hops"},
+		{"another router", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "2001:db8::1"}}, "bridged.bgp_peer.address", 0, ""},
+		{"another AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{As: 64513}}, "bridged.bgp_peer.as", 0, ""},
 		{"no gateway", "lab", nil, "lan.gateway", 0, ""},
 	} {
 		_, err := call(t, w.networks.SetNetwork, &argonv1.SetNetworkRequest{
-			Name: tc.network, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{Lan: tc.lan}}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{tc.paths}},
+			Name: tc.network, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: tc.lan}}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{tc.paths}},
 		})
 		if whyNot(err) != tc.want || err != nil && !strings.Contains(err.Error(), tc.says) {
 			t.Errorf("%s: %v, want %v, %q", tc.what, err, tc.want, tc.says)
@@ -71,7 +71,7 @@ func TestSetNetwork(t *testing.T) {
 	peer := &argonv1.BgpPeer{Address: "2001:db8::1", As: 64513, OwnAs: 64512, Password: "secret"}
 	n, err := w.store.Networks.ByName(t.Context(), "lab")
 	w.must(err)
-	if got := n.GetSpec().GetLan(); got.GetRange() != "192.0.2.90-192.0.2.120" || got.GetGateway() != "" || got.GetBgpPeer().String() != peer.String() || got.GetBridge() != "br1" {
+	if got := n.GetSpec().GetBridged(); got.GetRange() != "192.0.2.90-192.0.2.120" || got.GetGateway() != "" || got.GetBgpPeer().String() != peer.String() || got.GetBridge() != "br1" {
 		t.Errorf("it has become %v", got)
 	}
 }

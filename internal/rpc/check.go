@@ -155,7 +155,7 @@ func freePorts(st *catalog.State, machine string, ports []*argonv1.PublishedPort
 			same := func(other *argonv1.PublishedPort) bool {
 				return other.GetClusterPort() == p.GetClusterPort() && other.GetUdp() == p.GetUdp()
 			}
-			if cmp.Or(m.GetCopyOf().GetProgram(), m.GetMeta().GetName()) != machine && slices.ContainsFunc(m.GetSpec().GetPorts(), same) { // its own are checked as a whole
+			if cmp.Or(m.GetInstanceOf().GetApp(), m.GetMeta().GetName()) != machine && slices.ContainsFunc(m.GetSpec().GetPorts(), same) { // its own are checked as a whole
 				return failure(reasonInUse, "%s: port %s is published by %s already: choose another", is, word, owner(m))
 			}
 		}
@@ -196,7 +196,7 @@ func freeVolume(st *catalog.State, v *argonv1.Volume, what string) error {
 	}
 	if m := userOf(st, v); m != nil {
 		other := m.GetMeta().GetName()
-		if m.GetCopyOf() != nil {
+		if m.GetInstanceOf() != nil {
 			return failure(reasonInUse, "%s: %s is one of %s: remove that first, or update it without the volume", what, resource{"volume", name}, owner(m))
 		}
 		if slices.Contains(m.GetRun().GetDetaching(), v.GetMeta().GetId()) {
@@ -248,8 +248,8 @@ func userOf(st *catalog.State, v *argonv1.Volume) *argonv1.Machine {
 
 // owner names a machine, or the program that a copy is of, in an error.
 func owner(m *argonv1.Machine) string {
-	if c := m.GetCopyOf(); c != nil {
-		return "program " + c.GetProgram()
+	if c := m.GetInstanceOf(); c != nil {
+		return "program " + c.GetApp()
 	}
 	return "machine " + m.GetMeta().GetName()
 }

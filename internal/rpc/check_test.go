@@ -105,7 +105,7 @@ func TestCheckMachine(t *testing.T) {
 		"17 disks":                func(r *argonv1.CreateMachineRequest) { r.Spec.VolumeIds = make([]string, 16) },
 		"9 networks":              func(r *argonv1.CreateMachineRequest) { r.Spec.Networks = unnamed(9) },
 		"use bios or uefi":        func(r *argonv1.CreateMachineRequest) { r.Spec.Firmware = 9 },
-		"no public SSH key":       func(r *argonv1.CreateMachineRequest) { r.Spec.FirstBoot = &argonv1.FirstBoot{SshKeys: []string{"x"}} },
+		"no public SSH key":       func(r *argonv1.CreateMachineRequest) { r.Spec.CloudInit = &argonv1.CloudInit{SshKeys: []string{"x"}} },
 		"given twice":             func(r *argonv1.CreateMachineRequest) { r.Image, r.Spec.VolumeIds = "", []string{"a", "a"} },
 		"go with an image":        func(r *argonv1.CreateMachineRequest) { r.Image, r.Spec.VolumeIds, r.DiskBytes = "", []string{"a"}, mib },
 		"disks: at most":          func(r *argonv1.CreateMachineRequest) { r.Spec.VolumeIds = make([]string, 17) },
@@ -307,7 +307,7 @@ func TestMayDrain(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			st := catalog.NewState()
 			st.Volumes.Put("V", &argonv1.Volume{
-				Meta: &argonv1.Meta{Id: "V", Name: "data"}, SizeBytes: 1 << 30, ReplicasWanted: 2, Epoch: 3,
+				Meta: &argonv1.Meta{Id: "V", Name: "data"}, SizeBytes: 1 << 30, DesiredReplicas: 2, Epoch: 3,
 				Attachment: &argonv1.Attachment{ServerId: "B"},
 				Replicas:   []*argonv1.Replica{{Id: 1, ServerId: "A", State: inSync}, {Id: 2, ServerId: "B", State: inSync}},
 			})

@@ -27,7 +27,7 @@ const (
 	cpFailed   = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED
 	cpRemoving = argonv1.CheckpointState_CHECKPOINT_STATE_REMOVING
 
-	suspended = argonv1.Wanted_WANTED_SUSPENDED
+	suspended = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 )
 
 type checkpointService struct{ *API }
@@ -79,7 +79,7 @@ func (s machineService) askForCheckpoint(ctx context.Context, machine, name stri
 		// Two that ask for one at once meet at the machine.
 		m = proto.CloneOf(m)
 		if purpose == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND {
-			m.Run.Wanted = suspended
+			m.Run.Desired = suspended
 			p.sign(ctx, st, m.GetMeta())
 		}
 		txn.Create(c).Create(memory).Put(m)
@@ -184,7 +184,7 @@ func (s machineService) ResumeMachine(ctx context.Context, req *connect.Request[
 		if err != nil {
 			return err
 		}
-		m.Run.Resume.ServerId, m.Run.Wanted, m.Run.ForceStop = server, argonv1.Wanted_WANTED_RUNNING, false
+		m.Run.Resume.ServerId, m.Run.Desired, m.Run.ForceStop = server, argonv1.DesiredState_DESIRED_STATE_RUNNING, false
 		return resumable(st, m)
 	})
 	return answer(&argonv1.ResumeMachineResponse{Machine: view}, err)
@@ -217,7 +217,7 @@ func resumeSuspended(m *argonv1.Machine) error {
 	case m.GetRun().GetResume() == nil || m.GetAssignment().GetServerId() != "":
 		return failure(reasonBusy, "%s is still being suspended: try again", resource{"machine", name})
 	}
-	m.Run.Resume.Checked = false
+	m.Run.Resume.Verified = false
 	return nil
 }
 
@@ -261,7 +261,7 @@ func asThen(m *argonv1.Machine, c *argonv1.Checkpoint) {
 	m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.VolumeIds = was.GetSpec().GetCpus(), was.GetSpec().GetMemoryBytes(), was.GetSpec().GetVolumeIds()
 	m.Run.Detaching = nil
 	m.Spec.Firmware, m.Spec.Model = was.GetSpec().GetFirmware(), was.GetSpec().GetModel()
-	m.Spec.Networks, m.Spec.FirstBoot = was.GetSpec().GetNetworks(), was.GetSpec().GetFirstBoot()
+	m.Spec.Networks, m.Spec.CloudInit = was.GetSpec().GetNetworks(), was.GetSpec().GetCloudInit()
 	m.Run.GenerationId = record.NextGeneration(was, catalog.NewGeneration())
 }
 
@@ -348,8 +348,8 @@ func (p *Parts) planClone(st *catalog.State, txn *catalog.Txn, req *argonv1.Clon
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name},
 		Spec: &argonv1.MachineSpec{Acceleration: source.GetSpec().GetAcceleration(), StopTimeout: source.GetSpec().GetStopTimeout(), Limits: source.GetSpec().GetLimits()},
 		Run: &argonv1.MachineRun{
-			Wanted: argonv1.Wanted_WANTED_RUNNING,
-			Resume: &argonv1.Resume{CheckpointId: c.GetMeta().GetId(), ServerId: server},
+			Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING,
+			Resume:  &argonv1.Resume{CheckpointId: c.GetMeta().GetId(), ServerId: server},
 		},
 		Assignment: &argonv1.Assignment{},
 		ClonedFrom: source.GetMeta().GetId(),
@@ -369,7 +369,7 @@ func (p *Parts) planClone(st *catalog.State, txn *catalog.Txn, req *argonv1.Clon
 			called = fmt.Sprintf("%s-%d", name, i)
 		}
 		v, err := p.planVolume(st, txn, newVolume{
-			name: called, replicas: parent.GetReplicasWanted(), machine: m.GetMeta().GetId(),
+			name: called, replicas: parent.GetDesiredReplicas(), machine: m.GetMeta().GetId(),
 			parent: parent.GetMeta().GetName(), snapshot: record.Snapshot(parent, c.GetSnapshots()[id]).GetName(),
 		})
 		if err != nil {
@@ -447,9 +447,9 @@ func checkpointView(st *catalog.State, c *argonv1.Checkpoint) *argonv1.Checkpoin
 	c = proto.CloneOf(c)
 	c.Machine = withoutSecrets(c.GetMachine())
 	return &argonv1.CheckpointView{
-		Checkpoint:  c,
-		MachineName: cmp.Or(st.Machines.Get(c.GetMachineId()).GetMeta().GetName(), c.GetMachineId()),
-		ServerName:  serverName(st, c.GetServerId()),
-		Unusable:    machines.Unusable(st, c),
+		Checkpoint:     c,
+		MachineName:    cmp.Or(st.Machines.Get(c.GetMachineId()).GetMeta().GetName(), c.GetMachineId()),
+		ServerName:     serverName(st, c.GetServerId()),
+		UnusableReason: machines.Unusable(st, c),
 	}
 }

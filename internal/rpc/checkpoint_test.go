@@ -64,7 +64,7 @@ func (w *world) saves() {
 			changed := w.view.Changed()
 			st := w.view.State()
 			for id, c := range st.Checkpoints.All() {
-				if c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_WANTED && settled(st, st.Volumes.Get(c.GetMemoryVolumeId())) {
+				if c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED && settled(st, st.Volumes.Get(c.GetMemoryVolumeId())) {
 					w.save(ctx, st, id)
 				}
 			}
@@ -219,7 +219,7 @@ func TestCheckpointWithoutItsParts(t *testing.T) {
 				t.Error("something has changed")
 			}
 			view, err := call(t, w.checks.GetCheckpoint, &argonv1.GetCheckpointRequest{Name: "then"})
-			if err != nil || view.GetCheckpoint().GetUnusable() == "" {
+			if err != nil || view.GetCheckpoint().GetUnusableReason() == "" {
 				t.Errorf("it is listed as %v, %v", view, err)
 			}
 		})
@@ -264,7 +264,7 @@ func TestResumeWhereItCantBe(t *testing.T) {
 			}
 			// The same machine, suspended.
 			w.machine(func(m *argonv1.Machine) {
-				m.Run.Wanted, m.Run.Resume = suspended, &argonv1.Resume{CheckpointId: "x"}
+				m.Run.Desired, m.Run.Resume = suspended, &argonv1.Resume{CheckpointId: "x"}
 			})
 			before = w.kept()
 			wantError(t, w.resumeFrom("", c.server), c.code, c.says)
@@ -306,7 +306,7 @@ func TestCheckpointsAreRefused(t *testing.T) {
 	w.checkpoint("then", func(c *argonv1.Checkpoint) { c.State = cpReady })
 
 	w.machine(func(m *argonv1.Machine) {
-		m.Run.Wanted, m.Assignment.ServerId = argonv1.Wanted_WANTED_RUNNING, "A"
+		m.Run.Desired, m.Assignment.ServerId = argonv1.DesiredState_DESIRED_STATE_RUNNING, "A"
 		m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: m.GetAssignment().GetEpoch()}
 	})
 	before = w.kept()

@@ -113,7 +113,7 @@ func (a *API) noteClient(ctx context.Context, p *Parts, c Caller) {
 	defer cancel()
 	err := p.Store.Clients.Create(bounded, &argonv1.ClientCertificate{
 		Serial: c.Serial, Client: c.ID, Created: timestamppb.New(p.Now()), Expires: timestamppb.New(c.Expires),
-		OnlyMetrics: c.Kind == Monitor,
+		MetricsOnly: c.Kind == Monitor,
 	})
 	if err != nil && !errors.Is(err, catalog.ErrExists) {
 		a.log.Warn("a client certificate from before they were recorded can't be", "client", c.ID, "err", err)
@@ -150,13 +150,13 @@ func certificateWarnings(st *catalog.State, now time.Time) []string {
 	return w
 }
 
-func authorityWaits(st *catalog.State, now time.Time) []string {
-	return record.AuthorityWaits(st.Cluster, sorted(&st.Servers), slices.Collect(st.Clients.Values()), now)
+func caWaits(st *catalog.State, now time.Time) []string {
+	return record.CAWaits(st.Cluster, sorted(&st.Servers), slices.Collect(st.Clients.Values()), now)
 }
 
-// authorityWarnings name one of those that a change of the authority waits for.
-func authorityWarnings(st *catalog.State, now time.Time) []string {
-	waits := authorityWaits(st, now)
+// caWarnings name one of those that a change of the authority waits for.
+func caWarnings(st *catalog.State, now time.Time) []string {
+	waits := caWaits(st, now)
 	if len(waits) == 0 {
 		return nil
 	}

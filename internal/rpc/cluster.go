@@ -105,10 +105,10 @@ func checkSettings(set *argonv1.Settings) error {
 	if rate := set.GetBalanceBytesPerSecond(); rate > 0 && rate < leastBalanceRate {
 		return invalid("servers filled by %d bytes a second: give 1 MiB at least, or 0 for no limit", rate)
 	}
-	if name, all := set.GetProcessorModel(), record.ProcessorModels(); name != "" && all[name] == 0 {
+	if name, all := set.GetCpuModel(), record.ProcessorModels(); name != "" && all[name] == 0 {
 		return invalid("processors %.40q: give auto, v1 to v4, host, or one of %s", name, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
 	}
-	if p := set.GetProcessor(); !known(p) {
+	if p := set.GetCpuLevel(); !known(p) {
 		return invalid("processors %d: give auto, v1, v2, v3, v4 or host", p)
 	}
 	if n := set.GetCpuOvercommit(); n > maxCPUOvercommit {
@@ -139,17 +139,17 @@ func (s clusterService) RenewCertificate(ctx context.Context, req *connect.Reque
 	return answer(res, err)
 }
 
-func (s clusterService) RotateAuthority(ctx context.Context, _ *connect.Request[argonv1.RotateAuthorityRequest]) (*connect.Response[argonv1.RotateAuthorityResponse], error) {
+func (s clusterService) RotateCa(ctx context.Context, _ *connect.Request[argonv1.RotateCaRequest]) (*connect.Response[argonv1.RotateCaResponse], error) {
 	p, err := s.parts()
 	if err != nil {
 		return nil, err
 	}
-	c, err := p.Members.RotateAuthority(ctx)
+	c, err := p.Members.RotateCA(ctx)
 	if err != nil {
-		return nil, noMajority(ctx, err)
+		return nil, noQuorum(ctx, err)
 	}
 	p.tell(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "authority-changes", "another authority begins to take the place of the present one")
-	return answer(&argonv1.RotateAuthorityResponse{Cluster: c}, nil)
+	return answer(&argonv1.RotateCaResponse{Cluster: c}, nil)
 }
 
 func (s clusterService) Status(ctx context.Context, _ *connect.Request[argonv1.StatusRequest]) (*connect.Response[argonv1.StatusResponse], error) {
@@ -162,13 +162,13 @@ func (s clusterService) Status(ctx context.Context, _ *connect.Request[argonv1.S
 	bounded, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	if p.View.State().Of != "" {
-		res.State = argonv1.ClusterState_CLUSTER_STATE_NO_MAJORITY
+		res.State = argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM
 		res.Detail = "no voter answers; what is shown is only what concerns this server"
 	} else if _, err := p.fresh(bounded); err != nil {
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
-		res.State = argonv1.ClusterState_CLUSTER_STATE_NO_MAJORITY
+		res.State = argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM
 		res.Detail = "no majority of the voters answers; what is shown was true when one last did"
 	} else {
 		res.LeaderId = p.Members.LeaderID(bounded)
@@ -178,8 +178,8 @@ func (s clusterService) Status(ctx context.Context, _ *connect.Request[argonv1.S
 	st := p.View.State()
 	fillStatus(res, st, p.askedAt(ctx), p.Now())
 	if st.Of == "" {
-		res.Reserve = machines.Reserve(p.Ledgers.Of(st))
-		res.Survivability = survivability(st, res.GetReserve())
+		res.SpareCapacity = machines.Reserve(p.Ledgers.Of(st))
+		res.Survivability = survivability(st, res.GetSpareCapacity())
 	}
 	scopeOf(ctx, st).redactStatus(res)
 	if callerOf(ctx).By != nil {
@@ -203,12 +203,12 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 	if res.Catalog != nil {
 		res.Catalog.Full = st.Full
 	}
-	res.AuthorityWaits = authorityWaits(st, now)
+	res.CaRotationBlockers = caWaits(st, now)
 	res.Warnings = allWarnings(st, res.Catalog, now)
 }
 
-func allWarnings(st *catalog.State, load *argonv1.CatalogLoad, now time.Time) []string {
-	return slices.Concat(catalogWarnings(load), warnings(st), certificateWarnings(st, now), authorityWarnings(st, now))
+func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) []string {
+	return slices.Concat(catalogWarnings(load), warnings(st), certificateWarnings(st, now), caWarnings(st, now))
 }
 
 // Warnings are those that Status has, of what this server knows.
@@ -261,7 +261,7 @@ func (s clusterService) SetCluster(ctx context.Context, req *connect.Request[arg
 		}
 	})
 	if err != nil {
-		return nil, noMajority(ctx, err)
+		return nil, noQuorum(ctx, err)
 	}
 	return answer(&argonv1.SetClusterResponse{Cluster: c}, nil)
 }
@@ -358,7 +358,7 @@ func (s clusterService) IssueClientCertificate(ctx context.Context, req *connect
 	}
 	p.tell(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", "", req.Msg.GetName(), "client-created", "a client certificate was made by "+by)
 	return answer(&argonv1.IssueClientCertificateResponse{
-		CertificatePem: pem, CaCertificatePem: record.AuthorityBundle(st.Cluster), Servers: apiAddresses(st),
+		CertificatePem: pem, CaCertificatePem: record.CABundle(st.Cluster), Servers: apiAddresses(st),
 	}, nil)
 }
 

@@ -187,7 +187,7 @@ func (s imageService) CheckImageAccess(ctx context.Context, req *connect.Request
 func (s scope) redactServers(servers ...*argonv1.ServerView) {
 	for _, v := range servers {
 		if s.confined() && v.GetServer().GetMeta().GetId() != s.confinedTo {
-			v.Draining, v.RemovalCosts, v.ShutdownRisks, v.Usage = nil, nil, nil, nil
+			v.Draining, v.RemovalRisks, v.ShutdownRisks, v.Usage = nil, nil, nil, nil
 		}
 	}
 }
@@ -198,7 +198,7 @@ func (s scope) redactStatus(res *argonv1.StatusResponse) {
 		return
 	}
 	s.redactServers(res.GetServers()...)
-	res.AuthorityWaits = nil
+	res.CaRotationBlockers = nil
 	if res.GetSurvivability().GetLimit() == argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS {
 		res.Survivability.Detail = "limited by the replicas of a volume or an image"
 	}

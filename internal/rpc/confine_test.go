@@ -41,7 +41,7 @@ func (w *world) changeServer(id string, change func(*argonv1.Server)) {
 	w.must(w.view.Sync(w.t.Context()))
 }
 
-func neverVotes(s *argonv1.Server) { s.NeverVotes = true }
+func neverVotes(s *argonv1.Server) { s.NoVote = true }
 
 // confinedWorld has voter A and confined server B. Each has a machine with an image and a secret,
 // and a volume. The objects are named "a" and "b" after their server.
@@ -56,7 +56,7 @@ func confinedWorld(t *testing.T) *world {
 		w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Id: "V" + id, Name: name}, Replicas: []*argonv1.Replica{{Id: 1, ServerId: id}}}))
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
 			Meta: &argonv1.Meta{Id: "M" + id, Name: name}, Assignment: &argonv1.Assignment{ServerId: id},
-			Spec: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "I" + id, Secrets: []*argonv1.SecretUse{{Name: name, Version: 1}}}},
+			Spec: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "I" + id, Secrets: []*argonv1.SecretRef{{Name: name, Version: 1}}}},
 		}))
 	}
 	w.changeServer("A", func(s *argonv1.Server) { s.VoterRole = argonv1.VoterRole_VOTER_ROLE_VOTER })

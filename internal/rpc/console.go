@@ -70,7 +70,7 @@ func (p *Parts) findGuest(ctx context.Context, name string, header http.Header) 
 	if !ok && st.Of != "" { // it may run elsewhere
 		m, err = p.Store.Machines.ByName(ctx, name)
 		if err != nil && !errors.Is(err, catalog.ErrNotFound) {
-			return nil, false, noMajority(ctx, err)
+			return nil, false, noQuorum(ctx, err)
 		}
 		ok = err == nil
 	}

@@ -30,7 +30,7 @@ func (s machineService) ReadConsoleLog(ctx context.Context, req *connect.Request
 		return nil, failure(reasonRunning, "%s is not stopped: see `argon machine console %s`", resource{"machine", name}, name)
 	}
 	nothing := failure(reasonNotRunning, "%s does not run, and nothing is kept of what it printed: start it with `argon machine start %s`", resource{"machine", name}, name)
-	switch at := m.GetAssignment().GetRanOn(); {
+	switch at := m.GetAssignment().GetLastServerId(); {
 	case at == p.ServerID:
 		data, err := p.Consoles.Kept(m.GetMeta().GetId())
 		if errors.Is(err, fs.ErrNotExist) {
@@ -42,7 +42,7 @@ func (s machineService) ReadConsoleLog(ctx context.Context, req *connect.Request
 	case !placement.Alive(st, at):
 		return nil, failure(reasonUnavailable, "%s does not run, and server %s, where it ran last, is down", resource{"machine", name}, serverName(st, at))
 	}
-	there, err := p.Peers.Machines(m.GetAssignment().GetRanOn())
+	there, err := p.Peers.Machines(m.GetAssignment().GetLastServerId())
 	if err != nil {
 		return nil, err
 	}

@@ -12,7 +12,7 @@ import (
 func TestReadConsoleLog(t *testing.T) {
 	w := newWorld(t)
 	for id, m := range map[string]*argonv1.Machine{
-		"N": {Assignment: &argonv1.Assignment{RanOn: "A"}}, "O": {Assignment: &argonv1.Assignment{RanOn: "A"}}, "P": {}, "Q": {Assignment: &argonv1.Assignment{RanOn: "gone"}}, "R": {Assignment: &argonv1.Assignment{RanOn: "A", ServerId: "B"}},
+		"N": {Assignment: &argonv1.Assignment{LastServerId: "A"}}, "O": {Assignment: &argonv1.Assignment{LastServerId: "A"}}, "P": {}, "Q": {Assignment: &argonv1.Assignment{LastServerId: "gone"}}, "R": {Assignment: &argonv1.Assignment{LastServerId: "A", ServerId: "B"}},
 	} {
 		m.Meta = &argonv1.Meta{Id: id, Name: "m" + id}
 		w.must(w.store.Machines.Create(t.Context(), m))

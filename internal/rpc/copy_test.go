@@ -56,7 +56,7 @@ func TestCopyMachine(t *testing.T) {
 		st, err := w.parts.fresh(t.Context())
 		w.must(err)
 		v, _ := byName(&st.Volumes, name)
-		if v.GetMadeFor() != m.GetMeta().GetId() || v.GetBase().GetVolumeId() == "" || v.GetBase().GetFlattening() == linked {
+		if v.GetOwnerMachineId() != m.GetMeta().GetId() || v.GetBase().GetVolumeId() == "" || v.GetBase().GetFlattening() == linked {
 			t.Errorf("its disk is %v", v)
 		}
 	}

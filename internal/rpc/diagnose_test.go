@@ -36,14 +36,14 @@ func (w *world) diagnose(req *argonv1.DiagnoseRequest) (files map[string][]byte,
 // source, an event and the log.
 func (w *world) plant() {
 	w.t.Helper()
-	w.must(w.store.Machines.Create(w.t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{FirstBoot: &argonv1.FirstBoot{
+	w.must(w.store.Machines.Create(w.t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{
 		User: "alice", SshKeys: []string{"ssh-ed25519 S3CRET"}, PasswordHash: "$6$S3CRET", UserData: []byte("S3CRET"), NetworkConfig: []byte("S3CRET"),
 	}, BootUrl: "http://u:S3/CRET@x/boot?key=S3CRET", Container: &argonv1.Container{
 		Environment: []string{"DB_PASSWORD=S3CRET"}, Command: []string{"redis", "S3CRET"}, Arguments: []string{"--password=S3CRET"},
-		Health: &argonv1.Health{HttpPath: "/ok?key=S3CRET", Command: []string{"check S3CRET"}},
+		Health: &argonv1.HealthCheck{HttpPath: "/ok?key=S3CRET", Command: []string{"check S3CRET"}},
 	}}}))
 	w.must(w.store.Checkpoints.Create(w.t.Context(), &argonv1.Checkpoint{
-		Meta: &argonv1.Meta{Id: "C", Name: "c"}, Machine: &argonv1.Machine{Spec: &argonv1.MachineSpec{FirstBoot: &argonv1.FirstBoot{PasswordHash: "S3CRET"}}},
+		Meta: &argonv1.Meta{Id: "C", Name: "c"}, Machine: &argonv1.Machine{Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{PasswordHash: "S3CRET"}}},
 	}))
 	w.must(w.store.Images.Create(w.t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "I", Name: "debian"}, Source: "https://u:S3CRET@x/y"}))
 	w.must(w.store.Events.Append(w.t.Context(), &argonv1.Event{Kind: "image", Message: "https://u:S3CRET@x/y?key=S3CRET is not there"}))
@@ -116,8 +116,8 @@ func TestSecretsAreMarked(t *testing.T) {
 	for _, file := range []protoreflect.FileDescriptor{
 		argonv1.File_argon_v1_checkpoint_proto, argonv1.File_argon_v1_cluster_proto, argonv1.File_argon_v1_event_proto,
 		argonv1.File_argon_v1_image_proto, argonv1.File_argon_v1_machine_proto, argonv1.File_argon_v1_server_proto, argonv1.File_argon_v1_volume_proto,
-		argonv1.File_argon_v1_network_proto, argonv1.File_argon_v1_address_proto, argonv1.File_argon_v1_firewall_proto,
-		argonv1.File_argon_v1_program_proto, argonv1.File_argon_v1_secret_proto,
+		argonv1.File_argon_v1_network_proto, argonv1.File_argon_v1_floating_ip_proto, argonv1.File_argon_v1_firewall_proto,
+		argonv1.File_argon_v1_app_proto, argonv1.File_argon_v1_secret_proto,
 	} {
 		for i := range file.Messages().Len() {
 			records = append(records, file.Messages().Get(i))

@@ -74,9 +74,9 @@ func diskViews(st *catalog.State, s *argonv1.Server) (views []*argonv1.DiskView)
 		switch {
 		case !record.InSync(r):
 		case len(others) == 0:
-			view.LostWithIt = append(view.LostWithIt, v.GetMeta().GetName())
+			view.VolumesLostOnFailure = append(view.VolumesLostOnFailure, v.GetMeta().GetName())
 		case len(others) == 1:
-			view.LeftWithOne = append(view.LeftWithOne, v.GetMeta().GetName())
+			view.VolumesLeftWithOneReplica = append(view.VolumesLeftWithOneReplica, v.GetMeta().GetName())
 		}
 	}
 	return views

@@ -13,7 +13,7 @@ import (
 func TestAdoptionOfAnotherServersDisk(t *testing.T) {
 	confine := func(st *catalog.State, _ *argonv1.AddDiskResponse) {
 		demote(st, "b")
-		st.Servers.Get("b").NeverVotes = true
+		st.Servers.Get("b").NoVote = true
 	}
 	for name, c := range map[string]struct {
 		change  func(*catalog.State, *argonv1.AddDiskResponse)

@@ -13,7 +13,7 @@ import (
 
 // lying adds a volume of 10 GiB that is in sync on some disks, written SERVER/DISK.
 func lying(st *catalog.State, name string, disks ...string) *argonv1.Volume {
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: 10 << 30, Epoch: 1, ReplicasWanted: uint32(len(disks))}
+	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: 10 << 30, Epoch: 1, DesiredReplicas: uint32(len(disks))}
 	for i, at := range disks {
 		server, disk, _ := strings.Cut(at, "/")
 		v.Replicas = append(v.Replicas, &argonv1.Replica{Id: uint32(i + 1), ServerId: server, Disk: disk, State: inSync})
@@ -86,7 +86,7 @@ func TestWhatADiskWouldTakeAlong(t *testing.T) {
 	lying(st, "within", "a/d1", "a/main")
 	var got []string
 	for _, d := range diskViews(st.Relink(), s) {
-		got = append(got, fmt.Sprint(d.GetReplicas(), d.GetLostWithIt(), d.GetLeftWithOne()))
+		got = append(got, fmt.Sprint(d.GetReplicas(), d.GetVolumesLostOnFailure(), d.GetVolumesLeftWithOneReplica()))
 	}
 	if want := []string{"1 [] [within]", "8 [alone away bad behind] [two within]"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

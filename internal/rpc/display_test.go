@@ -79,7 +79,7 @@ func withMachine(t *testing.T) (*world, *fakeGuests) {
 	w := newWorld(t)
 	guests := w.parts.Guests.(*fakeGuests)
 	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}, Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING},
+		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 	}))
 	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "N", Name: "off"}}))
 	return w, guests

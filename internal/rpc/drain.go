@@ -256,7 +256,7 @@ func replicaWaits(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) stri
 		}
 	}
 	switch {
-	case good >= int(v.GetReplicasWanted()):
+	case good >= int(v.GetDesiredReplicas()):
 		return "is about to leave"
 	case len(copying) > 0:
 		return "waits for the one on " + strings.Join(copying, ", ")
@@ -264,7 +264,7 @@ func replicaWaits(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) stri
 	return "waits for a server that has room for another; to shrink the cluster, lower its replica count with `argon volume set --replicas`"
 }
 
-// removalCosts says what the removal of a server by force would cost.
+// removalRisks says what the removal of a server by force would cost.
 func removalCosts(st *catalog.State, s *argonv1.Server) []string {
 	id := s.GetMeta().GetId()
 	var costs, moved, lost, fewer []string

@@ -58,13 +58,13 @@ func TestDrainCompletesOnlyWhenServerCanBeSwitchedOff(t *testing.T) {
 		"the only voter of two":    {change: twoServers, waits: "until its vote has moved"},
 		"both vote for the moment": {change: func(st *catalog.State) { st.Servers.Delete("c") }, waits: "until its vote has moved"},
 		"the other one never votes": {
-			change: func(st *catalog.State) { twoServers(st); st.Servers.Get("b").NeverVotes = true }, waits: "it is the only voter", refused: true,
+			change: func(st *catalog.State) { twoServers(st); st.Servers.Get("b").NoVote = true }, waits: "it is the only voter", refused: true,
 		},
 		"the vote has moved": {change: func(st *catalog.State) { st.Servers.Delete("c"); demote(st, "a") }},
 		"the programs' etcd has not followed": {change: func(st *catalog.State) {
 			st.Servers.Delete("c")
 			demote(st, "a")
-			st.Cluster = &argonv1.Cluster{Keys: &argonv1.Keys{Members: []*argonv1.KeysMember{{ServerId: "a", MemberId: 1}}}}
+			st.Cluster = &argonv1.Cluster{AppEtcd: &argonv1.AppEtcd{Members: []*argonv1.AppEtcdMember{{ServerId: "a", MemberId: 1}}}}
 		}, waits: "programs' etcd"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -87,7 +87,7 @@ func TestDrainCompletesOnlyWhenServerCanBeSwitchedOff(t *testing.T) {
 
 func TestDrainOfTheOnlyReplicaNeedsConsent(t *testing.T) {
 	w := withVolume(t, "db")
-	w.record("db", func(v *argonv1.Volume) { v.ReplicasWanted, v.Replicas = 1, v.GetReplicas()[:1] })
+	w.record("db", func(v *argonv1.Volume) { v.DesiredReplicas, v.Replicas = 1, v.GetReplicas()[:1] })
 	_, err := call(t, w.servers.DrainServer, &argonv1.DrainServerRequest{Name: "a"})
 	wantError(t, err, connect.CodeFailedPrecondition, "--allow-downtime")
 	res, err := call(t, w.servers.DrainServer, &argonv1.DrainServerRequest{Name: "a", AllowDowntime: true})

@@ -39,12 +39,12 @@ const (
 	reasonWouldLoseData = argonv1.ErrorReason_ERROR_REASON_WOULD_LOSE_DATA
 	reasonUnsuitable    = argonv1.ErrorReason_ERROR_REASON_UNSUITABLE
 	reasonProtected     = argonv1.ErrorReason_ERROR_REASON_PROTECTED
-	reasonNoRoom        = argonv1.ErrorReason_ERROR_REASON_NO_ROOM
+	reasonNoRoom        = argonv1.ErrorReason_ERROR_REASON_NO_CAPACITY
 	reasonTooMany       = argonv1.ErrorReason_ERROR_REASON_TOO_MANY
 	reasonCatalogFull   = argonv1.ErrorReason_ERROR_REASON_CATALOG_FULL
-	reasonNoMajority    = argonv1.ErrorReason_ERROR_REASON_NO_MAJORITY
+	reasonNoQuorum      = argonv1.ErrorReason_ERROR_REASON_NO_QUORUM
 	reasonUnavailable   = argonv1.ErrorReason_ERROR_REASON_UNAVAILABLE
-	reasonTooSlow       = argonv1.ErrorReason_ERROR_REASON_TOO_SLOW
+	reasonTooSlow       = argonv1.ErrorReason_ERROR_REASON_TIMEOUT
 	reasonCanceled      = argonv1.ErrorReason_ERROR_REASON_CANCELED
 	reasonDamaged       = argonv1.ErrorReason_ERROR_REASON_DAMAGED
 	reasonInternal      = argonv1.ErrorReason_ERROR_REASON_INTERNAL
@@ -78,7 +78,7 @@ var reasons = []struct {
 	{reasonNoRoom, connect.CodeResourceExhausted},
 	{reasonCatalogFull, connect.CodeResourceExhausted},
 	{reasonUnavailable, connect.CodeUnavailable},
-	{reasonNoMajority, connect.CodeUnavailable},
+	{reasonNoQuorum, connect.CodeUnavailable},
 	{reasonTooSlow, connect.CodeDeadlineExceeded},
 	{reasonCanceled, connect.CodeCanceled},
 	{reasonDamaged, connect.CodeDataLoss},
@@ -199,7 +199,7 @@ func (a *API) asConnect(ctx context.Context, procedure string, err error) error 
 	case ctx.Err() != nil:
 		reason = reasonCanceled
 	case catalog.Unavailable(err):
-		reason = reasonNoMajority
+		reason = reasonNoQuorum
 	}
 	if reason == reasonInternal {
 		a.log.Error("a call failed", "procedure", procedure, "err", err)

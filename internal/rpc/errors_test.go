@@ -62,7 +62,7 @@ func TestErrorsHaveReasons(t *testing.T) {
 func TestReasonsArrive(t *testing.T) {
 	w := newWorld(t)
 	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "R", Name: "web"}, Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING},
+		Meta: &argonv1.Meta{Id: "R", Name: "web"}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 	}))
 	_, none := call(t, w.machines.GetMachine, &argonv1.GetMachineRequest{Name: "mail"})
 	_, runs := call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web"})

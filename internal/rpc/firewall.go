@@ -151,17 +151,17 @@ func ruleView(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRuleV
 		}
 	}
 	if len(v.GetMachines()) == 0 {
-		v.Idle = append(v.Idle, "no machine in the network is one that it is about")
+		v.InactiveReasons = append(v.InactiveReasons, "no machine in the network is one that it is about")
 	}
 	if !slices.ContainsFunc(in, func(m *argonv1.Machine) bool { return record.Among(others, m) }) && len(others) > 0 {
 		if outside := record.Outside(others); len(outside) == 0 {
-			v.Idle = append(v.Idle, "nobody in the network is one of "+strings.Join(partyWords(st, others), ", "))
+			v.InactiveReasons = append(v.InactiveReasons, "nobody in the network is one of "+strings.Join(partyWords(st, others), ", "))
 		} else if why := apart(st, r, outside); why != "" {
-			v.Idle = append(v.Idle, why)
+			v.InactiveReasons = append(v.InactiveReasons, why)
 		}
 	}
 	if by := hiddenBy(st, r); by != nil {
-		v.Idle = append(v.Idle, fmt.Sprintf("rule %s fits all that it fits, and is asked first", by.GetMeta().GetName()))
+		v.InactiveReasons = append(v.InactiveReasons, fmt.Sprintf("rule %s fits all that it fits, and is asked first", by.GetMeta().GetName()))
 	}
 	return v
 }
@@ -208,7 +208,7 @@ func overlayAround(st *catalog.State, p netip.Prefix) *argonv1.Network {
 }
 
 // partyWords are a side of a rule as the commands write it. A machine that is gone has no name.
-func partyWords(st *catalog.State, side []*argonv1.FirewallParty) (list []string) {
+func partyWords(st *catalog.State, side []*argonv1.FirewallPeer) (list []string) {
 	for _, p := range side {
 		switch id := p.GetMachineId(); {
 		case id != "":
@@ -226,16 +226,16 @@ func partyWords(st *catalog.State, side []*argonv1.FirewallParty) (list []string
 // is found: only what is written alike is compared.
 func hiddenBy(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRule {
 	s := r.GetSpec()
-	covers := func(wide, narrow []*argonv1.FirewallParty) bool {
-		return len(wide) == 0 || len(narrow) > 0 && !slices.ContainsFunc(narrow, func(n *argonv1.FirewallParty) bool {
-			return !slices.ContainsFunc(wide, func(w *argonv1.FirewallParty) bool { return proto.Equal(w, n) })
+	covers := func(wide, narrow []*argonv1.FirewallPeer) bool {
+		return len(wide) == 0 || len(narrow) > 0 && !slices.ContainsFunc(narrow, func(n *argonv1.FirewallPeer) bool {
+			return !slices.ContainsFunc(wide, func(w *argonv1.FirewallPeer) bool { return proto.Equal(w, n) })
 		})
 	}
 	for other := range st.RulesFor(s.GetNetworkId()) {
 		o := other.GetSpec()
 		all := o.GetProtocol() == argonv1.FirewallProtocol_FIREWALL_PROTOCOL_UNSPECIFIED && len(o.GetPorts()) == 0
 		alike := proto.Equal(&argonv1.FirewallRuleSpec{Protocol: o.GetProtocol(), Ports: o.GetPorts()}, &argonv1.FirewallRuleSpec{Protocol: s.GetProtocol(), Ports: s.GetPorts()})
-		if o.GetPriority() < s.GetPriority() && o.GetOut() == s.GetOut() && (all || alike) && covers(o.GetFrom(), s.GetFrom()) && covers(o.GetTo(), s.GetTo()) {
+		if o.GetPriority() < s.GetPriority() && o.GetEgress() == s.GetEgress() && (all || alike) && covers(o.GetFrom(), s.GetFrom()) && covers(o.GetTo(), s.GetTo()) {
 			return other
 		}
 	}

@@ -115,13 +115,13 @@ func checkSides(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewal
 		}
 	}
 	for _, p := range others {
-		if p.GetSubnet() == "" && n.GetSpec().GetLan() != nil {
+		if p.GetSubnet() == "" && n.GetSpec().GetBridged() != nil {
 			return invalid("%s: give addresses of those whom machines talk to: Argon does not know which others have in network %s", is, n.GetMeta().GetName())
 		}
 	}
 	before := slices.Concat(old.GetFrom(), old.GetTo())
 	for _, p := range slices.Concat(machines, others) {
-		if slices.ContainsFunc(before, func(had *argonv1.FirewallParty) bool { return proto.Equal(had, p) }) {
+		if slices.ContainsFunc(before, func(had *argonv1.FirewallPeer) bool { return proto.Equal(had, p) }) {
 			continue
 		}
 		if err := checkParty(st, is, n, p); err != nil {
@@ -132,9 +132,9 @@ func checkSides(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewal
 }
 
 // checkParty refuses a party that is none, and writes it as the catalog does.
-func checkParty(st *catalog.State, is resource, n *argonv1.Network, p *argonv1.FirewallParty) error {
+func checkParty(st *catalog.State, is resource, n *argonv1.Network, p *argonv1.FirewallPeer) error {
 	switch kind := p.GetKind().(type) {
-	case *argonv1.FirewallParty_MachineId:
+	case *argonv1.FirewallPeer_MachineId:
 		m := st.Machines.Get(kind.MachineId)
 		if m == nil {
 			var ok bool
@@ -146,11 +146,11 @@ func checkParty(st *catalog.State, is resource, n *argonv1.Network, p *argonv1.F
 			return failure(reasonUnsuitable, "%s: machine %s is not in network %s", is, m.GetMeta().GetName(), n.GetMeta().GetName())
 		}
 		kind.MachineId = m.GetMeta().GetId()
-	case *argonv1.FirewallParty_Label:
+	case *argonv1.FirewallPeer_Label:
 		if key, _, ok := strings.Cut(kind.Label, "="); !ok || key == "" || len(kind.Label) > 1024 {
 			return invalid("%s: label %.50q: write it label:KEY=VALUE", is, kind.Label)
 		}
-	case *argonv1.FirewallParty_Subnet:
+	case *argonv1.FirewallPeer_Subnet:
 		subnet, err := netip.ParsePrefix(kind.Subnet)
 		if a, failed := netip.ParseAddr(kind.Subnet); failed == nil {
 			subnet, err = netip.PrefixFrom(a.Unmap().WithZone(""), a.Unmap().BitLen()), nil

@@ -15,19 +15,19 @@ const (
 	denies = argonv1.FirewallAction_FIREWALL_ACTION_DENY
 )
 
-func called(machine string) *argonv1.FirewallParty {
-	return &argonv1.FirewallParty{Kind: &argonv1.FirewallParty_MachineId{MachineId: machine}}
+func called(machine string) *argonv1.FirewallPeer {
+	return &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_MachineId{MachineId: machine}}
 }
 
-func labelled(label string) *argonv1.FirewallParty {
-	return &argonv1.FirewallParty{Kind: &argonv1.FirewallParty_Label{Label: label}}
+func labelled(label string) *argonv1.FirewallPeer {
+	return &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_Label{Label: label}}
 }
 
-func within(subnet string) *argonv1.FirewallParty {
-	return &argonv1.FirewallParty{Kind: &argonv1.FirewallParty_Subnet{Subnet: subnet}}
+func within(subnet string) *argonv1.FirewallPeer {
+	return &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_Subnet{Subnet: subnet}}
 }
 
-type parties = []*argonv1.FirewallParty
+type parties = []*argonv1.FirewallPeer
 
 // newFirewall is a world with machines web and db in network shop, desk in the LAN office, and
 // alone in none.
@@ -40,7 +40,7 @@ func newFirewall(t *testing.T) *world {
 		return nil
 	})
 	w.must(err)
-	for name, spec := range map[string]*argonv1.NetworkSpec{"shop": overlay("10.7.0.0/24"), "office": {Kind: &argonv1.NetworkSpec_Lan{Lan: &argonv1.Lan{Bridge: "br0"}}}} {
+	for name, spec := range map[string]*argonv1.NetworkSpec{"shop": overlay("10.7.0.0/24"), "office": {Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}} {
 		_, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: spec})
 		w.must(err)
 	}
@@ -77,7 +77,7 @@ func TestFirewallRules(t *testing.T) {
 	if got := fmt.Sprint(app.GetNetwork(), app.GetFrom(), app.GetTo(), app.GetMachines()); got != "shop[label:role=app 192.0.2.7/32] [db] [db]" {
 		t.Errorf("it is shown as %s", got)
 	}
-	if idle := app.GetIdle(); len(idle) != 1 || !strings.Contains(idle[0], "rule last") {
+	if idle := app.GetInactiveReasons(); len(idle) != 1 || !strings.Contains(idle[0], "rule last") {
 		t.Errorf("behind one that fits all: %q", idle)
 	}
 	set := func(name string, spec *argonv1.FirewallRuleSpec, paths ...string) (*argonv1.FirewallRuleView, error) {
@@ -92,14 +92,14 @@ func TestFirewallRules(t *testing.T) {
 	}
 	app, err = set("app", &argonv1.FirewallRuleSpec{Priority: 5, From: parties{labelled("role=app")}}, "priority", "from")
 	w.must(err)
-	if idle := app.GetIdle(); w.order("shop") != "app5 last10" || w.order("office") != "" || len(idle) != 1 || !strings.Contains(idle[0], "label:role=app") {
+	if idle := app.GetInactiveReasons(); w.order("shop") != "app5 last10" || w.order("office") != "" || len(idle) != 1 || !strings.Contains(idle[0], "label:role=app") {
 		t.Errorf("in the order %s; a label that nobody has: %q", w.order(""), idle)
 	}
 	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", Labels: map[string]string{"role": "app"}})
 	w.must(err)
 	shown, err := call(t, w.firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: "app"})
-	if w.must(err); len(shown.GetRule().GetIdle()) > 0 {
-		t.Errorf("a label that web has: %q", shown.GetRule().GetIdle())
+	if w.must(err); len(shown.GetRule().GetInactiveReasons()) > 0 {
+		t.Errorf("a label that web has: %q", shown.GetRule().GetInactiveReasons())
 	}
 	if _, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: "app", Revision: 1}); whyNot(err) != reasonConflict {
 		t.Errorf("a change of what somebody has changed: %v", err)
@@ -107,8 +107,8 @@ func TestFirewallRules(t *testing.T) {
 
 	w.machineGoes("db")
 	app, err = set("app", &argonv1.FirewallRuleSpec{Ports: []*argonv1.PortRange{{First: 80}}}, "ports")
-	if w.must(err); len(app.GetMachines()) > 0 || len(app.GetIdle()) == 0 {
-		t.Errorf("a rule for a machine that is gone is about %v: %q", app.GetMachines(), app.GetIdle())
+	if w.must(err); len(app.GetMachines()) > 0 || len(app.GetInactiveReasons()) == 0 {
+		t.Errorf("a rule for a machine that is gone is about %v: %q", app.GetMachines(), app.GetInactiveReasons())
 	}
 	w.machineGoes("web")
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "shop"})
@@ -150,7 +150,7 @@ func TestRulesThatAreNone(t *testing.T) {
 		"one in another":            {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{called("desk")}}, reasonUnsuitable},
 		"a label without a value":   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{labelled("role")}}, reasonInvalid},
 		"a subnet for a machine":    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{within("10.7.0.2")}}, reasonInvalid},
-		"likewise on the way out":   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Out: true, From: parties{within("10.7.0.2")}}, reasonInvalid},
+		"likewise on the way out":   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Egress: true, From: parties{within("10.7.0.2")}}, reasonInvalid},
 		"no subnet":                 {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{within("10.7.0.2/24")}}, reasonInvalid},
 		"nobody":                    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{{}}}, reasonInvalid},
 		"ports of ICMP":             {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Protocol: argonv1.FirewallProtocol_FIREWALL_PROTOCOL_ICMP, Ports: []*argonv1.PortRange{{First: 1}}}, reasonInvalid},
@@ -202,7 +202,7 @@ func TestRulesForNobody(t *testing.T) {
 		}
 		v, err := w.createRule("rule", spec)
 		w.must(err)
-		if got := strings.Join(v.GetIdle(), "; "); (got == "") != (want == "") || !strings.Contains(got, want) {
+		if got := strings.Join(v.GetInactiveReasons(), "; "); (got == "") != (want == "") || !strings.Contains(got, want) {
 			t.Errorf("from %s: idle as %q, want %q", from, got, want)
 		}
 		_, err = call(t, w.firewall.RemoveFirewallRule, &argonv1.RemoveFirewallRuleRequest{Name: "rule"})
@@ -214,12 +214,12 @@ func TestRulesForNobody(t *testing.T) {
 	w.must(err)
 	office, err := w.store.Networks.ByName(t.Context(), "office")
 	w.must(err)
-	w.must(w.store.Addresses.Create(t.Context(), &argonv1.Address{
+	w.must(w.store.FloatingIPs.Create(t.Context(), &argonv1.FloatingIP{
 		Meta: &argonv1.Meta{Name: "site"},
-		Spec: &argonv1.AddressSpec{NetworkId: office.GetMeta().GetId(), Ips: []string{"192.0.2.50"}, To: &argonv1.AddressTarget{MachineId: web.GetMeta().GetId()}},
+		Spec: &argonv1.FloatingIPSpec{NetworkId: office.GetMeta().GetId(), Ips: []string{"192.0.2.50"}, To: &argonv1.FloatingIPTarget{MachineId: web.GetMeta().GetId()}},
 	}))
 	v, err := w.createRule("rule", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: allows, From: parties{within("10.8.0.7")}})
-	if w.must(err); len(v.GetIdle()) > 0 {
-		t.Errorf("with an address that leads there: idle as %q", v.GetIdle())
+	if w.must(err); len(v.GetInactiveReasons()) > 0 {
+		t.Errorf("with an address that leads there: idle as %q", v.GetInactiveReasons())
 	}
 }

@@ -38,7 +38,7 @@ const apiPrefix = "/argon.v1."
 func answeredHere(r *http.Request) bool {
 	switch r.URL.Path {
 	case argonv1connect.ClusterServiceInitProcedure, argonv1connect.ClusterServiceJoinProcedure,
-		argonv1connect.ServerServiceMeetServersProcedure, argonv1connect.ServerServiceIntroduceProcedure,
+		argonv1connect.ServerServiceDiscoverServersProcedure, argonv1connect.ServerServiceIntroduceProcedure,
 		argonv1connect.ServerServiceReadLogProcedure, argonv1connect.ServerServiceDiagnoseProcedure,
 		argonv1connect.ServerServiceFindRouteProcedure,
 		argonv1connect.ImageServiceFetchImageProcedure, argonv1connect.VolumeServiceConnectVolumeProcedure,

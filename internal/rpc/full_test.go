@@ -26,9 +26,9 @@ func TestFullCatalog(t *testing.T) {
 	wantError(t, err, connect.CodeResourceExhausted, says)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "more", Image: "debian"})
 	wantError(t, err, connect.CodeResourceExhausted, says)
-	_, err = call(t, w.machines.SetFirstBoot, &argonv1.SetFirstBootRequest{Name: "web", FirstBoot: &argonv1.FirstBoot{UserData: []byte("#!/bin/sh\n")}})
+	_, err = call(t, w.machines.SetCloudInit, &argonv1.SetCloudInitRequest{Name: "web", CloudInit: &argonv1.CloudInit{UserData: []byte("#!/bin/sh\n")}})
 	wantError(t, err, connect.CodeResourceExhausted, says)
-	_, err = call(t, w.machines.SetFirstBoot, &argonv1.SetFirstBootRequest{Name: "web", FirstBoot: &argonv1.FirstBoot{PasswordHash: "$6$a$" + strings.Repeat("b", 80)}})
+	_, err = call(t, w.machines.SetCloudInit, &argonv1.SetCloudInitRequest{Name: "web", CloudInit: &argonv1.CloudInit{PasswordHash: "$6$a$" + strings.Repeat("b", 80)}})
 	wantError(t, err, connect.CodeResourceExhausted, says)
 	status, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
 	if err != nil || !status.GetCatalog().GetFull() || status.GetCatalog().GetQuotaBytes() != 1000 || !strings.Contains(status.GetWarnings()[0], "takes nothing new") {

@@ -19,8 +19,8 @@ func TestHostAddresses(t *testing.T) {
 	})
 	w.must(err)
 	lan := func(name, span string) error {
-		_, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{
-			Lan: &argonv1.Lan{Bridge: "br1", Subnets: []string{"10.91.0.0/24"}, Range: span, Gateway: "10.91.0.254"},
+		_, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{
+			Bridged: &argonv1.Bridged{Bridge: "br1", Subnets: []string{"10.91.0.0/24"}, Range: span, Gateway: "10.91.0.254"},
 		}}})
 		return err
 	}

@@ -59,7 +59,7 @@ func (s imageService) ImportImage(ctx context.Context, stream *importStream) err
 		SHA256: header.GetSha256(), Size: int64(header.GetSizeBytes()), Name: header.GetName(),
 	}
 	if name, ok := strings.CutPrefix(req.URL, image.Kept); ok {
-		file, at, err := p.openProgram(st, name)
+		file, at, err := p.openApp(st, name)
 		if err != nil {
 			return err
 		}
@@ -213,7 +213,7 @@ func (s imageService) RemoveImage(ctx context.Context, req *connect.Request[argo
 		if err := unchanged("image", i.GetMeta(), req.Msg); err != nil {
 			return err
 		}
-		for g := range st.ProgramsFrom(i.GetMeta().GetId()) {
+		for g := range st.AppsFrom(i.GetMeta().GetId()) {
 			return failure(reasonInUse, "%s is what program %s runs: remove that first, or have it run another", resource{"image", name}, g.GetMeta().GetName())
 		}
 		if g := goesBackTo(st, i.GetMeta().GetId()); g != nil {
@@ -240,10 +240,10 @@ func (s imageService) RemoveImage(ctx context.Context, req *connect.Request[argo
 
 // goesBackTo finds a program that is being updated, and becomes what it was if that does not work,
 // which needs an image.
-func goesBackTo(st *catalog.State, imageID string) *argonv1.Program {
-	for g := range st.Programs.Values() {
-		if g.GetUpdating() && slices.ContainsFunc(g.GetHistory(), func(r *argonv1.ProgramRevision) bool {
-			return r.GetFailure() == "" && r.GetSpec().GetCopy().GetContainer().GetImageId() == imageID
+func goesBackTo(st *catalog.State, imageID string) *argonv1.App {
+	for g := range st.Apps.Values() {
+		if g.GetUpdating() && slices.ContainsFunc(g.GetHistory(), func(r *argonv1.AppRevision) bool {
+			return r.GetFailure() == "" && r.GetSpec().GetTemplate().GetContainer().GetImageId() == imageID
 		}) {
 			return g
 		}

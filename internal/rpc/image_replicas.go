@@ -33,7 +33,7 @@ func (s imageService) SetImage(ctx context.Context, req *connect.Request[argonv1
 			return err
 		}
 		next := proto.CloneOf(old)
-		next.ReplicasWanted = replicas
+		next.DesiredReplicas = replicas
 		markSurplusCopies(st, next)
 		p.sign(ctx, st, next.GetMeta())
 		txn.Put(next)
@@ -52,7 +52,7 @@ func (s imageService) SetImage(ctx context.Context, req *connect.Request[argonv1
 // markSurplusCopies marks the copies beyond the image's replica count for removal, starting with
 // those on servers that are down or drained. Copies that volumes read from are kept.
 func markSurplusCopies(st *catalog.State, i *argonv1.Image) {
-	surplus := -int(i.GetReplicasWanted())
+	surplus := -int(i.GetDesiredReplicas())
 	for _, c := range i.GetCopies() {
 		if !c.GetMoving() {
 			surplus++

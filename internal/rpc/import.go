@@ -352,7 +352,7 @@ func filled(v *argonv1.Volume) error {
 
 func (i *importing) grow(ctx context.Context, v *argonv1.Volume, size uint64) error {
 	id, err := i.changeVolume(ctx, whatever(v.GetMeta().GetName()), func(_ *catalog.State, v *argonv1.Volume) error {
-		v.WantedBytes = max(v.GetWantedBytes(), size)
+		v.DesiredSizeBytes = max(v.GetDesiredSizeBytes(), size)
 		return nil
 	})
 	if err != nil {

@@ -60,8 +60,8 @@ func (a *API) installScript(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// installProgram sends the program that this server runs.
-func (a *API) installProgram(w http.ResponseWriter, r *http.Request) {
+// installApp sends the program that this server runs.
+func (a *API) installApp(w http.ResponseWriter, r *http.Request) {
 	if _, err := a.mayInstall(r); err != nil {
 		http.Error(w, oneLine(err), webStatus(connect.CodeOf(err)))
 		return
@@ -92,7 +92,7 @@ func (a *API) mayInstall(r *http.Request) (*Parts, error) {
 	case err == nil:
 		return p, nil
 	case catalog.Unavailable(err) || errors.Is(err, context.DeadlineExceeded):
-		return nil, noMajority(r.Context(), err)
+		return nil, noQuorum(r.Context(), err)
 	}
 	return nil, failure(reasonNotAllowed, "%w", err)
 }

@@ -54,8 +54,8 @@ func TestInstallByToken(t *testing.T) {
 	}
 	own, err := os.ReadFile("/proc/self/exe")
 	w.must(err)
-	if status, program := w.fetch(s.Client(), s.URL+installPath+token.GetToken()+"/argon"); status != http.StatusOK || sha256.Sum256(program) != sha256.Sum256(own) {
-		t.Errorf("the program: %d, %d bytes", status, len(program))
+	if status, app := w.fetch(s.Client(), s.URL+installPath+token.GetToken()+"/argon"); status != http.StatusOK || sha256.Sum256(app) != sha256.Sum256(own) {
+		t.Errorf("the program: %d, %d bytes", status, len(app))
 	}
 
 	if status, body := w.fetch(s.Client(), s.URL+installPath+"argon1.y/argon"); status != http.StatusForbidden || len(body) > 200 {

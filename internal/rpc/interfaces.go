@@ -117,7 +117,7 @@ func joinNetworks(st *catalog.State, m *argonv1.Machine) error {
 // for, or a free one.
 func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked []string) (list []string, err error) {
 	is, of := resource{"machine", m.GetMeta().GetName()}, n.GetMeta().GetName()
-	holder := func(a netip.Addr) string {
+	primary := func(a netip.Addr) string {
 		for other := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
 			if other.GetMeta().GetId() != m.GetMeta().GetId() {
 				return other.GetMeta().GetName()
@@ -125,7 +125,7 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked 
 		}
 		return ""
 	}
-	if n.GetSpec().GetLan() != nil && len(record.Subnets(n)) == 0 && len(asked) > 0 {
+	if n.GetSpec().GetBridged() != nil && len(record.Subnets(n)) == 0 && len(asked) > 0 {
 		return nil, invalid("%s: network %s gives no addresses: the machine asks for one there, as any host, or is set up with one", is, of)
 	}
 	rest := slices.Clone(asked)
@@ -147,7 +147,7 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked 
 			if err := checkAddress(st, n, p, a); err != nil {
 				return nil, invalid("%s: network %s: %w", is, of, err)
 			}
-			if other := holder(a); other != "" {
+			if other := primary(a); other != "" {
 				return nil, failure(reasonInUse, "%s: machine %s has the address %s: choose another", is, other, a)
 			}
 		}

@@ -29,7 +29,7 @@ func TestSetLabels(t *testing.T) {
 		"many":       {many, nil, nil, "34 labels: at most 32"},
 	} {
 		meta := &argonv1.Meta{Name: "web", Labels: map[string]string{"a": "1", "b": "2"}}
-		err := setLabels("program", meta, c.set, c.remove)
+		err := setLabels("app", meta, c.set, c.remove)
 		if c.says != "" {
 			wantError(t, err, connect.CodeInvalidArgument, "program web: ")
 			wantError(t, err, connect.CodeInvalidArgument, c.says)

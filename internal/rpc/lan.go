@@ -24,18 +24,18 @@ const maxVLAN = 4094
 // maxPeerPassword is the longest that the kernel takes (TCP_MD5SIG_MAXKEYLEN).
 const maxPeerPassword = 80
 
-func planLAN(st *catalog.State, name string, lan *argonv1.Lan) (*argonv1.NetworkSpec, error) {
+func planLAN(st *catalog.State, name string, lan *argonv1.Bridged) (*argonv1.NetworkSpec, error) {
 	is, bridge := resource{"network", name}, lan.GetBridge()
 	switch {
 	case bridge == "":
 		return nil, invalid("%s: say which bridge of the servers leads there", is)
 	case lan.GetVlan() > maxVLAN:
 		return nil, invalid("%s: there are VLANs 1 to %d", is, maxVLAN)
-	case lan.GetVlan() != 0 && lan.GetCard():
+	case lan.GetVlan() != 0 && lan.GetNic():
 		return nil, invalid("%s: a VLAN needs no bridge with the addresses of %s: it has one of its own", is, bridge)
 	}
 	for n := range st.Networks.Values() {
-		if other := n.GetSpec().GetLan(); other.GetBridge() == bridge && other.GetVlan() == lan.GetVlan() {
+		if other := n.GetSpec().GetBridged(); other.GetBridge() == bridge && other.GetVlan() == lan.GetVlan() {
 			return nil, failure(reasonInUse, "%s: that is network %s already", is, n.GetMeta().GetName())
 		}
 	}
@@ -45,15 +45,15 @@ func planLAN(st *catalog.State, name string, lan *argonv1.Lan) (*argonv1.Network
 	if err := cmp.Or(checkAddresses(st, is, lan), checkPeer(is, lan)); err != nil {
 		return nil, err
 	}
-	return &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{Lan: proto.CloneOf(lan)}}, nil
+	return &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: proto.CloneOf(lan)}}, nil
 }
 
 // haveWay refuses a LAN that no server can lead to.
-func haveWay(st *catalog.State, is resource, lan *argonv1.Lan) error {
-	cards, bridges, vlans := 0, 0, 0
+func haveWay(st *catalog.State, is resource, lan *argonv1.Bridged) error {
+	nics, bridges, vlans := 0, 0, 0
 	for s := range st.Servers.Values() {
-		if record.Card(s, lan.GetBridge()) != nil { // it may have a bridge of another network, that goes
-			cards++
+		if record.NIC(s, lan.GetBridge()) != nil { // it may have a bridge of another network, that goes
+			nics++
 		} else if slices.Contains(s.GetBridges(), lan.GetBridge()) {
 			bridges++
 		}
@@ -62,28 +62,28 @@ func haveWay(st *catalog.State, is resource, lan *argonv1.Lan) error {
 		}
 	}
 	switch {
-	case bridges+cards == 0:
+	case bridges+nics == 0:
 		return failure(reasonUnsuitable, "%s: no server has a bridge called %.20q; %s", is, lan.GetBridge(), bridgesThereAre(st))
 	case lan.GetVlan() != 0 && vlans == 0:
 		return failure(reasonUnsuitable, "%s: no server can have VLANs: their kernels lack the module 8021q", is)
-	case lan.GetCard() && cards == 0:
+	case lan.GetNic() && nics == 0:
 		return invalid("%s: %s is a bridge already", is, lan.GetBridge())
-	case lan.GetVlan() == 0 && !lan.GetCard() && bridges == 0:
+	case lan.GetVlan() == 0 && !lan.GetNic() && bridges == 0:
 		return failure(reasonUnsuitable, "%s: %s is a network card: say that bridges are to be made, which take over its addresses", is, lan.GetBridge())
 	}
 	return nil
 }
 
 // problemsWith says why servers have no way to a LAN, as far as they know.
-func problemsWith(st *catalog.State, lan *argonv1.Lan) (list []string) {
+func problemsWith(st *catalog.State, lan *argonv1.Bridged) (list []string) {
 	for _, s := range sorted(&st.Servers) {
 		problem := ""
-		switch card := record.Card(s, lan.GetBridge()); {
+		switch nic := record.NIC(s, lan.GetBridge()); {
 		case record.Leads(s, lan):
 		case lan.GetVlan() != 0 && !s.GetVlans():
 			problem = "its kernel has no VLANs (module 8021q)"
-		case lan.GetCard():
-			problem = card.GetProblem()
+		case lan.GetNic():
+			problem = nic.GetProblem()
 		}
 		if problem != "" {
 			list = append(list, s.GetMeta().GetName()+": "+problem)
@@ -93,7 +93,7 @@ func problemsWith(st *catalog.State, lan *argonv1.Lan) (list []string) {
 }
 
 // checkAddresses checks where a LAN's machines are to get their addresses from.
-func checkAddresses(st *catalog.State, is resource, lan *argonv1.Lan) error {
+func checkAddresses(st *catalog.State, is resource, lan *argonv1.Bridged) error {
 	switch n := len(lan.GetSubnets()); {
 	case n == 0 && lan.GetRange()+lan.GetGateway() == "":
 		return nil // from whom others there get theirs
@@ -137,7 +137,7 @@ func checkAddresses(st *catalog.State, is resource, lan *argonv1.Lan) error {
 }
 
 // checkPeer checks the router that is told of addresses in a LAN.
-func checkPeer(is resource, lan *argonv1.Lan) error {
+func checkPeer(is resource, lan *argonv1.Bridged) error {
 	peer := lan.GetBgpPeer()
 	if peer == nil {
 		return nil
@@ -167,7 +167,7 @@ func freeInLAN(st *catalog.State, n *argonv1.Network, is resource, a netip.Addr)
 	for m := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
 		return failure(reasonInUse, "%s: machine %s has %s: choose another", is, m.GetMeta().GetName(), a)
 	}
-	lan := n.GetSpec().GetLan()
+	lan := n.GetSpec().GetBridged()
 	if a.String() == lan.GetGateway() {
 		return failure(reasonInUse, "%s: the gateway of network %s has %s: choose another", is, n.GetMeta().GetName(), a)
 	}
@@ -201,7 +201,7 @@ func near(st *catalog.State, is resource, a netip.Addr) error {
 // checkAddress refuses what no machine can have in a network. In a LAN the operator knows
 // which addresses are free, but for those that the servers and the router have.
 func checkAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, a netip.Addr) error {
-	lan := n.GetSpec().GetLan()
+	lan := n.GetSpec().GetBridged()
 	if lan == nil {
 		return ipam.Check(p, a)
 	}
@@ -210,9 +210,9 @@ func checkAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, a netip
 			return fmt.Errorf("%s has the address %s", resource{"server", s.GetMeta().GetName()}, a)
 		}
 	}
-	for other := range st.Addresses.Values() {
+	for other := range st.FloatingIPs.Values() {
 		if other.GetSpec().GetNetworkId() == n.GetMeta().GetId() && slices.Contains(other.GetSpec().GetIps(), a.String()) {
-			return fmt.Errorf("%s is %s", resource{"address", other.GetMeta().GetName()}, a)
+			return fmt.Errorf("%s is %s", resource{"floating-ip", other.GetMeta().GetName()}, a)
 		}
 	}
 	if a.String() == lan.GetGateway() {
@@ -222,7 +222,7 @@ func checkAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, a netip
 }
 
 // serversWithout are the names of the servers that have no way to a LAN.
-func serversWithout(st *catalog.State, lan *argonv1.Lan) (names []string) {
+func serversWithout(st *catalog.State, lan *argonv1.Bridged) (names []string) {
 	for _, s := range sorted(&st.Servers) {
 		if !record.Leads(s, lan) {
 			names = append(names, s.GetMeta().GetName())
@@ -235,7 +235,7 @@ func bridgesThereAre(st *catalog.State) string {
 	var names []string
 	for s := range st.Servers.Values() {
 		names = append(names, s.GetBridges()...)
-		for _, c := range s.GetCards() {
+		for _, c := range s.GetNics() {
 			names = append(names, c.GetName())
 		}
 	}
@@ -252,7 +252,7 @@ func portsLead(st *catalog.State, m *argonv1.Machine) error {
 		return nil
 	}
 	n := st.Networks.Get(m.GetSpec().GetNetworks()[0].GetNetworkId())
-	if n.GetSpec().GetLan() == nil {
+	if n.GetSpec().GetBridged() == nil {
 		return nil
 	}
 	return invalid("%s: its ports can't be published: it has an address of its own in network %s, and others reach it there", resource{"machine", m.GetMeta().GetName()}, n.GetMeta().GetName())

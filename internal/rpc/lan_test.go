@@ -20,12 +20,12 @@ func TestLANs(t *testing.T) {
 	}
 	create := func(name, bridge string) (*argonv1.NetworkView, error) {
 		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: &argonv1.NetworkSpec{
-			Kind: &argonv1.NetworkSpec_Lan{Lan: &argonv1.Lan{Bridge: bridge}},
+			Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: bridge}},
 		}})
 		return res.GetNetwork(), err
 	}
 	office, err := create("office", "br0")
-	if w.must(err); len(office.GetNotOn()) != 1 || office.GetNotOn()[0] != "b" {
+	if w.must(err); len(office.GetUnavailableServers()) != 1 || office.GetUnavailableServers()[0] != "b" {
 		t.Errorf("a LAN that server b has no bridge to: %v", office)
 	}
 	for _, tc := range []struct {
@@ -76,7 +76,7 @@ func (w *world) managedLAN() {
 	}
 	create := func(subnet, span, gateway string) error {
 		_, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "lab", Spec: &argonv1.NetworkSpec{
-			Kind: &argonv1.NetworkSpec_Lan{Lan: &argonv1.Lan{Bridge: "br1", Subnets: strings.Fields(subnet), Range: span, Gateway: gateway}},
+			Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br1", Subnets: strings.Fields(subnet), Range: span, Gateway: gateway}},
 		}})
 		return err
 	}
@@ -136,44 +136,44 @@ func (w *world) managedLAN() {
 }
 
 // TestCards: a network card gets bridges only where that was said, and a VLAN is one network.
-func TestCards(t *testing.T) {
+func TestNICs(t *testing.T) {
 	w := newWorld(t)
-	for id, cards := range map[string][]*argonv1.NetworkCard{"A": {{Name: "eth0", Own: true}}, "B": {{Name: "eth0", Problem: "cut off"}}} {
+	for id, nics := range map[string][]*argonv1.HostNic{"A": {{Name: "eth0", Own: true}}, "B": {{Name: "eth0", Problem: "cut off"}}} {
 		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {
-			s.Networks, s.Cards, s.Vlans = true, cards, false
+			s.Networks, s.Nics, s.Vlans = true, nics, false
 			return nil
 		})
 		w.must(err)
 	}
-	create := func(name string, lan *argonv1.Lan) (*argonv1.NetworkView, error) {
-		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{Lan: lan}}})
+	create := func(name string, lan *argonv1.Bridged) (*argonv1.NetworkView, error) {
+		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lan}}})
 		return res.GetNetwork(), err
 	}
-	refused := func(lan *argonv1.Lan, want argonv1.ErrorReason, says string) {
+	refused := func(lan *argonv1.Bridged, want argonv1.ErrorReason, says string) {
 		t.Helper()
 		if _, err := create("bad", lan); whyNot(err) != want || !strings.Contains(err.Error(), says) {
 			t.Errorf("%v: %v, want %v", lan, err, want)
 		}
 	}
-	refused(&argonv1.Lan{Bridge: "eth0"}, reasonUnsuitable, "is a network card")
-	refused(&argonv1.Lan{Bridge: "eth7", Card: true}, reasonUnsuitable, "there are eth0")
-	refused(&argonv1.Lan{Bridge: "eth0", Vlan: 20}, reasonUnsuitable, "module 8021q")
+	refused(&argonv1.Bridged{Bridge: "eth0"}, reasonUnsuitable, "is a network card")
+	refused(&argonv1.Bridged{Bridge: "eth7", Nic: true}, reasonUnsuitable, "there are eth0")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, reasonUnsuitable, "module 8021q")
 	for says, peer := range map[string]*argonv1.BgpPeer{
 		"no IP address": {Address: "router", As: 64512, OwnAs: 64512}, "in which AS": {Address: "192.0.2.1", As: 64512},
 	} {
-		refused(&argonv1.Lan{Bridge: "eth0", Card: true, BgpPeer: peer}, reasonInvalid, says)
+		refused(&argonv1.Bridged{Bridge: "eth0", Nic: true, BgpPeer: peer}, reasonInvalid, says)
 	}
-	office, err := create("office", &argonv1.Lan{Bridge: "eth0", Card: true})
-	if w.must(err); strings.Join(office.GetNotOn(), " ") != "a b" || strings.Join(office.GetProblems(), " ") != "b: cut off" {
+	office, err := create("office", &argonv1.Bridged{Bridge: "eth0", Nic: true})
+	if w.must(err); strings.Join(office.GetUnavailableServers(), " ") != "a b" || strings.Join(office.GetProblems(), " ") != "b: cut off" {
 		t.Errorf("before the servers have made their bridges: %v", office)
 	}
 	_, err = w.store.Servers.Update(t.Context(), "A", func(s *argonv1.Server) error { s.Vlans = true; return nil })
 	w.must(err)
-	phones, err := create("phones", &argonv1.Lan{Bridge: "eth0", Vlan: 20})
-	if w.must(err); strings.Join(phones.GetNotOn(), " ") != "b" || !strings.Contains(strings.Join(phones.GetProblems(), " "), "b: its kernel has no VLANs") {
+	phones, err := create("phones", &argonv1.Bridged{Bridge: "eth0", Vlan: 20})
+	if w.must(err); strings.Join(phones.GetUnavailableServers(), " ") != "b" || !strings.Contains(strings.Join(phones.GetProblems(), " "), "b: its kernel has no VLANs") {
 		t.Errorf("a VLAN where server b can have none: %v", phones)
 	}
-	refused(&argonv1.Lan{Bridge: "eth0", Vlan: 20}, reasonInUse, "network phones")
-	refused(&argonv1.Lan{Bridge: "eth0", Vlan: 4095}, reasonInvalid, "1 to 4094")
-	refused(&argonv1.Lan{Bridge: "eth0", Vlan: 21, Card: true}, reasonInvalid, "needs no bridge")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, reasonInUse, "network phones")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 4095}, reasonInvalid, "1 to 4094")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 21, Nic: true}, reasonInvalid, "needs no bridge")
 }

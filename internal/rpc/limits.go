@@ -40,7 +40,7 @@ func checkLimits(name string, cpus uint32, s *argonv1.Limits) error {
 	return nil
 }
 
-// nextStart says what of a change a machine that runs gets only when it starts
+// pendingRestart says what of a change a machine that runs gets only when it starts
 // next.
 func nextStart(old, now *argonv1.Machine) []string {
 	if old.GetAssignment().GetServerId() == "" {
@@ -48,7 +48,7 @@ func nextStart(old, now *argonv1.Machine) []string {
 	}
 	old = record.AsStarted(old)
 	var later []string
-	if h := old.GetAssignment().GetInForce(); h != nil { // then old is a copy
+	if h := old.GetAssignment().GetActiveHardware(); h != nil { // then old is a copy
 		old.Spec.Cpus, old.Spec.MemoryBytes = record.Resized(now)
 		if next := record.HardwareOf(now); next.GetMaxCpus() > max(h.GetCpus(), h.GetMaxCpus()) || next.GetMaxMemoryBytes() > max(h.GetMemoryBytes(), h.GetMaxMemoryBytes()) {
 			later = append(later, "more room to grow")
@@ -60,7 +60,7 @@ func nextStart(old, now *argonv1.Machine) []string {
 	if old.GetSpec().GetMemoryBytes() != now.GetSpec().GetMemoryBytes() {
 		later = append(later, fmt.Sprintf("%s of memory instead of %s", humanize.IBytes(now.GetSpec().GetMemoryBytes()), humanize.IBytes(old.GetSpec().GetMemoryBytes())))
 	}
-	switch had, has := old.GetSpec().GetFirstBoot() != nil, now.GetSpec().GetFirstBoot() != nil; {
+	switch had, has := old.GetSpec().GetCloudInit() != nil, now.GetSpec().GetCloudInit() != nil; {
 	case had && !has:
 		later = append(later, "nothing for cloud-init")
 	case has && !had:

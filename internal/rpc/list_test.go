@@ -57,7 +57,7 @@ func many(w *world) {
 			Assignment: &argonv1.Assignment{ServerId: at}, Status: &argonv1.MachineStatus{State: state},
 		})
 		txn.Create(&argonv1.Volume{
-			Meta: &argonv1.Meta{Id: "V" + name, Name: name}, Epoch: 1, ReplicasWanted: 1,
+			Meta: &argonv1.Meta{Id: "V" + name, Name: name}, Epoch: 1, DesiredReplicas: 1,
 			Replicas: []*argonv1.Replica{{Id: 1, ServerId: at, State: inSync}},
 			Snapshots: []*argonv1.Snapshot{
 				{Id: 9, Name: "mon", State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, Labels: labels},

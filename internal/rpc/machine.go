@@ -50,9 +50,9 @@ func (s machineService) createMachine(ctx context.Context, m *argonv1.CreateMach
 	if now := st.Machines.Get(machine.GetMeta().GetId()); now != nil {
 		res.Machine = machineView(st, now)
 	}
-	if disk != nil && len(disk.GetReplicas()) < int(disk.GetReplicasWanted()) {
+	if disk != nil && len(disk.GetReplicas()) < int(disk.GetDesiredReplicas()) {
 		res.Warnings = incomplete(st, &argonv1.Volume{
-			Meta: disk.GetMeta(), ReplicasWanted: disk.GetReplicasWanted(),
+			Meta: disk.GetMeta(), DesiredReplicas: disk.GetDesiredReplicas(),
 			Replicas: make([]*argonv1.Replica, len(disk.GetReplicas())),
 		})
 	}
@@ -66,8 +66,8 @@ func (p *Parts) planMachine(st *catalog.State, txn *catalog.Txn, req *argonv1.Cr
 	if _, ok := byName(&st.Machines, name); ok {
 		return nil, nil, exists("machine", name)
 	}
-	if _, ok := byName(&st.Programs, name); ok { // networks know both by their names
-		return nil, nil, exists("program", name)
+	if _, ok := byName(&st.Apps, name); ok { // networks know both by their names
+		return nil, nil, exists("app", name)
 	}
 	if err := freePorts(st, name, req.GetSpec().GetPorts()); err != nil {
 		return nil, nil, err
@@ -78,14 +78,14 @@ func (p *Parts) planMachine(st *catalog.State, txn *catalog.Txn, req *argonv1.Cr
 	m = &argonv1.Machine{
 		Meta:       &argonv1.Meta{Id: catalog.NewID(), Name: name, DeletionProtection: req.GetDeletionProtection()},
 		Spec:       proto.CloneOf(req.GetSpec()),
-		Run:        &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING, GenerationId: catalog.NewGeneration()},
+		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
 		Assignment: &argonv1.Assignment{},
 		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.Now())},
 	}
 	if err := setLabels("machine", m.GetMeta(), req.GetLabels(), nil); err != nil {
 		return nil, nil, err
 	}
-	if m.Spec.FirstBoot, err = nextFirstBoot(nil, req.GetSpec().GetFirstBoot()); err != nil {
+	if m.Spec.CloudInit, err = nextFirstBoot(nil, req.GetSpec().GetCloudInit()); err != nil {
 		return nil, nil, err
 	}
 	m.Spec.VolumeIds = nil
@@ -94,7 +94,7 @@ func (p *Parts) planMachine(st *catalog.State, txn *catalog.Txn, req *argonv1.Cr
 		return nil, nil, err
 	}
 	if req.GetStopped() {
-		m.Run.Wanted, m.Status.State = argonv1.Wanted_WANTED_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
+		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
 	}
 	for _, volume := range req.GetSpec().GetVolumeIds() {
 		id, err := takeVolume(st, txn, m, volume, owns)
@@ -103,7 +103,7 @@ func (p *Parts) planMachine(st *catalog.State, txn *catalog.Txn, req *argonv1.Cr
 		}
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, id)
 	}
-	if err := p.planOwnProgram(st, txn, m, req); err != nil {
+	if err := p.planOwnApp(st, txn, m, req); err != nil {
 		return nil, nil, err
 	}
 	if req.GetImage() != "" || len(m.GetSpec().GetVolumeIds()) == 0 { // an empty one, for a CD to install onto
@@ -144,7 +144,7 @@ func takeVolume(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume 
 	// The volume is written so that no other machine can take it, and nobody remove it.
 	v = proto.CloneOf(v)
 	if owns { // its import is complete
-		v.MadeFor, v.TemporaryFor = m.GetMeta().GetId(), nil
+		v.OwnerMachineId, v.TemporaryFor = m.GetMeta().GetId(), nil
 	}
 	if err := cmp.Or(freeVolume(st, v, "making machine "+m.GetMeta().GetName()), filled(v)); err != nil {
 		return "", err
@@ -184,7 +184,7 @@ func (s machineService) ListMachines(ctx context.Context, req *connect.Request[a
 	}
 	visible := scopeOf(ctx, st)
 	list, next, err := page(req.Msg, byNames(&st.Machines, req.Msg.GetNamePrefix()), func(m *argonv1.Machine) bool {
-		return visible.hasMachine(m) && m.GetCopyOf() == nil && (server == "" || m.GetAssignment().GetServerId() == server) &&
+		return visible.hasMachine(m) && m.GetInstanceOf() == nil && (server == "" || m.GetAssignment().GetServerId() == server) &&
 			oneOf(m.GetStatus().GetState(), req.Msg.GetStates()) && has(m.GetMeta().GetLabels(), req.Msg.GetLabels())
 	})
 	return answer(&argonv1.ListMachinesResponse{Machines: views(st, list, machineView), NextPageToken: next}, err)
@@ -219,7 +219,7 @@ func (s machineService) StartMachine(ctx context.Context, req *connect.Request[a
 				return failure(reasonUnsuitable, "%s: its volume %s is gone: remove the machine", resource{"machine", req.Msg.GetName()}, id)
 			}
 		}
-		m.Run.Wanted, m.Run.ForceStop, m.Run.BootOnce = argonv1.Wanted_WANTED_RUNNING, false, req.Msg.GetBootOnce()
+		m.Run.Desired, m.Run.ForceStop, m.Run.BootOnce = argonv1.DesiredState_DESIRED_STATE_RUNNING, false, req.Msg.GetBootOnce()
 		return cmp.Or(checkBoot(st, m), placeable(s.local.Parts().Ledgers.Of(st), m))
 	})
 	return answer(&argonv1.StartMachineResponse{Machine: view}, err)
@@ -234,7 +234,7 @@ func (s machineService) StopMachine(ctx context.Context, req *connect.Request[ar
 			return failure(reasonWouldLoseData, "%s is suspended, and its memory would be lost: resume it first, or stop it with --force", resource{"machine", req.Msg.GetName()})
 		}
 		m.Run.Resume = nil
-		m.Run.Wanted = argonv1.Wanted_WANTED_STOPPED
+		m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 		m.Run.ForceStop = m.GetRun().GetForceStop() || req.Msg.GetForce()
 		return nil
 	})
@@ -260,7 +260,7 @@ func (s machineService) wantWith(ctx context.Context, req ofRecord, change func(
 		if !ok {
 			return notFound("machine", name)
 		}
-		if old.GetRun().GetWanted() == argonv1.Wanted_WANTED_REMOVED {
+		if old.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
 			return failure(reasonBeingRemoved, "%s is being removed", resource{"machine", name})
 		}
 		if err := rejectCopy(old); err != nil {
@@ -303,11 +303,11 @@ func (s machineService) RemoveMachine(ctx context.Context, req *connect.Request[
 		if !ok {
 			return notFound("machine", req.Msg.GetName())
 		}
-		if c := m.GetCopyOf(); c != nil {
-			return failure(reasonUnsuitable, "%s is a copy of program %s: see `argon program scale` and `argon program rm`", resource{"machine", req.Msg.GetName()}, c.GetProgram())
+		if c := m.GetInstanceOf(); c != nil {
+			return failure(reasonUnsuitable, "%s is a copy of program %s: see `argon app scale` and `argon app rm`", resource{"machine", req.Msg.GetName()}, c.GetApp())
 		}
 		machineID, volumeIDs, kept = m.GetMeta().GetId(), nil, nil
-		if m.GetRun().GetWanted() == argonv1.Wanted_WANTED_REMOVED && !req.Msg.GetForce() {
+		if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED && !req.Msg.GetForce() {
 			return nil // somebody else has begun; wait with them
 		}
 		if err := unchanged("machine", m.GetMeta(), req.Msg); err != nil {
@@ -321,14 +321,14 @@ func (s machineService) RemoveMachine(ctx context.Context, req *connect.Request[
 		}
 		m = proto.CloneOf(m)
 		p.sign(ctx, st, m.GetMeta())
-		m.Run.Wanted, m.Run.ForceStop = argonv1.Wanted_WANTED_REMOVED, true
+		m.Run.Desired, m.Run.ForceStop = argonv1.DesiredState_DESIRED_STATE_REMOVED, true
 		txn.Put(m)
 		losses := machineLosses(st, m)
 		for _, id := range m.GetSpec().GetVolumeIds() {
 			v := st.Volumes.Get(id)
 			switch {
 			case v == nil || req.Msg.GetKeepVolumes():
-			case v.GetMadeFor() != machineID:
+			case v.GetOwnerMachineId() != machineID:
 				kept = append(kept, v.GetMeta().GetName())
 			default:
 				volumeIDs, losses = append(volumeIDs, id), append(losses, volumeLosses(st, v)...)

@@ -12,8 +12,8 @@ import (
 
 // rejectCopy returns an error if m is a copy of a program. It accepts a nil m.
 func rejectCopy(m *argonv1.Machine) error {
-	if c := m.GetCopyOf(); c != nil {
-		return failure(reasonUnsuitable, "%s is a copy of program %s, not a virtual machine: see `argon program --help`", resource{"machine", m.GetMeta().GetName()}, c.GetProgram())
+	if c := m.GetInstanceOf(); c != nil {
+		return failure(reasonUnsuitable, "%s is a copy of program %s, not a virtual machine: see `argon app --help`", resource{"machine", m.GetMeta().GetName()}, c.GetApp())
 	}
 	return nil
 }
@@ -28,21 +28,21 @@ func virtualMachine(st *catalog.State, name string) (*argonv1.Machine, error) {
 }
 
 // rejectMachineSettings rejects the fields of a MachineSpec that a container cannot honour.
-func rejectMachineSettings(_ *catalog.State, g *argonv1.Program) error {
-	spec, is := g.GetSpec().GetCopy(), resource{"program", g.GetMeta().GetName()}
+func rejectMachineSettings(_ *catalog.State, g *argonv1.App) error {
+	spec, is := g.GetSpec().GetTemplate(), resource{"app", g.GetMeta().GetName()}
 	if len(spec.GetVolumeIds()) > 0 || len(spec.GetContainer().GetMounts()) > 0 {
 		return invalid("%s: volumeIds and mounts cannot be set: list volumes in spec.volumes", is)
 	}
 	m := spec.ProtoReflect()
 	for _, name := range []protoreflect.Name{
-		"acceleration", "firmware", "first_boot", "checkpoint_every", "checkpoints_kept", "model", "max_cpus", "max_memory_bytes", "boot_url",
+		"acceleration", "firmware", "cloud_init", "checkpoint_interval", "checkpoints_kept", "model", "max_cpus", "max_memory_bytes", "boot_url",
 	} {
 		f := m.Descriptor().Fields().ByName(name)
 		if m.Has(f) && (f.Message() == nil || len(said(m.Get(f).Message(), "")) > 0) {
 			return invalid("%s: %s applies only to virtual machines", is, f.JSONName())
 		}
 	}
-	if spec.GetOnLoss() == argonv1.OnLoss_ON_LOSS_RESUME {
+	if spec.GetOnLoss() == argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME {
 		return invalid("%s: a container cannot resume from a checkpoint: remove onLoss", is)
 	}
 	return nil

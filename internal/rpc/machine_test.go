@@ -147,7 +147,7 @@ func TestMachines(t *testing.T) {
 	res, err := create(func(*argonv1.CreateMachineRequest) {})
 	w.must(err)
 	m := res.GetMachine()
-	if m.GetMachine().GetRun().GetWanted() != argonv1.Wanted_WANTED_RUNNING || len(m.GetVolumeNames()) != 1 || m.GetVolumeNames()[0] != "web" {
+	if m.GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || len(m.GetVolumeNames()) != 1 || m.GetVolumeNames()[0] != "web" {
 		t.Errorf("got %v", m)
 	}
 	v, err := call(t, w.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: "web"})
@@ -187,11 +187,11 @@ func TestMachines(t *testing.T) {
 	wantError(t, err, connect.CodeFailedPrecondition, "--force")
 
 	stopped, err := call(t, w.machines.StopMachine, &argonv1.StopMachineRequest{Name: "web"})
-	if err != nil || stopped.GetMachine().GetMachine().GetRun().GetWanted() != argonv1.Wanted_WANTED_STOPPED || stopped.GetMachine().GetMachine().GetRun().GetForceStop() {
+	if err != nil || stopped.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_STOPPED || stopped.GetMachine().GetMachine().GetRun().GetForceStop() {
 		t.Errorf("stopping: %v, %v", stopped, err)
 	}
 	started, err := call(t, w.machines.StartMachine, &argonv1.StartMachineRequest{Name: "web"})
-	if err != nil || started.GetMachine().GetMachine().GetRun().GetWanted() != argonv1.Wanted_WANTED_RUNNING {
+	if err != nil || started.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		t.Errorf("starting: %v, %v", started, err)
 	}
 	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true})
@@ -305,8 +305,8 @@ type onePeer struct {
 
 func (p onePeer) Servers(string) (argonv1connect.ServerServiceClient, error) { return p.servers, nil }
 
-func (p onePeer) Programs(string) (argonv1connect.ProgramServiceClient, error) { return nil, nil }
-func (p onePeer) Images(string) (argonv1connect.ImageServiceClient, error)     { return nil, nil }
+func (p onePeer) Apps(string) (argonv1connect.AppServiceClient, error)     { return nil, nil }
+func (p onePeer) Images(string) (argonv1connect.ImageServiceClient, error) { return nil, nil }
 
 func (p onePeer) API(string) (*url.URL, http.RoundTripper, error) { return p.url, p.transport, nil }
 
@@ -370,14 +370,14 @@ func TestEvents(t *testing.T) {
 	}
 }
 
-// TestNoMajority stops the only voter.
-func TestNoMajority(t *testing.T) {
+// TestNoQuorum stops the only voter.
+func TestNoQuorum(t *testing.T) {
 	w := newWorld(t)
 	w.etcd.Stop()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: mib})
 	wantError(t, err, connect.CodeUnavailable, "no majority")
 	status, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
-	if err != nil || status.GetState() != argonv1.ClusterState_CLUSTER_STATE_NO_MAJORITY || len(status.GetServers()) != 2 {
+	if err != nil || status.GetState() != argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM || len(status.GetServers()) != 2 {
 		t.Errorf("status: %v, %v", status, err)
 	}
 	w.etcd.Start()

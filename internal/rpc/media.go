@@ -33,7 +33,7 @@ func (p *Parts) addStores(st *catalog.State, txn *catalog.Txn, m *argonv1.Machin
 			continue
 		}
 		// It has the keys to the first disk, and so is kept as that is.
-		want := newVolume{name: ownName(st, m, record.Word(medium)), size: mib, replicas: first.GetReplicasWanted(), storage: first.GetStorage(), medium: medium}
+		want := newVolume{name: ownName(st, m, record.Word(medium)), size: mib, replicas: first.GetDesiredReplicas(), storage: first.GetStorage(), medium: medium}
 		if err := p.addMedium(st, txn, m, want); err != nil {
 			return err
 		}

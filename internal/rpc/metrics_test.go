@@ -16,7 +16,7 @@ import (
 // only for the local administrator.
 func TestWhoMayLook(t *testing.T) {
 	w := newWorld(t)
-	w.must(w.store.Clients.Create(t.Context(), &argonv1.ClientCertificate{Serial: "7", Client: "old", OnlyMetrics: true, Revoked: timestamppb.Now()}))
+	w.must(w.store.Clients.Create(t.Context(), &argonv1.ClientCertificate{Serial: "7", Client: "old", MetricsOnly: true, Revoked: timestamppb.Now()}))
 	w.must(w.view.Sync(t.Context()))
 	h := New(w.local, w.parts.Log).Handler()
 	for _, c := range []struct {

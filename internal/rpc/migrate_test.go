@@ -17,7 +17,7 @@ func (w *world) runs(name string, change ...func(*argonv1.Machine)) *argonv1.Mac
 	w.t.Helper()
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: 4 << 30},
-		Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING}, Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 3},
+		Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 3},
 		Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: 3, Acceleration: argonv1.Acceleration_ACCELERATION_TCG},
 	}
 	for _, c := range change {
@@ -69,9 +69,9 @@ func TestMigrationIsRefused(t *testing.T) {
 		"too few processors":                 {to: "b", change: func(m *argonv1.Machine) { m.Spec.Cpus = 17 }, code: connect.CodeFailedPrecondition, says: "16 CPUs free"},
 		"without KVM":                        {to: "b", change: func(m *argonv1.Machine) { m.Status.Acceleration = argonv1.Acceleration_ACCELERATION_KVM }, code: connect.CodeFailedPrecondition, says: "runs on KVM"},
 		"one with disks on NVMe":             {change: func(m *argonv1.Machine) { m.Spec.Model = &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME} }, code: connect.CodeFailedPrecondition, says: "on NVMe"},
-		"a stopped machine":                  {change: func(m *argonv1.Machine) { m.Run.Wanted = argonv1.Wanted_WANTED_STOPPED }, code: connect.CodeFailedPrecondition, says: "does not run"},
-		"a suspended machine":                {change: func(m *argonv1.Machine) { m.Run.Wanted = argonv1.Wanted_WANTED_SUSPENDED }, code: connect.CodeFailedPrecondition, says: "does not run"},
-		"one that is being removed":          {change: func(m *argonv1.Machine) { m.Run.Wanted = argonv1.Wanted_WANTED_REMOVED }, code: connect.CodeFailedPrecondition, says: "being removed"},
+		"a stopped machine":                  {change: func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED }, code: connect.CodeFailedPrecondition, says: "does not run"},
+		"a suspended machine":                {change: func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_SUSPENDED }, code: connect.CodeFailedPrecondition, says: "does not run"},
+		"one that is being removed":          {change: func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED }, code: connect.CodeFailedPrecondition, says: "being removed"},
 		"one that starts":                    {change: func(m *argonv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_STARTING }, code: connect.CodeFailedPrecondition, says: "is starting now"},
 		"one that was just placed anew":      {change: func(m *argonv1.Machine) { m.Assignment.Epoch = 4 }, code: connect.CodeFailedPrecondition, says: "only be migrated while it runs"},
 		"one that leaves a drained one":      {change: func(m *argonv1.Machine) { m.Assignment.Move = &argonv1.Move{FromServerId: "A", Epoch: 3} }, code: connect.CodeFailedPrecondition, says: "leaving its server already"},

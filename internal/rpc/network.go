@@ -64,7 +64,7 @@ func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1
 	}
 	n := &argonv1.Network{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}}
 	var err error
-	if lan := req.GetSpec().GetLan(); lan != nil {
+	if lan := req.GetSpec().GetBridged(); lan != nil {
 		n.Spec, err = planLAN(st, name, lan)
 	} else {
 		n.Spec, err = planOverlay(st, n.GetMeta(), req.GetSpec().GetOverlay())
@@ -72,7 +72,7 @@ func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1
 	if err != nil {
 		return nil, err
 	}
-	n.Number, err = freeNumber(st)
+	n.Vni, err = freeNumber(st)
 	return n, err
 }
 
@@ -151,10 +151,10 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 			taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, resource{"server", s.GetMeta().GetName()}.String())
 		}
 	}
-	for follows := range st.Addresses.Values() {
+	for follows := range st.FloatingIPs.Values() {
 		for _, text := range follows.GetSpec().GetIps() {
 			if a, err := netip.ParseAddr(text); err == nil {
-				taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, resource{"address", follows.GetMeta().GetName()}.String())
+				taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, resource{"floating-ip", follows.GetMeta().GetName()}.String())
 			}
 		}
 	}
@@ -165,7 +165,7 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 func freeNumber(st *catalog.State) (uint32, error) {
 	taken := map[uint32]bool{}
 	for n := range st.Networks.Values() {
-		taken[n.GetNumber()] = true
+		taken[n.GetVni()] = true
 	}
 	for n := uint32(1); n <= maxNumber; n++ {
 		if !taken[n] {
@@ -180,12 +180,12 @@ func networkView(st *catalog.State, n *argonv1.Network) *argonv1.NetworkView {
 	if o := n.GetSpec().GetOverlay(); o != nil && !o.GetEncrypted() {
 		v.Warnings = []string{unencryptedWarning}
 	}
-	if lan := n.GetSpec().GetLan(); lan != nil {
+	if lan := n.GetSpec().GetBridged(); lan != nil {
 		if lan.GetBgpPeer().GetPassword() != "" {
 			v.Network = proto.CloneOf(n)
-			v.Network.Spec.GetLan().BgpPeer.Password = ""
+			v.Network.Spec.GetBridged().BgpPeer.Password = ""
 		}
-		v.NotOn, v.Problems = serversWithout(st, lan), problemsWith(st, lan)
+		v.UnavailableServers, v.Problems = serversWithout(st, lan), problemsWith(st, lan)
 	}
 	return v
 }

@@ -56,7 +56,7 @@ func TestNetworks(t *testing.T) {
 	w.must(err)
 	small, err := create("small", overlay("192.168.7.0/29"))
 	w.must(err)
-	if p := record.Subnets(free); len(p) != 2 || p[0].Bits() != poolBits || !pool.Contains(p[0].Addr()) || p[1].Bits() != 64 || !p[1].Addr().IsPrivate() || free.GetNumber() == small.GetNumber() {
+	if p := record.Subnets(free); len(p) != 2 || p[0].Bits() != poolBits || !pool.Contains(p[0].Addr()) || p[1].Bits() != 64 || !p[1].Addr().IsPrivate() || free.GetVni() == small.GetVni() {
 		t.Errorf("without a subnet: %v; then %v", free, small)
 	}
 	_, err = create("both", overlay("fd12:3456::/64", "192.168.8.0/24"))

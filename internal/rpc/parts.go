@@ -36,7 +36,7 @@ type Local interface {
 	// Introduce hears from another server where it is.
 	Introduce(who Caller, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error)
 	// Meet leads this server to others of its cluster, and them to it.
-	Meet(ctx context.Context, addresses []string) ([]*argonv1.Whereabouts, error)
+	Meet(ctx context.Context, addresses []string) ([]*argonv1.ServerEndpoint, error)
 	// Readdress has others reach this server at another address, soon.
 	Readdress(ctx context.Context, address string) error
 	// SetDataAddress has others reach its data port at another address, soon; empty:
@@ -66,7 +66,7 @@ type Parts struct {
 	// RunID identifies this run of the daemon, as the server's lease does.
 	RunID string
 	// HasKeys reports whether a program has stored keys or queues.
-	HasKeys func(ctx context.Context, programID string) (bool, error)
+	HasKeys func(ctx context.Context, appID string) (bool, error)
 	// Ledgers tell what servers have left.
 	Ledgers *placement.Ledgers
 	// Lost tells which servers are, and since when this one knows.
@@ -96,8 +96,8 @@ type Members interface {
 	CreateToken(ctx context.Context, servers uint32, ttl time.Duration, roles ...argonv1.Role) (token string, record *argonv1.Token, err error)
 	// Renew signs a new certificate for a server.
 	Renew(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error)
-	// RotateAuthority begins to change the authority.
-	RotateAuthority(ctx context.Context) (*argonv1.Cluster, error)
+	// RotateCA begins to change the authority.
+	RotateCA(ctx context.Context) (*argonv1.Cluster, error)
 	// CheckToken says why a token lets nobody join.
 	CheckToken(ctx context.Context, token string) error
 	// KeyPin is the SHA-256 of this server's public key, in base64.
@@ -109,8 +109,8 @@ type Members interface {
 	Backup(ctx context.Context, without bool, send func([]byte) error) error
 	// LeaderID is the server that the controller runs on; empty: none known.
 	LeaderID(ctx context.Context) string
-	// CatalogLoad is how large the catalog is, and may become.
-	CatalogLoad(ctx context.Context) (*argonv1.CatalogLoad, error)
+	// CatalogUsage is how large the catalog is, and may become.
+	CatalogLoad(ctx context.Context) (*argonv1.CatalogUsage, error)
 }
 
 // ImageStore keeps the images of this server; see image.Store.
@@ -187,14 +187,14 @@ type Copies interface {
 	ReadLog(ctx context.Context, copyID string, q logfile.Query, send func(container.Line) error) error
 	// Exec runs a command in the one that runs. fs.ErrNotExist: none does.
 	Exec(ctx context.Context, copyID string, o container.ExecOptions) (container.Exit, error)
-	// ForgetProgram removes the keys of a program of which no copy is left, on any server.
-	ForgetProgram(ctx context.Context, programID string) error
+	// ForgetApp removes the keys of a program of which no copy is left, on any server.
+	ForgetApp(ctx context.Context, appID string) error
 }
 
 // Peers reaches the API of other servers.
 type Peers interface {
 	Machines(serverID string) (argonv1connect.MachineServiceClient, error)
-	Programs(serverID string) (argonv1connect.ProgramServiceClient, error)
+	Apps(serverID string) (argonv1connect.AppServiceClient, error)
 	Volumes(serverID string) (argonv1connect.VolumeServiceClient, error)
 	Servers(serverID string) (argonv1connect.ServerServiceClient, error)
 	Images(serverID string) (argonv1connect.ImageServiceClient, error)

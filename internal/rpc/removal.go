@@ -95,8 +95,8 @@ func checkpointLosses(checkpoints []*argonv1.Checkpoint) (losses []string) {
 	return losses
 }
 
-// programLosses lists what is lost with a program. Its volumes stay.
-func (p *Parts) programLosses(ctx context.Context, st *catalog.State, g *argonv1.Program) (losses []string) {
+// appLosses lists what is lost with a program. Its volumes stay.
+func (p *Parts) appLosses(ctx context.Context, st *catalog.State, g *argonv1.App) (losses []string) {
 	for m := range st.CopiesOf(g.GetMeta().GetId()) {
 		losses = append(losses, machineLosses(st, m)...)
 	}

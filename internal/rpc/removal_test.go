@@ -38,7 +38,7 @@ func TestRemoveMachineNeedsConsent(t *testing.T) {
 	made, err := call(t, w.machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: "web", Checkpoint: "then"})
 	w.must(err)
 	c := made.GetCheckpoint().GetCheckpoint()
-	w.record("root", func(v *argonv1.Volume) { v.MadeFor = c.GetMachineId() })
+	w.record("root", func(v *argonv1.Volume) { v.OwnerMachineId = c.GetMachineId() })
 	w.must(errors.Join(w.snapshot("root", "monday"), w.snapshot("data", "stays")))
 
 	_, err = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Volume: "data", Name: "checkpoint-" + c.GetMeta().GetId()})
@@ -53,28 +53,28 @@ func TestRemoveMachineNeedsConsent(t *testing.T) {
 	w.must(err)
 }
 
-func TestRemoveProgramIsGuarded(t *testing.T) {
+func TestRemoveAppIsGuarded(t *testing.T) {
 	w := newWorld(t)
 	withKeys(w)
 	var has bool
 	var unknown error
 	w.parts.HasKeys = func(context.Context, string) (bool, error) { return has, unknown }
-	_, err := call(t, w.programs.CreateProgram, &argonv1.CreateProgramRequest{Name: "app", Spec: busSpec(nil), DeletionProtection: true})
+	_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: busSpec(nil), DeletionProtection: true})
 	w.must(err)
-	_, err = call(t, w.programs.RemoveProgram, &argonv1.RemoveProgramRequest{Name: "app"})
+	_, err = call(t, w.apps.RemoveApp, &argonv1.RemoveAppRequest{Name: "app"})
 	if client.DetailOf(err).GetReason() != reasonProtected {
 		t.Fatalf("removing a protected program: %v", err)
 	}
-	set, err := call(t, w.programs.SetProgram, &argonv1.SetProgramRequest{Name: "app", DeletionProtection: proto.Bool(false)})
+	set, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "app", DeletionProtection: proto.Bool(false)})
 	w.must(err)
-	if n := set.GetProgram().GetProgram().GetRevision(); n != 1 {
+	if n := set.GetApp().GetApp().GetRevision(); n != 1 {
 		t.Errorf("changing the protection made revision %d", n)
 	}
 	for _, has = range []bool{true, false} {
 		if !has {
 			unknown = context.DeadlineExceeded
 		}
-		_, err = call(t, w.programs.RemoveProgram, &argonv1.RemoveProgramRequest{Name: "app", Force: true})
+		_, err = call(t, w.apps.RemoveApp, &argonv1.RemoveAppRequest{Name: "app", Force: true})
 		wantLosses(t, err, "the keys and queues of program app")
 	}
 }
@@ -98,7 +98,7 @@ func TestDeletionProtection(t *testing.T) {
 	})
 	w.must(err)
 	w.record("root", func(v *argonv1.Volume) {
-		v.MadeFor, v.Storage = made.GetMachine().GetMachine().GetMeta().GetId(), &argonv1.Storage{Class: "ssd"}
+		v.OwnerMachineId, v.Storage = made.GetMachine().GetMachine().GetMeta().GetId(), &argonv1.Storage{Class: "ssd"}
 	})
 	remove := func() error {
 		_, err := call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true, AcceptLoss: true})

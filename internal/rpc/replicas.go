@@ -20,7 +20,7 @@ const maxVolumesPerChange = 900
 // setReplicas sets a volume's replica count. It refuses a count that the volume's placement
 // constraints cannot satisfy.
 func setReplicas(st *catalog.State, v *argonv1.Volume, replicas uint32) error {
-	was := v.GetReplicasWanted()
+	was := v.GetDesiredReplicas()
 	if err := recordReplicas(v, replicas); err != nil || replicas <= was {
 		return err
 	}
@@ -29,13 +29,13 @@ func setReplicas(st *catalog.State, v *argonv1.Volume, replicas uint32) error {
 
 // recordReplicas is setReplicas for a caller that checks the placement itself.
 func recordReplicas(v *argonv1.Volume, replicas uint32) error {
-	if _, err := checkReplicas(v.GetMeta().GetName(), replicas); err != nil || replicas == v.GetReplicasWanted() {
+	if _, err := checkReplicas(v.GetMeta().GetName(), replicas); err != nil || replicas == v.GetDesiredReplicas() {
 		return err
 	}
 	if err := mirrored(v, "change the replica count"); err != nil {
 		return err
 	}
-	v.ReplicasWanted = replicas
+	v.DesiredReplicas = replicas
 	return nil
 }
 
@@ -47,11 +47,11 @@ func replicaWarnings(st *catalog.State, v *argonv1.Volume) []string {
 			servers++
 		}
 	}
-	if servers >= int(v.GetReplicasWanted()) {
+	if servers >= int(v.GetDesiredReplicas()) {
 		return nil
 	}
 	return []string{fmt.Sprintf("volume %s needs %d servers for its replicas and has %d: it stays degraded until more servers join",
-		v.GetMeta().GetName(), v.GetReplicasWanted(), servers)}
+		v.GetMeta().GetName(), v.GetDesiredReplicas(), servers)}
 }
 
 // setMachineReplicas sets the replica count of the volumes that were created with a machine, and of
@@ -66,7 +66,7 @@ func setMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine,
 	}
 	var own []*argonv1.Volume
 	for _, volumeID := range m.GetSpec().GetVolumeIds() {
-		if v := st.Volumes.Get(volumeID); v.GetMadeFor() == id && !record.Local(v) {
+		if v := st.Volumes.Get(volumeID); v.GetOwnerMachineId() == id && !record.Local(v) {
 			own = append(own, v)
 		}
 	}
@@ -86,33 +86,33 @@ func setMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine,
 	return nil
 }
 
-// setProgramReplicas applies the replica counts that differ between two specs of a program to its
+// setAppReplicas applies the replica counts that differ between two specs of a program to its
 // existing volumes. Counts that the new spec leaves unset or unchanged are not applied, so an unrelated
 // update does not undo `argon volume set`.
-func setProgramReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.Program) error {
+func setAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App) error {
 	changed := drafts{}
 	for _, want := range next.GetSpec().GetVolumes() {
-		i := slices.IndexFunc(old.GetSpec().GetVolumes(), func(v *argonv1.ProgramVolume) bool { return v.GetName() == want.GetName() })
+		i := slices.IndexFunc(old.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool { return v.GetName() == want.GetName() })
 		if i < 0 || want.GetReplicas() == 0 || want.GetReplicas() == old.GetSpec().GetVolumes()[i].GetReplicas() {
 			continue
 		}
-		if err := changed.setReplicas(st, programVolumesOf(st, old, want), want.GetReplicas()); err != nil {
+		if err := changed.setReplicas(st, appVolumesOf(st, old, want), want.GetReplicas()); err != nil {
 			return err
 		}
 	}
 	if len(changed) > maxVolumesPerChange {
 		return failure(reasonTooMany, "%s: cannot change the replica count of %d volumes at once (limit %d): use `argon volume set` first",
-			resource{"program", old.GetMeta().GetName()}, len(changed), maxVolumesPerChange)
+			resource{"app", old.GetMeta().GetName()}, len(changed), maxVolumesPerChange)
 	}
 	changed.put(txn)
 	return nil
 }
 
-// programVolumesOf returns the existing volumes that a program's instances have for one entry of its spec.
-func programVolumesOf(st *catalog.State, g *argonv1.Program, entry *argonv1.ProgramVolume) (found []*argonv1.Volume) {
-	last := cmp.Or(g.GetSpec().GetCopies(), 1)
+// appVolumesOf returns the existing volumes that a program's instances have for one entry of its spec.
+func appVolumesOf(st *catalog.State, g *argonv1.App, entry *argonv1.AppVolume) (found []*argonv1.Volume) {
+	last := cmp.Or(g.GetSpec().GetInstances(), 1)
 	for m := range st.CopiesOf(g.GetMeta().GetId()) {
-		last = max(last, m.GetCopyOf().GetNumber())
+		last = max(last, m.GetInstanceOf().GetNumber())
 	}
 	for n := range last {
 		if v, ok := byName(&st.Volumes, apps.VolumeName(entry, n+1)); ok {
@@ -125,7 +125,7 @@ func programVolumesOf(st *catalog.State, g *argonv1.Program, entry *argonv1.Prog
 // setReplicas drafts a new replica count for those of the volumes that have another one.
 func (d drafts) setReplicas(st *catalog.State, volumes []*argonv1.Volume, replicas uint32) error {
 	for _, v := range volumes {
-		if v.GetRemoving() || v.GetReplicasWanted() == replicas {
+		if v.GetRemoving() || v.GetDesiredReplicas() == replicas {
 			continue
 		}
 		if err := setReplicas(st, d.of(v), replicas); err != nil {

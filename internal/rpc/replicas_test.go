@@ -15,8 +15,8 @@ func (w *world) wantReplicas(want uint32, names ...string) {
 	for _, name := range names {
 		v, err := w.store.Volumes.ByName(w.t.Context(), name)
 		w.must(err)
-		if v.GetReplicasWanted() != want {
-			w.t.Errorf("volume %s has a replica count of %d, want %d", name, v.GetReplicasWanted(), want)
+		if v.GetDesiredReplicas() != want {
+			w.t.Errorf("volume %s has a replica count of %d, want %d", name, v.GetDesiredReplicas(), want)
 		}
 	}
 }
@@ -63,7 +63,7 @@ func TestSetMachineReplicas(t *testing.T) {
 	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "m", Replicas: 1})
 	wantError(t, err, connect.CodeFailedPrecondition, "volume set")
 
-	w.record("own", func(v *argonv1.Volume) { v.MadeFor = id })
+	w.record("own", func(v *argonv1.Volume) { v.OwnerMachineId = id })
 	memory, err := w.store.Volumes.ByName(t.Context(), "memory")
 	w.must(err)
 	w.must(w.store.Checkpoints.Create(t.Context(), &argonv1.Checkpoint{Meta: &argonv1.Meta{Id: "K", Name: "k"}, MachineId: id, MemoryVolumeId: memory.GetMeta().GetId()}))
@@ -73,24 +73,24 @@ func TestSetMachineReplicas(t *testing.T) {
 	w.wantReplicas(2, "separate")
 }
 
-func TestSetProgramReplicas(t *testing.T) {
+func TestSetAppReplicas(t *testing.T) {
 	w := withVolume(t, "bus-default")
 	withKeys(w)
 	w.record("bus-default", func(v *argonv1.Volume) { v.SizeBytes = 10 << 30 })
-	made, err := call(t, w.programs.CreateProgram, &argonv1.CreateProgramRequest{Name: "default", Spec: busSpec(nil)})
+	made, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "default", Spec: busSpec(nil)})
 	w.must(err)
-	spec := made.GetProgram().GetProgram().GetSpec()
+	spec := made.GetApp().GetApp().GetSpec()
 	spec.Volumes[0].Replicas = 1
-	res, err := call(t, w.programs.SetProgram, &argonv1.SetProgramRequest{Name: "default", Spec: spec})
+	res, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "default", Spec: spec})
 	w.must(err)
-	if w.wantReplicas(1, "bus-default"); res.GetProgram().GetProgram().GetRevision() != 1 {
+	if w.wantReplicas(1, "bus-default"); res.GetApp().GetApp().GetRevision() != 1 {
 		t.Error("changing the replica count restarts the program")
 	}
 
 	// An unrelated update keeps a count that was set on the volume itself.
-	w.record("bus-default", func(v *argonv1.Volume) { v.ReplicasWanted = 3 })
-	spec.Copy.MemoryBytes *= 2
-	_, err = call(t, w.programs.SetProgram, &argonv1.SetProgramRequest{Name: "default", Spec: spec})
+	w.record("bus-default", func(v *argonv1.Volume) { v.DesiredReplicas = 3 })
+	spec.Template.MemoryBytes *= 2
+	_, err = call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "default", Spec: spec})
 	w.must(err)
 	w.wantReplicas(3, "bus-default")
 }
@@ -105,7 +105,7 @@ func TestSetImageReplicas(t *testing.T) {
 	wantError(t, err, connect.CodeInvalidArgument, "replica count")
 	res, err := call(t, w.images.SetImage, &argonv1.SetImageRequest{Name: "debian", Replicas: 1})
 	w.must(err)
-	if i := res.GetImage(); i.GetReplicasWanted() != 1 || slices.IndexFunc(i.GetCopies(), (*argonv1.ImageCopy).GetMoving) != 1 {
+	if i := res.GetImage(); i.GetDesiredReplicas() != 1 || slices.IndexFunc(i.GetCopies(), (*argonv1.ImageCopy).GetMoving) != 1 {
 		t.Errorf("got %v, want only the copy on the drained server to be removed", i)
 	}
 }

@@ -92,23 +92,23 @@ func (sinceEcho) ReadLog(ctx context.Context, _ string, q logfile.Query, send fu
 	return send(container.Line{Text: fmt.Sprint(q.Since.Unix())})
 }
 
-func TestReadProgramLogResumesEachCopy(t *testing.T) {
+func TestReadAppLogResumesEachCopy(t *testing.T) {
 	w := newWorld(t)
 	w.parts.Copies = sinceEcho{}
-	w.must(w.store.Programs.Create(t.Context(), &argonv1.Program{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.ProgramSpec{Copies: 2}}))
+	w.must(w.store.Apps.Create(t.Context(), &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 2}}))
 	for number := uint32(1); number <= 2; number++ {
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
 			Meta: &argonv1.Meta{Name: fmt.Sprint("web-", number)}, Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 1},
-			CopyOf: &argonv1.CopyOf{ProgramId: "G", Program: "web", Number: number},
+			InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "web", Number: number},
 		}))
 	}
-	list, err := firstOf(t, 3, w.programs.ReadProgramLog, &argonv1.ReadProgramLogRequest{
-		Name: "web", Follow: true, Bookmark: true, Since: &timestamppb.Timestamp{Seconds: 10}, CopySince: map[uint32]*timestamppb.Timestamp{2: {Seconds: 20}},
+	list, err := firstOf(t, 3, w.apps.ReadAppLog, &argonv1.ReadAppLogRequest{
+		Name: "web", Follow: true, Bookmark: true, Since: &timestamppb.Timestamp{Seconds: 10}, InstanceSince: map[uint32]*timestamppb.Timestamp{2: {Seconds: 20}},
 	})
 	w.must(err)
 	got := map[uint32]string{}
 	for _, l := range list {
-		got[l.GetCopy()] = string(l.GetLine())
+		got[l.GetInstance()] = string(l.GetLine())
 	}
 	if want := map[uint32]string{0: "", 1: "10", 2: "20"}; !maps.Equal(got, want) {
 		t.Errorf("read since %v, want %v", got, want)

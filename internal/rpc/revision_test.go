@@ -45,7 +45,7 @@ func TestRevisions(t *testing.T) {
 		spec := &argonv1.MachineSpec{}
 		completeSpec(spec)
 		w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{
-			Meta: &argonv1.Meta{Name: "web"}, Spec: spec, Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_STOPPED},
+			Meta: &argonv1.Meta{Name: "web"}, Spec: spec, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_STOPPED},
 		}))
 		res, err := call(t, w.machines.GetMachine, &argonv1.GetMachineRequest{Name: "web"})
 		w.must(err)

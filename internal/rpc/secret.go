@@ -60,7 +60,7 @@ func (s secretService) SetSecret(ctx context.Context, req *connect.Request[argon
 			txn.Create(next)
 			return nil
 		}
-		for g := range st.ProgramsWith(name) {
+		for g := range st.AppsWith(name) {
 			if g := withLatest(g, next, timestamppb.New(p.Now())); g != nil {
 				txn.Put(g)
 				same = false
@@ -100,8 +100,8 @@ func neededValues(st *catalog.State, s *argonv1.Secret) (kept []*argonv1.SecretV
 			}
 		}
 	}
-	for g := range st.ProgramsWith(s.GetMeta().GetName()) {
-		note(g.GetSpec().GetCopy())
+	for g := range st.AppsWith(s.GetMeta().GetName()) {
+		note(g.GetSpec().GetTemplate())
 	}
 	for m := range st.MachinesWith(s.GetMeta().GetName()) {
 		note(m.GetSpec())
@@ -119,10 +119,10 @@ const keptValues = 8
 
 // withLatest is a program whose copies are to have a secret's last value; nil if they have. One that
 // went back to what it was has not.
-func withLatest(g *argonv1.Program, s *argonv1.Secret, now *timestamppb.Timestamp) *argonv1.Program {
+func withLatest(g *argonv1.App, s *argonv1.Secret, now *timestamppb.Timestamp) *argonv1.App {
 	g = proto.CloneOf(g)
 	old := proto.CloneOf(g.GetSpec())
-	for _, use := range g.GetSpec().GetCopy().GetContainer().GetSecrets() {
+	for _, use := range g.GetSpec().GetTemplate().GetContainer().GetSecrets() {
 		if use.GetName() == s.GetMeta().GetName() {
 			use.Version = secret.Latest(s)
 		}
@@ -147,29 +147,29 @@ func (s secretService) ListSecrets(ctx context.Context, req *connect.Request[arg
 func secretView(st *catalog.State, s *argonv1.Secret) *argonv1.SecretView {
 	s = proto.CloneOf(s)
 	for _, v := range s.GetValues() {
-		v.Sealed = nil
+		v.Ciphertext = nil
 	}
 	v := &argonv1.SecretView{Secret: s}
-	v.Programs, v.Machines = secretUsers(st, s.GetMeta().GetName())
+	v.Apps, v.Machines = secretUsers(st, s.GetMeta().GetName())
 	return v
 }
 
 // secretUsers are the names of the programs that use a secret, or whose copies still have it, and
 // those of the machines that use it.
-func secretUsers(st *catalog.State, name string) (programs, machines []string) {
-	for g := range st.ProgramsWith(name) {
-		programs = append(programs, g.GetMeta().GetName())
+func secretUsers(st *catalog.State, name string) (apps, machines []string) {
+	for g := range st.AppsWith(name) {
+		apps = append(apps, g.GetMeta().GetName())
 	}
 	for m := range st.MachinesWith(name) {
-		if c := m.GetCopyOf(); c != nil {
-			programs = append(programs, c.GetProgram())
+		if c := m.GetInstanceOf(); c != nil {
+			apps = append(apps, c.GetApp())
 		} else {
 			machines = append(machines, m.GetMeta().GetName())
 		}
 	}
-	slices.Sort(programs)
+	slices.Sort(apps)
 	slices.Sort(machines)
-	return slices.Compact(programs), machines
+	return slices.Compact(apps), machines
 }
 
 // RemoveSecret answers once it is gone.
@@ -187,9 +187,9 @@ func (s secretService) RemoveSecret(ctx context.Context, req *connect.Request[ar
 		if err := unchanged("secret", old.GetMeta(), req.Msg); err != nil {
 			return err
 		}
-		programs, machines := secretUsers(st, name)
-		if len(programs) > 0 {
-			return failure(reasonInUse, "%s: program %s uses it: update that without it first", resource{"secret", name}, strings.Join(programs, ", "))
+		apps, machines := secretUsers(st, name)
+		if len(apps) > 0 {
+			return failure(reasonInUse, "%s: program %s uses it: update that without it first", resource{"secret", name}, strings.Join(apps, ", "))
 		}
 		if len(machines) > 0 {
 			return failure(reasonInUse, "%s: machine %s uses it: have that be without it first", resource{"secret", name}, strings.Join(machines, ", "))
@@ -241,7 +241,7 @@ func (s secretService) FetchSecretValue(ctx context.Context, req *connect.Reques
 // usesSecret reports whether the request's machine uses that version of the secret.
 func usesSecret(st *catalog.State, req *argonv1.FetchSecretValueRequest) bool {
 	uses := st.Machines.Get(req.GetMachineId()).GetSpec().GetContainer().GetSecrets()
-	return slices.ContainsFunc(uses, func(use *argonv1.SecretUse) bool {
+	return slices.ContainsFunc(uses, func(use *argonv1.SecretRef) bool {
 		return use.GetName() == req.GetName() && use.GetVersion() == req.GetVersion()
 	})
 }

@@ -69,7 +69,7 @@ func (p *Parts) beginRotation(ctx context.Context, was string) (from string, err
 	}
 	c, err := p.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { secret.Begin(c, made, lost) })
 	if err != nil { // it may have begun all the same
-		return "", noMajority(ctx, err)
+		return "", noQuorum(ctx, err)
 	}
 	if c.GetNextSecretKeyId() != made {
 		return from, p.Secrets.Forget(made)

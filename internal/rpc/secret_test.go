@@ -25,21 +25,21 @@ func withKeys(w *world) {
 	w.must(err)
 	_, err = w.store.ChangeCluster(w.t.Context(), func(c *argonv1.Cluster) { c.SecretKeyId = id })
 	w.must(err)
-	w.must(w.store.Images.Create(w.t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "I", Name: "app"}, SourceFormat: string(image.Program)}))
+	w.must(w.store.Images.Create(w.t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "I", Name: "app"}, SourceFormat: string(image.App)}))
 	w.must(w.store.Networks.Create(w.t.Context(), &argonv1.Network{Meta: &argonv1.Meta{Id: "N", Name: record.DefaultNetwork}, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/16"}}},
 	}}))
 	for _, id := range []string{"A", "B"} {
 		_, err := w.store.Servers.Update(w.t.Context(), id, func(s *argonv1.Server) error {
-			s.Programs = true
+			s.Apps = true
 			return nil
 		})
 		w.must(err)
 	}
 }
 
-func using(uses ...*argonv1.SecretUse) *argonv1.ProgramSpec {
-	return &argonv1.ProgramSpec{Copy: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app", Environment: []string{"MODE=fast"}, Secrets: uses}}}
+func using(uses ...*argonv1.SecretRef) *argonv1.AppSpec {
+	return &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app", Environment: []string{"MODE=fast"}, Secrets: uses}}}
 }
 
 // A secret is sealed in the records, and shown by nothing. Another value makes a new revision of
@@ -52,14 +52,14 @@ func TestSecret(t *testing.T) {
 	}
 	_, err := set("first-value")
 	w.must(err)
-	made, err := call(t, w.programs.CreateProgram, &argonv1.CreateProgramRequest{Name: "app", Spec: using(
-		&argonv1.SecretUse{Name: "db"}, &argonv1.SecretUse{Name: "db", Variable: "PASSWORD"},
+	made, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: using(
+		&argonv1.SecretRef{Name: "db"}, &argonv1.SecretRef{Name: "db", Variable: "PASSWORD"},
 	)})
 	w.must(err)
-	uses := func(g *argonv1.Program) []*argonv1.SecretUse {
-		return g.GetSpec().GetCopy().GetContainer().GetSecrets()
+	uses := func(g *argonv1.App) []*argonv1.SecretRef {
+		return g.GetSpec().GetTemplate().GetContainer().GetSecrets()
 	}
-	if u := uses(made.GetProgram().GetProgram()); u[0].GetPath() != "/run/secrets/db" || u[0].GetVersion() != 1 || u[1].GetPath() != "" {
+	if u := uses(made.GetApp().GetApp()); u[0].GetPath() != "/run/secrets/db" || u[0].GetVersion() != 1 || u[1].GetPath() != "" {
 		t.Errorf("it uses %v", u)
 	}
 	res, err := set("first-value")
@@ -67,12 +67,12 @@ func TestSecret(t *testing.T) {
 		t.Errorf("the same again: %v, %v", res, err)
 	}
 	res, err = set("second-value")
-	if err != nil || res.GetUnchanged() || !slices.Equal(res.GetSecret().GetPrograms(), []string{"app"}) {
+	if err != nil || res.GetUnchanged() || !slices.Equal(res.GetSecret().GetApps(), []string{"app"}) {
 		t.Errorf("another value: %v, %v", res, err)
 	}
 	st, err := w.parts.fresh(t.Context())
 	w.must(err)
-	g, _ := byName(&st.Programs, "app")
+	g, _ := byName(&st.Apps, "app")
 	if g.GetRevision() != 2 || !g.GetUpdating() || uses(g)[0].GetVersion() != 2 || uses(g)[1].GetVersion() != 2 || len(g.GetHistory()) != 1 {
 		t.Errorf("the program is %v", g)
 	}
@@ -87,13 +87,13 @@ func TestSecret(t *testing.T) {
 	for _, shown := range []proto.Message{s, res, listed} {
 		all, err := proto.Marshal(shown)
 		w.must(err)
-		if bytes.Contains(all, []byte("-value")) || shown != proto.Message(s) && bytes.Contains(all, s.GetValues()[1].GetSealed()) {
+		if bytes.Contains(all, []byte("-value")) || shown != proto.Message(s) && bytes.Contains(all, s.GetValues()[1].GetCiphertext()) {
 			t.Errorf("%T tells what is secret: %q", shown, all)
 		}
 	}
 
 	// It has gone back by itself, and is to try once more.
-	_, err = w.store.Programs.Update(t.Context(), g.GetMeta().GetId(), func(g *argonv1.Program) error {
+	_, err = w.store.Apps.Update(t.Context(), g.GetMeta().GetId(), func(g *argonv1.App) error {
 		g.Spec = g.GetHistory()[0].GetSpec()
 		return nil
 	})
@@ -108,11 +108,11 @@ func TestSecret(t *testing.T) {
 
 	_, err = call(t, w.secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: "db"})
 	wantError(t, err, connect.CodeFailedPrecondition, "program app uses it")
-	_, err = call(t, w.programs.SetProgram, &argonv1.SetProgramRequest{Name: "app", Spec: using()})
+	_, err = call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "app", Spec: using()})
 	w.must(err)
 	_, err = call(t, w.secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: "db"})
 	w.must(err)
-	_, err = call(t, w.programs.RollBackProgram, &argonv1.RollBackProgramRequest{Name: "app"})
+	_, err = call(t, w.apps.RollBackApp, &argonv1.RollBackAppRequest{Name: "app"})
 	wantError(t, err, connect.CodeNotFound, `secret "db" does not exist`)
 }
 
@@ -123,18 +123,18 @@ func TestSecretUses(t *testing.T) {
 	_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "key", Value: []byte("x")})
 	w.must(err)
 	for _, tt := range []struct {
-		uses []*argonv1.SecretUse
+		uses []*argonv1.SecretRef
 		code connect.Code
 		want string
 	}{
-		{[]*argonv1.SecretUse{{Name: "none"}}, connect.CodeNotFound, `secret "none" does not exist: make it with`},
-		{[]*argonv1.SecretUse{{Name: "key", Variable: "A", Path: "/a"}}, connect.CodeInvalidArgument, "give one"},
-		{[]*argonv1.SecretUse{{Name: "key", Variable: "A=B"}}, connect.CodeInvalidArgument, "no name of a variable"},
-		{[]*argonv1.SecretUse{{Name: "key", Variable: "MODE"}}, connect.CodeInvalidArgument, "MODE is given twice"},
-		{[]*argonv1.SecretUse{{Name: "key", Path: "etc/key"}}, connect.CodeInvalidArgument, "no path of a file"},
-		{[]*argonv1.SecretUse{{Name: "key"}, {Name: "key", Path: "/run/secrets/./key"}}, connect.CodeInvalidArgument, "/run/secrets/key is given twice"},
+		{[]*argonv1.SecretRef{{Name: "none"}}, connect.CodeNotFound, `secret "none" does not exist: make it with`},
+		{[]*argonv1.SecretRef{{Name: "key", Variable: "A", Path: "/a"}}, connect.CodeInvalidArgument, "give one"},
+		{[]*argonv1.SecretRef{{Name: "key", Variable: "A=B"}}, connect.CodeInvalidArgument, "no name of a variable"},
+		{[]*argonv1.SecretRef{{Name: "key", Variable: "MODE"}}, connect.CodeInvalidArgument, "MODE is given twice"},
+		{[]*argonv1.SecretRef{{Name: "key", Path: "etc/key"}}, connect.CodeInvalidArgument, "no path of a file"},
+		{[]*argonv1.SecretRef{{Name: "key"}, {Name: "key", Path: "/run/secrets/./key"}}, connect.CodeInvalidArgument, "/run/secrets/key is given twice"},
 	} {
-		_, err := call(t, w.programs.CreateProgram, &argonv1.CreateProgramRequest{Name: "app", Spec: using(tt.uses...)})
+		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: using(tt.uses...)})
 		wantError(t, err, tt.code, tt.want)
 	}
 	for value, want := range map[string]string{"": "give 1 byte to", string(make([]byte, maxSecret+1)): "give 1 byte to"} {

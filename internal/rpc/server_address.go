@@ -74,8 +74,8 @@ func (s serverService) readdress(ctx context.Context, req *argonv1.SetServerRequ
 	}
 }
 
-// MeetServers works without a catalog.
-func (s serverService) MeetServers(ctx context.Context, req *connect.Request[argonv1.MeetServersRequest]) (*connect.Response[argonv1.MeetServersResponse], error) {
+// DiscoverServers works without a catalog.
+func (s serverService) DiscoverServers(ctx context.Context, req *connect.Request[argonv1.DiscoverServersRequest]) (*connect.Response[argonv1.DiscoverServersResponse], error) {
 	if len(req.Msg.GetAddresses()) == 0 {
 		return nil, invalid("give the address of another server of the cluster")
 	}
@@ -83,7 +83,7 @@ func (s serverService) MeetServers(ctx context.Context, req *connect.Request[arg
 	if err != nil {
 		return nil, failure(reasonUnavailable, "%w", err)
 	}
-	return answer(&argonv1.MeetServersResponse{Met: met}, nil)
+	return answer(&argonv1.DiscoverServersResponse{Discovered: met}, nil)
 }
 
 // Introduce works without a catalog.

@@ -46,8 +46,8 @@ func TestSetServer(t *testing.T) {
 		_, err := w.servers.SetServer(t.Context(), connect.NewRequest(&argonv1.SetServerRequest{Name: c.name, Address: c.address, DataAddress: c.data}))
 		wantError(t, err, c.want, c.says)
 	}
-	_, err := w.servers.MeetServers(t.Context(), connect.NewRequest(&argonv1.MeetServersRequest{}))
+	_, err := w.servers.DiscoverServers(t.Context(), connect.NewRequest(&argonv1.DiscoverServersRequest{}))
 	wantError(t, err, connect.CodeInvalidArgument, "another server")
-	_, err = w.servers.MeetServers(t.Context(), connect.NewRequest(&argonv1.MeetServersRequest{Addresses: []string{"192.0.2.7"}}))
+	_, err = w.servers.DiscoverServers(t.Context(), connect.NewRequest(&argonv1.DiscoverServersRequest{Addresses: []string{"192.0.2.7"}}))
 	wantError(t, err, connect.CodeUnavailable, "nobody answers there")
 }

@@ -12,7 +12,7 @@ import (
 func TestForcedRemovalOfLiveConfinedServer(t *testing.T) {
 	w := newWorld(t)
 	_, err := w.store.Servers.Update(t.Context(), "B", func(s *argonv1.Server) error {
-		s.NeverVotes, s.VoterRole, s.MemberId = true, argonv1.VoterRole_VOTER_ROLE_CLIENT, 0
+		s.NoVote, s.VoterRole, s.MemberId = true, argonv1.VoterRole_VOTER_ROLE_CLIENT, 0
 		return nil
 	})
 	w.must(err)

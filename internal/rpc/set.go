@@ -24,7 +24,7 @@ func (s machineService) SetMachine(ctx context.Context, req *connect.Request[arg
 		later, err = s.local.Parts().alter(st, txn, m, req.Msg)
 		return err
 	})
-	return answer(&argonv1.SetMachineResponse{Machine: view, NextStart: later}, err)
+	return answer(&argonv1.SetMachineResponse{Machine: view, PendingRestart: later}, err)
 }
 
 // alter makes the changes that are asked for, and says what of them waits for the
@@ -38,7 +38,7 @@ func (p *Parts) alter(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, r
 		return nil, err
 	}
 	if !proto.Equal(old.GetSpec().GetContainer(), m.GetSpec().GetContainer()) {
-		if err := setOwnProgram(st, txn, old, m); err != nil {
+		if err := setOwnApp(st, txn, old, m); err != nil {
 			return nil, err
 		}
 	}
@@ -82,7 +82,7 @@ func checkResize(st *catalog.State, old, m *argonv1.Machine) error {
 	at, about := m.GetAssignment().GetServerId(), resource{"machine", m.GetMeta().GetName()}
 	hadCPUs, hadMemory := record.Resized(old)
 	cpus, memory := record.Resized(m)
-	if at == "" || m.GetAssignment().GetInForce() == nil || cpus <= hadCPUs && memory <= hadMemory {
+	if at == "" || m.GetAssignment().GetActiveHardware() == nil || cpus <= hadCPUs && memory <= hadMemory {
 		return nil
 	}
 	if m.GetAssignment().GetMigration() != nil {
@@ -132,11 +132,11 @@ func (p *Parts) setDevices(st *catalog.State, txn *catalog.Txn, m *argonv1.Machi
 	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
 	stopped := req.GetBoot() != "" || changes(req, "firmware") || changes(req, "acceleration") || changesBelow(req, "model")
 	drives := req.GetInsertCd()+req.GetInsertFloppy() != "" || req.GetEjectCd() || req.GetEjectFloppy()
-	cards, err := askNetworks(st, m, old, req)
+	nics, err := askNetworks(st, m, old, req)
 	if err != nil {
 		return err
 	}
-	if len(req.GetAttach())+len(req.GetDetach()) == 0 && !cards && !stopped && !drives {
+	if len(req.GetAttach())+len(req.GetDetach()) == 0 && !nics && !stopped && !drives {
 		return nil
 	}
 	if len(m.GetSpec().GetContainer().GetMounts()) > 0 && (len(req.GetDetach()) > 0 || req.GetBoot() != "") {
@@ -152,7 +152,7 @@ func (p *Parts) setDevices(st *catalog.State, txn *catalog.Txn, m *argonv1.Machi
 	case m.GetAssignment().GetMigration() != nil || m.GetAssignment().GetMove() != nil:
 		return failure(reasonBusy, "%s is on its way to another server, or is restarted: wait until it runs again", resource{"machine", name})
 	case runs: // also where an older server has started it, and did not record this
-		m.Assignment.InForce = record.InForce(old)
+		m.Assignment.ActiveHardware = record.InForce(old)
 	}
 	if changes(req, "firmware") || changesBelow(req, "model") {
 		if err := p.addStores(st, txn, m, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0])); err != nil {
@@ -165,7 +165,7 @@ func (p *Parts) setDevices(st *catalog.State, txn *catalog.Txn, m *argonv1.Machi
 	if err := setDisks(st, txn, m, req); err != nil {
 		return err
 	}
-	if !cards {
+	if !nics {
 		return nil
 	}
 	return setNetworks(st, m, old)
@@ -194,9 +194,9 @@ func setDisks(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 		default:
 			m.Spec.VolumeIds = slices.Delete(m.GetSpec().GetVolumeIds(), i, i+1)
 		}
-		if v.GetMadeFor() == m.GetMeta().GetId() { // it does not go with the machine any more
+		if v.GetOwnerMachineId() == m.GetMeta().GetId() { // it does not go with the machine any more
 			v = proto.CloneOf(v)
-			v.MadeFor, v.Trust = "", untrusted
+			v.OwnerMachineId, v.Trust = "", untrusted
 			txn.Put(v)
 		}
 	}

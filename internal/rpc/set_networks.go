@@ -133,7 +133,7 @@ func reaches(st *catalog.State, m *argonv1.Machine) error {
 		return failure(reasonUnsuitable, "%s runs on server %s, which can't have networks: see that server's log, or migrate the machine first", is, on)
 	}
 	for _, n := range m.GetSpec().GetNetworks() {
-		if lan := st.Networks.Get(n.GetNetworkId()).GetSpec().GetLan(); lan != nil && !record.Leads(s, lan) {
+		if lan := st.Networks.Get(n.GetNetworkId()).GetSpec().GetBridged(); lan != nil && !record.Leads(s, lan) {
 			return failure(reasonUnsuitable, "%s runs on server %s, which has no %s: migrate it first", is, on, record.WayTo(lan))
 		}
 	}

@@ -23,7 +23,7 @@ func TestNetworksOfARunningMachine(t *testing.T) {
 	w.must(err)
 	was := res.GetMachine().GetMachine()
 	_, err = w.store.Machines.Update(t.Context(), was.GetMeta().GetId(), func(m *argonv1.Machine) error {
-		m.Run.Wanted, m.Assignment.ServerId, m.Assignment.Epoch = argonv1.Wanted_WANTED_RUNNING, "A", 1
+		m.Run.Desired, m.Assignment.ServerId, m.Assignment.Epoch = argonv1.DesiredState_DESIRED_STATE_RUNNING, "A", 1
 		return nil
 	})
 	w.must(err)
@@ -45,7 +45,7 @@ func TestNetworksOfARunningMachine(t *testing.T) {
 			req.JoinNetworks = append(req.JoinNetworks, i)
 		}
 		res, err := call(t, w.machines.SetMachine, req)
-		return macs(res.GetMachine().GetMachine()), res.GetMachine().GetChanging(), err
+		return macs(res.GetMachine().GetMachine()), res.GetMachine().GetPendingHotplug(), err
 	}
 
 	now, changing, err := set([]string{"far", "lab=10.2.0.8"}, "lab")

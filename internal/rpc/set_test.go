@@ -46,8 +46,8 @@ func TestSetParts(t *testing.T) {
 	refused(&argonv1.SetMachineRequest{Boot: "data"}, connect.CodeFailedPrecondition, "is no disk of it")
 	refused(&argonv1.SetMachineRequest{UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"networks"}}}, connect.CodeInvalidArgument, "network interfaces")
 	refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Firmware: 9}}, connect.CodeInvalidArgument, "bios or uefi")
-	for _, mask := range []*fieldmaskpb.FieldMask{nil, {Paths: []string{"first_boot.user_data"}}} {
-		refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{FirstBoot: &argonv1.FirstBoot{UserData: []byte("x")}}, UpdateMask: mask}, connect.CodeInvalidArgument, "use SetFirstBoot")
+	for _, mask := range []*fieldmaskpb.FieldMask{nil, {Paths: []string{"cloud_init.user_data"}}} {
+		refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{UserData: []byte("x")}}, UpdateMask: mask}, connect.CodeInvalidArgument, "use SetCloudInit")
 	}
 	refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{StopTimeout: &durationpb.Duration{Seconds: 11, Nanos: -5}}}, connect.CodeInvalidArgument, "whole seconds")
 	refused(&argonv1.SetMachineRequest{NewName: "other"}, connect.CodeAlreadyExists, "exists already")
@@ -114,7 +114,7 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 		w.must(err)
 	}
 	change(func(m *argonv1.Machine) { // as an older server recorded it
-		m.Run.Wanted, m.Assignment.ServerId, m.Assignment.Epoch, m.Assignment.InForce = argonv1.Wanted_WANTED_RUNNING, "A", 1, &argonv1.Hardware{Cpus: m.GetSpec().GetCpus(), MemoryBytes: m.GetSpec().GetMemoryBytes()}
+		m.Run.Desired, m.Assignment.ServerId, m.Assignment.Epoch, m.Assignment.ActiveHardware = argonv1.DesiredState_DESIRED_STATE_RUNNING, "A", 1, &argonv1.Hardware{Cpus: m.GetSpec().GetCpus(), MemoryBytes: m.GetSpec().GetMemoryBytes()}
 	})
 	set := func(req *argonv1.SetMachineRequest) (*argonv1.MachineView, error) {
 		req.Name = "web"
@@ -133,15 +133,15 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 		m := v.GetMachine()
 		mac := m.GetSpec().GetNetworks()[1].GetMac()
 		want := []string{"disk data stays until the guest lets go of it or stops", "the guest is being given network card " + mac}
-		if !slices.Equal(v.GetChanging(), want) || len(m.GetSpec().GetVolumeIds()) != 2 || len(m.GetAssignment().GetInForce().GetNetworks()) != 1 {
-			t.Errorf("%q; it is %v", v.GetChanging(), m)
+		if !slices.Equal(v.GetPendingHotplug(), want) || len(m.GetSpec().GetVolumeIds()) != 2 || len(m.GetAssignment().GetActiveHardware().GetNetworks()) != 1 {
+			t.Errorf("%q; it is %v", v.GetPendingHotplug(), m)
 		}
 	}
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "next", Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}, Stopped: true})
 	wantError(t, err, connect.CodeFailedPrecondition, "is to be let go of by the guest of machine web")
 	v, err := set(&argonv1.SetMachineRequest{Attach: []string{"data", "more"}}) // after all
 	w.must(err)
-	if m := v.GetMachine(); len(m.GetRun().GetDetaching()) > 0 || len(m.GetSpec().GetVolumeIds()) != 3 || len(m.GetAssignment().GetInForce().GetDisks()) != 2 {
+	if m := v.GetMachine(); len(m.GetRun().GetDetaching()) > 0 || len(m.GetSpec().GetVolumeIds()) != 3 || len(m.GetAssignment().GetActiveHardware().GetDisks()) != 2 {
 		t.Errorf("it is %v", m)
 	}
 	change(func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{Id: "x", ToServerId: "B"} })
@@ -150,7 +150,7 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 	change(func(m *argonv1.Machine) { m.Assignment.Migration, m.Spec.Networks = nil, nil })
 	_, err = set(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Networks: unnamed(2)}})
 	wantError(t, err, connect.CodeFailedPrecondition, "stop it first")
-	change(func(m *argonv1.Machine) { m.Run.Wanted = argonv1.Wanted_WANTED_STOPPED })
+	change(func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED })
 	_, err = set(&argonv1.SetMachineRequest{Detach: []string{"more"}})
 	wantError(t, err, connect.CodeFailedPrecondition, "is stopping")
 }
@@ -239,8 +239,8 @@ func TestShownOfMachine(t *testing.T) {
 	st := servers("a", "b", "c")
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{Cpus: 4, MemoryBytes: 512 * mib, Ports: onePort(8080, 80)}, Assignment: &argonv1.Assignment{
-			ServerId: "a",
-			InForce:  &argonv1.Hardware{Cpus: 1, MemoryBytes: 512 * mib},
+			ServerId:       "a",
+			ActiveHardware: &argonv1.Hardware{Cpus: 1, MemoryBytes: 512 * mib},
 		},
 		Run: &argonv1.MachineRun{},
 	}
@@ -248,14 +248,14 @@ func TestShownOfMachine(t *testing.T) {
 	st.Servers.Get("b").ClosedPorts = []*argonv1.ClosedPort{{Port: 8080, MachineId: "M", Reason: "address already in use"}, {Port: 99, MachineId: "M", Reason: "old"}}
 	v := machineView(st, m)
 	want := "port 8080 on server b: address already in use"
-	if !slices.Equal(v.GetClosedPorts(), []string{want}) || !slices.Equal(v.GetNextStart(), []string{"4 CPUs instead of 1"}) {
-		t.Errorf("closed: %q, next: %q", v.GetClosedPorts(), v.GetNextStart())
+	if !slices.Equal(v.GetClosedPorts(), []string{want}) || !slices.Equal(v.GetPendingRestart(), []string{"4 CPUs instead of 1"}) {
+		t.Errorf("closed: %q, next: %q", v.GetClosedPorts(), v.GetPendingRestart())
 	}
 	if !slices.Contains(warnings(st), "machine web can't be reached at "+want) {
 		t.Errorf("warned: %q", warnings(st))
 	}
 	m.Assignment.ServerId = ""
-	if next := machineView(st, m).GetNextStart(); len(next) > 0 {
+	if next := machineView(st, m).GetPendingRestart(); len(next) > 0 {
 		t.Errorf("it does not run, and %q waits", next)
 	}
 }

@@ -21,12 +21,12 @@ func withSlowSnapshots(t *testing.T) (*world, *API) {
 	api := New(w.local, w.parts.Log)
 	w.serve(ForSocket(api.Handler()))
 	w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{
-		Meta: &argonv1.Meta{Id: "V", Name: "root"}, SizeBytes: mib, ReplicasWanted: 1, Epoch: 1,
+		Meta: &argonv1.Meta{Id: "V", Name: "root"}, SizeBytes: mib, DesiredReplicas: 1, Epoch: 1,
 		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "A", State: inSync}},
 	}))
 	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"V"}},
-		Assignment: &argonv1.Assignment{ServerId: "A"}, Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING},
+		Assignment: &argonv1.Assignment{ServerId: "A"}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 	}))
 	return w, api
 }

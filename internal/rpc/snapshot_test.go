@@ -262,8 +262,8 @@ func TestActivity(t *testing.T) {
 	now := time.Now()
 	st := servers("a", "b")
 	v := &argonv1.Volume{
-		Meta: &argonv1.Meta{Id: "V", Name: "db"}, SizeBytes: 10 << 30, WantedBytes: 20 << 30, RollbackTo: 1,
-		Scrub:     &argonv1.Scrub{Wanted: 1},
+		Meta: &argonv1.Meta{Id: "V", Name: "db"}, SizeBytes: 10 << 30, DesiredSizeBytes: 20 << 30, RollbackTo: 1,
+		Scrub:     &argonv1.Scrub{Requested: 1},
 		Snapshots: []*argonv1.Snapshot{{Id: 1, Name: "monday", State: taken}, {Id: 2, Name: "tuesday", State: beingTaken}},
 		Replicas:  []*argonv1.Replica{{Id: 1, ServerId: "a", Based: true}, {Id: 2, ServerId: "c", Based: true}},
 		Base:      &argonv1.Base{ImageId: "I", Flattening: true},
@@ -316,7 +316,7 @@ func TestActivity(t *testing.T) {
 
 func TestTooManySnapshots(t *testing.T) {
 	st := servers("a")
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Name: "db"}, Epoch: 1, ReplicasWanted: 1, Replicas: []*argonv1.Replica{{ServerId: "a", State: inSync}}}
+	v := &argonv1.Volume{Meta: &argonv1.Meta{Name: "db"}, Epoch: 1, DesiredReplicas: 1, Replicas: []*argonv1.Replica{{ServerId: "a", State: inSync}}}
 	for i := range maxSnapshots {
 		wantError(t, snapshotPossible(st, v, "next"), 0, "")
 		v.Snapshots = append(v.Snapshots, &argonv1.Snapshot{Name: fmt.Sprint(i)})

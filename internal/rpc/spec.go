@@ -48,7 +48,7 @@ func completeSpec(s *argonv1.MachineSpec) {
 		s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_UEFI)
 	}
 	s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_BIOS)
-	s.OnLoss = cmp.Or(s.GetOnLoss(), argonv1.OnLoss_ON_LOSS_RESTART)
+	s.OnLoss = cmp.Or(s.GetOnLoss(), argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART)
 	s.CheckpointsKept = cmp.Or(s.GetCheckpointsKept(), 6)
 	if proto.Equal(s.GetModel(), &argonv1.Model{}) {
 		s.Model = nil
@@ -67,8 +67,8 @@ const maxWord = 63
 // checkSpec refuses what makes no sense for any machine, or can't be had. It writes
 // hardware addresses as the catalog does.
 func checkSpec(name string, s *argonv1.MachineSpec) error {
-	stop, every := s.GetStopTimeout().AsDuration(), s.GetCheckpointEvery().AsDuration()
-	for _, d := range []*durationpb.Duration{s.GetStopTimeout(), s.GetCheckpointEvery()} {
+	stop, every := s.GetStopTimeout().AsDuration(), s.GetCheckpointInterval().AsDuration()
+	for _, d := range []*durationpb.Duration{s.GetStopTimeout(), s.GetCheckpointInterval()} {
 		if d != nil && (!d.IsValid() || d.GetNanos() != 0) { // one that is not valid could never be shown
 			return invalid("machine %s: a time of %v: give whole seconds", name, d.AsDuration())
 		}
@@ -84,11 +84,11 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 		return invalid("machine %s: acceleration %s: use auto, kvm or tcg", name, record.Word(s.GetAcceleration()))
 	case !known(s.GetFirmware()):
 		return invalid("machine %s: firmware %s: use bios or uefi", name, record.Word(s.GetFirmware()))
-	case s.GetMoves() != argonv1.Moves_MOVES_UNSPECIFIED && !known(s.GetMoves()):
-		return invalid("machine %s: %d is no way to move", name, s.GetMoves())
+	case s.GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED && !known(s.GetRebalance()):
+		return invalid("machine %s: %d is no way to move", name, s.GetRebalance())
 	case s.GetPriority() != argonv1.Priority_PRIORITY_UNSPECIFIED && !known(s.GetPriority()):
 		return invalid("machine %s: %d is no priority", name, s.GetPriority())
-	case len(s.GetApart()) > maxWord || len(s.GetTogether()) > maxWord:
+	case len(s.GetAntiAffinity()) > maxWord || len(s.GetAffinity()) > maxWord:
 		return invalid("machine %s: what it is apart from or together with: use %d letters at most", name, maxWord)
 	case !known(s.GetOnLoss()):
 		return invalid("machine %s: %s on the loss of its server: use restart or resume", name, record.Word(s.GetOnLoss()))
@@ -105,7 +105,7 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 		return invalid("machine %s: %w", name, err)
 	}
 	return cmp.Or(checkLimits(name, s.GetCpus(), s.GetLimits()), checkNetworks(name, s.GetNetworks()),
-		checkFirstBoot(name, s.GetFirstBoot()), checkPorts(name, s.GetPorts()))
+		checkFirstBoot(name, s.GetCloudInit()), checkPorts(name, s.GetPorts()))
 }
 
 // maxBootURL is what fits into an option of DHCP, in bytes.
@@ -136,7 +136,7 @@ func known(e protoreflect.Enum) bool { return e.Descriptor().Values().ByNumber(e
 
 // setApart are the fields of a spec that are not changed by a mask, and what does it.
 var setApart = map[string]string{
-	"volume_ids": "attach, detach and boot", "ports": "publish and unpublish", "first_boot": "SetFirstBoot",
+	"volume_ids": "attach, detach and boot", "ports": "publish and unpublish", "cloud_init": "SetCloudInit",
 }
 
 // setSpec gives a spec the fields of another that a mask names. Without a mask that

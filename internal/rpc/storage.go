@@ -30,7 +30,7 @@ func (s volumeService) SetVolume(ctx context.Context, req *connect.Request[argon
 			return err
 		}
 		setProtection(v.GetMeta(), req.Msg.DeletionProtection)
-		replicas := cmp.Or(req.Msg.GetReplicas(), v.GetReplicasWanted())
+		replicas := cmp.Or(req.Msg.GetReplicas(), v.GetDesiredReplicas())
 		setsOthers := req.Msg.DeletionProtection != nil || req.Msg.GetReplicas() != 0 || len(req.Msg.GetLabels())+len(req.Msg.GetRemoveLabels()) > 0
 		if req.Msg.GetStorage() == nil && setsOthers {
 			return setReplicas(st, v, replicas)
@@ -61,16 +61,16 @@ func setStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) err
 		for _, d := range s.GetDisks() {
 			classes[d.GetClass()] = true
 		}
-		if !s.GetWitness() && !s.GetKeepsNothing() && record.MayHold(s, want) && record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.Takes(d, want) }) {
+		if !s.GetWitness() && !s.GetNoStore() && record.MayHold(s, want) && record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.Takes(d, want) }) {
 			suit++
 		}
 	}
 	switch {
 	case !classes[want.GetClass()]:
 		return invalid("%s: no disk is of class %.60q: see `argon disk ls`", is, want.GetClass())
-	case suit < int(v.GetReplicasWanted()):
+	case suit < int(v.GetDesiredReplicas()):
 		return failure(reasonNoRoom, "%s needs %s with those labels and a disk of that class, and has %d: see `argon disk ls`",
-			is, english.Plural(int(v.GetReplicasWanted()), "server", ""), suit)
+			is, english.Plural(int(v.GetDesiredReplicas()), "server", ""), suit)
 	}
 	v.Storage = want
 	return mirrored(v, "it can't be told where to lie")

@@ -54,10 +54,10 @@ func TestStorageOfAParent(t *testing.T) {
 
 	w.record("second", func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
 	wantError(t, set("db", onlyOn("room", "1")), connect.CodeFailedPrecondition, "volume second has its data, and is to stay on room=2")
-	w.record("second", func(v *argonv1.Volume) { v.Storage, v.ReplicasWanted = nil, 3 })
+	w.record("second", func(v *argonv1.Volume) { v.Storage, v.DesiredReplicas = nil, 3 })
 	wantCode(t, set("db", onlyOn("room", "1")), codeOf(reasonNoRoom), "volume second needs 3 servers")
 	bound(nil, "db", "copy")
-	w.record("second", func(v *argonv1.Volume) { v.ReplicasWanted = 2 })
+	w.record("second", func(v *argonv1.Volume) { v.DesiredReplicas = 2 })
 	for _, name := range []string{"db", "copy"} { // what they had of their parent changes with it
 		w.record(name, func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
 	}

@@ -17,7 +17,7 @@ import (
 
 // survivability combines quorum, replicas and spare capacity into the number of server failures that
 // the cluster tolerates. Local volumes are not counted: they are lost with their server by design.
-func survivability(st *catalog.State, reserve *argonv1.Reserve) *argonv1.Survivability {
+func survivability(st *catalog.State, reserve *argonv1.SpareCapacity) *argonv1.Survivability {
 	t := tolerance{st: st, zones: map[string]bool{}}
 	catalogVoters, appVoters := placement.VoterIDs(st)
 	t.addQuorum(catalogVoters, "voters")
@@ -36,7 +36,7 @@ func survivability(st *catalog.State, reserve *argonv1.Reserve) *argonv1.Surviva
 	if !severalZones(st) {
 		clear(t.zones)
 	}
-	for _, zone := range reserve.GetZonesWithout() {
+	for _, zone := range reserve.GetCriticalZones() {
 		t.zones[zone] = true
 	}
 	t.lowest.CriticalZones, t.lowest.UnknownZones = slices.Sorted(maps.Keys(t.zones)), reserve.GetZonesUnknown()

@@ -14,33 +14,35 @@ func TestSurvivability(t *testing.T) {
 		st.Servers.Get("a").Zone, st.Servers.Get("b").Zone, st.Servers.Get("c").Zone = a, b, c
 	}
 	for name, c := range map[string]struct {
-		change  func(*catalog.State, *argonv1.Reserve)
+		change  func(*catalog.State, *argonv1.SpareCapacity)
 		summary string
 	}{
-		"three voters":     {func(*catalog.State, *argonv1.Reserve) {}, "1 quorum []"},
-		"a voter is down":  {func(st *catalog.State, _ *argonv1.Reserve) { st.Leases.Delete("c") }, "0 quorum []"},
-		"a single voter":   {func(st *catalog.State, _ *argonv1.Reserve) { demote(st, "b", "c") }, "0 quorum []"},
-		"two replicas":     {func(st *catalog.State, _ *argonv1.Reserve) { lying(st, "v", "a", "b") }, "1 quorum []"},
-		"a single replica": {func(st *catalog.State, _ *argonv1.Reserve) { lying(st, "v", "a") }, "0 replicas []"},
-		"a local volume": {func(st *catalog.State, _ *argonv1.Reserve) {
+		"three voters":     {func(*catalog.State, *argonv1.SpareCapacity) {}, "1 quorum []"},
+		"a voter is down":  {func(st *catalog.State, _ *argonv1.SpareCapacity) { st.Leases.Delete("c") }, "0 quorum []"},
+		"a single voter":   {func(st *catalog.State, _ *argonv1.SpareCapacity) { demote(st, "b", "c") }, "0 quorum []"},
+		"two replicas":     {func(st *catalog.State, _ *argonv1.SpareCapacity) { lying(st, "v", "a", "b") }, "1 quorum []"},
+		"a single replica": {func(st *catalog.State, _ *argonv1.SpareCapacity) { lying(st, "v", "a") }, "0 replicas []"},
+		"a local volume": {func(st *catalog.State, _ *argonv1.SpareCapacity) {
 			lying(st, "v", "a").Store = argonv1.VolumeStore_VOLUME_STORE_LOCAL
 		}, "1 quorum []"},
-		"two replicas on one server": {func(st *catalog.State, _ *argonv1.Reserve) { lying(st, "v", "a", "a") }, "0 replicas []"},
-		"a resync":                   {func(st *catalog.State, _ *argonv1.Reserve) { lying(st, "v", "a", "b").Replicas[1].State = outOfSync }, "0 replicas []"},
-		"a single copy of an image": {func(st *catalog.State, _ *argonv1.Reserve) {
+		"two replicas on one server": {func(st *catalog.State, _ *argonv1.SpareCapacity) { lying(st, "v", "a", "a") }, "0 replicas []"},
+		"a resync": {func(st *catalog.State, _ *argonv1.SpareCapacity) {
+			lying(st, "v", "a", "b").Replicas[1].State = outOfSync
+		}, "0 replicas []"},
+		"a single copy of an image": {func(st *catalog.State, _ *argonv1.SpareCapacity) {
 			st.Images.Put("i", &argonv1.Image{Meta: &argonv1.Meta{Id: "i"}, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b"}}})
 		}, "0 replicas []"},
-		"no spare capacity":  {func(_ *catalog.State, r *argonv1.Reserve) { r.Servers = 0 }, "0 capacity []"},
-		"unknown capacity":   {func(_ *catalog.State, r *argonv1.Reserve) { r.Servers, r.MoreUnknown = 0, true }, "0 unknown []"},
-		"three zones":        {func(st *catalog.State, _ *argonv1.Reserve) { zones(st, "x", "y", "z"); lying(st, "v", "a", "b") }, "1 quorum []"},
-		"quorum in one zone": {func(st *catalog.State, _ *argonv1.Reserve) { zones(st, "x/1", "x/2", "y") }, "1 quorum [x]"},
-		"data and capacity in one zone each": {func(st *catalog.State, r *argonv1.Reserve) {
+		"no spare capacity":  {func(_ *catalog.State, r *argonv1.SpareCapacity) { r.Servers = 0 }, "0 capacity []"},
+		"unknown capacity":   {func(_ *catalog.State, r *argonv1.SpareCapacity) { r.Servers, r.MoreUnknown = 0, true }, "0 unknown []"},
+		"three zones":        {func(st *catalog.State, _ *argonv1.SpareCapacity) { zones(st, "x", "y", "z"); lying(st, "v", "a", "b") }, "1 quorum []"},
+		"quorum in one zone": {func(st *catalog.State, _ *argonv1.SpareCapacity) { zones(st, "x/1", "x/2", "y") }, "1 quorum [x]"},
+		"data and capacity in one zone each": {func(st *catalog.State, r *argonv1.SpareCapacity) {
 			zones(st, "x", "y", "z")
 			lying(st, "v", "b")
-			r.ZonesWithout = []string{"z"}
+			r.CriticalZones = []string{"z"}
 		}, "0 replicas [y z]"},
 	} {
-		st, reserve := servers("a", "b", "c"), &argonv1.Reserve{Servers: 2}
+		st, reserve := servers("a", "b", "c"), &argonv1.SpareCapacity{Servers: 2}
 		c.change(st, reserve)
 		s := survivability(st.Relink(), reserve)
 		if got := fmt.Sprintf("%d %s %v", s.GetServers(), record.Word(s.GetLimit()), s.GetCriticalZones()); got != c.summary {
@@ -54,7 +56,7 @@ func TestStatusReportsSurvivability(t *testing.T) {
 	w.server("A", func(s *argonv1.Server) { s.VoterRole = argonv1.VoterRole_VOTER_ROLE_VOTER })
 	res, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
 	w.must(err)
-	if s := res.GetSurvivability(); res.GetReserve().GetServers() != 1 || s.GetServers() != 0 || s.GetLimit() != argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_QUORUM {
-		t.Errorf("two servers with one voter: reserve %v, survivability %v", res.GetReserve(), s)
+	if s := res.GetSurvivability(); res.GetSpareCapacity().GetServers() != 1 || s.GetServers() != 0 || s.GetLimit() != argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_QUORUM {
+		t.Errorf("two servers with one voter: reserve %v, survivability %v", res.GetSpareCapacity(), s)
 	}
 }

@@ -33,7 +33,7 @@ func (s networkService) TraceNetwork(ctx context.Context, req *connect.Request[a
 		From: from, To: to, Port: uint16(req.Msg.GetPort()), UDP: req.Msg.GetUdp(),
 		Route: func(to netip.Addr) trace.Route { return s.route(ctx, on, to) },
 	})
-	return answer(&argonv1.TraceNetworkResponse{Hops: way.Hops, Stopped: way.Stopped}, nil)
+	return answer(&argonv1.TraceNetworkResponse{Hops: way.Hops, DropReason: way.Stopped}, nil)
 }
 
 // routeTimeout is how long another server may take to say which way it has.

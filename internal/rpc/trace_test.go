@@ -26,8 +26,8 @@ func TestTraceNetwork(t *testing.T) {
 		if whyNot(err) != tt.want {
 			t.Errorf("%s: %v, want %v", what, err, tt.want)
 		}
-		if err == nil && !strings.Contains(res.GetStopped(), "web does not run") {
-			t.Errorf("%s: stopped by %q", what, res.GetStopped())
+		if err == nil && !strings.Contains(res.GetDropReason(), "web does not run") {
+			t.Errorf("%s: stopped by %q", what, res.GetDropReason())
 		}
 	}
 }

@@ -116,7 +116,7 @@ func (p *Parts) receiveDisks(ctx context.Context, stream *machineImport, req *ar
 			return given, invalid("%d disks: at most %d", disks, maxDisks)
 		}
 		applyHints(req, hints(g.Hints))
-		takeCards(p.View.State(), req.GetSpec(), g)
+		takeNICs(p.View.State(), req.GetSpec(), g)
 		req.Spec.Model = hardware.Keep(g.Model, req.GetSpec().GetModel())
 	}
 	if model := req.GetSpec().GetModel(); disks > hardware.Places(model) {
@@ -128,8 +128,8 @@ func (p *Parts) receiveDisks(ctx context.Context, stream *machineImport, req *ar
 	return given, nil
 }
 
-// takeCards gives a machine the cards of the one that it is made from, as far as nobody has said otherwise.
-func takeCards(st *catalog.State, s *argonv1.MachineSpec, g *image.Given) {
+// takeNICs gives a machine the cards of the one that it is made from, as far as nobody has said otherwise.
+func takeNICs(st *catalog.State, s *argonv1.MachineSpec, g *image.Given) {
 	if n := max(len(g.MACs), int(hints(g.Hints).GetNetworks())); len(s.GetNetworks()) == 0 && n > 0 {
 		s.Networks = usualInterfaces(st, min(n, maxNetworks))
 	}
@@ -365,8 +365,8 @@ func (s machineService) ExportMachine(ctx context.Context, req *connect.Request[
 	macs := []string{""}
 	if n := m.GetSpec().GetNetworks(); len(n) > 0 {
 		macs = nil
-		for _, card := range n {
-			macs = append(macs, card.GetMac())
+		for _, nic := range n {
+			macs = append(macs, nic.GetMac())
 		}
 	}
 	about := image.Description{Name: name, MACs: macs, Model: m.GetSpec().GetModel(), Hints: image.Hints{

@@ -138,14 +138,14 @@ func (p *Parts) planCopy(st *catalog.State, txn *catalog.Txn, req *argonv1.CopyM
 	m := &argonv1.Machine{
 		Meta:       &argonv1.Meta{Id: catalog.NewID(), Name: name, Labels: source.GetMeta().GetLabels()},
 		Spec:       proto.CloneOf(source.GetSpec()),
-		Run:        &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING, GenerationId: catalog.NewGeneration()},
+		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
 		Assignment: &argonv1.Assignment{},
 		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.Now())},
 	}
 	m.Spec.VolumeIds, m.Spec.Ports = nil, nil
 	holdSecrets(st, m.GetSpec(), txn)
 	if req.GetStopped() {
-		m.Run.Wanted, m.Status.State = argonv1.Wanted_WANTED_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
+		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
 	}
 	m.Spec.Networks = machines.Interfaces(m.GetMeta().GetId(), alike(source.GetSpec().GetNetworks()), nil)
 	if err := joinNetworks(st, m); err != nil {
@@ -162,7 +162,7 @@ func (p *Parts) planCopy(st *catalog.State, txn *catalog.Txn, req *argonv1.CopyM
 			from = withSnapshotKept(st, parent, snapshot)
 		}
 		v, err := p.planVolume(from, txn, newVolume{
-			name: called, replicas: parent.GetReplicasWanted(), machine: m.GetMeta().GetId(),
+			name: called, replicas: parent.GetDesiredReplicas(), machine: m.GetMeta().GetId(),
 			parent: parent.GetMeta().GetName(), snapshot: snapshot, flatten: !req.GetLinked(),
 		})
 		if err != nil {

@@ -47,8 +47,8 @@ func serverView(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 	for m := range st.MachinesOn(id) {
 		switch {
 		case m.GetAssignment().GetServerId() != id:
-		case m.GetCopyOf() != nil:
-			v.Copies++
+		case m.GetInstanceOf() != nil:
+			v.Instances++
 		default:
 			v.Machines++
 		}
@@ -61,7 +61,7 @@ func serverView(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 	for _, risk := range placement.ShutdownRisks(st, id) {
 		v.ShutdownRisks = append(v.ShutdownRisks, risk.Text)
 	}
-	v.RemovalCosts = removalCosts(st, s)
+	v.RemovalRisks = removalCosts(st, s)
 	return v
 }
 
@@ -78,9 +78,9 @@ func machineView(st *catalog.State, m *argonv1.Machine) *argonv1.MachineView {
 	for _, i := range m.GetSpec().GetNetworks() {
 		v.NetworkNames = append(v.NetworkNames, cmp.Or(st.Networks.Get(i.GetNetworkId()).GetMeta().GetName(), i.GetNetworkId()))
 	}
-	v.NextStart = nextStart(m, m)
+	v.PendingRestart = nextStart(m, m)
 	v.ClosedPorts = closedPorts(st, m)
-	v.Changing = changing(st, m)
+	v.PendingHotplug = changing(st, m)
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v.VolumeNames = append(v.VolumeNames, cmp.Or(st.Volumes.Get(id).GetMeta().GetName(), id))
 		if disk := st.Volumes.Get(id); disk != nil {
@@ -108,10 +108,10 @@ func changing(st *catalog.State, m *argonv1.Machine) []string {
 	for _, id := range c.Detach {
 		lines = append(lines, fmt.Sprintf("disk %s stays until the guest lets go of it or stops", name(id)))
 	}
-	for _, mac := range c.AddCards {
+	for _, mac := range c.AddNICs {
 		lines = append(lines, fmt.Sprintf("the guest is being given network card %s", mac))
 	}
-	for _, mac := range c.RemoveCards {
+	for _, mac := range c.RemoveNICs {
 		lines = append(lines, fmt.Sprintf("network card %s stays until the guest lets go of it or stops", mac))
 	}
 	return lines
@@ -168,7 +168,7 @@ func volumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHe
 			}
 		}
 	}
-	name, wanted, alive := v.GetMeta().GetName(), int(v.GetReplicasWanted()), len(good)
+	name, wanted, alive := v.GetMeta().GetName(), int(v.GetDesiredReplicas()), len(good)
 	switch {
 	case v.GetRemoving():
 		return beingRemoved, removalAdvice(st, v)
@@ -219,7 +219,7 @@ func creatingAdvice(st *catalog.State, v *argonv1.Volume, making []string) strin
 
 // scrubAdvice: a difference that nobody can resolve is the operator's.
 func scrubAdvice(v *argonv1.Volume) string {
-	if n := v.GetScrub().GetUnclear(); n > 0 {
+	if n := v.GetScrub().GetUnresolved(); n > 0 {
 		return fmt.Sprintf("the last scrub found %s that differ between replicas, and nothing tells which is right: see `argon events --kind volume` for where, then check what is there, roll the volume back, or delete the snapshot",
 			english.Plural(int(n), "region", ""))
 	}
@@ -240,7 +240,7 @@ func removalAdvice(st *catalog.State, v *argonv1.Volume) string {
 }
 
 // catalogWarnings say that the catalog is about to be full, or is.
-func catalogWarnings(c *argonv1.CatalogLoad) []string {
+func catalogWarnings(c *argonv1.CatalogUsage) []string {
 	used, quota := c.GetUsedBytes(), c.GetQuotaBytes()
 	is := fmt.Sprintf("the catalog has %s of %s", humanize.IBytes(used), humanize.IBytes(quota))
 	switch {
@@ -255,11 +255,11 @@ func catalogWarnings(c *argonv1.CatalogLoad) []string {
 // processorWarnings say which servers have older processors than the others, by which all machines go, or than
 // the settings ask for.
 func processorWarnings(st *catalog.State) []string {
-	set, newest := record.ProcessorSet(st.Cluster.GetSettings()), argonv1.Processor_PROCESSOR_UNSPECIFIED
+	set, newest := record.ProcessorSet(st.Cluster.GetSettings()), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
 	hosts := slices.DeleteFunc(sorted(&st.Servers), func(s *argonv1.Server) bool {
-		return s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM || s.GetRunsNothing()
+		return s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM || s.GetNoCompute()
 	})
-	below := func(level argonv1.Processor) string {
+	below := func(level argonv1.CpuLevel) string {
 		var names []string
 		for _, s := range hosts {
 			if record.ProcessorBelow(s, level) {
@@ -268,14 +268,14 @@ func processorWarnings(st *catalog.State) []string {
 		}
 		return strings.Join(names, ", ")
 	}
-	if set != argonv1.Processor_PROCESSOR_UNSPECIFIED {
+	if set != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		if older := below(set); older != "" {
 			return []string{fmt.Sprintf("no machine boots on server %s, whose processors are below level %s: `argon cluster set --cpu auto` goes by what all have", older, record.Word(set))}
 		}
 		return nil
 	}
 	for _, s := range hosts {
-		newest = max(newest, s.GetProcessor())
+		newest = max(newest, s.GetCpuLevel())
 	}
 	older := below(newest)
 	if older == "" {
@@ -326,7 +326,7 @@ func warnings(st *catalog.State) []string {
 		name := v.GetMeta().GetName()
 		if health, advice := volumeHealth(st, v); health == degraded || health == unavailable {
 			w = append(w, fmt.Sprintf("volume %s is %s: %s", name, record.Word(health), advice))
-		} else if v.GetReplicasWanted() == 1 && !v.GetRemoving() && !record.Local(v) {
+		} else if v.GetDesiredReplicas() == 1 && !v.GetRemoving() && !record.Local(v) {
 			w = append(w, fmt.Sprintf("volume %s has one replica: it is lost with server %s", name, serverName(st, onlyServer(v))))
 		}
 		w = append(w, placeWarnings(st, v)...)
@@ -346,7 +346,7 @@ func serverLacks(s *argonv1.Server) []string {
 	if why := s.GetAccelerationDetail(); why != "" {
 		w = append(w, fmt.Sprintf("server %s has no KVM: its machines are emulated, slowly: %s", name, why))
 	}
-	if why := s.GetClosedNetwork(); why != "" && !s.GetWitness() {
+	if why := s.GetNoOutboundReason(); why != "" && !s.GetWitness() {
 		w = append(w, fmt.Sprintf("machines on server %s open no connections: loopback can't be closed to them: %s", name, why))
 	}
 	return w
@@ -382,8 +382,8 @@ func onlyServer(v *argonv1.Volume) string {
 func countWorkloads(res *argonv1.StatusResponse, st *catalog.State) {
 	for m := range st.Machines.Values() {
 		total, running := &res.MachinesTotal, &res.MachinesRunning
-		if m.GetCopyOf() != nil {
-			total, running = &res.CopiesTotal, &res.CopiesRunning
+		if m.GetInstanceOf() != nil {
+			total, running = &res.InstancesTotal, &res.InstancesRunning
 		}
 		*total++
 		if record.HasGuest(m) && placement.Alive(st, m.GetStatus().GetServerId()) {

@@ -47,7 +47,7 @@ func TestVolumeHealth(t *testing.T) {
 		"removing, waiting": {nil, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, "once a is back"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c.volume.Meta, c.volume.ReplicasWanted = &argonv1.Meta{Name: "v"}, 2
+			c.volume.Meta, c.volume.DesiredReplicas = &argonv1.Meta{Name: "v"}, 2
 			health, advice := volumeHealth(servers(c.alive...), c.volume)
 			if health != c.health || !strings.Contains(advice, c.contains) || (c.contains == "") != (advice == "") {
 				t.Errorf("got %v, %q, want %v, %q", health, advice, c.health, c.contains)
@@ -66,17 +66,17 @@ func TestWarnings(t *testing.T) {
 	growing.Servers.Get("c").VoterRole = argonv1.VoterRole_VOTER_ROLE_LEARNER
 	single := servers("a", "b", "c")
 	single.Volumes.Put("V", &argonv1.Volume{
-		Meta: &argonv1.Meta{Name: "v"}, ReplicasWanted: 1,
+		Meta: &argonv1.Meta{Name: "v"}, DesiredReplicas: 1,
 		Replicas: []*argonv1.Replica{{ServerId: "b", State: inSync}},
 	})
 	slow := servers("a", "b", "c")
-	slow.Servers.Get("b").AccelerationDetail, slow.Servers.Get("c").ClosedNetwork = "/dev/kvm is not there", "argon is not root"
+	slow.Servers.Get("b").AccelerationDetail, slow.Servers.Get("c").NoOutboundReason = "/dev/kvm is not there", "argon is not root"
 	filled := servers("a", "b", "c")
 	filled.Servers.Get("b").DirectoryProblem = "the file system of /d is full"
 	bad := servers("a", "b", "c")
 	bad.Servers.Get("b").Disks = []*argonv1.Disk{{Path: "/volumes", Problem: "it burns"}}
 	bad.Volumes.Put("V", &argonv1.Volume{
-		Meta: &argonv1.Meta{Name: "v"}, ReplicasWanted: 2,
+		Meta: &argonv1.Meta{Name: "v"}, DesiredReplicas: 2,
 		Replicas: []*argonv1.Replica{{ServerId: "a", State: inSync}, {ServerId: "b", State: inSync}},
 	})
 	for name, c := range map[string]struct {
@@ -109,10 +109,10 @@ func TestWarnings(t *testing.T) {
 
 // A server that lowers what all machines find is named, and so is one that has less than was set.
 func TestProcessorWarnings(t *testing.T) {
-	const v2, v3, v4 = argonv1.Processor_PROCESSOR_V2, argonv1.Processor_PROCESSOR_V3, argonv1.Processor_PROCESSOR_V4
+	const v2, v3, v4 = argonv1.CpuLevel_CPU_LEVEL_V2, argonv1.CpuLevel_CPU_LEVEL_V3, argonv1.CpuLevel_CPU_LEVEL_V4
 	for name, c := range map[string]struct {
 		set  *argonv1.Settings
-		c    argonv1.Processor // a and b have v3
+		c    argonv1.CpuLevel // a and b have v3
 		idle bool
 		want string
 	}{
@@ -121,18 +121,18 @@ func TestProcessorWarnings(t *testing.T) {
 		"a newer one":                 {c: v4, want: "level v3 only, as server a, b has"},
 		"an older one that runs none": {c: v2, idle: true},
 		"a newer one that runs none":  {c: v4, idle: true},
-		"a level that all have":       {set: &argonv1.Settings{Processor: v2}, c: v2},
-		"a model that all have":       {set: &argonv1.Settings{ProcessorModel: "Westmere-IBRS"}, c: v2},
-		"each its own":                {set: &argonv1.Settings{Processor: argonv1.Processor_PROCESSOR_HOST}, c: v2},
-		"a level that one lacks":      {set: &argonv1.Settings{Processor: v3}, c: v2, want: "no machine boots on server c,"},
-		"a model that one lacks":      {set: &argonv1.Settings{ProcessorModel: "EPYC-Rome"}, c: v2, want: "no machine boots on server c,"},
+		"a level that all have":       {set: &argonv1.Settings{CpuLevel: v2}, c: v2},
+		"a model that all have":       {set: &argonv1.Settings{CpuModel: "Westmere-IBRS"}, c: v2},
+		"each its own":                {set: &argonv1.Settings{CpuLevel: argonv1.CpuLevel_CPU_LEVEL_HOST}, c: v2},
+		"a level that one lacks":      {set: &argonv1.Settings{CpuLevel: v3}, c: v2, want: "no machine boots on server c,"},
+		"a model that one lacks":      {set: &argonv1.Settings{CpuModel: "EPYC-Rome"}, c: v2, want: "no machine boots on server c,"},
 	} {
 		st := servers("a", "b", "c")
 		st.Cluster = &argonv1.Cluster{Settings: c.set}
 		for s := range st.Servers.Values() {
-			s.Acceleration, s.Processor = argonv1.Acceleration_ACCELERATION_KVM, v3
+			s.Acceleration, s.CpuLevel = argonv1.Acceleration_ACCELERATION_KVM, v3
 		}
-		st.Servers.Get("c").Processor, st.Servers.Get("c").RunsNothing = c.c, c.idle
+		st.Servers.Get("c").CpuLevel, st.Servers.Get("c").NoCompute = c.c, c.idle
 		if got := strings.Join(warnings(st), "\n"); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
@@ -154,13 +154,13 @@ func TestGone(t *testing.T) {
 
 func TestCatalogWarnings(t *testing.T) {
 	for _, c := range []struct {
-		load *argonv1.CatalogLoad
+		load *argonv1.CatalogUsage
 		want string
 	}{
 		{nil, ""}, // no voter answered
-		{&argonv1.CatalogLoad{UsedBytes: 499 * mib, QuotaBytes: 1000 * mib}, ""},
-		{&argonv1.CatalogLoad{UsedBytes: 500 * mib, QuotaBytes: 1000 * mib}, "500 MiB of 1000 MiB, and takes nothing new from nine tenths on"},
-		{&argonv1.CatalogLoad{UsedBytes: 910 * mib, QuotaBytes: 1000 * mib, Full: true}, "910 MiB of 1000 MiB and takes nothing new: remove"},
+		{&argonv1.CatalogUsage{UsedBytes: 499 * mib, QuotaBytes: 1000 * mib}, ""},
+		{&argonv1.CatalogUsage{UsedBytes: 500 * mib, QuotaBytes: 1000 * mib}, "500 MiB of 1000 MiB, and takes nothing new from nine tenths on"},
+		{&argonv1.CatalogUsage{UsedBytes: 910 * mib, QuotaBytes: 1000 * mib, Full: true}, "910 MiB of 1000 MiB and takes nothing new: remove"},
 	} {
 		got := strings.Join(catalogWarnings(c.load), "; ")
 		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {

@@ -115,16 +115,16 @@ func (p *Parts) planVolume(st *catalog.State, txn *catalog.Txn, want newVolume) 
 		return nil, err
 	}
 	v := &argonv1.Volume{
-		Meta:           &argonv1.Meta{Id: catalog.NewID(), Name: want.name, Labels: want.labels, DeletionProtection: want.protected},
-		SizeBytes:      size,
-		ReplicasWanted: replicas,
-		ImageId:        from.base.GetImageId(),
-		Base:           from.base,
-		NextReplicaId:  1,
-		MadeFor:        want.machine,
-		Store:          want.store,
-		Medium:         want.medium,
-		TemporaryFor:   want.temporaryFor,
+		Meta:            &argonv1.Meta{Id: catalog.NewID(), Name: want.name, Labels: want.labels, DeletionProtection: want.protected},
+		SizeBytes:       size,
+		DesiredReplicas: replicas,
+		ImageId:         from.base.GetImageId(),
+		Base:            from.base,
+		NextReplicaId:   1,
+		OwnerMachineId:  want.machine,
+		Store:           want.store,
+		Medium:          want.medium,
+		TemporaryFor:    want.temporaryFor,
 	}
 	if want.flatten {
 		v.Base.Flattening = true
@@ -151,7 +151,7 @@ func (p *Parts) planVolume(st *catalog.State, txn *catalog.Txn, want newVolume) 
 
 // placeVolume gives a new volume its first replicas. Those of a clone begin where its snapshot is, and move from there.
 func (p *Parts) placeVolume(st *catalog.State, txn *catalog.Txn, v *argonv1.Volume, never []string) error {
-	want := placement.More(st, v, int(v.GetReplicasWanted()))
+	want := placement.More(st, v, int(v.GetDesiredReplicas()))
 	if want.Never, want.OnlyMain = never, record.Local(v); record.OnlyInParent(v) {
 		want.OnlyNear, want.Storage = true, nil
 	}
@@ -250,8 +250,8 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want newVolume) (origin, error)
 		if i.GetRemoving() {
 			return origin{}, failure(reasonBeingRemoved, "%s: image %s is being removed", resource{"volume", want.name}, want.image)
 		}
-		if i.GetSourceFormat() == string(image.Program) {
-			return origin{}, failure(reasonUnsuitable, "%s: image %s is one of a program, and no disk: see `argon program run`, or `argon machine run`", resource{"volume", want.name}, want.image)
+		if i.GetSourceFormat() == string(image.App) {
+			return origin{}, failure(reasonUnsuitable, "%s: image %s is one of a program, and no disk: see `argon app run`, or `argon machine run`", resource{"volume", want.name}, want.image)
 		}
 		if size := i.GetSizeBytes(); want.medium == floppy && (size > maxFloppy || size%512 != 0) {
 			return origin{}, failure(reasonUnsuitable, "%s: image %s has %s, and is no floppy: those have up to 2,880 KiB, in whole sectors", resource{"volume", want.name}, want.image, humanize.IBytes(size))
@@ -301,7 +301,7 @@ func incomplete(st *catalog.State, v *argonv1.Volume) []string {
 	}
 	if advice := homeless(st, v); advice != "" {
 		w = append(w, fmt.Sprintf("volume %s: %s", name, advice))
-	} else if have, want := len(v.GetReplicas()), int(v.GetReplicasWanted()); have < want {
+	} else if have, want := len(v.GetReplicas()), int(v.GetDesiredReplicas()); have < want {
 		w = append(w, fmt.Sprintf("volume %s has %d of %d replicas: the others are made when servers with enough free disk join", name, have, want))
 	}
 	return append(w, promisedTooMuch(st, v)...)
@@ -503,7 +503,7 @@ func (p *Parts) include(ctx context.Context, name string) (release func(), err e
 		release, err = p.View.Include(bounded, v.GetMeta().GetId())
 	}
 	if err != nil {
-		return nil, noMajority(ctx, err)
+		return nil, noQuorum(ctx, err)
 	}
 	return release, nil
 }

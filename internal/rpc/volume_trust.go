@@ -25,7 +25,7 @@ func (s volumeService) TrustVolume(ctx context.Context, req *connect.Request[arg
 func planTrust(st *catalog.State, v *argonv1.Volume) error {
 	is := resource{"volume", v.GetMeta().GetName()}
 	for _, m := range []*argonv1.Machine{userOf(st, v), st.Machines.Get(v.GetAttachment().GetMachineId())} {
-		if m != nil && m.GetCopyOf() == nil {
+		if m != nil && m.GetInstanceOf() == nil {
 			return failure(reasonInUse, "trust %s: machine %s can write to it; detach the volume first", is, m.GetMeta().GetName())
 		}
 	}
@@ -70,11 +70,11 @@ func (p *Parts) distrust(ctx context.Context, id string) error {
 
 // checkTrustedVolumes rejects a program whose copies would mount an untrusted volume. The agent
 // checks again at each start.
-func checkTrustedVolumes(st *catalog.State, g *argonv1.Program) error {
+func checkTrustedVolumes(st *catalog.State, g *argonv1.App) error {
 	for _, place := range apps.Places(st, g) {
 		for _, mount := range g.GetSpec().GetVolumes() {
 			if v, ok := byName(&st.Volumes, apps.VolumeName(mount, place.Number)); ok && !record.Trusted(v) {
-				return failure(reasonUnsuitable, "%s: %w", resource{"program", g.GetMeta().GetName()}, record.UntrustedError(v))
+				return failure(reasonUnsuitable, "%s: %w", resource{"app", g.GetMeta().GetName()}, record.UntrustedError(v))
 			}
 		}
 	}

@@ -72,13 +72,13 @@ func TestResumeFromCheckpointEndsTrust(t *testing.T) {
 	w.wantTrusted("data", false)
 }
 
-func TestProgramNeedsTrustedVolumes(t *testing.T) {
+func TestAppNeedsTrustedVolumes(t *testing.T) {
 	w := withVolume(t, "data-2")
 	withKeys(w)
 	w.record("data-2", func(v *argonv1.Volume) { v.Trust = untrusted })
-	req := &argonv1.CreateProgramRequest{Name: "app", Spec: using()}
-	req.Spec.Copies, req.Spec.Volumes = 2, []*argonv1.ProgramVolume{{Name: "data-{copy}", Path: "/data"}}
-	wantError(t, second(call(t, w.programs.CreateProgram, req)), connect.CodeFailedPrecondition, "argon volume trust data-2")
+	req := &argonv1.CreateAppRequest{Name: "app", Spec: using()}
+	req.Spec.Instances, req.Spec.Volumes = 2, []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data"}}
+	wantError(t, second(call(t, w.apps.CreateApp, req)), connect.CodeFailedPrecondition, "argon volume trust data-2")
 	w.must(w.trust("data-2"))
-	w.must(second(call(t, w.programs.CreateProgram, req)))
+	w.must(second(call(t, w.apps.CreateApp, req)))
 }

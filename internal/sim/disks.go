@@ -18,7 +18,7 @@ import (
 // attach takes a volume for a machine, and drops the replicas that can't be reached.
 func (s *server) attach(ctx context.Context, volumeID, machineID string) error {
 	_, err := s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error {
-		_, err := mirror.Take(v, volume.Holder{ServerID: s.id, MachineID: machineID}, s.w.Now())
+		_, err := mirror.Take(v, volume.Primary{ServerID: s.id, MachineID: machineID}, s.w.Now())
 		return err
 	})
 	if err != nil {
@@ -55,16 +55,16 @@ func settle(v *argonv1.Volume, reaches func(serverID string) bool, release bool,
 // heals reports whether this server has something to do about a volume's replicas: as its holder, or,
 // where nobody has it attached, as the one with the first replica in sync.
 func (s *server) heals(v *argonv1.Volume) bool {
-	holder := v.GetAttachment().GetServerId()
-	if holder == "" || holder != s.id && !s.w.reaches(holder) && v.GetAttachment().GetMachineId() == "" {
+	primary := v.GetAttachment().GetServerId()
+	if primary == "" || primary != s.id && !s.w.reaches(primary) && v.GetAttachment().GetMachineId() == "" {
 		for _, r := range v.GetReplicas() {
 			if record.InSync(r) && s.w.reaches(r.GetServerId()) {
-				holder = r.GetServerId()
+				primary = r.GetServerId()
 				break
 			}
 		}
 	}
-	if holder != s.id || v.GetRemoving() {
+	if primary != s.id || v.GetRemoving() {
 		return false
 	}
 	return unsettled(v, s.w.reaches)
@@ -82,13 +82,13 @@ func unsettled(v *argonv1.Volume, reaches func(serverID string) bool) bool {
 // heal drops replicas that can't be reached, and copies to those that are behind: that takes no
 // time here.
 func (s *server) heal(ctx context.Context, v *argonv1.Volume) error {
-	id, upkeep := v.GetMeta().GetId(), v.GetAttachment().GetMachineId() == ""
-	if upkeep {
+	id, maintenance := v.GetMeta().GetId(), v.GetAttachment().GetMachineId() == ""
+	if maintenance {
 		_, err := s.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 			if !s.heals(v) {
 				return catalog.ErrUnchanged
 			}
-			_, err := mirror.Take(v, volume.Holder{ServerID: s.id}, s.w.Now())
+			_, err := mirror.Take(v, volume.Primary{ServerID: s.id}, s.w.Now())
 			return err
 		})
 		if err != nil {
@@ -99,7 +99,7 @@ func (s *server) heal(ctx context.Context, v *argonv1.Volume) error {
 		if v.GetAttachment().GetServerId() != s.id {
 			return catalog.ErrUnchanged
 		}
-		return settle(v, s.w.reaches, upkeep, s.w.Now())
+		return settle(v, s.w.reaches, maintenance, s.w.Now())
 	})
 	return err
 }

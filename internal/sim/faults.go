@@ -154,7 +154,7 @@ func (w *World) admit(ctx context.Context, token string, n int) (*argonv1.Server
 		return nil, err
 	}
 	candidate := madeServer(&argonv1.Meta{Name: ID("s", n)}, n, w.opts.Servers)
-	candidate.NeverVotes = w.opts.Confined
+	candidate.NoVote = w.opts.Confined
 	res, err := w.firstVoter().member.Admit(ctx, &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: candidate})
 	return res.GetServer(), err
 }
@@ -242,7 +242,7 @@ func (w *World) KillVoter(ctx context.Context) error {
 	leader := w.leader()
 	others := slices.DeleteFunc(slices.Clone(w.voters), func(v *voter) bool { return v == leader })
 	if len(others) == 0 {
-		return errNoMajority
+		return errNoQuorum
 	}
 	return w.killVoter(ctx, others[0])
 }
@@ -253,11 +253,11 @@ func (w *World) leader() *voter {
 	return w.reign.leader
 }
 
-var errNoMajority = errors.New("the other voters would be no majority")
+var errNoQuorum = errors.New("the other voters would be no majority")
 
 func (w *World) killVoter(ctx context.Context, lost *voter) error {
 	if len(w.voters)-1 <= w.opts.Voters/2 {
-		return errNoMajority
+		return errNoQuorum
 	}
 	w.mu.Lock()
 	w.voters = slices.DeleteFunc(w.voters, func(v *voter) bool { return v == lost })

@@ -95,7 +95,7 @@ func (h *host) Attach(ctx context.Context, req agent.AttachRequest) (agent.Attac
 		if v.GetEpoch() != req.Epoch {
 			return agent.ErrOvertaken
 		}
-		_, err := mirror.Take(v, volume.Holder{ServerID: h.id, MachineID: req.MachineID}, h.w.Now())
+		_, err := mirror.Take(v, volume.Primary{ServerID: h.id, MachineID: req.MachineID}, h.w.Now())
 		return err
 	})
 	if err != nil {

@@ -48,7 +48,7 @@ func MadeUp(servers, networkSize int) *catalog.State {
 	}
 	for n := range (servers*MachinesEach + networkSize - 1) / networkSize {
 		st.Networks.Put(ID("n", n), &argonv1.Network{
-			Meta: meta("n", n), Number: uint32(n + 1), Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/9"}}}},
+			Meta: meta("n", n), Vni: uint32(n + 1), Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/9"}}}},
 		})
 	}
 	for v := range servers * VolumesEach {
@@ -65,7 +65,7 @@ func MadeUp(servers, networkSize int) *catalog.State {
 					Addresses: []string{netip.AddrFrom4([4]byte{10, 128 + byte(m>>16), byte(m >> 8), byte(m)}).String()},
 				}},
 			},
-			Run:        &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING},
+			Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 			Assignment: &argonv1.Assignment{ServerId: on, Epoch: 1},
 			Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: on, Epoch: 1, Starts: 1, Since: since},
 		})
@@ -86,7 +86,7 @@ func madeServer(meta *argonv1.Meta, s, servers int) *argonv1.Server {
 // what a lost server had is copied from many.
 func madeVolume(meta *argonv1.Meta, v, servers int) *argonv1.Volume {
 	r := &argonv1.Volume{
-		Meta: meta, SizeBytes: 10 << 30, ReplicasWanted: 2, NextReplicaId: 3, Epoch: 1, Generation: 2, Clean: true,
+		Meta: meta, SizeBytes: 10 << 30, DesiredReplicas: 2, NextReplicaId: 3, Epoch: 1, Generation: 2, Clean: true,
 	}
 	for i, on := range []int{v, v + servers/2 + v/servers%max(1, servers/4)} {
 		r.Replicas = append(r.Replicas, &argonv1.Replica{

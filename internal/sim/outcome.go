@@ -48,7 +48,7 @@ func (p *Play) Outcome() Outcome {
 			}
 		}
 		switch {
-		case good >= int(v.GetReplicasWanted()):
+		case good >= int(v.GetDesiredReplicas()):
 			o.Whole++
 		case good == 0:
 			o.Gone = append(o.Gone, v)

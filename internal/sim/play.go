@@ -125,9 +125,9 @@ func (p *Play) Put(r proto.Message) {
 		p.heal(r)
 		p.State.Volumes.Put(r.GetMeta().GetId(), r)
 		p.changed(catalog.KindVolume, r.GetMeta().GetId())
-	case *argonv1.Program:
-		p.State.Programs.Put(r.GetMeta().GetId(), r)
-		p.changed(catalog.KindProgram, r.GetMeta().GetId())
+	case *argonv1.App:
+		p.State.Apps.Put(r.GetMeta().GetId(), r)
+		p.changed(catalog.KindApp, r.GetMeta().GetId())
 	case *argonv1.Image:
 		p.State.Images.Put(r.GetMeta().GetId(), r)
 		p.changed(catalog.KindImage, r.GetMeta().GetId())
@@ -157,13 +157,13 @@ func (p *Play) run(m *argonv1.Machine) {
 	if record.ToRunHere(m) {
 		state = argonv1.MachineState_MACHINE_STATE_RUNNING
 		for _, id := range m.GetSpec().GetVolumeIds() {
-			p.attach(id, volume.Holder{ServerID: on.GetServerId(), MachineID: m.GetMeta().GetId()})
+			p.attach(id, volume.Primary{ServerID: on.GetServerId(), MachineID: m.GetMeta().GetId()})
 		}
 	}
 	m.Status = &argonv1.MachineStatus{State: state, ServerId: on.GetServerId(), Epoch: on.GetEpoch(), Since: timestamppb.New(p.now)}
 }
 
-func (p *Play) attach(volumeID string, h volume.Holder) {
+func (p *Play) attach(volumeID string, h volume.Primary) {
 	v := p.State.Volumes.Get(volumeID)
 	if a := v.GetAttachment(); v == nil || a.GetServerId() == h.ServerID && a.GetMachineId() == h.MachineID {
 		return
@@ -195,7 +195,7 @@ func (p *Play) heal(v *argonv1.Volume) {
 	}
 	gone := !p.lives(v.GetAttachment().GetServerId())
 	if gone {
-		if _, err := mirror.Take(v, volume.Holder{ServerID: was[near].GetServerId()}, p.now); err != nil {
+		if _, err := mirror.Take(v, volume.Primary{ServerID: was[near].GetServerId()}, p.now); err != nil {
 			return
 		}
 	}

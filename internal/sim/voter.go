@@ -88,7 +88,7 @@ func (v *voter) run(w *World, address string) error {
 		func() error { return v.view.Run(ctx) },
 		func() error { return v.observer.Run(ctx) },
 		func() error { return v.member.KeepLease(ctx, v.view, nil, func(time.Duration) {}) },
-		func() error { return v.member.RunUpkeep(ctx, v.view) },
+		func() error { return v.member.RunMaintenance(ctx, v.view) },
 		func() error { return v.member.Lead(ctx, func(ctx context.Context) error { return w.lead(ctx, v) }) },
 	} {
 		v.loops.Go(func() { _ = loop() })

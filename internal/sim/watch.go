@@ -151,7 +151,7 @@ func (t *watch) volume(id string, v *argonv1.Volume) {
 			good++
 		}
 	}
-	mark(t.thin, id, good < int(v.GetReplicasWanted()))
+	mark(t.thin, id, good < int(v.GetDesiredReplicas()))
 }
 
 func mark(set map[string]struct{}, id string, in bool) {

@@ -116,7 +116,7 @@ func (w *World) begin(ctx context.Context) error {
 	step("voters")
 	st := MadeUp(w.opts.Servers, networkSize)
 	for i := catalog.RelaysWanted(w.opts.Servers + w.opts.Voters); i < w.opts.Servers; i++ {
-		st.Servers.Get(ID("s", i)).NeverVotes = w.opts.Confined
+		st.Servers.Get(ID("s", i)).NoVote = w.opts.Confined
 	}
 	if err := fill(ctx, w.store(), st); err != nil {
 		return err

@@ -9,8 +9,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Holder names who attaches a volume.
-type Holder struct {
+// Primary names who attaches a volume.
+type Primary struct {
 	ServerID  string
 	MachineID string
 }
@@ -18,7 +18,7 @@ type Holder struct {
 // Take gives the volume to a holder with the next epoch; it is called inside of a
 // compare-and-swap. It returns whether the last attachment had ended clean, which only
 // the taker gets to know: from now on the record says that it did not.
-func Take(v *argonv1.Volume, h Holder, now time.Time) (wasClean bool, err error) {
+func Take(v *argonv1.Volume, h Primary, now time.Time) (wasClean bool, err error) {
 	if v.GetRemoving() {
 		return false, fmt.Errorf("volume %s is being removed", v.GetMeta().GetName())
 	}

@@ -77,8 +77,8 @@ func TestOldHost(t *testing.T) {
 	rack.Argon(old, "machine", "stop", "old", "--force")
 
 	c.Argon(s, "machine", "start", "new")
-	if cards := c.Argon(s, "machine", "network", "ls", "new"); !strings.Contains(cards, mac) {
-		t.Errorf("its cards:\n%s", cards)
+	if nics := c.Argon(s, "machine", "network", "ls", "new"); !strings.Contains(nics, mac) {
+		t.Errorf("its cards:\n%s", nics)
 	}
 	home := c.ByName(c.Running(s, "new"))
 	db.url = databaseAt(home)

@@ -45,7 +45,7 @@ func isolated(t *testing.T, address string) (dir string) {
 		_ = server.Process.Signal(os.Interrupt)
 		_ = server.Wait()
 	})
-	for deadline := time.Now().Add(harness.Patience); ; time.Sleep(50 * time.Millisecond) {
+	for deadline := time.Now().Add(harness.Timeout); ; time.Sleep(50 * time.Millisecond) {
 		if _, err := os.Stat(filepath.Join(dir, "run", "admin.sock")); err == nil {
 			return dir
 		}

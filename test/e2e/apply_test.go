@@ -25,8 +25,8 @@ func TestApply(t *testing.T) {
 		must(t, os.WriteFile(path, []byte(text), 0o600))
 		return path
 	}
-	c.Argon(s, "program", "run", "app", harness.Program(t), "--memory", "64MiB") // for its image
-	c.Argon(s, "program", "rm", "app", "--force", "--yes")
+	c.Argon(s, "app", "run", "app", harness.Program(t), "--memory", "64MiB") // for its image
+	c.Argon(s, "app", "rm", "app", "--force", "--yes")
 	example, err := os.ReadFile(filepath.Join(harness.Root(t), "docs", "examples", "shop.yaml"))
 	must(t, err)
 	text := strings.NewReplacer("postgres:16", "app", "nginx:1.27", "app", "port: 5432", "port: 80", "512MiB", "64MiB").Replace(string(example))
@@ -54,14 +54,14 @@ func TestApply(t *testing.T) {
 	}
 	c.Eventually("the program's copies have its label", func() bool {
 		v, err := c.ProgramView(s, "shop-web")
-		return err == nil && !slices.ContainsFunc(v.GetCopies(), func(m *argonv1.MachineView) bool { return m.GetMachine().GetMeta().GetLabels()["team"] != "shop" })
+		return err == nil && !slices.ContainsFunc(v.GetInstances(), func(m *argonv1.MachineView) bool { return m.GetMachine().GetMeta().GetLabels()["team"] != "shop" })
 	})
 	one := write("one.yaml", strings.Replace(text, "copies: 2", "copies: 1", 1))
-	if out := c.Argon(s, "apply", "-f", one); out != "program shop-web: change spec.copies 2 → 1\n" {
+	if out := c.Argon(s, "apply", "-f", one); out != "program shop-web: change spec.instances 2 → 1\n" {
 		t.Errorf("with one copy less it says\n%s", out)
 	}
 
-	c.Argon(s, "program", "run", "env", "--image", "app", "--memory", "64MiB", "--copies", "all", "--publish", "8081:80", "--env-secret", "PASSWORD=db-password")
+	c.Argon(s, "app", "run", "env", "--image", "app", "--memory", "64MiB", "--instances", "all", "--publish", "8081:80", "--env-secret", "PASSWORD=db-password")
 	sees := func(word string) func() bool {
 		return func() bool {
 			return strings.Contains(c.Get("http://"+s.Address+":8081/env"), "PASSWORD="+word+"\n")
@@ -69,7 +69,7 @@ func TestApply(t *testing.T) {
 	}
 	c.Eventually("the program has the secret", sees("first-word-of-all"))
 	// It would go on without hearing the signal, too, which it ignores.
-	c.Argon(s, "program", "run", "reader", "--image", "app", "--memory", "64MiB", "--publish", "8082:80", "--secret", "db-password", "--reload-signal", "SIGCONT")
+	c.Argon(s, "app", "run", "reader", "--image", "app", "--memory", "64MiB", "--publish", "8082:80", "--secret", "db-password", "--reload-signal", "SIGCONT")
 	reads := func() (run, word string) {
 		run, word, _ = strings.Cut(c.Get("http://"+s.Address+":8082/file/run/secrets/db-password"), " ")
 		return run, word

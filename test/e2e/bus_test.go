@@ -25,12 +25,12 @@ func TestBus(t *testing.T) {
 	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "bus", "create", "--size", "1GiB")
-	c.Argon(s, "program", "run", "shop", harness.Program(t), "--copies", "all", "--allow-share", "billing")
-	c.Argon(s, "program", "run", "billing", "--image", "shop", "--copies", "all", "--share", "shop")
-	c.Argon(s, "program", "run", "stranger", "--image", "shop", "--copies", "all")
+	c.Argon(s, "app", "run", "shop", harness.Program(t), "--instances", "all", "--allow-messaging", "billing")
+	c.Argon(s, "app", "run", "billing", "--image", "shop", "--instances", "all", "--messaging-group", "shop")
+	c.Argon(s, "app", "run", "stranger", "--image", "shop", "--instances", "all")
 	v, err := c.ProgramView(s, bus.Standard)
 	must(t, err)
-	home := c.ByName(v.GetCopies()[0].GetServerName())
+	home := c.ByName(v.GetInstances()[0].GetServerName())
 	other := c.Other(home.Name)
 	shop, billing, stranger := jetStreamOf(t, c, other, "shop"), jetStreamOf(t, c, other, "billing"), jetStreamOf(t, c, other, "stranger")
 
@@ -72,7 +72,7 @@ func TestBus(t *testing.T) {
 	publish(200)
 	v, err = c.ProgramView(other, bus.Standard)
 	must(t, err)
-	must(t, c.ByName(v.GetCopies()[0].GetServerName()).Kill(t.Context(), devcluster.Daemon))
+	must(t, c.ByName(v.GetInstances()[0].GetServerName()).Kill(t.Context(), devcluster.Daemon))
 	publish(50)
 	c.Eventually("all orders that were acknowledged are heard", func() bool {
 		mu.Lock()
@@ -87,11 +87,11 @@ func TestBus(t *testing.T) {
 }
 
 // jetStreamOf is a client by the socket that a program's copy on a server has.
-func jetStreamOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, program string) jetstream.JetStream {
+func jetStreamOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, app string) jetstream.JetStream {
 	t.Helper()
-	v, err := c.ProgramView(c.S(1), program)
+	v, err := c.ProgramView(c.S(1), app)
 	must(t, err)
-	for _, m := range v.GetCopies() {
+	for _, m := range v.GetInstances() {
 		if m.GetServerName() != s.Name {
 			continue
 		}
@@ -103,7 +103,7 @@ func jetStreamOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, program
 		must(t, err)
 		return js
 	}
-	t.Fatalf("program %s does not run on %s", program, s.Name)
+	t.Fatalf("program %s does not run on %s", app, s.Name)
 	return nil
 }
 

@@ -26,7 +26,7 @@ func TestVersion2Only(t *testing.T) {
 	must(t, err)
 	must(t, os.Truncate(program, (st.Size()+511)&^511))
 
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, qemu, "-nodefaults", "-machine", "pc", "-m", "192", "-display", "none", "-serial", "stdio",
 		"-accel", "tcg,tb-size=64", "-drive", "format=raw,if=virtio,snapshot=on,file="+harness.TinyImage(t),

@@ -81,7 +81,7 @@ var (
 		return r.machine.GetRun().GetResume() != nil && r.machine.GetAssignment().GetServerId() != ""
 	}
 	isRead = func(r records) bool {
-		return isPlaced(r) && r.machine.GetRun().GetResume().GetChecked() && r.machine.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STARTING
+		return isPlaced(r) && r.machine.GetRun().GetResume().GetVerified() && r.machine.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STARTING
 	}
 )
 
@@ -164,7 +164,7 @@ func (o *ordeal) in(t *testing.T) *ordeal {
 
 // try runs a command that may fail.
 func (o *ordeal) try(s *devcluster.Server, args ...string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), harness.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), harness.Timeout)
 	defer cancel()
 	_, err := s.Exec(ctx, args...)
 	return err
@@ -284,13 +284,13 @@ func (o *ordeal) settle() {
 		r, ok := o.look(s)
 		m := r.machine
 		for _, v := range r.checkpoints {
-			ok = ok && v.GetCheckpoint().GetState() != argonv1.CheckpointState_CHECKPOINT_STATE_WANTED && v.GetCheckpoint().GetState() != cpTaking
+			ok = ok && v.GetCheckpoint().GetState() != argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED && v.GetCheckpoint().GetState() != cpTaking
 		}
 		state = m.GetStatus().GetState()
-		switch m.GetRun().GetWanted() {
-		case argonv1.Wanted_WANTED_RUNNING:
+		switch m.GetRun().GetDesired() {
+		case argonv1.DesiredState_DESIRED_STATE_RUNNING:
 			return ok && state == isRunning && m.GetStatus().GetEpoch() == m.GetAssignment().GetEpoch() && m.GetRun().GetResume() == nil
-		case argonv1.Wanted_WANTED_SUSPENDED:
+		case argonv1.DesiredState_DESIRED_STATE_SUSPENDED:
 			return ok && state == isSuspended && m.GetAssignment().GetServerId() == "" && m.GetRun().GetResume() != nil
 		}
 		return ok && state == isStopped && m.GetAssignment().GetServerId() == ""
@@ -332,13 +332,13 @@ func (o *ordeal) verify(wentBack bool) {
 	}
 	o.spaceComesBack()
 	o.Argon(s, "machine", "checkpoint", machine, "--name", "again")
-	if v := checkpointed(o.Cluster, s, "again"); v.GetUnusable() != "" {
-		o.T.Errorf("the checkpoint after it can't be used: %s", v.GetUnusable())
+	if v := checkpointed(o.Cluster, s, "again"); v.GetUnusableReason() != "" {
+		o.T.Errorf("the checkpoint after it can't be used: %s", v.GetUnusableReason())
 	}
 	o.Argon(s, "checkpoint", "rm", "again")
 	o.Healthy(s, machine)
-	if v := checkpointed(o.Cluster, s, keptName); v.GetUnusable() != "" {
-		o.T.Errorf("a checkpoint of before can't be used any more: %s", v.GetUnusable())
+	if v := checkpointed(o.Cluster, s, keptName); v.GetUnusableReason() != "" {
+		o.T.Errorf("a checkpoint of before can't be used any more: %s", v.GetUnusableReason())
 	}
 }
 

@@ -77,7 +77,7 @@ func resumesFromCheckpoint(t *testing.T, c *harness.Cluster, home *devcluster.Se
 	mark(c.Console(other, machine), "LATER")
 	v := checkpointed(c, other, "then")
 	t.Logf("the guest stood still for %.1f ms; %d MiB of memory became %d MiB; %s",
-		v.GetCheckpoint().GetPause().AsDuration().Seconds()*1000, v.GetCheckpoint().GetMemoryBytes()>>20, v.GetCheckpoint().GetStoredBytes()>>20, v.GetCheckpoint().GetPausedBecause())
+		v.GetCheckpoint().GetPause().AsDuration().Seconds()*1000, v.GetCheckpoint().GetMemoryBytes()>>20, v.GetCheckpoint().GetStoredBytes()>>20, v.GetCheckpoint().GetPauseReason())
 	after := report(c, other)
 	if after.Boot != before.Boot || after.Count < before.Count {
 		t.Errorf("the guest did not go on: %+v, then %+v", before, after)
@@ -168,14 +168,14 @@ func lostAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	report(c, other) // it has booted
 	told := func(what string) int { return strings.Count(c.Argon(other, "events", "--limit", "1000"), what) }
 	taken, resumed := told("checkpoint-taken"), told("machine-resumed-from")
-	c.Argon(other, "machine", "set", machine, "--on-loss", "resume", "--checkpoint-every", "10s", "--keep", "2")
+	c.Argon(other, "machine", "set", machine, "--on-loss", "resume", "--checkpoint-interval", "10s", "--keep", "2")
 	var last *argonv1.CheckpointView
 	c.Eventually("three checkpoints were taken, and two are kept", func() bool {
 		res, err := client.Call(t.Context(), c.API(other).Checkpoints.ListCheckpoints, &argonv1.ListCheckpointsRequest{Machine: machine})
 		must(t, err)
 		ready := 0
 		for _, v := range res.GetCheckpoints() {
-			if v.GetUnusable() == "" {
+			if v.GetUnusableReason() == "" {
 				last = v
 				ready++
 			}
@@ -183,7 +183,7 @@ func lostAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 		return ready == 2 && told("checkpoint-taken") >= taken+3
 	})
 	t.Logf("the last one: it stood still for %.1f ms", last.GetCheckpoint().GetPause().AsDuration().Seconds()*1000)
-	c.Argon(other, "machine", "set", machine, "--checkpoint-every", "0s")
+	c.Argon(other, "machine", "set", machine, "--checkpoint-interval", "0s")
 	before := report(c, other)
 	w := c.Watch(port, other)
 	counts(c, w, 30)

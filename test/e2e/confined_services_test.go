@@ -22,24 +22,24 @@ func TestServicesOnConfinedServer(t *testing.T) {
 	voter, worker := c.S(1), c.S(2)
 	c.Argon(voter, "server", "set", worker.Name, "--roles", "compute,store")
 	c.Argon(voter, "bus", "create", "--size", "1GiB", "--replicas", "1")
-	c.Argon(voter, "program", "run", "web", harness.Program(t), "--copies", "all")
-	c.Argon(voter, "program", "run", "stranger", "--image", "web", "--copies", "all")
+	c.Argon(voter, "app", "run", "web", harness.Program(t), "--instances", "all")
+	c.Argon(voter, "app", "run", "stranger", "--image", "web", "--instances", "all")
 
 	v, err := c.ProgramView(voter, "web")
 	must(t, err)
 	dirs := map[string]string{}
-	for _, m := range v.GetCopies() {
+	for _, m := range v.GetInstances() {
 		on := m.GetServerName()
 		dirs[on] = filepath.Dir(harness.CopySocket(c.ByName(on), m.GetMachine().GetMeta().GetId(), bus.SocketName))
 	}
 	for _, number := range []string{"1", "2"} {
-		c.Argon(voter, "program", "exec", "web", "--copy", number, "--", "/web", "ask", "PUT", "/kv/"+number, "x")
-		c.Argon(voter, "program", "exec", "web", "--copy", number, "--", "/web", "ask", "GET", "/members")
+		c.Argon(voter, "app", "exec", "web", "--instance", number, "--", "/web", "ask", "PUT", "/kv/"+number, "x")
+		c.Argon(voter, "app", "exec", "web", "--instance", number, "--", "/web", "ask", "GET", "/members")
 	}
 
 	pair, err := tls.LoadX509KeyPair(filepath.Join(dirs[worker.Name], credential.CertificateFile), filepath.Join(dirs[worker.Name], credential.KeyFile))
 	must(t, err)
-	ca, err := os.ReadFile(filepath.Join(dirs[voter.Name], credential.AuthorityFile))
+	ca, err := os.ReadFile(filepath.Join(dirs[voter.Name], credential.CAFile))
 	must(t, err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)

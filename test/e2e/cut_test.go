@@ -44,7 +44,7 @@ func serverCutOff(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 // seen of one is comparable with what is seen of the other.
 func neverTwo(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	t.Helper()
-	deadline := time.Now().Add(harness.Patience)
+	deadline := time.Now().Add(harness.Timeout)
 	for time.Now().Before(deadline) {
 		// Elsewhere first: whatever home still has afterwards ran at the same
 		// time.
@@ -135,7 +135,7 @@ func replicaElsewhere(t *testing.T, c *harness.Cluster, home *devcluster.Server)
 
 // The majority of the voters is lost: I/O may stop and guests may end, but
 // when the voters are back, all comes back by itself and nothing is lost.
-func majorityLost(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
+func quorumLost(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, c.Servers()...)
 	counts(c, w, 10)
 	var lost []*devcluster.Server

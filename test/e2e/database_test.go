@@ -59,7 +59,7 @@ func (d *database) session(ctx context.Context, f func(context.Context, *pgx.Con
 func (d *database) until(what string, f func(context.Context, *pgx.Conn) error) {
 	d.t.Helper()
 	var err error
-	for deadline := time.Now().Add(harness.Patience); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
+	for deadline := time.Now().Add(harness.Timeout); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
 		ctx, cancel := context.WithTimeout(d.t.Context(), connectWithin+queryWithin)
 		err = d.session(ctx, f)
 		cancel()

@@ -102,7 +102,7 @@ func (d *debian) through() *devcluster.Server {
 	return other
 }
 
-// firstBoot: the user is there, with the key, and what was given; the cluster
+// cloudInit: the user is there, with the key, and what was given; the cluster
 // shows what the guest says of itself.
 func (d *debian) firstBoot(t *testing.T) {
 	d.user.eventually(t, "cat /srv/given", "by the user")

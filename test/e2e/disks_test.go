@@ -69,7 +69,7 @@ func TestSeveralDisks(t *testing.T) {
 	refused("disk set s2 d1 --class tape", "add a disk first")
 
 	argon("volume create data --size 64MiB --class nvme")
-	argon("program run db " + harness.Program(t) + " --one --publish 8081:80 --memory 64MiB --volume data:/data")
+	argon("app run db " + harness.Program(t) + " --singleton --publish 8081:80 --memory 64MiB --volume data:/data")
 	add := adder(c, "8081")
 	add()
 

@@ -48,7 +48,7 @@ func TestFailures(t *testing.T) {
 		story{"server pauses", serverPauses},
 		story{"server is stopped in order", serverStops},
 		story{"servers die in turn", serversDieInTurn},
-		story{"majority is lost", majorityLost},
+		story{"majority is lost", quorumLost},
 		story{"all servers die", allServersDie},
 	)
 }

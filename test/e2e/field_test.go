@@ -298,7 +298,7 @@ func startInOrder(t *testing.T, c *harness.Cluster, order []int) {
 	for _, n := range order {
 		must(t, c.S(n).Start(t.Context()))
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
 	must(t, c.WaitReady(ctx))
 }

@@ -28,12 +28,12 @@ func TestFollowingAddress(t *testing.T) {
 	c.Argon(s, "network", "create", "office", "--bridge", devcluster.LANBridge)
 	c.Argon(s, "machine", "create", "web", "--image", "tiny", "--memory", "128MiB", "--network", "shop", "--on", home.Name)
 	watch := c.WatchLAN(site)
-	c.Argon(s, "address", "create", "site", "--network", "office", "--ip", site.String(), "--to", "web")
+	c.Argon(s, "floating-ip", "create", "site", "--network", "office", "--ip", site.String(), "--to", "web")
 	c.Running(s, "web")
 	con := c.Console(s, "web")
 	con.Hear("web has address 10.77.0.")
 	con.Repeats()
-	if shown := c.Argon(s, "address", "show", "site"); !strings.Contains(shown, home.Name) {
+	if shown := c.Argon(s, "floating-ip", "show", "site"); !strings.Contains(shown, home.Name) {
 		t.Errorf("it runs on %s:\n%s", home.Name, shown)
 	}
 
@@ -66,7 +66,7 @@ func TestFollowingAddress(t *testing.T) {
 		t.Fatalf("after its server was lost, no other answers for the address: %+v", watch.Turns(site))
 	}
 	t.Logf("%v after its server was killed the address was answered for by another", after.Round(time.Millisecond))
-	c.Argon(s, "address", "rm", "site")
+	c.Argon(s, "floating-ip", "rm", "site")
 	c.Eventually("nobody answers for an address that was removed", func() bool {
 		turns := watch.Turns(site)
 		return time.Since(turns[len(turns)-1].Ended) > time.Second

@@ -40,12 +40,12 @@ func TestHardwareChanges(t *testing.T) {
 		t.Helper()
 		c.Eventually("the guest has what it is to have", func() bool {
 			m, err := c.Machine(s, machine)
-			return err == nil && len(m.GetChanging())+len(m.GetNextStart()) == 0
+			return err == nil && len(m.GetPendingHotplug())+len(m.GetPendingRestart()) == 0
 		})
 	}
 	const memory = "$(awk '/MemTotal/ {print int($2/1024)}' /proc/meminfo)"
 	const grown = "[ $(nproc) = 2 -a " + memory + " -gt 220 -a -b /dev/vdb ]"
-	const cardWorks = "ifconfig eth1 10.77.0.9 netmask 255.255.255.0 up && ping -c 1 -W 1 -I eth1 10.77.0.1"
+	const nicWorks = "ifconfig eth1 10.77.0.9 netmask 255.255.255.0 up && ping -c 1 -W 1 -I eth1 10.77.0.1"
 
 	badHardware(t, c)
 	until("echo online_movable >/sys/devices/system/memory/auto_online_blocks")
@@ -54,13 +54,13 @@ func TestHardwareChanges(t *testing.T) {
 	c.Argon(s, "machine", "network", "add", machine, "shop,ip=10.77.0.9")
 	c.Argon(s, "machine", "floppy", "eject", machine)
 	until("echo 1 >/sys/devices/system/cpu/cpu1/online; " + grown)
-	until(cardWorks)
+	until(nicWorks)
 	settled()
 	c.Argon(s, "machine", "disk", "set", machine, "extra", "--size", "16MiB")
 	until("[ $(cat /sys/block/vdb/size) = 32768 ]")
 	boot := lastBoot(t, w)
 	c.Argon(s, "server", "drain", "s2", "--yes")
-	until(grown + " && " + cardWorks)
+	until(grown + " && " + nicWorks)
 	if counts(c, w, 3); lastBoot(t, w) != boot {
 		t.Fatal("the guest was restarted by the drain")
 	}
@@ -87,7 +87,7 @@ func TestHardwareChanges(t *testing.T) {
 	if now, _ := w.Last(); now.Time.Before(killed.Add(-2*time.Second)) || time.Until(now.Time) > time.Minute {
 		t.Errorf("its server was lost at %v, and its clock says %v", killed, now.Time)
 	}
-	until(grown + " && " + cardWorks)
+	until(grown + " && " + nicWorks)
 	until("(while dd if=/dev/vdb of=/dev/null bs=64k 2>/dev/null; do :; done &)")
 	until("(while [ -d /sys/class/net/eth1 ]; do ping -c 1 -W 1 -s 1300 -I eth1 10.77.0.1; done >/dev/null 2>&1 &)")
 	c.Argon(s, "machine", "network", "rm", machine, "shop")

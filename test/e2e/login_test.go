@@ -52,7 +52,7 @@ func (l *login) runs(command string) (string, error) {
 		return "", err
 	}
 	defer nc.Close()
-	if err := nc.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+	if err := nc.SetDeadline(time.Now().Add(harness.Timeout)); err != nil {
 		return "", err
 	}
 	conn, channels, requests, err := ssh.NewClientConn(nc, l.address, &ssh.ClientConfig{
@@ -89,7 +89,7 @@ func (l *login) eventually(t *testing.T, command, want string) {
 	t.Helper()
 	var out string
 	var err error
-	for deadline := time.Now().Add(3 * harness.Patience); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
+	for deadline := time.Now().Add(3 * harness.Timeout); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
 		if out, err = l.runs(command); err == nil && out == want {
 			return
 		}

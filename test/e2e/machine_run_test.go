@@ -31,7 +31,7 @@ func TestMachineRun(t *testing.T) {
 	password := filepath.Join(t.TempDir(), "password")
 	must(t, os.WriteFile(password, []byte("first-word"), 0o600))
 	c.Argon(s, "secret", "set", "password", "--file", password)
-	c.Argon(s, "machine", "run", "web", programArchive(t), "--memory", "128MiB", "--publish", "8080:80", "--env", "COLOR=red",
+	c.Argon(s, "machine", "run", "web", appArchive(t), "--memory", "128MiB", "--publish", "8080:80", "--env", "COLOR=red",
 		"--volume", "numbers:/data,size=1GiB", "--volume", "more:/more,size=1GiB,xfs",
 		"--secret", "password", "--secret", "password:/etc/password", "--env-secret", "PASSWORD=password", "--", "hello", "you")
 
@@ -99,24 +99,24 @@ func TestMachineRun(t *testing.T) {
 	}
 }
 
-// programArchive is an image of the test's program as docker saves it, which says how it is run.
-func programArchive(t *testing.T) string {
+// appArchive is an image of the test's program as docker saves it, which says how it is run.
+func appArchive(t *testing.T) string {
 	t.Helper()
 	layer, err := tarball.LayerFromOpener(func() (io.ReadCloser, error) {
 		var files bytes.Buffer
-		program, err := os.ReadFile(harness.Program(t))
+		app, err := os.ReadFile(harness.Program(t))
 		w := tar.NewWriter(&files)
 		err = errors.Join(err,
 			w.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: "data/", Mode: 0o700, Uid: 7, Gid: 8}),
-			w.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: "bin/program", Mode: 0o755, Size: int64(len(program))}))
-		_, werr := w.Write(program)
+			w.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: "bin/program", Mode: 0o755, Size: int64(len(app))}))
+		_, werr := w.Write(app)
 		return io.NopCloser(&files), errors.Join(err, werr, w.Close())
 	})
 	must(t, err)
 	img, err := mutate.AppendLayers(empty.Image, layer)
 	must(t, err)
 	img, err = mutate.Config(img, v1.Config{
-		Entrypoint: []string{"program"}, Cmd: []string{"nothing"}, Env: []string{"PATH=/bin", "SHAPE=round"}, User: "7:8", WorkingDir: "/data",
+		Entrypoint: []string{"app"}, Cmd: []string{"nothing"}, Env: []string{"PATH=/bin", "SHAPE=round"}, User: "7:8", WorkingDir: "/data",
 	})
 	must(t, err)
 	tag, err := name.NewTag("example.org/program:1")

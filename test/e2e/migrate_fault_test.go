@@ -155,7 +155,7 @@ func depart(t *testing.T, c *harness.Cluster) *journey {
 // await looks all the time until the migration has come to a step, or is over.
 func (j *journey) await(at func(*argonv1.Machine, *argonv1.Volume) bool) {
 	j.c.T.Helper()
-	deadline := time.Now().Add(harness.Patience)
+	deadline := time.Now().Add(harness.Timeout)
 	for time.Now().Before(deadline) {
 		m, err := client.Call(j.c.T.Context(), j.api.Machines.GetMachine, &argonv1.GetMachineRequest{Name: machine})
 		must(j.c.T, err)

@@ -26,9 +26,9 @@ func TestPostgres(t *testing.T) {
 	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "network", "create", "office", "--bridge", devcluster.LANBridge)
-	c.Argon(s, "program", "run", "db", archive, "--one", "--user", "postgres", "--memory", "256MiB",
+	c.Argon(s, "app", "run", "db", archive, "--singleton", "--user", "postgres", "--memory", "256MiB",
 		"--volume", "dbdata:/data,size=2GiB,replicas=3", "--health", "tcp:5432", "--", "/serve")
-	c.Argon(s, "address", "create", "site-db", "--network", "office", "--ip", "10.91.0.50", "--to", "db:5432")
+	c.Argon(s, "floating-ip", "create", "site-db", "--network", "office", "--ip", "10.91.0.50", "--to", "db:5432")
 
 	db := &database{t: t, c: c, url: "postgres://postgres@10.91.0.50/postgres"}
 	db.until("the database answers at its address", func(ctx context.Context, conn *pgx.Conn) error {
@@ -41,7 +41,7 @@ func TestPostgres(t *testing.T) {
 	for range *databaseKills {
 		v, err := c.ProgramView(s, "db")
 		must(t, err)
-		home := c.ByName(v.GetCopies()[0].GetServerName())
+		home := c.ByName(v.GetInstances()[0].GetServerName())
 		before := db.confirmed.Load()
 		c.Eventually("some transactions are confirmed", func() bool { return db.confirmed.Load() > before+100 })
 		must(t, home.Kill(t.Context()))

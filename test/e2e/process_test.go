@@ -44,7 +44,7 @@ func guardIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
 	counts(c, w, 5)
-	must(t, home.Kill(t.Context(), devcluster.Guard))
+	must(t, home.Kill(t.Context(), devcluster.Supervisor))
 	neverTwo(t, c, home)
 	c.Running(other, machine, home.Name)
 	counts(c, w, 5)
@@ -61,7 +61,7 @@ func daemonHangs(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 // The guard hangs while the server is cut off: the daemon ends the guest in its
 // place, before it starts elsewhere.
 func guardHangs(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
-	hangs(t, c, home, devcluster.Guard)
+	hangs(t, c, home, devcluster.Supervisor)
 }
 
 func hangs(t *testing.T, c *harness.Cluster, home *devcluster.Server, part devcluster.Part) {

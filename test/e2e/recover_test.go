@@ -106,7 +106,7 @@ func refused(t *testing.T, c *harness.Cluster, all ...*devcluster.Server) {
 	}
 	for _, s := range all {
 		c.Eventually(s.Name+" has ended", func() bool {
-			pids, err := s.PIDs(devcluster.Guard)
+			pids, err := s.PIDs(devcluster.Supervisor)
 			return err == nil && len(pids) == 0
 		})
 		if err := s.Start(t.Context()); err == nil || !strings.Contains(err.Error(), "recovered without this server") {

@@ -15,16 +15,16 @@ import (
 
 // A program that copies its data to its other copies itself, etcd, has a local volume for each. It
 // goes on without one of their servers, and has all three again when that is back.
-func TestReplicatingProgram(t *testing.T) {
+func TestReplicatingApp(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
-	c.Argon(s, "program", "run", "kv", harness.StaticBinary(t, "etcd", "go.etcd.io/etcd/server/v3"),
-		"--copies", "3", "--memory", "256MiB", "--publish", "2379:2379", "--health", "http:2379/health",
-		"--volume", "kv-{copy}:/data,local,size=1GiB", "--env", "ETCD_NAME=kv-{copy}", "--",
+	c.Argon(s, "app", "run", "kv", harness.StaticBinary(t, "etcd", "go.etcd.io/etcd/server/v3"),
+		"--instances", "3", "--memory", "256MiB", "--publish", "2379:2379", "--health", "http:2379/health",
+		"--volume", "kv-{instance}:/data,local,size=1GiB", "--env", "ETCD_NAME=kv-{instance}", "--",
 		"--data-dir", "/data/etcd",
-		"--listen-client-urls", "http://0.0.0.0:2379", "--advertise-client-urls", "http://kv-{copy}:2379",
-		"--listen-peer-urls", "http://0.0.0.0:2380", "--initial-advertise-peer-urls", "http://kv-{copy}:2380",
+		"--listen-client-urls", "http://0.0.0.0:2379", "--advertise-client-urls", "http://kv-{instance}:2379",
+		"--listen-peer-urls", "http://0.0.0.0:2380", "--initial-advertise-peer-urls", "http://kv-{instance}:2380",
 		"--initial-cluster", "kv-1=http://kv-1:2380,kv-2=http://kv-2:2380,kv-3=http://kv-3:2380")
 
 	client, err := clientv3.New(clientv3.Config{
@@ -53,7 +53,7 @@ func TestReplicatingProgram(t *testing.T) {
 	must(t, c.S(3).Start(t.Context()))
 	c.Eventually("all copies are well again", func() bool {
 		v, err := c.ProgramView(s, "kv")
-		return err == nil && v.GetWell() == 3
+		return err == nil && v.GetHealthy() == 3
 	})
 	write()
 	all, err := client.Get(t.Context(), "key/", clientv3.WithPrefix(), clientv3.WithCountOnly())

@@ -56,16 +56,16 @@ func TestServerThatNeverVotes(t *testing.T) {
 	must(t, os.WriteFile(word, []byte("the-word"), 0o600))
 	c.Argon(s, "secret", "set", "word", "--file", word)
 	c.Argon(s, "secret", "rotate-key")
-	c.Argon(s, "program", "run", "web", harness.Program(t), "--env-secret", "WORD=word", "--copies", "all", "--publish", "8081:80", "--memory", "64MiB", "--health", "http:80/", "--", "one")
+	c.Argon(s, "app", "run", "web", harness.Program(t), "--env-secret", "WORD=word", "--instances", "all", "--publish", "8081:80", "--memory", "64MiB", "--health", "http:80/", "--", "one")
 	c.Eventually("a copy runs on each server", func() bool {
 		v, err := c.ProgramView(s, "web")
-		return err == nil && v.GetWell() == 4
+		return err == nil && v.GetHealthy() == 4
 	})
-	c.Argon(s, "program", "exec", "web", "--copy", "4", "--", "/web", "ask", "PUT", "/kv/color", "red")
+	c.Argon(s, "app", "exec", "web", "--instance", "4", "--", "/web", "ask", "PUT", "/kv/color", "red")
 	if keys, _ := os.ReadDir(secret.Dir(worker.Dir)); len(keys) > 0 {
 		t.Errorf("the confined server has secret encryption keys: %v", keys)
 	}
-	c.Argon(s, "program", "rm", "web", "--force", "--yes")
+	c.Argon(s, "app", "rm", "web", "--force", "--yes")
 
 	must(t, worker.Kill(t.Context()))
 	c.Running(s, machine, worker.Name)

@@ -24,7 +24,7 @@ func TestRotateKey(t *testing.T) {
 	for _, name := range []string{"a", "b", "c"} {
 		c.Argon(s, "secret", "set", name, "--file", word)
 	}
-	c.Argon(s, "program", "run", "env", harness.Program(t), "--memory", "64MiB", "--copies", "all", "--publish", "8080:80", "--env-secret", "WORD=a")
+	c.Argon(s, "app", "run", "env", harness.Program(t), "--memory", "64MiB", "--instances", "all", "--publish", "8080:80", "--env-secret", "WORD=a")
 	keys := func(s *devcluster.Server) string {
 		var names []string
 		files, err := os.ReadDir(secret.Dir(s.Dir))
@@ -56,7 +56,7 @@ func TestRotateKey(t *testing.T) {
 	c.Eventually("the program has its secret", func() bool {
 		return strings.Contains(c.Get("http://"+c.S(3).Address+":8080/env"), "WORD=the-word\n")
 	})
-	c.Argon(s, "program", "restart", "env")
+	c.Argon(s, "app", "restart", "env")
 	c.Eventually("copies that start now have it, too", func() bool {
 		return strings.Contains(c.Get("http://"+c.S(3).Address+":8080/env"), "WORD=the-word\n")
 	})

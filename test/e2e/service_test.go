@@ -68,7 +68,7 @@ func (s *service) stop(cmd *exec.Cmd) {
 // What comes before must have nothing that is not to be said yet.
 func (s *service) hear(not string, parts ...string) {
 	s.t.Helper()
-	must(s.t, s.socket.SetReadDeadline(time.Now().Add(harness.Patience)))
+	must(s.t, s.socket.SetReadDeadline(time.Now().Add(harness.Timeout)))
 	buf := make([]byte, 4096)
 	for {
 		n, err := s.socket.Read(buf)

@@ -36,7 +36,7 @@ func TestMachineTransfer(t *testing.T) {
 	run(t, "qemu-img", "convert", "-f", "qcow2", "-O", "vmdk", qcow, vmdk)
 	run(t, "qemu-img", "convert", "-f", "qcow2", "-O", "vhdx", qcow, vhdx)
 
-	cards := func(name string) (macs []string) {
+	nics := func(name string) (macs []string) {
 		m, err := c.Machine(other, name)
 		must(t, err)
 		for _, n := range m.GetMachine().GetSpec().GetNetworks() {
@@ -44,10 +44,10 @@ func TestMachineTransfer(t *testing.T) {
 		}
 		return macs
 	}
-	had := cards(machine)
+	had := nics(machine)
 	c.Argon(home, "machine", "set", machine, "--networks", "1")
 	c.Argon(home, "machine", "import", "from-ova", ova)
-	if has := cards("from-ova"); len(has) != 2 || has[0] == had[0] || has[1] != had[1] {
+	if has := nics("from-ova"); len(has) != 2 || has[0] == had[0] || has[1] != had[1] {
 		t.Errorf("of the cards %v, the first of which is taken, it has %v", had, has)
 	}
 	show := c.Argon(other, "machine", "show", "from-ova", "-o", "json")

@@ -27,9 +27,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/controller"
 )
 
-// Patience bounds each wait of a test. It is no expectation of speed: a test
+// Timeout bounds each wait of a test. It is no expectation of speed: a test
 // that needs it has failed.
-const Patience = 6 * time.Minute
+const Timeout = 6 * time.Minute
 
 // Root is the top folder of this tree.
 func Root(t testing.TB) string {
@@ -115,7 +115,7 @@ func start(t testing.TB, o devcluster.Options) *devcluster.Cluster {
 	settings := &argonv1.Settings{Balance: argonv1.Balance_BALANCE_OFF}
 	proto.Merge(settings, o.Settings)
 	o.Settings = settings
-	ctx, cancel := context.WithTimeout(t.Context(), Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), Timeout)
 	defer cancel()
 	dc, err := devcluster.Up(ctx, o)
 	if err != nil {
@@ -129,7 +129,7 @@ const tempPrefix = "argon-e2e-"
 
 // stop stops a cluster and removes its files.
 func stop(c *devcluster.Cluster) error {
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
 	if err := c.Down(ctx, devcluster.KeepNothing); err != nil {
 		return fmt.Errorf("stop cluster: %w", err)
@@ -144,7 +144,7 @@ func stop(c *devcluster.Cluster) error {
 func (c *Cluster) For(t testing.TB) *Cluster { return &Cluster{Cluster: c.Cluster, T: t} }
 
 func (c *Cluster) down() {
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
 	c.nothingMissed()
 	if c.T.Failed() {
@@ -218,7 +218,7 @@ func (c *Cluster) Other(not ...string) *devcluster.Server {
 // Argon runs the command line against a server.
 func (c *Cluster) Argon(s *devcluster.Server, args ...string) string {
 	c.T.Helper()
-	ctx, cancel := context.WithTimeout(c.T.Context(), Patience)
+	ctx, cancel := context.WithTimeout(c.T.Context(), Timeout)
 	defer cancel()
 	out, err := s.Exec(ctx, args...)
 	if err != nil {
@@ -230,7 +230,7 @@ func (c *Cluster) Argon(s *devcluster.Server, args ...string) string {
 // ArgonFails runs a command that must fail, and returns the error's line.
 func (c *Cluster) ArgonFails(s *devcluster.Server, args ...string) string {
 	c.T.Helper()
-	ctx, cancel := context.WithTimeout(c.T.Context(), Patience)
+	ctx, cancel := context.WithTimeout(c.T.Context(), Timeout)
 	defer cancel()
 	out, err := s.Exec(ctx, args...)
 	if err == nil {
@@ -292,10 +292,10 @@ func (c *Cluster) ByID(s *devcluster.Server, id string) *devcluster.Server {
 // Eventually waits until f returns true; what says what is waited for.
 func (c *Cluster) Eventually(what string, f func() bool) {
 	c.T.Helper()
-	deadline := time.Now().Add(Patience)
+	deadline := time.Now().Add(Timeout)
 	for !f() {
 		if time.Now().After(deadline) {
-			c.T.Fatalf("still not so after %s: %s", Patience, what)
+			c.T.Fatalf("still not so after %s: %s", Timeout, what)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}

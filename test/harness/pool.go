@@ -155,9 +155,9 @@ func removeAll(ctx context.Context, s *devcluster.Server) error {
 		noun  string
 		flags []string
 	}{
-		{"address", nil},
+		{"floating-ip", nil},
 		{"firewall", nil},
-		{"program", []string{"--force", "--yes"}},
+		{"app", []string{"--force", "--yes"}},
 		{"machine", []string{"--force", "--yes"}},
 		{"volume", []string{"--yes"}},
 		{"image", nil},

@@ -62,12 +62,12 @@ var built = struct {
 	paths map[string]bool
 }{paths: map[string]bool{}}
 
-// ProgramView asks a server for a program's view.
-func (c *Cluster) ProgramView(s *devcluster.Server, name string) (*argonv1.ProgramView, error) {
+// AppView asks a server for a program's view.
+func (c *Cluster) ProgramView(s *devcluster.Server, name string) (*argonv1.AppView, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
-	res, err := client.Call(ctx, c.API(s).Programs.GetProgram, &argonv1.GetProgramRequest{Name: name})
-	return res.GetProgram(), err
+	res, err := client.Call(ctx, c.API(s).Apps.GetApp, &argonv1.GetAppRequest{Name: name})
+	return res.GetApp(), err
 }
 
 // CopySocket is one of the sockets that a copy of a program has on a server now, by the copy's id; it

@@ -137,8 +137,8 @@ func (p *post) arrives() {
 	reading.Go(func() { p.read(ctx) })
 	defer reading.Wait()
 	defer stop()
-	const patience = time.Minute
-	deadline := time.Now().Add(patience)
+	const timeout = time.Minute
+	deadline := time.Now().Add(timeout)
 	for n, one := p.missing(); n > 0; n, one = p.missing() {
 		if time.Now().After(deadline) {
 			p.k.w.T.Errorf("LOST: %d messages, such as %s, were acknowledged by the bus, and never come out", n, one)

@@ -85,7 +85,7 @@ func (w *world) note(on []*devcluster.Server, n int) {
 
 func (w *world) do(ctx context.Context, step Step, on []*devcluster.Server) error {
 	switch step.Fault {
-	case Kill, Majority:
+	case Kill, Quorum:
 		return each(on, func(s *devcluster.Server) error { return s.Kill(ctx) })
 	case Daemon:
 		return on[0].Kill(ctx, devcluster.Daemon)
@@ -107,7 +107,7 @@ func (w *world) do(ctx context.Context, step Step, on []*devcluster.Server) erro
 
 func (w *world) undo(ctx context.Context, step Step, on []*devcluster.Server) error {
 	switch step.Fault {
-	case Kill, Majority, Power, PowerAll:
+	case Kill, Quorum, Power, PowerAll:
 		// In any order, not all at the same instant.
 		rng := rand.New(rand.NewPCG(w.seed, uint64(step.At)))
 		rng.Shuffle(len(on), func(i, k int) { on[i], on[k] = on[k], on[i] })

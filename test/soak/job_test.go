@@ -87,7 +87,7 @@ func (j *job) run(ctx context.Context) {
 			j.cutShort.Add(1)
 			j.w.say("%s: %v", j.name, err)
 		}
-		if time.Since(lastUsed) > 2*harness.Patience {
+		if time.Since(lastUsed) > 2*harness.Timeout {
 			j.w.T.Errorf("%s could not be used for %v: %v", j.name, time.Since(lastUsed), err)
 			return
 		}

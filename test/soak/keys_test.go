@@ -46,12 +46,12 @@ type usedKey struct {
 // newKeeper runs the program of the resident.
 func newKeeper(w *world) *keeper {
 	k := &keeper{w: w, copies: map[string]string{}}
-	w.Argon(w.S(1), "program", "run", "keeper", "--image", "db", "--copies", "all", "--memory", "64MiB")
+	w.Argon(w.S(1), "app", "run", "keeper", "--image", "db", "--instances", "all", "--memory", "64MiB")
 	v, err := w.ProgramView(w.S(1), "keeper")
-	if err != nil || len(v.GetCopies()) != servers {
-		w.T.Fatalf("keeper has %d copies, %v", len(v.GetCopies()), err)
+	if err != nil || len(v.GetInstances()) != servers {
+		w.T.Fatalf("keeper has %d copies, %v", len(v.GetInstances()), err)
 	}
-	for _, m := range v.GetCopies() {
+	for _, m := range v.GetInstances() {
 		k.copies[m.GetServerName()] = m.GetMachine().GetMeta().GetId()
 	}
 	return k

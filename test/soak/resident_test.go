@@ -23,12 +23,12 @@ type resident struct {
 
 func newResident(w *world) *resident {
 	s := w.S(1)
-	w.Argon(s, "program", "run", "db", harness.Program(w.T), "--one", "--memory", "64MiB", "--publish", "8081:80", "--volume", "dbdata:/data,size=64MiB,replicas=3", "--", "count")
+	w.Argon(s, "app", "run", "db", harness.Program(w.T), "--singleton", "--memory", "64MiB", "--publish", "8081:80", "--volume", "dbdata:/data,size=64MiB,replicas=3", "--", "count")
 	v, err := w.ProgramView(s, "db")
 	if err != nil {
 		w.T.Fatal(err)
 	}
-	return &resident{w: w, id: v.GetCopies()[0].GetMachine().GetMeta().GetId()}
+	return &resident{w: w, id: v.GetInstances()[0].GetMachine().GetMeta().GetId()}
 }
 
 // run asks it all the time, at one server after the other.

@@ -20,7 +20,7 @@ const (
 	Mute     Fault = "mute"          // one is not heard by another one
 	Full     Fault = "fill disk"     // of a server
 	Power    Fault = "cut power"     // of a server: what is not synced is lost
-	Majority Fault = "kill majority" // three of five servers
+	Quorum   Fault = "kill majority" // three of five servers
 	PowerAll Fault = "cut all power" // of all servers
 )
 
@@ -29,7 +29,7 @@ var weights = []struct {
 	fault  Fault
 	weight int
 }{
-	{Kill, 6}, {Daemon, 4}, {Pause, 4}, {Cut, 4}, {Part, 4}, {Mute, 4}, {Full, 3}, {Power, 4}, {Majority, 1}, {PowerAll, 2},
+	{Kill, 6}, {Daemon, 4}, {Pause, 4}, {Cut, 4}, {Part, 4}, {Mute, 4}, {Full, 3}, {Power, 4}, {Quorum, 1}, {PowerAll, 2},
 }
 
 // Step is one fault of a schedule.
@@ -101,7 +101,7 @@ func struck(f Fault, servers int) int {
 	switch f {
 	case Part, Mute:
 		return 2
-	case Majority:
+	case Quorum:
 		return servers/2 + 1
 	case PowerAll:
 		return servers

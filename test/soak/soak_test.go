@@ -57,9 +57,9 @@ type world struct {
 // and copies of another one share keys, and a queue on a bus.
 func TestSoak(t *testing.T) {
 	harness.NeedRoot(t)
-	for program, pkg := range map[string]string{"fio": "fio", "mkfs.ext4": "e2fsprogs", "ip": "iproute2"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skipf("needs %s, of the package %s", program, pkg)
+	for app, pkg := range map[string]string{"fio": "fio", "mkfs.ext4": "e2fsprogs", "ip": "iproute2"} {
+		if _, err := exec.LookPath(app); err != nil {
+			t.Skipf("needs %s, of the package %s", app, pkg)
 		}
 	}
 	if *seed == 0 {
@@ -132,7 +132,7 @@ func (w *world) say(format string, args ...any) {
 
 // settled waits until the cluster is whole and each volume was used since.
 func (w *world) settled() {
-	ctx, cancel := context.WithTimeout(w.T.Context(), harness.Patience)
+	ctx, cancel := context.WithTimeout(w.T.Context(), harness.Timeout)
 	defer cancel()
 	if err := w.WaitReady(ctx); err != nil {
 		w.T.Error(err)
@@ -161,7 +161,7 @@ func (w *world) check(j *job) {
 		}
 		sums[s.Name] = sum
 	}
-	if n := len(v.GetVolume().GetReplicas()); n != int(v.GetVolume().GetReplicasWanted()) {
+	if n := len(v.GetVolume().GetReplicas()); n != int(v.GetVolume().GetDesiredReplicas()) {
 		w.T.Errorf("%s has %d replicas", j.name, n)
 	}
 	w.say("%s: %v", j.name, sums)
@@ -183,7 +183,7 @@ func (w *world) compared(j *job) {
 		w.T.Error(err)
 		return
 	}
-	if s := v.GetVolume().GetScrub(); s.GetRepaired() > 0 || s.GetUnclear() > 0 {
+	if s := v.GetVolume().GetScrub(); s.GetRepaired() > 0 || s.GetUnresolved() > 0 {
 		w.T.Errorf("%s: a scrub found differences: %v", j.name, s)
 	}
 }
@@ -228,7 +228,7 @@ func onDisk(dir string) int64 {
 
 // sum reads the whole volume on a server and checks the ledger's part.
 func (w *world) sum(s *devcluster.Server, j *job) (string, error) {
-	ctx, cancel := context.WithTimeout(w.T.Context(), harness.Patience)
+	ctx, cancel := context.WithTimeout(w.T.Context(), harness.Timeout)
 	defer cancel()
 	var c *connection
 	var err error
@@ -273,7 +273,7 @@ func (w *world) allInSync(name string) bool {
 				n++
 			}
 		}
-		return n >= 2 && n == int(v.GetVolume().GetReplicasWanted())
+		return n >= 2 && n == int(v.GetVolume().GetDesiredReplicas())
 	}
 	return false
 }

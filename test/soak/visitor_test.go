@@ -30,7 +30,7 @@ func newVisitor(w *world, o *operator) *visitor {
 	w.Argon(s, "network", "create", "office", "--bridge", devcluster.LANBridge)
 	w.Argon(s, "machine", "create", "web", "--image", "tiny", "--memory", "128MiB", "--replicas", "3")
 	w.WatchLAN(site)
-	w.Argon(s, "address", "create", "site", "--network", "office", "--ip", site.String(), "--to", "web")
+	w.Argon(s, "floating-ip", "create", "site", "--network", "office", "--ip", site.String(), "--to", "web")
 	return &visitor{w: w, o: o}
 }
 

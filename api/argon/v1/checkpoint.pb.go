@@ -30,7 +30,7 @@ type CheckpointState int32
 const (
 	CheckpointState_CHECKPOINT_STATE_UNSPECIFIED CheckpointState = 0
 	// Asked for.
-	CheckpointState_CHECKPOINT_STATE_WANTED CheckpointState = 1
+	CheckpointState_CHECKPOINT_STATE_REQUESTED CheckpointState = 1
 	// The machine's server has begun.
 	CheckpointState_CHECKPOINT_STATE_TAKING CheckpointState = 2
 	// Memory and disks are whole and flushed.
@@ -44,7 +44,7 @@ const (
 var (
 	CheckpointState_name = map[int32]string{
 		0: "CHECKPOINT_STATE_UNSPECIFIED",
-		1: "CHECKPOINT_STATE_WANTED",
+		1: "CHECKPOINT_STATE_REQUESTED",
 		2: "CHECKPOINT_STATE_TAKING",
 		3: "CHECKPOINT_STATE_READY",
 		4: "CHECKPOINT_STATE_FAILED",
@@ -52,7 +52,7 @@ var (
 	}
 	CheckpointState_value = map[string]int32{
 		"CHECKPOINT_STATE_UNSPECIFIED": 0,
-		"CHECKPOINT_STATE_WANTED":      1,
+		"CHECKPOINT_STATE_REQUESTED":   1,
 		"CHECKPOINT_STATE_TAKING":      2,
 		"CHECKPOINT_STATE_READY":       3,
 		"CHECKPOINT_STATE_FAILED":      4,
@@ -171,7 +171,7 @@ type Checkpoint struct {
 	StoredBytes uint64 `protobuf:"varint,15,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
 	// Why the machine had to stand still until its memory was written, if it had
 	// to.
-	PausedBecause string `protobuf:"bytes,16,opt,name=paused_because,json=pausedBecause,proto3" json:"paused_because,omitempty"`
+	PauseReason   string `protobuf:"bytes,16,opt,name=pause_reason,json=pauseReason,proto3" json:"pause_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -311,9 +311,9 @@ func (x *Checkpoint) GetStoredBytes() uint64 {
 	return 0
 }
 
-func (x *Checkpoint) GetPausedBecause() string {
+func (x *Checkpoint) GetPauseReason() string {
 	if x != nil {
-		return x.PausedBecause
+		return x.PauseReason
 	}
 	return ""
 }
@@ -385,7 +385,7 @@ var File_argon_v1_checkpoint_proto protoreflect.FileDescriptor
 
 const file_argon_v1_checkpoint_proto_rawDesc = "" +
 	"\n" +
-	"\x19argon/v1/checkpoint.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xda\x05\n" +
+	"\x19argon/v1/checkpoint.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd6\x05\n" +
 	"\n" +
 	"Checkpoint\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
@@ -404,18 +404,18 @@ const file_argon_v1_checkpoint_proto_rawDesc = "" +
 	"\x05taken\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\x05taken\x12/\n" +
 	"\x05pause\x18\r \x01(\v2\x19.google.protobuf.DurationR\x05pause\x12!\n" +
 	"\fmemory_bytes\x18\x0e \x01(\x04R\vmemoryBytes\x12!\n" +
-	"\fstored_bytes\x18\x0f \x01(\x04R\vstoredBytes\x12%\n" +
-	"\x0epaused_because\x18\x10 \x01(\tR\rpausedBecause\x1a<\n" +
+	"\fstored_bytes\x18\x0f \x01(\x04R\vstoredBytes\x12!\n" +
+	"\fpause_reason\x18\x10 \x01(\tR\vpauseReason\x1a<\n" +
 	"\x0eSnapshotsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\x98\x01\n" +
 	"\bPlatform\x12:\n" +
 	"\facceleration\x18\x01 \x01(\x0e2\x16.argon.v1.AccelerationR\facceleration\x12-\n" +
 	"\x12hypervisor_version\x18\x02 \x01(\tR\x11hypervisorVersion\x12!\n" +
-	"\fmachine_type\x18\x03 \x01(\tR\vmachineType*\xc5\x01\n" +
+	"\fmachine_type\x18\x03 \x01(\tR\vmachineType*\xc8\x01\n" +
 	"\x0fCheckpointState\x12 \n" +
-	"\x1cCHECKPOINT_STATE_UNSPECIFIED\x10\x00\x12\x1b\n" +
-	"\x17CHECKPOINT_STATE_WANTED\x10\x01\x12\x1b\n" +
+	"\x1cCHECKPOINT_STATE_UNSPECIFIED\x10\x00\x12\x1e\n" +
+	"\x1aCHECKPOINT_STATE_REQUESTED\x10\x01\x12\x1b\n" +
 	"\x17CHECKPOINT_STATE_TAKING\x10\x02\x12\x1a\n" +
 	"\x16CHECKPOINT_STATE_READY\x10\x03\x12\x1b\n" +
 	"\x17CHECKPOINT_STATE_FAILED\x10\x04\x12\x1d\n" +

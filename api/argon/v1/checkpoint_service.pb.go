@@ -30,9 +30,9 @@ type CheckpointView struct {
 	MachineName string                 `protobuf:"bytes,2,opt,name=machine_name,json=machineName,proto3" json:"machine_name,omitempty"`
 	ServerName  string                 `protobuf:"bytes,3,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
 	// What keeps it from being resumed from; empty: nothing.
-	Unusable      string `protobuf:"bytes,4,opt,name=unusable,proto3" json:"unusable,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	UnusableReason string `protobuf:"bytes,4,opt,name=unusable_reason,json=unusableReason,proto3" json:"unusable_reason,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CheckpointView) Reset() {
@@ -86,9 +86,9 @@ func (x *CheckpointView) GetServerName() string {
 	return ""
 }
 
-func (x *CheckpointView) GetUnusable() string {
+func (x *CheckpointView) GetUnusableReason() string {
 	if x != nil {
-		return x.Unusable
+		return x.UnusableReason
 	}
 	return ""
 }
@@ -409,15 +409,15 @@ var File_argon_v1_checkpoint_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_checkpoint_service_proto_rawDesc = "" +
 	"\n" +
-	"!argon/v1/checkpoint_service.proto\x12\bargon.v1\x1a\x19argon/v1/checkpoint.proto\x1a\x19argon/v1/permission.proto\"\xa6\x01\n" +
+	"!argon/v1/checkpoint_service.proto\x12\bargon.v1\x1a\x19argon/v1/checkpoint.proto\x1a\x19argon/v1/permission.proto\"\xb3\x01\n" +
 	"\x0eCheckpointView\x124\n" +
 	"\n" +
 	"checkpoint\x18\x01 \x01(\v2\x14.argon.v1.CheckpointR\n" +
 	"checkpoint\x12!\n" +
 	"\fmachine_name\x18\x02 \x01(\tR\vmachineName\x12\x1f\n" +
 	"\vserver_name\x18\x03 \x01(\tR\n" +
-	"serverName\x12\x1a\n" +
-	"\bunusable\x18\x04 \x01(\tR\bunusable\"\xc2\x01\n" +
+	"serverName\x12'\n" +
+	"\x0funusable_reason\x18\x04 \x01(\tR\x0eunusableReason\"\xc2\x01\n" +
 	"\x16ListCheckpointsRequest\x12\x18\n" +
 	"\amachine\x18\x01 \x01(\tR\amachine\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\rR\bpageSize\x12\x1d\n" +

@@ -102,7 +102,7 @@ type Cluster struct {
 	SuccessionCertificatesPem []string `protobuf:"bytes,9,rep,name=succession_certificates_pem,json=successionCertificatesPem,proto3" json:"succession_certificates_pem,omitempty"`
 	// The etcd that programs' keys are in, apart from these records. Absent: no program has
 	// wanted it yet.
-	Keys *Keys `protobuf:"bytes,10,opt,name=keys,proto3" json:"keys,omitempty"`
+	AppEtcd *AppEtcd `protobuf:"bytes,10,opt,name=app_etcd,json=appEtcd,proto3" json:"app_etcd,omitempty"`
 	// The key that new secrets are sealed with. Every server has it in its directory.
 	SecretKeyId string `protobuf:"bytes,11,opt,name=secret_key_id,json=secretKeyId,proto3" json:"secret_key_id,omitempty"`
 	// The one that takes its place once all servers have it. Empty: none does.
@@ -113,11 +113,11 @@ type Cluster struct {
 	ForgottenSecretKeyIds []string `protobuf:"bytes,22,rep,name=forgotten_secret_key_ids,json=forgottenSecretKeyIds,proto3" json:"forgotten_secret_key_ids,omitempty"`
 	// What the programs' authority is computed from. Absent: the key that new secrets are sealed
 	// with, which no other has taken the place of yet.
-	ProgramsAuthority *SecretValue `protobuf:"bytes,23,opt,name=programs_authority,json=programsAuthority,proto3" json:"programs_authority,omitempty"`
+	AppsCa *SecretValue `protobuf:"bytes,23,opt,name=apps_ca,json=appsCa,proto3" json:"apps_ca,omitempty"`
 	// Since when all that is proposed is moved once, whatever the settings say. Absent: it is not.
-	Balancing *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=balancing,proto3" json:"balancing,omitempty"`
+	RebalanceRequested *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=rebalance_requested,json=rebalanceRequested,proto3" json:"rebalance_requested,omitempty"`
 	// The change of the authority that is under way; absent: there is none.
-	AuthorityChange *AuthorityChange `protobuf:"bytes,51,opt,name=authority_change,json=authorityChange,proto3" json:"authority_change,omitempty"`
+	CaRotation *CaRotation `protobuf:"bytes,51,opt,name=ca_rotation,json=caRotation,proto3" json:"ca_rotation,omitempty"`
 	// The servers that tell the others the catalog in the voters' place. The leader chooses them;
 	// a cluster of less than some hundred servers has none.
 	RelayIds      []string `protobuf:"bytes,60,rep,name=relay_ids,json=relayIds,proto3" json:"relay_ids,omitempty"`
@@ -218,9 +218,9 @@ func (x *Cluster) GetSuccessionCertificatesPem() []string {
 	return nil
 }
 
-func (x *Cluster) GetKeys() *Keys {
+func (x *Cluster) GetAppEtcd() *AppEtcd {
 	if x != nil {
-		return x.Keys
+		return x.AppEtcd
 	}
 	return nil
 }
@@ -253,23 +253,23 @@ func (x *Cluster) GetForgottenSecretKeyIds() []string {
 	return nil
 }
 
-func (x *Cluster) GetProgramsAuthority() *SecretValue {
+func (x *Cluster) GetAppsCa() *SecretValue {
 	if x != nil {
-		return x.ProgramsAuthority
+		return x.AppsCa
 	}
 	return nil
 }
 
-func (x *Cluster) GetBalancing() *timestamppb.Timestamp {
+func (x *Cluster) GetRebalanceRequested() *timestamppb.Timestamp {
 	if x != nil {
-		return x.Balancing
+		return x.RebalanceRequested
 	}
 	return nil
 }
 
-func (x *Cluster) GetAuthorityChange() *AuthorityChange {
+func (x *Cluster) GetCaRotation() *CaRotation {
 	if x != nil {
-		return x.AuthorityChange
+		return x.CaRotation
 	}
 	return nil
 }
@@ -282,7 +282,7 @@ func (x *Cluster) GetRelayIds() []string {
 }
 
 // AuthorityChange is a time in which two authorities are trusted.
-type AuthorityChange struct {
+type CaRotation struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Started *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=started,proto3" json:"started,omitempty"`
 	// The one beside Cluster.ca_certificate_pem: the next one, or the last one.
@@ -293,20 +293,20 @@ type AuthorityChange struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *AuthorityChange) Reset() {
-	*x = AuthorityChange{}
+func (x *CaRotation) Reset() {
+	*x = CaRotation{}
 	mi := &file_argon_v1_cluster_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *AuthorityChange) String() string {
+func (x *CaRotation) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*AuthorityChange) ProtoMessage() {}
+func (*CaRotation) ProtoMessage() {}
 
-func (x *AuthorityChange) ProtoReflect() protoreflect.Message {
+func (x *CaRotation) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_cluster_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -318,55 +318,55 @@ func (x *AuthorityChange) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use AuthorityChange.ProtoReflect.Descriptor instead.
-func (*AuthorityChange) Descriptor() ([]byte, []int) {
+// Deprecated: Use CaRotation.ProtoReflect.Descriptor instead.
+func (*CaRotation) Descriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *AuthorityChange) GetStarted() *timestamppb.Timestamp {
+func (x *CaRotation) GetStarted() *timestamppb.Timestamp {
 	if x != nil {
 		return x.Started
 	}
 	return nil
 }
 
-func (x *AuthorityChange) GetOtherCaCertificatePem() string {
+func (x *CaRotation) GetOtherCaCertificatePem() string {
 	if x != nil {
 		return x.OtherCaCertificatePem
 	}
 	return ""
 }
 
-func (x *AuthorityChange) GetReplaced() bool {
+func (x *CaRotation) GetReplaced() bool {
 	if x != nil {
 		return x.Replaced
 	}
 	return false
 }
 
-type Keys struct {
+type AppEtcd struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Another one for each that was begun.
-	Id            string        `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Members       []*KeysMember `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
+	Id            string           `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Members       []*AppEtcdMember `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Keys) Reset() {
-	*x = Keys{}
+func (x *AppEtcd) Reset() {
+	*x = AppEtcd{}
 	mi := &file_argon_v1_cluster_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Keys) String() string {
+func (x *AppEtcd) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Keys) ProtoMessage() {}
+func (*AppEtcd) ProtoMessage() {}
 
-func (x *Keys) ProtoReflect() protoreflect.Message {
+func (x *AppEtcd) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_cluster_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -378,19 +378,19 @@ func (x *Keys) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Keys.ProtoReflect.Descriptor instead.
-func (*Keys) Descriptor() ([]byte, []int) {
+// Deprecated: Use AppEtcd.ProtoReflect.Descriptor instead.
+func (*AppEtcd) Descriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *Keys) GetId() string {
+func (x *AppEtcd) GetId() string {
 	if x != nil {
 		return x.Id
 	}
 	return ""
 }
 
-func (x *Keys) GetMembers() []*KeysMember {
+func (x *AppEtcd) GetMembers() []*AppEtcdMember {
 	if x != nil {
 		return x.Members
 	}
@@ -398,7 +398,7 @@ func (x *Keys) GetMembers() []*KeysMember {
 }
 
 // KeysMember is a voter that has the programs' keys, too.
-type KeysMember struct {
+type AppEtcdMember struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	ServerId string                 `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	// The member of etcd. 0: the first one, which is to begin it.
@@ -409,20 +409,20 @@ type KeysMember struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *KeysMember) Reset() {
-	*x = KeysMember{}
+func (x *AppEtcdMember) Reset() {
+	*x = AppEtcdMember{}
 	mi := &file_argon_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *KeysMember) String() string {
+func (x *AppEtcdMember) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*KeysMember) ProtoMessage() {}
+func (*AppEtcdMember) ProtoMessage() {}
 
-func (x *KeysMember) ProtoReflect() protoreflect.Message {
+func (x *AppEtcdMember) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -434,26 +434,26 @@ func (x *KeysMember) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use KeysMember.ProtoReflect.Descriptor instead.
-func (*KeysMember) Descriptor() ([]byte, []int) {
+// Deprecated: Use AppEtcdMember.ProtoReflect.Descriptor instead.
+func (*AppEtcdMember) Descriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *KeysMember) GetServerId() string {
+func (x *AppEtcdMember) GetServerId() string {
 	if x != nil {
 		return x.ServerId
 	}
 	return ""
 }
 
-func (x *KeysMember) GetMemberId() uint64 {
+func (x *AppEtcdMember) GetMemberId() uint64 {
 	if x != nil {
 		return x.MemberId
 	}
 	return 0
 }
 
-func (x *KeysMember) GetLearner() bool {
+func (x *AppEtcdMember) GetLearner() bool {
 	if x != nil {
 		return x.Learner
 	}
@@ -484,9 +484,9 @@ type Settings struct {
 	BalanceHours string `protobuf:"bytes,8,opt,name=balance_hours,json=balanceHours,proto3" json:"balance_hours,omitempty"`
 	// What guests on KVM find as their processors, so that they can go from one server to any other
 	// while they run. Unspecified: what all servers have.
-	Processor Processor `protobuf:"varint,9,opt,name=processor,proto3,enum=argon.v1.Processor" json:"processor,omitempty"`
+	CpuLevel CpuLevel `protobuf:"varint,9,opt,name=cpu_level,json=cpuLevel,proto3,enum=argon.v1.CpuLevel" json:"cpu_level,omitempty"`
 	// A real model in the place of that, such as "EPYC-Rome"; empty: none.
-	ProcessorModel string `protobuf:"bytes,20,opt,name=processor_model,json=processorModel,proto3" json:"processor_model,omitempty"`
+	CpuModel string `protobuf:"bytes,20,opt,name=cpu_model,json=cpuModel,proto3" json:"cpu_model,omitempty"`
 	// How fast a server is filled so that all are evenly full, on average; 0: as fast as it goes.
 	BalanceBytesPerSecond uint64 `protobuf:"varint,10,opt,name=balance_bytes_per_second,json=balanceBytesPerSecond,proto3" json:"balance_bytes_per_second,omitempty"`
 	// How many things may be on their way into or out of a zone at once [8].
@@ -592,16 +592,16 @@ func (x *Settings) GetBalanceHours() string {
 	return ""
 }
 
-func (x *Settings) GetProcessor() Processor {
+func (x *Settings) GetCpuLevel() CpuLevel {
 	if x != nil {
-		return x.Processor
+		return x.CpuLevel
 	}
-	return Processor_PROCESSOR_UNSPECIFIED
+	return CpuLevel_CPU_LEVEL_UNSPECIFIED
 }
 
-func (x *Settings) GetProcessorModel() string {
+func (x *Settings) GetCpuModel() string {
 	if x != nil {
-		return x.ProcessorModel
+		return x.CpuModel
 	}
 	return ""
 }
@@ -758,7 +758,7 @@ type ClientCertificate struct {
 	RevokedBy string                 `protobuf:"bytes,7,opt,name=revoked_by,json=revokedBy,proto3" json:"revoked_by,omitempty"`
 	Revision  int64                  `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Good for reading the servers' metrics, and for nothing else.
-	OnlyMetrics bool `protobuf:"varint,9,opt,name=only_metrics,json=onlyMetrics,proto3" json:"only_metrics,omitempty"`
+	MetricsOnly bool `protobuf:"varint,9,opt,name=metrics_only,json=metricsOnly,proto3" json:"metrics_only,omitempty"`
 	// Which authority signed it: as Server.authority. Empty: it was before this was written down.
 	Authority     string `protobuf:"bytes,51,opt,name=authority,proto3" json:"authority,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -851,9 +851,9 @@ func (x *ClientCertificate) GetRevision() int64 {
 	return 0
 }
 
-func (x *ClientCertificate) GetOnlyMetrics() bool {
+func (x *ClientCertificate) GetMetricsOnly() bool {
 	if x != nil {
-		return x.OnlyMetrics
+		return x.MetricsOnly
 	}
 	return false
 }
@@ -869,7 +869,7 @@ var File_argon_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc9\x06\n" +
+	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc1\x06\n" +
 	"\aCluster\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
@@ -879,29 +879,30 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\bsettings\x18\x06 \x01(\v2\x12.argon.v1.SettingsR\bsettings\x12 \n" +
 	"\vincarnation\x18\a \x01(\rR\vincarnation\x12;\n" +
 	"\x1aformer_ca_certificates_pem\x18\b \x03(\tR\x17formerCaCertificatesPem\x12>\n" +
-	"\x1bsuccession_certificates_pem\x18\t \x03(\tR\x19successionCertificatesPem\x12\"\n" +
-	"\x04keys\x18\n" +
-	" \x01(\v2\x0e.argon.v1.KeysR\x04keys\x12\"\n" +
+	"\x1bsuccession_certificates_pem\x18\t \x03(\tR\x19successionCertificatesPem\x12,\n" +
+	"\bapp_etcd\x18\n" +
+	" \x01(\v2\x11.argon.v1.AppEtcdR\aappEtcd\x12\"\n" +
 	"\rsecret_key_id\x18\v \x01(\tR\vsecretKeyId\x12+\n" +
 	"\x12next_secret_key_id\x18\x14 \x01(\tR\x0fnextSecretKeyId\x12/\n" +
 	"\x14former_secret_key_id\x18\x15 \x01(\tR\x11formerSecretKeyId\x127\n" +
-	"\x18forgotten_secret_key_ids\x18\x16 \x03(\tR\x15forgottenSecretKeyIds\x12D\n" +
-	"\x12programs_authority\x18\x17 \x01(\v2\x15.argon.v1.SecretValueR\x11programsAuthority\x128\n" +
-	"\tbalancing\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\tbalancing\x12D\n" +
-	"\x10authority_change\x183 \x01(\v2\x19.argon.v1.AuthorityChangeR\x0fauthorityChange\x12\x1b\n" +
-	"\trelay_ids\x18< \x03(\tR\brelayIds\"\x9c\x01\n" +
-	"\x0fAuthorityChange\x124\n" +
+	"\x18forgotten_secret_key_ids\x18\x16 \x03(\tR\x15forgottenSecretKeyIds\x12.\n" +
+	"\aapps_ca\x18\x17 \x01(\v2\x15.argon.v1.SecretValueR\x06appsCa\x12K\n" +
+	"\x13rebalance_requested\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\x12rebalanceRequested\x125\n" +
+	"\vca_rotation\x183 \x01(\v2\x14.argon.v1.CaRotationR\n" +
+	"caRotation\x12\x1b\n" +
+	"\trelay_ids\x18< \x03(\tR\brelayIds\"\x97\x01\n" +
+	"\n" +
+	"CaRotation\x124\n" +
 	"\astarted\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x127\n" +
 	"\x18other_ca_certificate_pem\x18\x02 \x01(\tR\x15otherCaCertificatePem\x12\x1a\n" +
-	"\breplaced\x18\x03 \x01(\bR\breplaced\"F\n" +
-	"\x04Keys\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12.\n" +
-	"\amembers\x18\x02 \x03(\v2\x14.argon.v1.KeysMemberR\amembers\"`\n" +
-	"\n" +
-	"KeysMember\x12\x1b\n" +
+	"\breplaced\x18\x03 \x01(\bR\breplaced\"L\n" +
+	"\aAppEtcd\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x121\n" +
+	"\amembers\x18\x02 \x03(\v2\x17.argon.v1.AppEtcdMemberR\amembers\"c\n" +
+	"\rAppEtcdMember\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1b\n" +
 	"\tmember_id\x18\x02 \x01(\x04R\bmemberId\x12\x18\n" +
-	"\alearner\x18\x03 \x01(\bR\alearner\"\xae\x05\n" +
+	"\alearner\x18\x03 \x01(\bR\alearner\"\xa0\x05\n" +
 	"\bSettings\x12/\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12>\n" +
 	"\rreplica_grace\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\freplicaGrace\x12:\n" +
@@ -912,9 +913,9 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\x0ecpu_overcommit\x18\x06 \x01(\rR\rcpuOvercommit\x127\n" +
 	"\x18max_unpacked_image_bytes\x18( \x01(\x04R\x15maxUnpackedImageBytes\x12+\n" +
 	"\abalance\x18\a \x01(\x0e2\x11.argon.v1.BalanceR\abalance\x12#\n" +
-	"\rbalance_hours\x18\b \x01(\tR\fbalanceHours\x121\n" +
-	"\tprocessor\x18\t \x01(\x0e2\x13.argon.v1.ProcessorR\tprocessor\x12'\n" +
-	"\x0fprocessor_model\x18\x14 \x01(\tR\x0eprocessorModel\x127\n" +
+	"\rbalance_hours\x18\b \x01(\tR\fbalanceHours\x12/\n" +
+	"\tcpu_level\x18\t \x01(\x0e2\x12.argon.v1.CpuLevelR\bcpuLevel\x12\x1b\n" +
+	"\tcpu_model\x18\x14 \x01(\tR\bcpuModel\x127\n" +
 	"\x18balance_bytes_per_second\x18\n" +
 	" \x01(\x04R\x15balanceBytesPerSecond\x12,\n" +
 	"\x12balance_link_moves\x18\v \x01(\rR\x10balanceLinkMoves\x12!\n" +
@@ -940,7 +941,7 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"revoked_by\x18\a \x01(\tR\trevokedBy\x12\x1a\n" +
 	"\brevision\x18\b \x01(\x03R\brevision\x12!\n" +
-	"\fonly_metrics\x18\t \x01(\bR\vonlyMetrics\x12\x1c\n" +
+	"\fmetrics_only\x18\t \x01(\bR\vmetricsOnly\x12\x1c\n" +
 	"\tauthority\x183 \x01(\tR\tauthority*Z\n" +
 	"\aBalance\x12\x17\n" +
 	"\x13BALANCE_UNSPECIFIED\x10\x00\x12\x0f\n" +
@@ -965,33 +966,33 @@ var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_argon_v1_cluster_proto_goTypes = []any{
 	(Balance)(0),                  // 0: argon.v1.Balance
 	(*Cluster)(nil),               // 1: argon.v1.Cluster
-	(*AuthorityChange)(nil),       // 2: argon.v1.AuthorityChange
-	(*Keys)(nil),                  // 3: argon.v1.Keys
-	(*KeysMember)(nil),            // 4: argon.v1.KeysMember
+	(*CaRotation)(nil),            // 2: argon.v1.CaRotation
+	(*AppEtcd)(nil),               // 3: argon.v1.AppEtcd
+	(*AppEtcdMember)(nil),         // 4: argon.v1.AppEtcdMember
 	(*Settings)(nil),              // 5: argon.v1.Settings
 	(*Token)(nil),                 // 6: argon.v1.Token
 	(*ClientCertificate)(nil),     // 7: argon.v1.ClientCertificate
 	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
 	(*SecretValue)(nil),           // 9: argon.v1.SecretValue
 	(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
-	(Processor)(0),                // 11: argon.v1.Processor
+	(CpuLevel)(0),                 // 11: argon.v1.CpuLevel
 	(Role)(0),                     // 12: argon.v1.Role
 }
 var file_argon_v1_cluster_proto_depIdxs = []int32{
 	8,  // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
 	5,  // 1: argon.v1.Cluster.settings:type_name -> argon.v1.Settings
-	3,  // 2: argon.v1.Cluster.keys:type_name -> argon.v1.Keys
-	9,  // 3: argon.v1.Cluster.programs_authority:type_name -> argon.v1.SecretValue
-	8,  // 4: argon.v1.Cluster.balancing:type_name -> google.protobuf.Timestamp
-	2,  // 5: argon.v1.Cluster.authority_change:type_name -> argon.v1.AuthorityChange
-	8,  // 6: argon.v1.AuthorityChange.started:type_name -> google.protobuf.Timestamp
-	4,  // 7: argon.v1.Keys.members:type_name -> argon.v1.KeysMember
+	3,  // 2: argon.v1.Cluster.app_etcd:type_name -> argon.v1.AppEtcd
+	9,  // 3: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
+	8,  // 4: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
+	2,  // 5: argon.v1.Cluster.ca_rotation:type_name -> argon.v1.CaRotation
+	8,  // 6: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
+	4,  // 7: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
 	10, // 8: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
 	10, // 9: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
 	10, // 10: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
 	10, // 11: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
 	0,  // 12: argon.v1.Settings.balance:type_name -> argon.v1.Balance
-	11, // 13: argon.v1.Settings.processor:type_name -> argon.v1.Processor
+	11, // 13: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
 	8,  // 14: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
 	8,  // 15: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
 	12, // 16: argon.v1.Token.roles:type_name -> argon.v1.Role

@@ -37,7 +37,7 @@ const (
 	ClusterState_CLUSTER_STATE_STARTING     ClusterState = 2
 	ClusterState_CLUSTER_STATE_READY        ClusterState = 3
 	// It reaches no majority of the voters: nothing can be changed.
-	ClusterState_CLUSTER_STATE_NO_MAJORITY ClusterState = 4
+	ClusterState_CLUSTER_STATE_NO_QUORUM ClusterState = 4
 )
 
 // Enum value maps for ClusterState.
@@ -47,14 +47,14 @@ var (
 		1: "CLUSTER_STATE_UNCONFIGURED",
 		2: "CLUSTER_STATE_STARTING",
 		3: "CLUSTER_STATE_READY",
-		4: "CLUSTER_STATE_NO_MAJORITY",
+		4: "CLUSTER_STATE_NO_QUORUM",
 	}
 	ClusterState_value = map[string]int32{
 		"CLUSTER_STATE_UNSPECIFIED":  0,
 		"CLUSTER_STATE_UNCONFIGURED": 1,
 		"CLUSTER_STATE_STARTING":     2,
 		"CLUSTER_STATE_READY":        3,
-		"CLUSTER_STATE_NO_MAJORITY":  4,
+		"CLUSTER_STATE_NO_QUORUM":    4,
 	}
 )
 
@@ -142,7 +142,7 @@ func (SurvivabilityLimit) EnumDescriptor() ([]byte, []int) {
 }
 
 // CatalogLoad says how much room the catalog has.
-type CatalogLoad struct {
+type CatalogUsage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// What is in it, with what its history takes.
 	UsedBytes uint64 `protobuf:"varint,1,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
@@ -156,20 +156,20 @@ type CatalogLoad struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CatalogLoad) Reset() {
-	*x = CatalogLoad{}
+func (x *CatalogUsage) Reset() {
+	*x = CatalogUsage{}
 	mi := &file_argon_v1_cluster_service_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *CatalogLoad) String() string {
+func (x *CatalogUsage) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*CatalogLoad) ProtoMessage() {}
+func (*CatalogUsage) ProtoMessage() {}
 
-func (x *CatalogLoad) ProtoReflect() protoreflect.Message {
+func (x *CatalogUsage) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_cluster_service_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -181,33 +181,33 @@ func (x *CatalogLoad) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use CatalogLoad.ProtoReflect.Descriptor instead.
-func (*CatalogLoad) Descriptor() ([]byte, []int) {
+// Deprecated: Use CatalogUsage.ProtoReflect.Descriptor instead.
+func (*CatalogUsage) Descriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *CatalogLoad) GetUsedBytes() uint64 {
+func (x *CatalogUsage) GetUsedBytes() uint64 {
 	if x != nil {
 		return x.UsedBytes
 	}
 	return 0
 }
 
-func (x *CatalogLoad) GetQuotaBytes() uint64 {
+func (x *CatalogUsage) GetQuotaBytes() uint64 {
 	if x != nil {
 		return x.QuotaBytes
 	}
 	return 0
 }
 
-func (x *CatalogLoad) GetFileBytes() uint64 {
+func (x *CatalogUsage) GetFileBytes() uint64 {
 	if x != nil {
 		return x.FileBytes
 	}
 	return 0
 }
 
-func (x *CatalogLoad) GetFull() bool {
+func (x *CatalogUsage) GetFull() bool {
 	if x != nil {
 		return x.Full
 	}
@@ -875,26 +875,26 @@ func (x *RenewCertificateResponse) GetCertificatePem() string {
 	return ""
 }
 
-type RotateAuthorityRequest struct {
+type RotateCaRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RotateAuthorityRequest) Reset() {
-	*x = RotateAuthorityRequest{}
+func (x *RotateCaRequest) Reset() {
+	*x = RotateCaRequest{}
 	mi := &file_argon_v1_cluster_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RotateAuthorityRequest) String() string {
+func (x *RotateCaRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RotateAuthorityRequest) ProtoMessage() {}
+func (*RotateCaRequest) ProtoMessage() {}
 
-func (x *RotateAuthorityRequest) ProtoReflect() protoreflect.Message {
+func (x *RotateCaRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_cluster_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -906,32 +906,32 @@ func (x *RotateAuthorityRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RotateAuthorityRequest.ProtoReflect.Descriptor instead.
-func (*RotateAuthorityRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use RotateCaRequest.ProtoReflect.Descriptor instead.
+func (*RotateCaRequest) Descriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{11}
 }
 
-type RotateAuthorityResponse struct {
+type RotateCaResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Cluster       *Cluster               `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RotateAuthorityResponse) Reset() {
-	*x = RotateAuthorityResponse{}
+func (x *RotateCaResponse) Reset() {
+	*x = RotateCaResponse{}
 	mi := &file_argon_v1_cluster_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RotateAuthorityResponse) String() string {
+func (x *RotateCaResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RotateAuthorityResponse) ProtoMessage() {}
+func (*RotateCaResponse) ProtoMessage() {}
 
-func (x *RotateAuthorityResponse) ProtoReflect() protoreflect.Message {
+func (x *RotateCaResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_cluster_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -943,12 +943,12 @@ func (x *RotateAuthorityResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RotateAuthorityResponse.ProtoReflect.Descriptor instead.
-func (*RotateAuthorityResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use RotateCaResponse.ProtoReflect.Descriptor instead.
+func (*RotateCaResponse) Descriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *RotateAuthorityResponse) GetCluster() *Cluster {
+func (x *RotateCaResponse) GetCluster() *Cluster {
 	if x != nil {
 		return x.Cluster
 	}
@@ -1083,9 +1083,9 @@ type StatusResponse struct {
 	MachinesRunning uint32        `protobuf:"varint,6,opt,name=machines_running,json=machinesRunning,proto3" json:"machines_running,omitempty"`
 	MachinesTotal   uint32        `protobuf:"varint,7,opt,name=machines_total,json=machinesTotal,proto3" json:"machines_total,omitempty"`
 	// Copies of programs, which are not counted as machines.
-	CopiesRunning uint32 `protobuf:"varint,20,opt,name=copies_running,json=copiesRunning,proto3" json:"copies_running,omitempty"`
-	CopiesTotal   uint32 `protobuf:"varint,21,opt,name=copies_total,json=copiesTotal,proto3" json:"copies_total,omitempty"`
-	VolumesTotal  uint32 `protobuf:"varint,8,opt,name=volumes_total,json=volumesTotal,proto3" json:"volumes_total,omitempty"`
+	InstancesRunning uint32 `protobuf:"varint,20,opt,name=instances_running,json=instancesRunning,proto3" json:"instances_running,omitempty"`
+	InstancesTotal   uint32 `protobuf:"varint,21,opt,name=instances_total,json=instancesTotal,proto3" json:"instances_total,omitempty"`
+	VolumesTotal     uint32 `protobuf:"varint,8,opt,name=volumes_total,json=volumesTotal,proto3" json:"volumes_total,omitempty"`
 	// Volumes with fewer in-sync replicas than wanted.
 	VolumesDegraded uint32 `protobuf:"varint,9,opt,name=volumes_degraded,json=volumesDegraded,proto3" json:"volumes_degraded,omitempty"`
 	Version         string `protobuf:"bytes,10,opt,name=version,proto3" json:"version,omitempty"`
@@ -1094,15 +1094,15 @@ type StatusResponse struct {
 	// What stands in the way of surviving the loss of any one server.
 	Warnings []string `protobuf:"bytes,12,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// Unset while no voter answers.
-	Catalog *CatalogLoad `protobuf:"bytes,13,opt,name=catalog,proto3" json:"catalog,omitempty"`
+	Catalog *CatalogUsage `protobuf:"bytes,13,opt,name=catalog,proto3" json:"catalog,omitempty"`
 	// Spare CPU and memory only; survivability is the overall figure.
-	Reserve *Reserve `protobuf:"bytes,14,opt,name=reserve,proto3" json:"reserve,omitempty"`
+	SpareCapacity *SpareCapacity `protobuf:"bytes,14,opt,name=spare_capacity,json=spareCapacity,proto3" json:"spare_capacity,omitempty"`
 	// Unset while no voter answers.
 	Survivability *Survivability `protobuf:"bytes,30,opt,name=survivability,proto3" json:"survivability,omitempty"`
 	// What a change of the authority waits for, a line for each server or client.
-	AuthorityWaits []string `protobuf:"bytes,51,rep,name=authority_waits,json=authorityWaits,proto3" json:"authority_waits,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	CaRotationBlockers []string `protobuf:"bytes,51,rep,name=ca_rotation_blockers,json=caRotationBlockers,proto3" json:"ca_rotation_blockers,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -1184,16 +1184,16 @@ func (x *StatusResponse) GetMachinesTotal() uint32 {
 	return 0
 }
 
-func (x *StatusResponse) GetCopiesRunning() uint32 {
+func (x *StatusResponse) GetInstancesRunning() uint32 {
 	if x != nil {
-		return x.CopiesRunning
+		return x.InstancesRunning
 	}
 	return 0
 }
 
-func (x *StatusResponse) GetCopiesTotal() uint32 {
+func (x *StatusResponse) GetInstancesTotal() uint32 {
 	if x != nil {
-		return x.CopiesTotal
+		return x.InstancesTotal
 	}
 	return 0
 }
@@ -1233,16 +1233,16 @@ func (x *StatusResponse) GetWarnings() []string {
 	return nil
 }
 
-func (x *StatusResponse) GetCatalog() *CatalogLoad {
+func (x *StatusResponse) GetCatalog() *CatalogUsage {
 	if x != nil {
 		return x.Catalog
 	}
 	return nil
 }
 
-func (x *StatusResponse) GetReserve() *Reserve {
+func (x *StatusResponse) GetSpareCapacity() *SpareCapacity {
 	if x != nil {
-		return x.Reserve
+		return x.SpareCapacity
 	}
 	return nil
 }
@@ -1254,9 +1254,9 @@ func (x *StatusResponse) GetSurvivability() *Survivability {
 	return nil
 }
 
-func (x *StatusResponse) GetAuthorityWaits() []string {
+func (x *StatusResponse) GetCaRotationBlockers() []string {
 	if x != nil {
-		return x.AuthorityWaits
+		return x.CaRotationBlockers
 	}
 	return nil
 }
@@ -1344,12 +1344,12 @@ func (x *Survivability) GetUnknownZones() uint32 {
 }
 
 // Reserve says for which losses there is room: all that runs fits on the servers that are left.
-type Reserve struct {
+type SpareCapacity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// So many servers at once, whichever they are; 3 at most.
 	Servers uint32 `protobuf:"varint,1,opt,name=servers,proto3" json:"servers,omitempty"`
 	// Zones that are not to be lost; only outermost ones.
-	ZonesWithout []string `protobuf:"bytes,2,rep,name=zones_without,json=zonesWithout,proto3" json:"zones_without,omitempty"`
+	CriticalZones []string `protobuf:"bytes,2,rep,name=critical_zones,json=criticalZones,proto3" json:"critical_zones,omitempty"`
 	// Whether there is room for the loss of one more server would take too long to find out.
 	MoreUnknown bool `protobuf:"varint,3,opt,name=more_unknown,json=moreUnknown,proto3" json:"more_unknown,omitempty"`
 	// Of how many zones that would.
@@ -1358,20 +1358,20 @@ type Reserve struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Reserve) Reset() {
-	*x = Reserve{}
+func (x *SpareCapacity) Reset() {
+	*x = SpareCapacity{}
 	mi := &file_argon_v1_cluster_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Reserve) String() string {
+func (x *SpareCapacity) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Reserve) ProtoMessage() {}
+func (*SpareCapacity) ProtoMessage() {}
 
-func (x *Reserve) ProtoReflect() protoreflect.Message {
+func (x *SpareCapacity) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_cluster_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1383,33 +1383,33 @@ func (x *Reserve) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Reserve.ProtoReflect.Descriptor instead.
-func (*Reserve) Descriptor() ([]byte, []int) {
+// Deprecated: Use SpareCapacity.ProtoReflect.Descriptor instead.
+func (*SpareCapacity) Descriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{18}
 }
 
-func (x *Reserve) GetServers() uint32 {
+func (x *SpareCapacity) GetServers() uint32 {
 	if x != nil {
 		return x.Servers
 	}
 	return 0
 }
 
-func (x *Reserve) GetZonesWithout() []string {
+func (x *SpareCapacity) GetCriticalZones() []string {
 	if x != nil {
-		return x.ZonesWithout
+		return x.CriticalZones
 	}
 	return nil
 }
 
-func (x *Reserve) GetMoreUnknown() bool {
+func (x *SpareCapacity) GetMoreUnknown() bool {
 	if x != nil {
 		return x.MoreUnknown
 	}
 	return false
 }
 
-func (x *Reserve) GetZonesUnknown() uint32 {
+func (x *SpareCapacity) GetZonesUnknown() uint32 {
 	if x != nil {
 		return x.ZonesUnknown
 	}
@@ -1743,7 +1743,7 @@ type IssueClientCertificateRequest struct {
 	CertificateRequest []byte                 `protobuf:"bytes,2,opt,name=certificate_request,json=certificateRequest,proto3" json:"certificate_request,omitempty"`
 	Ttl                *durationpb.Duration   `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// For a monitoring system: good for GET /metrics, and for nothing else.
-	OnlyMetrics   bool `protobuf:"varint,4,opt,name=only_metrics,json=onlyMetrics,proto3" json:"only_metrics,omitempty"`
+	MetricsOnly   bool `protobuf:"varint,4,opt,name=metrics_only,json=metricsOnly,proto3" json:"metrics_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1799,9 +1799,9 @@ func (x *IssueClientCertificateRequest) GetTtl() *durationpb.Duration {
 	return nil
 }
 
-func (x *IssueClientCertificateRequest) GetOnlyMetrics() bool {
+func (x *IssueClientCertificateRequest) GetMetricsOnly() bool {
 	if x != nil {
-		return x.OnlyMetrics
+		return x.MetricsOnly
 	}
 	return false
 }
@@ -2076,9 +2076,9 @@ func (x *RevokeClientResponse) GetRevoked() []*ClientCertificate {
 type ShowBalanceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Show it as it would be right after RunBalance.
-	AsIfRun       bool `protobuf:"varint,1,opt,name=as_if_run,json=asIfRun,proto3" json:"as_if_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AssumeRequested bool `protobuf:"varint,1,opt,name=assume_requested,json=assumeRequested,proto3" json:"assume_requested,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ShowBalanceRequest) Reset() {
@@ -2111,9 +2111,9 @@ func (*ShowBalanceRequest) Descriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{31}
 }
 
-func (x *ShowBalanceRequest) GetAsIfRun() bool {
+func (x *ShowBalanceRequest) GetAssumeRequested() bool {
 	if x != nil {
-		return x.AsIfRun
+		return x.AssumeRequested
 	}
 	return false
 }
@@ -2129,11 +2129,11 @@ type ShowBalanceResponse struct {
 	Servers    []*BalanceServer `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
 	Moves      []*BalanceMove   `protobuf:"bytes,5,rep,name=moves,proto3" json:"moves,omitempty"`
 	// Why nothing moves now, in one line; empty: it does, or there is nothing to move.
-	Waits string `protobuf:"bytes,6,opt,name=waits,proto3" json:"waits,omitempty"`
+	BlockedReason string `protobuf:"bytes,6,opt,name=blocked_reason,json=blockedReason,proto3" json:"blocked_reason,omitempty"`
 	// Since when everything is moved once (RunBalance); absent: it is not.
 	Running *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=running,proto3" json:"running,omitempty"`
 	// How long all of the moves take at the pace of now, to the second; absent: nothing is being copied.
-	Left          *durationpb.Duration `protobuf:"bytes,8,opt,name=left,proto3" json:"left,omitempty"`
+	RemainingTime *durationpb.Duration `protobuf:"bytes,8,opt,name=remaining_time,json=remainingTime,proto3" json:"remaining_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2203,9 +2203,9 @@ func (x *ShowBalanceResponse) GetMoves() []*BalanceMove {
 	return nil
 }
 
-func (x *ShowBalanceResponse) GetWaits() string {
+func (x *ShowBalanceResponse) GetBlockedReason() string {
 	if x != nil {
-		return x.Waits
+		return x.BlockedReason
 	}
 	return ""
 }
@@ -2217,9 +2217,9 @@ func (x *ShowBalanceResponse) GetRunning() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *ShowBalanceResponse) GetLeft() *durationpb.Duration {
+func (x *ShowBalanceResponse) GetRemainingTime() *durationpb.Duration {
 	if x != nil {
-		return x.Left
+		return x.RemainingTime
 	}
 	return nil
 }
@@ -2331,13 +2331,13 @@ type BalanceMove struct {
 	// What is to be copied.
 	Bytes uint64 `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Why it does not move by itself, in one line; empty: it does.
-	Stays string `protobuf:"bytes,7,opt,name=stays,proto3" json:"stays,omitempty"`
+	SkipReason string `protobuf:"bytes,7,opt,name=skip_reason,json=skipReason,proto3" json:"skip_reason,omitempty"`
 	// It is on its way.
-	UnderWay  bool   `protobuf:"varint,8,opt,name=under_way,json=underWay,proto3" json:"under_way,omitempty"`
-	ImageName string `protobuf:"bytes,9,opt,name=image_name,json=imageName,proto3" json:"image_name,omitempty"`
+	InProgress bool   `protobuf:"varint,8,opt,name=in_progress,json=inProgress,proto3" json:"in_progress,omitempty"`
+	ImageName  string `protobuf:"bytes,9,opt,name=image_name,json=imageName,proto3" json:"image_name,omitempty"`
 	// The rule for places that it moves for, whatever the gain: "zones", "apart" or "together".
 	// Empty: it moves for the gain.
-	Mends         string `protobuf:"bytes,10,opt,name=mends,proto3" json:"mends,omitempty"`
+	ViolatedRule  string `protobuf:"bytes,10,opt,name=violated_rule,json=violatedRule,proto3" json:"violated_rule,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2414,16 +2414,16 @@ func (x *BalanceMove) GetBytes() uint64 {
 	return 0
 }
 
-func (x *BalanceMove) GetStays() string {
+func (x *BalanceMove) GetSkipReason() string {
 	if x != nil {
-		return x.Stays
+		return x.SkipReason
 	}
 	return ""
 }
 
-func (x *BalanceMove) GetUnderWay() bool {
+func (x *BalanceMove) GetInProgress() bool {
 	if x != nil {
-		return x.UnderWay
+		return x.InProgress
 	}
 	return false
 }
@@ -2435,9 +2435,9 @@ func (x *BalanceMove) GetImageName() string {
 	return ""
 }
 
-func (x *BalanceMove) GetMends() string {
+func (x *BalanceMove) GetViolatedRule() string {
 	if x != nil {
-		return x.Mends
+		return x.ViolatedRule
 	}
 	return ""
 }
@@ -2483,7 +2483,7 @@ type RunBalanceResponse struct {
 	// What is moved first.
 	Moves []*BalanceMove `protobuf:"bytes,1,rep,name=moves,proto3" json:"moves,omitempty"`
 	// Why that does not begin now, in one line; empty: it does.
-	Waits         string `protobuf:"bytes,2,opt,name=waits,proto3" json:"waits,omitempty"`
+	BlockedReason string `protobuf:"bytes,2,opt,name=blocked_reason,json=blockedReason,proto3" json:"blocked_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2525,9 +2525,9 @@ func (x *RunBalanceResponse) GetMoves() []*BalanceMove {
 	return nil
 }
 
-func (x *RunBalanceResponse) GetWaits() string {
+func (x *RunBalanceResponse) GetBlockedReason() string {
 	if x != nil {
-		return x.Waits
+		return x.BlockedReason
 	}
 	return ""
 }
@@ -2536,8 +2536,8 @@ var File_argon_v1_cluster_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/cluster_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x80\x01\n" +
-	"\vCatalogLoad\x12\x1d\n" +
+	"\x1eargon/v1/cluster_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x81\x01\n" +
+	"\fCatalogUsage\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x01 \x01(\x04R\tusedBytes\x12\x1f\n" +
 	"\vquota_bytes\x18\x02 \x01(\x04R\n" +
@@ -2593,14 +2593,14 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x0fcertificate_pem\x18\x01 \x01(\tR\x0ecertificatePem\x12/\n" +
 	"\x13certificate_request\x18\x02 \x01(\fR\x12certificateRequest\"C\n" +
 	"\x18RenewCertificateResponse\x12'\n" +
-	"\x0fcertificate_pem\x18\x01 \x01(\tR\x0ecertificatePem\"\x18\n" +
-	"\x16RotateAuthorityRequest\"F\n" +
-	"\x17RotateAuthorityResponse\x12+\n" +
+	"\x0fcertificate_pem\x18\x01 \x01(\tR\x0ecertificatePem\"\x11\n" +
+	"\x0fRotateCaRequest\"?\n" +
+	"\x10RotateCaResponse\x12+\n" +
 	"\acluster\x18\x01 \x01(\v2\x11.argon.v1.ClusterR\acluster\"\x16\n" +
 	"\x14BackupClusterRequest\"+\n" +
 	"\x15BackupClusterResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"\x0f\n" +
-	"\rStatusRequest\"\xe2\x05\n" +
+	"\rStatusRequest\"\x8b\x06\n" +
 	"\x0eStatusResponse\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.ClusterStateR\x05state\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12+\n" +
@@ -2608,28 +2608,28 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x06server\x18\x04 \x01(\v2\x10.argon.v1.ServerR\x06server\x12.\n" +
 	"\aservers\x18\x05 \x03(\v2\x14.argon.v1.ServerViewR\aservers\x12)\n" +
 	"\x10machines_running\x18\x06 \x01(\rR\x0fmachinesRunning\x12%\n" +
-	"\x0emachines_total\x18\a \x01(\rR\rmachinesTotal\x12%\n" +
-	"\x0ecopies_running\x18\x14 \x01(\rR\rcopiesRunning\x12!\n" +
-	"\fcopies_total\x18\x15 \x01(\rR\vcopiesTotal\x12#\n" +
+	"\x0emachines_total\x18\a \x01(\rR\rmachinesTotal\x12+\n" +
+	"\x11instances_running\x18\x14 \x01(\rR\x10instancesRunning\x12'\n" +
+	"\x0finstances_total\x18\x15 \x01(\rR\x0einstancesTotal\x12#\n" +
 	"\rvolumes_total\x18\b \x01(\rR\fvolumesTotal\x12)\n" +
 	"\x10volumes_degraded\x18\t \x01(\rR\x0fvolumesDegraded\x12\x18\n" +
 	"\aversion\x18\n" +
 	" \x01(\tR\aversion\x12\x1b\n" +
 	"\tleader_id\x18\v \x01(\tR\bleaderId\x12\x1a\n" +
-	"\bwarnings\x18\f \x03(\tR\bwarnings\x12/\n" +
-	"\acatalog\x18\r \x01(\v2\x15.argon.v1.CatalogLoadR\acatalog\x12+\n" +
-	"\areserve\x18\x0e \x01(\v2\x11.argon.v1.ReserveR\areserve\x12=\n" +
-	"\rsurvivability\x18\x1e \x01(\v2\x17.argon.v1.SurvivabilityR\rsurvivability\x12'\n" +
-	"\x0fauthority_waits\x183 \x03(\tR\x0eauthorityWaits\"\xc1\x01\n" +
+	"\bwarnings\x18\f \x03(\tR\bwarnings\x120\n" +
+	"\acatalog\x18\r \x01(\v2\x16.argon.v1.CatalogUsageR\acatalog\x12>\n" +
+	"\x0espare_capacity\x18\x0e \x01(\v2\x17.argon.v1.SpareCapacityR\rspareCapacity\x12=\n" +
+	"\rsurvivability\x18\x1e \x01(\v2\x17.argon.v1.SurvivabilityR\rsurvivability\x120\n" +
+	"\x14ca_rotation_blockers\x183 \x03(\tR\x12caRotationBlockers\"\xc1\x01\n" +
 	"\rSurvivability\x12\x18\n" +
 	"\aservers\x18\x01 \x01(\rR\aservers\x122\n" +
 	"\x05limit\x18\x02 \x01(\x0e2\x1c.argon.v1.SurvivabilityLimitR\x05limit\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12%\n" +
 	"\x0ecritical_zones\x18\x04 \x03(\tR\rcriticalZones\x12#\n" +
-	"\runknown_zones\x18\x05 \x01(\rR\funknownZones\"\x90\x01\n" +
-	"\aReserve\x12\x18\n" +
-	"\aservers\x18\x01 \x01(\rR\aservers\x12#\n" +
-	"\rzones_without\x18\x02 \x03(\tR\fzonesWithout\x12!\n" +
+	"\runknown_zones\x18\x05 \x01(\rR\funknownZones\"\x98\x01\n" +
+	"\rSpareCapacity\x12\x18\n" +
+	"\aservers\x18\x01 \x01(\rR\aservers\x12%\n" +
+	"\x0ecritical_zones\x18\x02 \x03(\tR\rcriticalZones\x12!\n" +
 	"\fmore_unknown\x18\x03 \x01(\bR\vmoreUnknown\x12#\n" +
 	"\rzones_unknown\x18\x04 \x01(\rR\fzonesUnknown\"\x81\x01\n" +
 	"\x12CreateTokenRequest\x12+\n" +
@@ -2655,7 +2655,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
 	"\x13certificate_request\x18\x02 \x01(\fR\x12certificateRequest\x12+\n" +
 	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12!\n" +
-	"\fonly_metrics\x18\x04 \x01(\bR\vonlyMetrics\"\x91\x01\n" +
+	"\fmetrics_only\x18\x04 \x01(\bR\vmetricsOnly\"\x91\x01\n" +
 	"\x1eIssueClientCertificateResponse\x12'\n" +
 	"\x0fcertificate_pem\x18\x01 \x01(\tR\x0ecertificatePem\x12,\n" +
 	"\x12ca_certificate_pem\x18\x02 \x01(\tR\x10caCertificatePem\x12\x18\n" +
@@ -2671,19 +2671,19 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x13RevokeClientRequest\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\"M\n" +
 	"\x14RevokeClientResponse\x125\n" +
-	"\arevoked\x18\x01 \x03(\v2\x1b.argon.v1.ClientCertificateR\arevoked\"0\n" +
-	"\x12ShowBalanceRequest\x12\x1a\n" +
-	"\tas_if_run\x18\x01 \x01(\bR\aasIfRun\"\xd4\x02\n" +
+	"\arevoked\x18\x01 \x03(\v2\x1b.argon.v1.ClientCertificateR\arevoked\"?\n" +
+	"\x12ShowBalanceRequest\x12)\n" +
+	"\x10assume_requested\x18\x01 \x01(\bR\x0fassumeRequested\"\xf8\x02\n" +
 	"\x13ShowBalanceResponse\x12+\n" +
 	"\abalance\x18\x01 \x01(\x0e2\x11.argon.v1.BalanceR\abalance\x12\x14\n" +
 	"\x05score\x18\x02 \x01(\x01R\x05score\x12\x1f\n" +
 	"\vscore_after\x18\x03 \x01(\x01R\n" +
 	"scoreAfter\x121\n" +
 	"\aservers\x18\x04 \x03(\v2\x17.argon.v1.BalanceServerR\aservers\x12+\n" +
-	"\x05moves\x18\x05 \x03(\v2\x15.argon.v1.BalanceMoveR\x05moves\x12\x14\n" +
-	"\x05waits\x18\x06 \x01(\tR\x05waits\x124\n" +
-	"\arunning\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\arunning\x12-\n" +
-	"\x04left\x18\b \x01(\v2\x19.google.protobuf.DurationR\x04left\"\xc8\x01\n" +
+	"\x05moves\x18\x05 \x03(\v2\x15.argon.v1.BalanceMoveR\x05moves\x12%\n" +
+	"\x0eblocked_reason\x18\x06 \x01(\tR\rblockedReason\x124\n" +
+	"\arunning\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\arunning\x12@\n" +
+	"\x0eremaining_time\x18\b \x01(\v2\x19.google.protobuf.DurationR\rremainingTime\"\xc8\x01\n" +
 	"\rBalanceServer\x12\x1f\n" +
 	"\vserver_name\x18\x01 \x01(\tR\n" +
 	"serverName\x12\x12\n" +
@@ -2693,7 +2693,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\tcpus_used\x18\x05 \x01(\x01R\bcpusUsed\x12\x1f\n" +
 	"\vmemory_used\x18\x06 \x01(\x01R\n" +
 	"memoryUsed\x12\x18\n" +
-	"\anetwork\x18\a \x01(\x01R\anetwork\"\xb3\x02\n" +
+	"\anetwork\x18\a \x01(\x01R\anetwork\"\xd1\x02\n" +
 	"\vBalanceMove\x12!\n" +
 	"\fmachine_name\x18\x01 \x01(\tR\vmachineName\x12\x1f\n" +
 	"\vvolume_name\x18\x02 \x01(\tR\n" +
@@ -2701,29 +2701,31 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x10from_server_name\x18\x03 \x01(\tR\x0efromServerName\x12$\n" +
 	"\x0eto_server_name\x18\x04 \x01(\tR\ftoServerName\x12\x12\n" +
 	"\x04gain\x18\x05 \x01(\x01R\x04gain\x12\x14\n" +
-	"\x05bytes\x18\x06 \x01(\x04R\x05bytes\x12\x14\n" +
-	"\x05stays\x18\a \x01(\tR\x05stays\x12\x1b\n" +
-	"\tunder_way\x18\b \x01(\bR\bunderWay\x12\x1d\n" +
+	"\x05bytes\x18\x06 \x01(\x04R\x05bytes\x12\x1f\n" +
+	"\vskip_reason\x18\a \x01(\tR\n" +
+	"skipReason\x12\x1f\n" +
+	"\vin_progress\x18\b \x01(\bR\n" +
+	"inProgress\x12\x1d\n" +
 	"\n" +
-	"image_name\x18\t \x01(\tR\timageName\x12\x14\n" +
-	"\x05mends\x18\n" +
-	" \x01(\tR\x05mends\"\x13\n" +
-	"\x11RunBalanceRequest\"W\n" +
+	"image_name\x18\t \x01(\tR\timageName\x12#\n" +
+	"\rviolated_rule\x18\n" +
+	" \x01(\tR\fviolatedRule\"\x13\n" +
+	"\x11RunBalanceRequest\"h\n" +
 	"\x12RunBalanceResponse\x12+\n" +
-	"\x05moves\x18\x01 \x03(\v2\x15.argon.v1.BalanceMoveR\x05moves\x12\x14\n" +
-	"\x05waits\x18\x02 \x01(\tR\x05waits*\xa1\x01\n" +
+	"\x05moves\x18\x01 \x03(\v2\x15.argon.v1.BalanceMoveR\x05moves\x12%\n" +
+	"\x0eblocked_reason\x18\x02 \x01(\tR\rblockedReason*\x9f\x01\n" +
 	"\fClusterState\x12\x1d\n" +
 	"\x19CLUSTER_STATE_UNSPECIFIED\x10\x00\x12\x1e\n" +
 	"\x1aCLUSTER_STATE_UNCONFIGURED\x10\x01\x12\x1a\n" +
 	"\x16CLUSTER_STATE_STARTING\x10\x02\x12\x17\n" +
-	"\x13CLUSTER_STATE_READY\x10\x03\x12\x1d\n" +
-	"\x19CLUSTER_STATE_NO_MAJORITY\x10\x04*\xbe\x01\n" +
+	"\x13CLUSTER_STATE_READY\x10\x03\x12\x1b\n" +
+	"\x17CLUSTER_STATE_NO_QUORUM\x10\x04*\xbe\x01\n" +
 	"\x12SurvivabilityLimit\x12#\n" +
 	"\x1fSURVIVABILITY_LIMIT_UNSPECIFIED\x10\x00\x12\x1e\n" +
 	"\x1aSURVIVABILITY_LIMIT_QUORUM\x10\x01\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_REPLICAS\x10\x02\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_CAPACITY\x10\x03\x12\x1f\n" +
-	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xeb\v\n" +
+	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xd6\v\n" +
 	"\x0eClusterService\x12H\n" +
 	"\x04Init\x12\x15.argon.v1.InitRequest\x1a\x16.argon.v1.InitResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\acluster\x10\x06\x18\x02\x12G\n" +
@@ -2732,8 +2734,8 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x05Admit\x12\x16.argon.v1.AdmitRequest\x1a\x17.argon.v1.AdmitResponse\"\x10\x8a\xb5\x18\f\n" +
 	"\x06server\x10\x06\x18\x04\x12k\n" +
 	"\x10RenewCertificate\x12!.argon.v1.RenewCertificateRequest\x1a\".argon.v1.RenewCertificateResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\a\x18\x04\x12i\n" +
-	"\x0fRotateAuthority\x12 .argon.v1.RotateAuthorityRequest\x1a!.argon.v1.RotateAuthorityResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x06server\x10\a\x18\x04\x12T\n" +
+	"\bRotateCa\x12\x19.argon.v1.RotateCaRequest\x1a\x1a.argon.v1.RotateCaResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\acluster\x10\a\x18\x01\x12P\n" +
 	"\x06Status\x12\x17.argon.v1.StatusRequest\x1a\x18.argon.v1.StatusResponse\"\x13\x8a\xb5\x18\x0f\n" +
 	"\acluster\x10\x01\x18\x01 \x01\x12[\n" +
@@ -2778,7 +2780,7 @@ var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo,
 var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(ClusterState)(0),                      // 0: argon.v1.ClusterState
 	(SurvivabilityLimit)(0),                // 1: argon.v1.SurvivabilityLimit
-	(*CatalogLoad)(nil),                    // 2: argon.v1.CatalogLoad
+	(*CatalogUsage)(nil),                   // 2: argon.v1.CatalogUsage
 	(*SetClusterRequest)(nil),              // 3: argon.v1.SetClusterRequest
 	(*SetClusterResponse)(nil),             // 4: argon.v1.SetClusterResponse
 	(*InitRequest)(nil),                    // 5: argon.v1.InitRequest
@@ -2789,14 +2791,14 @@ var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(*AdmitResponse)(nil),                  // 10: argon.v1.AdmitResponse
 	(*RenewCertificateRequest)(nil),        // 11: argon.v1.RenewCertificateRequest
 	(*RenewCertificateResponse)(nil),       // 12: argon.v1.RenewCertificateResponse
-	(*RotateAuthorityRequest)(nil),         // 13: argon.v1.RotateAuthorityRequest
-	(*RotateAuthorityResponse)(nil),        // 14: argon.v1.RotateAuthorityResponse
+	(*RotateCaRequest)(nil),                // 13: argon.v1.RotateCaRequest
+	(*RotateCaResponse)(nil),               // 14: argon.v1.RotateCaResponse
 	(*BackupClusterRequest)(nil),           // 15: argon.v1.BackupClusterRequest
 	(*BackupClusterResponse)(nil),          // 16: argon.v1.BackupClusterResponse
 	(*StatusRequest)(nil),                  // 17: argon.v1.StatusRequest
 	(*StatusResponse)(nil),                 // 18: argon.v1.StatusResponse
 	(*Survivability)(nil),                  // 19: argon.v1.Survivability
-	(*Reserve)(nil),                        // 20: argon.v1.Reserve
+	(*SpareCapacity)(nil),                  // 20: argon.v1.SpareCapacity
 	(*CreateTokenRequest)(nil),             // 21: argon.v1.CreateTokenRequest
 	(*CreateTokenResponse)(nil),            // 22: argon.v1.CreateTokenResponse
 	(*ListTokensRequest)(nil),              // 23: argon.v1.ListTokensRequest
@@ -2841,13 +2843,13 @@ var file_argon_v1_cluster_service_proto_depIdxs = []int32{
 	43, // 10: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
 	41, // 11: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
 	42, // 12: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
-	41, // 13: argon.v1.RotateAuthorityResponse.cluster:type_name -> argon.v1.Cluster
+	41, // 13: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
 	0,  // 14: argon.v1.StatusResponse.state:type_name -> argon.v1.ClusterState
 	41, // 15: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
 	42, // 16: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
 	44, // 17: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
-	2,  // 18: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogLoad
-	20, // 19: argon.v1.StatusResponse.reserve:type_name -> argon.v1.Reserve
+	2,  // 18: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogUsage
+	20, // 19: argon.v1.StatusResponse.spare_capacity:type_name -> argon.v1.SpareCapacity
 	19, // 20: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
 	1,  // 21: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
 	45, // 22: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
@@ -2861,13 +2863,13 @@ var file_argon_v1_cluster_service_proto_depIdxs = []int32{
 	35, // 30: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
 	36, // 31: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
 	49, // 32: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
-	45, // 33: argon.v1.ShowBalanceResponse.left:type_name -> google.protobuf.Duration
+	45, // 33: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
 	36, // 34: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
 	5,  // 35: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
 	7,  // 36: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
 	9,  // 37: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
 	11, // 38: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
-	13, // 39: argon.v1.ClusterService.RotateAuthority:input_type -> argon.v1.RotateAuthorityRequest
+	13, // 39: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
 	17, // 40: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
 	21, // 41: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
 	23, // 42: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
@@ -2883,7 +2885,7 @@ var file_argon_v1_cluster_service_proto_depIdxs = []int32{
 	8,  // 52: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
 	10, // 53: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
 	12, // 54: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
-	14, // 55: argon.v1.ClusterService.RotateAuthority:output_type -> argon.v1.RotateAuthorityResponse
+	14, // 55: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
 	18, // 56: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
 	22, // 57: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
 	24, // 58: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse

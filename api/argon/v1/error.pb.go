@@ -67,17 +67,17 @@ const (
 	// The record has deletion protection: switch that off first.
 	ErrorReason_ERROR_REASON_PROTECTED ErrorReason = 20
 	// resource_exhausted: no server has room for it.
-	ErrorReason_ERROR_REASON_NO_ROOM ErrorReason = 30
+	ErrorReason_ERROR_REASON_NO_CAPACITY ErrorReason = 30
 	// resource_exhausted: there are as many as there can be.
 	ErrorReason_ERROR_REASON_TOO_MANY ErrorReason = 31
 	// resource_exhausted: the catalog takes nothing new.
 	ErrorReason_ERROR_REASON_CATALOG_FULL ErrorReason = 32
 	// unavailable: the voters that can be reached are no majority.
-	ErrorReason_ERROR_REASON_NO_MAJORITY ErrorReason = 40
+	ErrorReason_ERROR_REASON_NO_QUORUM ErrorReason = 40
 	// unavailable: it can't be reached or is not ready now; try again.
 	ErrorReason_ERROR_REASON_UNAVAILABLE ErrorReason = 41
 	// deadline_exceeded
-	ErrorReason_ERROR_REASON_TOO_SLOW ErrorReason = 42
+	ErrorReason_ERROR_REASON_TIMEOUT ErrorReason = 42
 	// canceled: by the caller.
 	ErrorReason_ERROR_REASON_CANCELED ErrorReason = 43
 	// data_loss: what is stored is damaged.
@@ -108,12 +108,12 @@ var (
 		18: "ERROR_REASON_WOULD_LOSE_DATA",
 		19: "ERROR_REASON_UNSUITABLE",
 		20: "ERROR_REASON_PROTECTED",
-		30: "ERROR_REASON_NO_ROOM",
+		30: "ERROR_REASON_NO_CAPACITY",
 		31: "ERROR_REASON_TOO_MANY",
 		32: "ERROR_REASON_CATALOG_FULL",
-		40: "ERROR_REASON_NO_MAJORITY",
+		40: "ERROR_REASON_NO_QUORUM",
 		41: "ERROR_REASON_UNAVAILABLE",
-		42: "ERROR_REASON_TOO_SLOW",
+		42: "ERROR_REASON_TIMEOUT",
 		43: "ERROR_REASON_CANCELED",
 		50: "ERROR_REASON_DAMAGED",
 		51: "ERROR_REASON_INTERNAL",
@@ -138,12 +138,12 @@ var (
 		"ERROR_REASON_WOULD_LOSE_DATA": 18,
 		"ERROR_REASON_UNSUITABLE":      19,
 		"ERROR_REASON_PROTECTED":       20,
-		"ERROR_REASON_NO_ROOM":         30,
+		"ERROR_REASON_NO_CAPACITY":     30,
 		"ERROR_REASON_TOO_MANY":        31,
 		"ERROR_REASON_CATALOG_FULL":    32,
-		"ERROR_REASON_NO_MAJORITY":     40,
+		"ERROR_REASON_NO_QUORUM":       40,
 		"ERROR_REASON_UNAVAILABLE":     41,
-		"ERROR_REASON_TOO_SLOW":        42,
+		"ERROR_REASON_TIMEOUT":         42,
 		"ERROR_REASON_CANCELED":        43,
 		"ERROR_REASON_DAMAGED":         50,
 		"ERROR_REASON_INTERNAL":        51,
@@ -280,7 +280,7 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\n" +
 	"changed_by\x18\x04 \x01(\tR\tchangedBy\x124\n" +
 	"\achanged\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\achanged\x12\x16\n" +
-	"\x06losses\x18\x06 \x03(\tR\x06losses*\xa7\x06\n" +
+	"\x06losses\x18\x06 \x03(\tR\x06losses*\xa8\x06\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ERROR_REASON_INVALID\x10\x01\x12\x1f\n" +
@@ -301,13 +301,13 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x18ERROR_REASON_SERVER_DOWN\x10\x11\x12 \n" +
 	"\x1cERROR_REASON_WOULD_LOSE_DATA\x10\x12\x12\x1b\n" +
 	"\x17ERROR_REASON_UNSUITABLE\x10\x13\x12\x1a\n" +
-	"\x16ERROR_REASON_PROTECTED\x10\x14\x12\x18\n" +
-	"\x14ERROR_REASON_NO_ROOM\x10\x1e\x12\x19\n" +
+	"\x16ERROR_REASON_PROTECTED\x10\x14\x12\x1c\n" +
+	"\x18ERROR_REASON_NO_CAPACITY\x10\x1e\x12\x19\n" +
 	"\x15ERROR_REASON_TOO_MANY\x10\x1f\x12\x1d\n" +
-	"\x19ERROR_REASON_CATALOG_FULL\x10 \x12\x1c\n" +
-	"\x18ERROR_REASON_NO_MAJORITY\x10(\x12\x1c\n" +
-	"\x18ERROR_REASON_UNAVAILABLE\x10)\x12\x19\n" +
-	"\x15ERROR_REASON_TOO_SLOW\x10*\x12\x19\n" +
+	"\x19ERROR_REASON_CATALOG_FULL\x10 \x12\x1a\n" +
+	"\x16ERROR_REASON_NO_QUORUM\x10(\x12\x1c\n" +
+	"\x18ERROR_REASON_UNAVAILABLE\x10)\x12\x18\n" +
+	"\x14ERROR_REASON_TIMEOUT\x10*\x12\x19\n" +
 	"\x15ERROR_REASON_CANCELED\x10+\x12\x18\n" +
 	"\x14ERROR_REASON_DAMAGED\x102\x12\x19\n" +
 	"\x15ERROR_REASON_INTERNAL\x103B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"

@@ -189,11 +189,11 @@ type FirewallRuleSpec struct {
 	Priority uint32         `protobuf:"varint,2,opt,name=priority,proto3" json:"priority,omitempty"`
 	Action   FirewallAction `protobuf:"varint,3,opt,name=action,proto3,enum=argon.v1.FirewallAction" json:"action,omitempty"`
 	// It is about what the network's machines send. Without this: about what they are sent.
-	Out bool `protobuf:"varint,4,opt,name=out,proto3" json:"out,omitempty"`
+	Egress bool `protobuf:"varint,4,opt,name=egress,proto3" json:"egress,omitempty"`
 	// Whom it is from, and whom it is for; none: everybody. The side that is in the network
 	// is one of machines.
-	From []*FirewallParty `protobuf:"bytes,5,rep,name=from,proto3" json:"from,omitempty"`
-	To   []*FirewallParty `protobuf:"bytes,6,rep,name=to,proto3" json:"to,omitempty"`
+	From []*FirewallPeer `protobuf:"bytes,5,rep,name=from,proto3" json:"from,omitempty"`
+	To   []*FirewallPeer `protobuf:"bytes,6,rep,name=to,proto3" json:"to,omitempty"`
 	// Unspecified: all there are; with ports: TCP and UDP.
 	Protocol FirewallProtocol `protobuf:"varint,7,opt,name=protocol,proto3,enum=argon.v1.FirewallProtocol" json:"protocol,omitempty"`
 	// The receiver's; none: all.
@@ -253,21 +253,21 @@ func (x *FirewallRuleSpec) GetAction() FirewallAction {
 	return FirewallAction_FIREWALL_ACTION_UNSPECIFIED
 }
 
-func (x *FirewallRuleSpec) GetOut() bool {
+func (x *FirewallRuleSpec) GetEgress() bool {
 	if x != nil {
-		return x.Out
+		return x.Egress
 	}
 	return false
 }
 
-func (x *FirewallRuleSpec) GetFrom() []*FirewallParty {
+func (x *FirewallRuleSpec) GetFrom() []*FirewallPeer {
 	if x != nil {
 		return x.From
 	}
 	return nil
 }
 
-func (x *FirewallRuleSpec) GetTo() []*FirewallParty {
+func (x *FirewallRuleSpec) GetTo() []*FirewallPeer {
 	if x != nil {
 		return x.To
 	}
@@ -289,32 +289,32 @@ func (x *FirewallRuleSpec) GetPorts() []*PortRange {
 }
 
 // FirewallParty is somebody whom a rule names.
-type FirewallParty struct {
+type FirewallPeer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Kind:
 	//
-	//	*FirewallParty_MachineId
-	//	*FirewallParty_Label
-	//	*FirewallParty_Subnet
-	Kind          isFirewallParty_Kind `protobuf_oneof:"kind"`
+	//	*FirewallPeer_MachineId
+	//	*FirewallPeer_Label
+	//	*FirewallPeer_Subnet
+	Kind          isFirewallPeer_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FirewallParty) Reset() {
-	*x = FirewallParty{}
+func (x *FirewallPeer) Reset() {
+	*x = FirewallPeer{}
 	mi := &file_argon_v1_firewall_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FirewallParty) String() string {
+func (x *FirewallPeer) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FirewallParty) ProtoMessage() {}
+func (*FirewallPeer) ProtoMessage() {}
 
-func (x *FirewallParty) ProtoReflect() protoreflect.Message {
+func (x *FirewallPeer) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_firewall_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -326,69 +326,69 @@ func (x *FirewallParty) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FirewallParty.ProtoReflect.Descriptor instead.
-func (*FirewallParty) Descriptor() ([]byte, []int) {
+// Deprecated: Use FirewallPeer.ProtoReflect.Descriptor instead.
+func (*FirewallPeer) Descriptor() ([]byte, []int) {
 	return file_argon_v1_firewall_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *FirewallParty) GetKind() isFirewallParty_Kind {
+func (x *FirewallPeer) GetKind() isFirewallPeer_Kind {
 	if x != nil {
 		return x.Kind
 	}
 	return nil
 }
 
-func (x *FirewallParty) GetMachineId() string {
+func (x *FirewallPeer) GetMachineId() string {
 	if x != nil {
-		if x, ok := x.Kind.(*FirewallParty_MachineId); ok {
+		if x, ok := x.Kind.(*FirewallPeer_MachineId); ok {
 			return x.MachineId
 		}
 	}
 	return ""
 }
 
-func (x *FirewallParty) GetLabel() string {
+func (x *FirewallPeer) GetLabel() string {
 	if x != nil {
-		if x, ok := x.Kind.(*FirewallParty_Label); ok {
+		if x, ok := x.Kind.(*FirewallPeer_Label); ok {
 			return x.Label
 		}
 	}
 	return ""
 }
 
-func (x *FirewallParty) GetSubnet() string {
+func (x *FirewallPeer) GetSubnet() string {
 	if x != nil {
-		if x, ok := x.Kind.(*FirewallParty_Subnet); ok {
+		if x, ok := x.Kind.(*FirewallPeer_Subnet); ok {
 			return x.Subnet
 		}
 	}
 	return ""
 }
 
-type isFirewallParty_Kind interface {
-	isFirewallParty_Kind()
+type isFirewallPeer_Kind interface {
+	isFirewallPeer_Kind()
 }
 
-type FirewallParty_MachineId struct {
+type FirewallPeer_MachineId struct {
 	// A request may give its name.
 	MachineId string `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3,oneof"`
 }
 
-type FirewallParty_Label struct {
+type FirewallPeer_Label struct {
 	// All machines of the network with this label, "KEY=VALUE".
 	Label string `protobuf:"bytes,2,opt,name=label,proto3,oneof"`
 }
 
-type FirewallParty_Subnet struct {
+type FirewallPeer_Subnet struct {
 	// An address, or a subnet such as "192.0.2.0/24".
 	Subnet string `protobuf:"bytes,3,opt,name=subnet,proto3,oneof"`
 }
 
-func (*FirewallParty_MachineId) isFirewallParty_Kind() {}
+func (*FirewallPeer_MachineId) isFirewallPeer_Kind() {}
 
-func (*FirewallParty_Label) isFirewallParty_Kind() {}
+func (*FirewallPeer_Label) isFirewallPeer_Kind() {}
 
-func (*FirewallParty_Subnet) isFirewallParty_Kind() {}
+func (*FirewallPeer_Subnet) isFirewallPeer_Kind() {}
 
 // PortRange is some ports in a row.
 type PortRange struct {
@@ -451,18 +451,18 @@ const file_argon_v1_firewall_proto_rawDesc = "" +
 	"\x17argon/v1/firewall.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\"b\n" +
 	"\fFirewallRule\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
-	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.FirewallRuleSpecR\x04spec\"\xca\x02\n" +
+	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.FirewallRuleSpecR\x04spec\"\xce\x02\n" +
 	"\x10FirewallRuleSpec\x12\x1d\n" +
 	"\n" +
 	"network_id\x18\x01 \x01(\tR\tnetworkId\x12\x1a\n" +
 	"\bpriority\x18\x02 \x01(\rR\bpriority\x120\n" +
-	"\x06action\x18\x03 \x01(\x0e2\x18.argon.v1.FirewallActionR\x06action\x12\x10\n" +
-	"\x03out\x18\x04 \x01(\bR\x03out\x12+\n" +
-	"\x04from\x18\x05 \x03(\v2\x17.argon.v1.FirewallPartyR\x04from\x12'\n" +
-	"\x02to\x18\x06 \x03(\v2\x17.argon.v1.FirewallPartyR\x02to\x126\n" +
+	"\x06action\x18\x03 \x01(\x0e2\x18.argon.v1.FirewallActionR\x06action\x12\x16\n" +
+	"\x06egress\x18\x04 \x01(\bR\x06egress\x12*\n" +
+	"\x04from\x18\x05 \x03(\v2\x16.argon.v1.FirewallPeerR\x04from\x12&\n" +
+	"\x02to\x18\x06 \x03(\v2\x16.argon.v1.FirewallPeerR\x02to\x126\n" +
 	"\bprotocol\x18\a \x01(\x0e2\x1a.argon.v1.FirewallProtocolR\bprotocol\x12)\n" +
-	"\x05ports\x18\b \x03(\v2\x13.argon.v1.PortRangeR\x05ports\"j\n" +
-	"\rFirewallParty\x12\x1f\n" +
+	"\x05ports\x18\b \x03(\v2\x13.argon.v1.PortRangeR\x05ports\"i\n" +
+	"\fFirewallPeer\x12\x1f\n" +
 	"\n" +
 	"machine_id\x18\x01 \x01(\tH\x00R\tmachineId\x12\x16\n" +
 	"\x05label\x18\x02 \x01(\tH\x00R\x05label\x12\x18\n" +
@@ -500,7 +500,7 @@ var file_argon_v1_firewall_proto_goTypes = []any{
 	(FirewallProtocol)(0),    // 1: argon.v1.FirewallProtocol
 	(*FirewallRule)(nil),     // 2: argon.v1.FirewallRule
 	(*FirewallRuleSpec)(nil), // 3: argon.v1.FirewallRuleSpec
-	(*FirewallParty)(nil),    // 4: argon.v1.FirewallParty
+	(*FirewallPeer)(nil),     // 4: argon.v1.FirewallPeer
 	(*PortRange)(nil),        // 5: argon.v1.PortRange
 	(*Meta)(nil),             // 6: argon.v1.Meta
 }
@@ -508,8 +508,8 @@ var file_argon_v1_firewall_proto_depIdxs = []int32{
 	6, // 0: argon.v1.FirewallRule.meta:type_name -> argon.v1.Meta
 	3, // 1: argon.v1.FirewallRule.spec:type_name -> argon.v1.FirewallRuleSpec
 	0, // 2: argon.v1.FirewallRuleSpec.action:type_name -> argon.v1.FirewallAction
-	4, // 3: argon.v1.FirewallRuleSpec.from:type_name -> argon.v1.FirewallParty
-	4, // 4: argon.v1.FirewallRuleSpec.to:type_name -> argon.v1.FirewallParty
+	4, // 3: argon.v1.FirewallRuleSpec.from:type_name -> argon.v1.FirewallPeer
+	4, // 4: argon.v1.FirewallRuleSpec.to:type_name -> argon.v1.FirewallPeer
 	1, // 5: argon.v1.FirewallRuleSpec.protocol:type_name -> argon.v1.FirewallProtocol
 	5, // 6: argon.v1.FirewallRuleSpec.ports:type_name -> argon.v1.PortRange
 	7, // [7:7] is the sub-list for method output_type
@@ -526,9 +526,9 @@ func file_argon_v1_firewall_proto_init() {
 	}
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_firewall_proto_msgTypes[2].OneofWrappers = []any{
-		(*FirewallParty_MachineId)(nil),
-		(*FirewallParty_Label)(nil),
-		(*FirewallParty_Subnet)(nil),
+		(*FirewallPeer_MachineId)(nil),
+		(*FirewallPeer_Label)(nil),
+		(*FirewallPeer_Subnet)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -35,9 +35,9 @@ type FirewallRuleView struct {
 	// The names of the machines that it is about now.
 	Machines []string `protobuf:"bytes,5,rep,name=machines,proto3" json:"machines,omitempty"`
 	// Why it does nothing now, one line each; empty: it does.
-	Idle          []string `protobuf:"bytes,6,rep,name=idle,proto3" json:"idle,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	InactiveReasons []string `protobuf:"bytes,6,rep,name=inactive_reasons,json=inactiveReasons,proto3" json:"inactive_reasons,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *FirewallRuleView) Reset() {
@@ -105,9 +105,9 @@ func (x *FirewallRuleView) GetMachines() []string {
 	return nil
 }
 
-func (x *FirewallRuleView) GetIdle() []string {
+func (x *FirewallRuleView) GetInactiveReasons() []string {
 	if x != nil {
-		return x.Idle
+		return x.InactiveReasons
 	}
 	return nil
 }
@@ -630,14 +630,14 @@ var File_argon_v1_firewall_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_firewall_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1fargon/v1/firewall_service.proto\x12\bargon.v1\x1a\x17argon/v1/firewall.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\xac\x01\n" +
+	"\x1fargon/v1/firewall_service.proto\x12\bargon.v1\x1a\x17argon/v1/firewall.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\xc3\x01\n" +
 	"\x10FirewallRuleView\x12*\n" +
 	"\x04rule\x18\x01 \x01(\v2\x16.argon.v1.FirewallRuleR\x04rule\x12\x18\n" +
 	"\anetwork\x18\x02 \x01(\tR\anetwork\x12\x12\n" +
 	"\x04from\x18\x03 \x03(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x04 \x03(\tR\x02to\x12\x1a\n" +
-	"\bmachines\x18\x05 \x03(\tR\bmachines\x12\x12\n" +
-	"\x04idle\x18\x06 \x03(\tR\x04idle\"_\n" +
+	"\bmachines\x18\x05 \x03(\tR\bmachines\x12)\n" +
+	"\x10inactive_reasons\x18\x06 \x03(\tR\x0finactiveReasons\"_\n" +
 	"\x19CreateFirewallRuleRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.FirewallRuleSpecR\x04spec\"L\n" +

@@ -42,9 +42,9 @@ type Image struct {
 	// What an OVA says of the machine that its disk is from.
 	Hints *MachineHints `protobuf:"bytes,8,opt,name=hints,proto3" json:"hints,omitempty"`
 	// How many servers keep the image, 1 to 3; 0 means 2. Servers that use it keep further copies.
-	ReplicasWanted uint32 `protobuf:"varint,15,opt,name=replicas_wanted,json=replicasWanted,proto3" json:"replicas_wanted,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	DesiredReplicas uint32 `protobuf:"varint,15,opt,name=desired_replicas,json=desiredReplicas,proto3" json:"desired_replicas,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Image) Reset() {
@@ -133,9 +133,9 @@ func (x *Image) GetHints() *MachineHints {
 	return nil
 }
 
-func (x *Image) GetReplicasWanted() uint32 {
+func (x *Image) GetDesiredReplicas() uint32 {
 	if x != nil {
-		return x.ReplicasWanted
+		return x.DesiredReplicas
 	}
 	return 0
 }
@@ -303,7 +303,7 @@ var File_argon_v1_image_proto protoreflect.FileDescriptor
 
 const file_argon_v1_image_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/image.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc4\x02\n" +
+	"\x14argon/v1/image.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc6\x02\n" +
 	"\x05Image\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -313,8 +313,8 @@ const file_argon_v1_image_proto_rawDesc = "" +
 	"\x06source\x18\x05 \x01(\tB\x03\x80\x01\x01R\x06source\x12+\n" +
 	"\x06copies\x18\x06 \x03(\v2\x13.argon.v1.ImageCopyR\x06copies\x12\x1a\n" +
 	"\bremoving\x18\a \x01(\bR\bremoving\x12,\n" +
-	"\x05hints\x18\b \x01(\v2\x16.argon.v1.MachineHintsR\x05hints\x12'\n" +
-	"\x0freplicas_wanted\x18\x0f \x01(\rR\x0ereplicasWanted\"\x91\x01\n" +
+	"\x05hints\x18\b \x01(\v2\x16.argon.v1.MachineHintsR\x05hints\x12)\n" +
+	"\x10desired_replicas\x18\x0f \x01(\rR\x0fdesiredReplicas\"\x91\x01\n" +
 	"\fMachineHints\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12.\n" +

@@ -25,58 +25,58 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type Screen int32
+type VideoModel int32
 
 const (
-	Screen_SCREEN_UNSPECIFIED Screen = 0
+	VideoModel_VIDEO_MODEL_UNSPECIFIED VideoModel = 0
 	// With VESA's modes.
-	Screen_SCREEN_VGA Screen = 1
+	VideoModel_VIDEO_MODEL_VGA VideoModel = 1
 	// A Cirrus Logic GD5446.
-	Screen_SCREEN_CIRRUS Screen = 2
+	VideoModel_VIDEO_MODEL_CIRRUS VideoModel = 2
 	// VMware's SVGA II.
-	Screen_SCREEN_VMWARE Screen = 3
+	VideoModel_VIDEO_MODEL_VMWARE VideoModel = 3
 )
 
-// Enum value maps for Screen.
+// Enum value maps for VideoModel.
 var (
-	Screen_name = map[int32]string{
-		0: "SCREEN_UNSPECIFIED",
-		1: "SCREEN_VGA",
-		2: "SCREEN_CIRRUS",
-		3: "SCREEN_VMWARE",
+	VideoModel_name = map[int32]string{
+		0: "VIDEO_MODEL_UNSPECIFIED",
+		1: "VIDEO_MODEL_VGA",
+		2: "VIDEO_MODEL_CIRRUS",
+		3: "VIDEO_MODEL_VMWARE",
 	}
-	Screen_value = map[string]int32{
-		"SCREEN_UNSPECIFIED": 0,
-		"SCREEN_VGA":         1,
-		"SCREEN_CIRRUS":      2,
-		"SCREEN_VMWARE":      3,
+	VideoModel_value = map[string]int32{
+		"VIDEO_MODEL_UNSPECIFIED": 0,
+		"VIDEO_MODEL_VGA":         1,
+		"VIDEO_MODEL_CIRRUS":      2,
+		"VIDEO_MODEL_VMWARE":      3,
 	}
 )
 
-func (x Screen) Enum() *Screen {
-	p := new(Screen)
+func (x VideoModel) Enum() *VideoModel {
+	p := new(VideoModel)
 	*p = x
 	return p
 }
 
-func (x Screen) String() string {
+func (x VideoModel) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (Screen) Descriptor() protoreflect.EnumDescriptor {
+func (VideoModel) Descriptor() protoreflect.EnumDescriptor {
 	return file_argon_v1_machine_proto_enumTypes[0].Descriptor()
 }
 
-func (Screen) Type() protoreflect.EnumType {
+func (VideoModel) Type() protoreflect.EnumType {
 	return &file_argon_v1_machine_proto_enumTypes[0]
 }
 
-func (x Screen) Number() protoreflect.EnumNumber {
+func (x VideoModel) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use Screen.Descriptor instead.
-func (Screen) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use VideoModel.Descriptor instead.
+func (VideoModel) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{0}
 }
 
@@ -389,64 +389,64 @@ func (DiskBus) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
 }
 
-type CardModel int32
+type NicModel int32
 
 const (
-	CardModel_CARD_MODEL_UNSPECIFIED CardModel = 0
-	CardModel_CARD_MODEL_VIRTIO      CardModel = 1
-	CardModel_CARD_MODEL_E1000E      CardModel = 2
-	CardModel_CARD_MODEL_E1000       CardModel = 3
-	CardModel_CARD_MODEL_RTL8139     CardModel = 4
-	CardModel_CARD_MODEL_PCNET       CardModel = 5
-	CardModel_CARD_MODEL_NE2K        CardModel = 6
+	NicModel_NIC_MODEL_UNSPECIFIED NicModel = 0
+	NicModel_NIC_MODEL_VIRTIO      NicModel = 1
+	NicModel_NIC_MODEL_E1000E      NicModel = 2
+	NicModel_NIC_MODEL_E1000       NicModel = 3
+	NicModel_NIC_MODEL_RTL8139     NicModel = 4
+	NicModel_NIC_MODEL_PCNET       NicModel = 5
+	NicModel_NIC_MODEL_NE2K        NicModel = 6
 )
 
-// Enum value maps for CardModel.
+// Enum value maps for NicModel.
 var (
-	CardModel_name = map[int32]string{
-		0: "CARD_MODEL_UNSPECIFIED",
-		1: "CARD_MODEL_VIRTIO",
-		2: "CARD_MODEL_E1000E",
-		3: "CARD_MODEL_E1000",
-		4: "CARD_MODEL_RTL8139",
-		5: "CARD_MODEL_PCNET",
-		6: "CARD_MODEL_NE2K",
+	NicModel_name = map[int32]string{
+		0: "NIC_MODEL_UNSPECIFIED",
+		1: "NIC_MODEL_VIRTIO",
+		2: "NIC_MODEL_E1000E",
+		3: "NIC_MODEL_E1000",
+		4: "NIC_MODEL_RTL8139",
+		5: "NIC_MODEL_PCNET",
+		6: "NIC_MODEL_NE2K",
 	}
-	CardModel_value = map[string]int32{
-		"CARD_MODEL_UNSPECIFIED": 0,
-		"CARD_MODEL_VIRTIO":      1,
-		"CARD_MODEL_E1000E":      2,
-		"CARD_MODEL_E1000":       3,
-		"CARD_MODEL_RTL8139":     4,
-		"CARD_MODEL_PCNET":       5,
-		"CARD_MODEL_NE2K":        6,
+	NicModel_value = map[string]int32{
+		"NIC_MODEL_UNSPECIFIED": 0,
+		"NIC_MODEL_VIRTIO":      1,
+		"NIC_MODEL_E1000E":      2,
+		"NIC_MODEL_E1000":       3,
+		"NIC_MODEL_RTL8139":     4,
+		"NIC_MODEL_PCNET":       5,
+		"NIC_MODEL_NE2K":        6,
 	}
 )
 
-func (x CardModel) Enum() *CardModel {
-	p := new(CardModel)
+func (x NicModel) Enum() *NicModel {
+	p := new(NicModel)
 	*p = x
 	return p
 }
 
-func (x CardModel) String() string {
+func (x NicModel) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (CardModel) Descriptor() protoreflect.EnumDescriptor {
+func (NicModel) Descriptor() protoreflect.EnumDescriptor {
 	return file_argon_v1_machine_proto_enumTypes[7].Descriptor()
 }
 
-func (CardModel) Type() protoreflect.EnumType {
+func (NicModel) Type() protoreflect.EnumType {
 	return &file_argon_v1_machine_proto_enumTypes[7]
 }
 
-func (x CardModel) Number() protoreflect.EnumNumber {
+func (x NicModel) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use CardModel.Descriptor instead.
-func (CardModel) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use NicModel.Descriptor instead.
+func (NicModel) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
 }
 
@@ -666,55 +666,55 @@ func (Priority) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
 }
 
-type Moves int32
+type RebalancePolicy int32
 
 const (
 	// As the cluster's settings say.
-	Moves_MOVES_UNSPECIFIED Moves = 0
+	RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED RebalancePolicy = 0
 	// It never does. It leaves a server that is drained, or lost.
-	Moves_MOVES_NEVER Moves = 1
+	RebalancePolicy_REBALANCE_POLICY_NEVER RebalancePolicy = 1
 	// It may, while it runs.
-	Moves_MOVES_ALWAYS Moves = 2
+	RebalancePolicy_REBALANCE_POLICY_ALWAYS RebalancePolicy = 2
 )
 
-// Enum value maps for Moves.
+// Enum value maps for RebalancePolicy.
 var (
-	Moves_name = map[int32]string{
-		0: "MOVES_UNSPECIFIED",
-		1: "MOVES_NEVER",
-		2: "MOVES_ALWAYS",
+	RebalancePolicy_name = map[int32]string{
+		0: "REBALANCE_POLICY_UNSPECIFIED",
+		1: "REBALANCE_POLICY_NEVER",
+		2: "REBALANCE_POLICY_ALWAYS",
 	}
-	Moves_value = map[string]int32{
-		"MOVES_UNSPECIFIED": 0,
-		"MOVES_NEVER":       1,
-		"MOVES_ALWAYS":      2,
+	RebalancePolicy_value = map[string]int32{
+		"REBALANCE_POLICY_UNSPECIFIED": 0,
+		"REBALANCE_POLICY_NEVER":       1,
+		"REBALANCE_POLICY_ALWAYS":      2,
 	}
 )
 
-func (x Moves) Enum() *Moves {
-	p := new(Moves)
+func (x RebalancePolicy) Enum() *RebalancePolicy {
+	p := new(RebalancePolicy)
 	*p = x
 	return p
 }
 
-func (x Moves) String() string {
+func (x RebalancePolicy) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (Moves) Descriptor() protoreflect.EnumDescriptor {
+func (RebalancePolicy) Descriptor() protoreflect.EnumDescriptor {
 	return file_argon_v1_machine_proto_enumTypes[12].Descriptor()
 }
 
-func (Moves) Type() protoreflect.EnumType {
+func (RebalancePolicy) Type() protoreflect.EnumType {
 	return &file_argon_v1_machine_proto_enumTypes[12]
 }
 
-func (x Moves) Number() protoreflect.EnumNumber {
+func (x RebalancePolicy) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use Moves.Descriptor instead.
-func (Moves) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use RebalancePolicy.Descriptor instead.
+func (RebalancePolicy) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
 }
 
@@ -768,113 +768,113 @@ func (Firmware) EnumDescriptor() ([]byte, []int) {
 }
 
 // OnLoss says what becomes of a machine whose server is lost.
-type OnLoss int32
+type FailoverPolicy int32
 
 const (
 	// As RESTART.
-	OnLoss_ON_LOSS_UNSPECIFIED OnLoss = 0
+	FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED FailoverPolicy = 0
 	// It boots from its disks as they were: nothing acknowledged is lost.
-	OnLoss_ON_LOSS_RESTART OnLoss = 1
+	FailoverPolicy_FAILOVER_POLICY_RESTART FailoverPolicy = 1
 	// It goes on from its last checkpoint, memory and disks together: what was
 	// done since then is lost.
-	OnLoss_ON_LOSS_RESUME OnLoss = 2
+	FailoverPolicy_FAILOVER_POLICY_RESUME FailoverPolicy = 2
 )
 
-// Enum value maps for OnLoss.
+// Enum value maps for FailoverPolicy.
 var (
-	OnLoss_name = map[int32]string{
-		0: "ON_LOSS_UNSPECIFIED",
-		1: "ON_LOSS_RESTART",
-		2: "ON_LOSS_RESUME",
+	FailoverPolicy_name = map[int32]string{
+		0: "FAILOVER_POLICY_UNSPECIFIED",
+		1: "FAILOVER_POLICY_RESTART",
+		2: "FAILOVER_POLICY_RESUME",
 	}
-	OnLoss_value = map[string]int32{
-		"ON_LOSS_UNSPECIFIED": 0,
-		"ON_LOSS_RESTART":     1,
-		"ON_LOSS_RESUME":      2,
+	FailoverPolicy_value = map[string]int32{
+		"FAILOVER_POLICY_UNSPECIFIED": 0,
+		"FAILOVER_POLICY_RESTART":     1,
+		"FAILOVER_POLICY_RESUME":      2,
 	}
 )
 
-func (x OnLoss) Enum() *OnLoss {
-	p := new(OnLoss)
+func (x FailoverPolicy) Enum() *FailoverPolicy {
+	p := new(FailoverPolicy)
 	*p = x
 	return p
 }
 
-func (x OnLoss) String() string {
+func (x FailoverPolicy) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (OnLoss) Descriptor() protoreflect.EnumDescriptor {
+func (FailoverPolicy) Descriptor() protoreflect.EnumDescriptor {
 	return file_argon_v1_machine_proto_enumTypes[14].Descriptor()
 }
 
-func (OnLoss) Type() protoreflect.EnumType {
+func (FailoverPolicy) Type() protoreflect.EnumType {
 	return &file_argon_v1_machine_proto_enumTypes[14]
 }
 
-func (x OnLoss) Number() protoreflect.EnumNumber {
+func (x FailoverPolicy) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use OnLoss.Descriptor instead.
-func (OnLoss) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use FailoverPolicy.Descriptor instead.
+func (FailoverPolicy) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
 }
 
-type Wanted int32
+type DesiredState int32
 
 const (
-	Wanted_WANTED_UNSPECIFIED Wanted = 0
-	Wanted_WANTED_RUNNING     Wanted = 1
-	Wanted_WANTED_STOPPED     Wanted = 2
+	DesiredState_DESIRED_STATE_UNSPECIFIED DesiredState = 0
+	DesiredState_DESIRED_STATE_RUNNING     DesiredState = 1
+	DesiredState_DESIRED_STATE_STOPPED     DesiredState = 2
 	// Being deleted; gone once nothing of it runs.
-	Wanted_WANTED_REMOVED Wanted = 3
+	DesiredState_DESIRED_STATE_REMOVED DesiredState = 3
 	// Its memory is kept in the store, and it goes on from there.
-	Wanted_WANTED_SUSPENDED Wanted = 4
+	DesiredState_DESIRED_STATE_SUSPENDED DesiredState = 4
 )
 
-// Enum value maps for Wanted.
+// Enum value maps for DesiredState.
 var (
-	Wanted_name = map[int32]string{
-		0: "WANTED_UNSPECIFIED",
-		1: "WANTED_RUNNING",
-		2: "WANTED_STOPPED",
-		3: "WANTED_REMOVED",
-		4: "WANTED_SUSPENDED",
+	DesiredState_name = map[int32]string{
+		0: "DESIRED_STATE_UNSPECIFIED",
+		1: "DESIRED_STATE_RUNNING",
+		2: "DESIRED_STATE_STOPPED",
+		3: "DESIRED_STATE_REMOVED",
+		4: "DESIRED_STATE_SUSPENDED",
 	}
-	Wanted_value = map[string]int32{
-		"WANTED_UNSPECIFIED": 0,
-		"WANTED_RUNNING":     1,
-		"WANTED_STOPPED":     2,
-		"WANTED_REMOVED":     3,
-		"WANTED_SUSPENDED":   4,
+	DesiredState_value = map[string]int32{
+		"DESIRED_STATE_UNSPECIFIED": 0,
+		"DESIRED_STATE_RUNNING":     1,
+		"DESIRED_STATE_STOPPED":     2,
+		"DESIRED_STATE_REMOVED":     3,
+		"DESIRED_STATE_SUSPENDED":   4,
 	}
 )
 
-func (x Wanted) Enum() *Wanted {
-	p := new(Wanted)
+func (x DesiredState) Enum() *DesiredState {
+	p := new(DesiredState)
 	*p = x
 	return p
 }
 
-func (x Wanted) String() string {
+func (x DesiredState) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (Wanted) Descriptor() protoreflect.EnumDescriptor {
+func (DesiredState) Descriptor() protoreflect.EnumDescriptor {
 	return file_argon_v1_machine_proto_enumTypes[15].Descriptor()
 }
 
-func (Wanted) Type() protoreflect.EnumType {
+func (DesiredState) Type() protoreflect.EnumType {
 	return &file_argon_v1_machine_proto_enumTypes[15]
 }
 
-func (x Wanted) Number() protoreflect.EnumNumber {
+func (x DesiredState) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use Wanted.Descriptor instead.
-func (Wanted) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use DesiredState.Descriptor instead.
+func (DesiredState) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
 }
 
@@ -1020,7 +1020,7 @@ type Machine struct {
 	ClonedFrom string `protobuf:"bytes,6,opt,name=cloned_from,json=clonedFrom,proto3" json:"cloned_from,omitempty"`
 	// The program that it is a copy of: then it is no machine, but a container of its
 	// server's. Where it is placed, what it has and what becomes of it is the same.
-	CopyOf        *CopyOf `protobuf:"bytes,7,opt,name=copy_of,json=copyOf,proto3" json:"copy_of,omitempty"`
+	InstanceOf    *InstanceOf `protobuf:"bytes,7,opt,name=instance_of,json=instanceOf,proto3" json:"instance_of,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1097,19 +1097,19 @@ func (x *Machine) GetClonedFrom() string {
 	return ""
 }
 
-func (x *Machine) GetCopyOf() *CopyOf {
+func (x *Machine) GetInstanceOf() *InstanceOf {
 	if x != nil {
-		return x.CopyOf
+		return x.InstanceOf
 	}
 	return nil
 }
 
 // CopyOf says which copy of which program something is.
-type CopyOf struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	ProgramId string                 `protobuf:"bytes,1,opt,name=program_id,json=programId,proto3" json:"program_id,omitempty"`
+type InstanceOf struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	AppId string                 `protobuf:"bytes,1,opt,name=app_id,json=appId,proto3" json:"app_id,omitempty"`
 	// The program's name.
-	Program string `protobuf:"bytes,2,opt,name=program,proto3" json:"program,omitempty"`
+	App string `protobuf:"bytes,2,opt,name=app,proto3" json:"app,omitempty"`
 	// From 1 on.
 	Number uint32 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"`
 	// The program's revision that it is of.
@@ -1118,28 +1118,28 @@ type CopyOf struct {
 	ServerId string `protobuf:"bytes,5,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	// It is a task of a job, which ends by itself: of this run of the job, started so often
 	// in it. 0: it is none, and is started again whenever it ends.
-	Run   uint32 `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
-	Tries uint32 `protobuf:"varint,7,opt,name=tries,proto3" json:"tries,omitempty"`
+	Run      uint32 `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
+	Attempts uint32 `protobuf:"varint,7,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	// How the task has ended last; absent: it has not.
-	End           *TaskEnd `protobuf:"bytes,8,opt,name=end,proto3" json:"end,omitempty"`
+	Result        *TaskResult `protobuf:"bytes,8,opt,name=result,proto3" json:"result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CopyOf) Reset() {
-	*x = CopyOf{}
+func (x *InstanceOf) Reset() {
+	*x = InstanceOf{}
 	mi := &file_argon_v1_machine_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *CopyOf) String() string {
+func (x *InstanceOf) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*CopyOf) ProtoMessage() {}
+func (*InstanceOf) ProtoMessage() {}
 
-func (x *CopyOf) ProtoReflect() protoreflect.Message {
+func (x *InstanceOf) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_machine_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1151,93 +1151,93 @@ func (x *CopyOf) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use CopyOf.ProtoReflect.Descriptor instead.
-func (*CopyOf) Descriptor() ([]byte, []int) {
+// Deprecated: Use InstanceOf.ProtoReflect.Descriptor instead.
+func (*InstanceOf) Descriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *CopyOf) GetProgramId() string {
+func (x *InstanceOf) GetAppId() string {
 	if x != nil {
-		return x.ProgramId
+		return x.AppId
 	}
 	return ""
 }
 
-func (x *CopyOf) GetProgram() string {
+func (x *InstanceOf) GetApp() string {
 	if x != nil {
-		return x.Program
+		return x.App
 	}
 	return ""
 }
 
-func (x *CopyOf) GetNumber() uint32 {
+func (x *InstanceOf) GetNumber() uint32 {
 	if x != nil {
 		return x.Number
 	}
 	return 0
 }
 
-func (x *CopyOf) GetRevision() uint32 {
+func (x *InstanceOf) GetRevision() uint32 {
 	if x != nil {
 		return x.Revision
 	}
 	return 0
 }
 
-func (x *CopyOf) GetServerId() string {
+func (x *InstanceOf) GetServerId() string {
 	if x != nil {
 		return x.ServerId
 	}
 	return ""
 }
 
-func (x *CopyOf) GetRun() uint32 {
+func (x *InstanceOf) GetRun() uint32 {
 	if x != nil {
 		return x.Run
 	}
 	return 0
 }
 
-func (x *CopyOf) GetTries() uint32 {
+func (x *InstanceOf) GetAttempts() uint32 {
 	if x != nil {
-		return x.Tries
+		return x.Attempts
 	}
 	return 0
 }
 
-func (x *CopyOf) GetEnd() *TaskEnd {
+func (x *InstanceOf) GetResult() *TaskResult {
 	if x != nil {
-		return x.End
+		return x.Result
 	}
 	return nil
 }
 
 // TaskEnd is how a task of a job has ended.
-type TaskEnd struct {
+type TaskResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// What it returned; 0 is well done.
 	Code int32 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
 	// In words, such as "exit status 3".
-	How           string                 `protobuf:"bytes,2,opt,name=how,proto3" json:"how,omitempty"`
+	Description   string                 `protobuf:"bytes,2,opt,name=description,proto3" json:"description,omitempty"`
 	Time          *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *TaskEnd) Reset() {
-	*x = TaskEnd{}
+func (x *TaskResult) Reset() {
+	*x = TaskResult{}
 	mi := &file_argon_v1_machine_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TaskEnd) String() string {
+func (x *TaskResult) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TaskEnd) ProtoMessage() {}
+func (*TaskResult) ProtoMessage() {}
 
-func (x *TaskEnd) ProtoReflect() protoreflect.Message {
+func (x *TaskResult) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_machine_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1249,26 +1249,26 @@ func (x *TaskEnd) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TaskEnd.ProtoReflect.Descriptor instead.
-func (*TaskEnd) Descriptor() ([]byte, []int) {
+// Deprecated: Use TaskResult.ProtoReflect.Descriptor instead.
+func (*TaskResult) Descriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *TaskEnd) GetCode() int32 {
+func (x *TaskResult) GetCode() int32 {
 	if x != nil {
 		return x.Code
 	}
 	return 0
 }
 
-func (x *TaskEnd) GetHow() string {
+func (x *TaskResult) GetDescription() string {
 	if x != nil {
-		return x.How
+		return x.Description
 	}
 	return ""
 }
 
-func (x *TaskEnd) GetTime() *timestamppb.Timestamp {
+func (x *TaskResult) GetTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.Time
 	}
@@ -1295,12 +1295,12 @@ type MachineSpec struct {
 	// Absent: none.
 	Limits *Limits `protobuf:"bytes,8,opt,name=limits,proto3" json:"limits,omitempty"`
 	// What it finds when it starts for the first time; absent: nothing.
-	FirstBoot *FirstBoot `protobuf:"bytes,9,opt,name=first_boot,json=firstBoot,proto3" json:"first_boot,omitempty"`
-	OnLoss    OnLoss     `protobuf:"varint,10,opt,name=on_loss,json=onLoss,proto3,enum=argon.v1.OnLoss" json:"on_loss,omitempty"`
+	CloudInit *CloudInit     `protobuf:"bytes,9,opt,name=cloud_init,json=cloudInit,proto3" json:"cloud_init,omitempty"`
+	OnLoss    FailoverPolicy `protobuf:"varint,10,opt,name=on_loss,json=onLoss,proto3,enum=argon.v1.FailoverPolicy" json:"on_loss,omitempty"`
 	// How often a checkpoint is taken by itself, in whole seconds; 0: never. And
 	// how many of those are kept; 0 for a new machine: 6.
-	CheckpointEvery *durationpb.Duration `protobuf:"bytes,11,opt,name=checkpoint_every,json=checkpointEvery,proto3" json:"checkpoint_every,omitempty"`
-	CheckpointsKept uint32               `protobuf:"varint,12,opt,name=checkpoints_kept,json=checkpointsKept,proto3" json:"checkpoints_kept,omitempty"`
+	CheckpointInterval *durationpb.Duration `protobuf:"bytes,11,opt,name=checkpoint_interval,json=checkpointInterval,proto3" json:"checkpoint_interval,omitempty"`
+	CheckpointsKept    uint32               `protobuf:"varint,12,opt,name=checkpoints_kept,json=checkpointsKept,proto3" json:"checkpoints_kept,omitempty"`
 	// How long an ACPI stop may take before it is forced, in whole seconds; 0 for a
 	// new machine: a minute.
 	StopTimeout *durationpb.Duration `protobuf:"bytes,13,opt,name=stop_timeout,json=stopTimeout,proto3" json:"stop_timeout,omitempty"`
@@ -1309,14 +1309,14 @@ type MachineSpec struct {
 	// and mounts.
 	Container *Container `protobuf:"bytes,14,opt,name=container,proto3" json:"container,omitempty"`
 	// Whether it moves so that servers are evenly full.
-	Moves Moves `protobuf:"varint,15,opt,name=moves,proto3,enum=argon.v1.Moves" json:"moves,omitempty"`
+	Rebalance RebalancePolicy `protobuf:"varint,15,opt,name=rebalance,proto3,enum=argon.v1.RebalancePolicy" json:"rebalance,omitempty"`
 	// What runs when there is not room for all.
 	Priority Priority `protobuf:"varint,16,opt,name=priority,proto3,enum=argon.v1.Priority" json:"priority,omitempty"`
 	// Machines that say the same word here run on different servers, and in different zones, as
 	// far as there are others.
-	Apart string `protobuf:"bytes,17,opt,name=apart,proto3" json:"apart,omitempty"`
+	AntiAffinity string `protobuf:"bytes,17,opt,name=anti_affinity,json=antiAffinity,proto3" json:"anti_affinity,omitempty"`
 	// Machines that say the same word here run on the same server, as far as that has room.
-	Together string `protobuf:"bytes,18,opt,name=together,proto3" json:"together,omitempty"`
+	Affinity string `protobuf:"bytes,18,opt,name=affinity,proto3" json:"affinity,omitempty"`
 	// What kinds of devices its guest finds. Absent: those for guests that know of virtual machines.
 	Model *Model `protobuf:"bytes,19,opt,name=model,proto3" json:"model,omitempty"`
 	// Up to how much it can be given while it runs, from its next start on; 0: what it starts with.
@@ -1414,23 +1414,23 @@ func (x *MachineSpec) GetLimits() *Limits {
 	return nil
 }
 
-func (x *MachineSpec) GetFirstBoot() *FirstBoot {
+func (x *MachineSpec) GetCloudInit() *CloudInit {
 	if x != nil {
-		return x.FirstBoot
+		return x.CloudInit
 	}
 	return nil
 }
 
-func (x *MachineSpec) GetOnLoss() OnLoss {
+func (x *MachineSpec) GetOnLoss() FailoverPolicy {
 	if x != nil {
 		return x.OnLoss
 	}
-	return OnLoss_ON_LOSS_UNSPECIFIED
+	return FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED
 }
 
-func (x *MachineSpec) GetCheckpointEvery() *durationpb.Duration {
+func (x *MachineSpec) GetCheckpointInterval() *durationpb.Duration {
 	if x != nil {
-		return x.CheckpointEvery
+		return x.CheckpointInterval
 	}
 	return nil
 }
@@ -1456,11 +1456,11 @@ func (x *MachineSpec) GetContainer() *Container {
 	return nil
 }
 
-func (x *MachineSpec) GetMoves() Moves {
+func (x *MachineSpec) GetRebalance() RebalancePolicy {
 	if x != nil {
-		return x.Moves
+		return x.Rebalance
 	}
-	return Moves_MOVES_UNSPECIFIED
+	return RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED
 }
 
 func (x *MachineSpec) GetPriority() Priority {
@@ -1470,16 +1470,16 @@ func (x *MachineSpec) GetPriority() Priority {
 	return Priority_PRIORITY_UNSPECIFIED
 }
 
-func (x *MachineSpec) GetApart() string {
+func (x *MachineSpec) GetAntiAffinity() string {
 	if x != nil {
-		return x.Apart
+		return x.AntiAffinity
 	}
 	return ""
 }
 
-func (x *MachineSpec) GetTogether() string {
+func (x *MachineSpec) GetAffinity() string {
 	if x != nil {
-		return x.Together
+		return x.Affinity
 	}
 	return ""
 }
@@ -1516,15 +1516,15 @@ func (x *MachineSpec) GetBootUrl() string {
 type Model struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty: "virtio". `argon machine profile ls` has them all.
-	Profile string    `protobuf:"bytes,1,opt,name=profile,proto3" json:"profile,omitempty"`
-	Chipset Chipset   `protobuf:"varint,2,opt,name=chipset,proto3,enum=argon.v1.Chipset" json:"chipset,omitempty"`
-	DiskBus DiskBus   `protobuf:"varint,3,opt,name=disk_bus,json=diskBus,proto3,enum=argon.v1.DiskBus" json:"disk_bus,omitempty"`
-	Card    CardModel `protobuf:"varint,4,opt,name=card,proto3,enum=argon.v1.CardModel" json:"card,omitempty"`
-	Pointer Pointer   `protobuf:"varint,5,opt,name=pointer,proto3,enum=argon.v1.Pointer" json:"pointer,omitempty"`
-	Clock   Clock     `protobuf:"varint,6,opt,name=clock,proto3,enum=argon.v1.Clock" json:"clock,omitempty"`
+	Profile string   `protobuf:"bytes,1,opt,name=profile,proto3" json:"profile,omitempty"`
+	Chipset Chipset  `protobuf:"varint,2,opt,name=chipset,proto3,enum=argon.v1.Chipset" json:"chipset,omitempty"`
+	DiskBus DiskBus  `protobuf:"varint,3,opt,name=disk_bus,json=diskBus,proto3,enum=argon.v1.DiskBus" json:"disk_bus,omitempty"`
+	Nic     NicModel `protobuf:"varint,4,opt,name=nic,proto3,enum=argon.v1.NicModel" json:"nic,omitempty"`
+	Pointer Pointer  `protobuf:"varint,5,opt,name=pointer,proto3,enum=argon.v1.Pointer" json:"pointer,omitempty"`
+	Clock   Clock    `protobuf:"varint,6,opt,name=clock,proto3,enum=argon.v1.Clock" json:"clock,omitempty"`
 	// What it boots from, as long as something there can be booted; else from the next.
 	Boot          BootFrom   `protobuf:"varint,7,opt,name=boot,proto3,enum=argon.v1.BootFrom" json:"boot,omitempty"`
-	Screen        Screen     `protobuf:"varint,8,opt,name=screen,proto3,enum=argon.v1.Screen" json:"screen,omitempty"`
+	Screen        VideoModel `protobuf:"varint,8,opt,name=screen,proto3,enum=argon.v1.VideoModel" json:"screen,omitempty"`
 	Keyboard      Keyboard   `protobuf:"varint,9,opt,name=keyboard,proto3,enum=argon.v1.Keyboard" json:"keyboard,omitempty"`
 	Tpm           Tpm        `protobuf:"varint,10,opt,name=tpm,proto3,enum=argon.v1.Tpm" json:"tpm,omitempty"`
 	SecureBoot    SecureBoot `protobuf:"varint,11,opt,name=secure_boot,json=secureBoot,proto3,enum=argon.v1.SecureBoot" json:"secure_boot,omitempty"`
@@ -1584,11 +1584,11 @@ func (x *Model) GetDiskBus() DiskBus {
 	return DiskBus_DISK_BUS_UNSPECIFIED
 }
 
-func (x *Model) GetCard() CardModel {
+func (x *Model) GetNic() NicModel {
 	if x != nil {
-		return x.Card
+		return x.Nic
 	}
-	return CardModel_CARD_MODEL_UNSPECIFIED
+	return NicModel_NIC_MODEL_UNSPECIFIED
 }
 
 func (x *Model) GetPointer() Pointer {
@@ -1612,11 +1612,11 @@ func (x *Model) GetBoot() BootFrom {
 	return BootFrom_BOOT_FROM_UNSPECIFIED
 }
 
-func (x *Model) GetScreen() Screen {
+func (x *Model) GetScreen() VideoModel {
 	if x != nil {
 		return x.Screen
 	}
-	return Screen_SCREEN_UNSPECIFIED
+	return VideoModel_VIDEO_MODEL_UNSPECIFIED
 }
 
 func (x *Model) GetKeyboard() Keyboard {
@@ -1665,8 +1665,8 @@ type Container struct {
 	// Where each of its volumes is mounted, in their order.
 	Mounts []*Mount `protobuf:"bytes,8,rep,name=mounts,proto3" json:"mounts,omitempty"`
 	// How it is found out whether it is well; absent: it is as soon as it runs.
-	Health  *Health      `protobuf:"bytes,9,opt,name=health,proto3" json:"health,omitempty"`
-	Secrets []*SecretUse `protobuf:"bytes,10,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	Health  *HealthCheck `protobuf:"bytes,9,opt,name=health,proto3" json:"health,omitempty"`
+	Secrets []*SecretRef `protobuf:"bytes,10,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	// The signal that it gets when secrets in files say something else, such as SIGHUP; empty:
 	// it is replaced, as it is when those in variables do.
 	ReloadSignal string `protobuf:"bytes,11,opt,name=reload_signal,json=reloadSignal,proto3" json:"reload_signal,omitempty"`
@@ -1679,7 +1679,7 @@ type Container struct {
 	PidsLimit uint32 `protobuf:"varint,41,opt,name=pids_limit,json=pidsLimit,proto3" json:"pids_limit,omitempty"`
 	// The name of the program whose messaging group (NATS account and streams) this program joins.
 	// That program must list this one in ProgramSpec.allow_share. Empty: a group of its own.
-	Share string `protobuf:"bytes,13,opt,name=share,proto3" json:"share,omitempty"`
+	MessagingGroup string `protobuf:"bytes,13,opt,name=messaging_group,json=messagingGroup,proto3" json:"messaging_group,omitempty"`
 	// It is a bus, which keeps the messages of all programs: Argon's own program, without an
 	// image. Requests say how large its volume is, and leave the rest open.
 	Bus           bool `protobuf:"varint,14,opt,name=bus,proto3" json:"bus,omitempty"`
@@ -1773,14 +1773,14 @@ func (x *Container) GetMounts() []*Mount {
 	return nil
 }
 
-func (x *Container) GetHealth() *Health {
+func (x *Container) GetHealth() *HealthCheck {
 	if x != nil {
 		return x.Health
 	}
 	return nil
 }
 
-func (x *Container) GetSecrets() []*SecretUse {
+func (x *Container) GetSecrets() []*SecretRef {
 	if x != nil {
 		return x.Secrets
 	}
@@ -1815,9 +1815,9 @@ func (x *Container) GetPidsLimit() uint32 {
 	return 0
 }
 
-func (x *Container) GetShare() string {
+func (x *Container) GetMessagingGroup() string {
 	if x != nil {
-		return x.Share
+		return x.MessagingGroup
 	}
 	return ""
 }
@@ -1831,7 +1831,7 @@ func (x *Container) GetBus() bool {
 
 // SecretUse is a secret that a copy finds in a variable, or in a file that only its user
 // reads.
-type SecretUse struct {
+type SecretRef struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The secret's.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1845,20 +1845,20 @@ type SecretUse struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SecretUse) Reset() {
-	*x = SecretUse{}
+func (x *SecretRef) Reset() {
+	*x = SecretRef{}
 	mi := &file_argon_v1_machine_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SecretUse) String() string {
+func (x *SecretRef) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SecretUse) ProtoMessage() {}
+func (*SecretRef) ProtoMessage() {}
 
-func (x *SecretUse) ProtoReflect() protoreflect.Message {
+func (x *SecretRef) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_machine_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1870,33 +1870,33 @@ func (x *SecretUse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SecretUse.ProtoReflect.Descriptor instead.
-func (*SecretUse) Descriptor() ([]byte, []int) {
+// Deprecated: Use SecretRef.ProtoReflect.Descriptor instead.
+func (*SecretRef) Descriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *SecretUse) GetName() string {
+func (x *SecretRef) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *SecretUse) GetVariable() string {
+func (x *SecretRef) GetVariable() string {
 	if x != nil {
 		return x.Variable
 	}
 	return ""
 }
 
-func (x *SecretUse) GetPath() string {
+func (x *SecretRef) GetPath() string {
 	if x != nil {
 		return x.Path
 	}
 	return ""
 }
 
-func (x *SecretUse) GetVersion() uint32 {
+func (x *SecretRef) GetVersion() uint32 {
 	if x != nil {
 		return x.Version
 	}
@@ -1965,7 +1965,7 @@ func (x *Mount) GetFileSystem() string {
 }
 
 // Health is a question that a copy has to answer, again and again.
-type Health struct {
+type HealthCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One of: a page that it serves by HTTP (a path), which is to answer 200 to 399; a
 	// port that is to be open; a command in it that is to return 0.
@@ -1973,25 +1973,25 @@ type Health struct {
 	Port     uint32   `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
 	Command  []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
 	// In whole seconds [5 s].
-	Every         *durationpb.Duration `protobuf:"bytes,4,opt,name=every,proto3" json:"every,omitempty"`
+	Interval      *durationpb.Duration `protobuf:"bytes,4,opt,name=interval,proto3" json:"interval,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Health) Reset() {
-	*x = Health{}
+func (x *HealthCheck) Reset() {
+	*x = HealthCheck{}
 	mi := &file_argon_v1_machine_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Health) String() string {
+func (x *HealthCheck) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Health) ProtoMessage() {}
+func (*HealthCheck) ProtoMessage() {}
 
-func (x *Health) ProtoReflect() protoreflect.Message {
+func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_machine_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2003,35 +2003,35 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Health.ProtoReflect.Descriptor instead.
-func (*Health) Descriptor() ([]byte, []int) {
+// Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
+func (*HealthCheck) Descriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *Health) GetHttpPath() string {
+func (x *HealthCheck) GetHttpPath() string {
 	if x != nil {
 		return x.HttpPath
 	}
 	return ""
 }
 
-func (x *Health) GetPort() uint32 {
+func (x *HealthCheck) GetPort() uint32 {
 	if x != nil {
 		return x.Port
 	}
 	return 0
 }
 
-func (x *Health) GetCommand() []string {
+func (x *HealthCheck) GetCommand() []string {
 	if x != nil {
 		return x.Command
 	}
 	return nil
 }
 
-func (x *Health) GetEvery() *durationpb.Duration {
+func (x *HealthCheck) GetInterval() *durationpb.Duration {
 	if x != nil {
-		return x.Every
+		return x.Interval
 	}
 	return nil
 }
@@ -2247,7 +2247,7 @@ func (x *NetworkInterface) GetAddresses() []string {
 
 // FirstBoot is what cloud-init reads in the guest (NoCloud). Kept whole, so
 // that every server makes the same of it.
-type FirstBoot struct {
+type CloudInit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Grows with each change: cloud-init then begins anew.
 	Revision uint32 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -2266,20 +2266,20 @@ type FirstBoot struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FirstBoot) Reset() {
-	*x = FirstBoot{}
+func (x *CloudInit) Reset() {
+	*x = CloudInit{}
 	mi := &file_argon_v1_machine_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FirstBoot) String() string {
+func (x *CloudInit) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FirstBoot) ProtoMessage() {}
+func (*CloudInit) ProtoMessage() {}
 
-func (x *FirstBoot) ProtoReflect() protoreflect.Message {
+func (x *CloudInit) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_machine_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2291,54 +2291,54 @@ func (x *FirstBoot) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FirstBoot.ProtoReflect.Descriptor instead.
-func (*FirstBoot) Descriptor() ([]byte, []int) {
+// Deprecated: Use CloudInit.ProtoReflect.Descriptor instead.
+func (*CloudInit) Descriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *FirstBoot) GetRevision() uint32 {
+func (x *CloudInit) GetRevision() uint32 {
 	if x != nil {
 		return x.Revision
 	}
 	return 0
 }
 
-func (x *FirstBoot) GetUser() string {
+func (x *CloudInit) GetUser() string {
 	if x != nil {
 		return x.User
 	}
 	return ""
 }
 
-func (x *FirstBoot) GetSshKeys() []string {
+func (x *CloudInit) GetSshKeys() []string {
 	if x != nil {
 		return x.SshKeys
 	}
 	return nil
 }
 
-func (x *FirstBoot) GetPasswordHash() string {
+func (x *CloudInit) GetPasswordHash() string {
 	if x != nil {
 		return x.PasswordHash
 	}
 	return ""
 }
 
-func (x *FirstBoot) GetUserData() []byte {
+func (x *CloudInit) GetUserData() []byte {
 	if x != nil {
 		return x.UserData
 	}
 	return nil
 }
 
-func (x *FirstBoot) GetNetworkConfig() []byte {
+func (x *CloudInit) GetNetworkConfig() []byte {
 	if x != nil {
 		return x.NetworkConfig
 	}
 	return nil
 }
 
-func (x *FirstBoot) GetContentId() string {
+func (x *CloudInit) GetContentId() string {
 	if x != nil {
 		return x.ContentId
 	}
@@ -2347,8 +2347,8 @@ func (x *FirstBoot) GetContentId() string {
 
 // MachineRun is what is wanted of a machine now.
 type MachineRun struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Wanted Wanted                 `protobuf:"varint,1,opt,name=wanted,proto3,enum=argon.v1.Wanted" json:"wanted,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Desired DesiredState           `protobuf:"varint,1,opt,name=desired,proto3,enum=argon.v1.DesiredState" json:"desired,omitempty"`
 	// The next stop is forced at once.
 	ForceStop bool `protobuf:"varint,2,opt,name=force_stop,json=forceStop,proto3" json:"force_stop,omitempty"`
 	// What it goes on from when it starts next; absent: it boots.
@@ -2398,11 +2398,11 @@ func (*MachineRun) Descriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *MachineRun) GetWanted() Wanted {
+func (x *MachineRun) GetDesired() DesiredState {
 	if x != nil {
-		return x.Wanted
+		return x.Desired
 	}
-	return Wanted_WANTED_UNSPECIFIED
+	return DesiredState_DESIRED_STATE_UNSPECIFIED
 }
 
 func (x *MachineRun) GetForceStop() bool {
@@ -2454,10 +2454,10 @@ type Resume struct {
 	CheckpointId string                 `protobuf:"bytes,1,opt,name=checkpoint_id,json=checkpointId,proto3" json:"checkpoint_id,omitempty"`
 	// The memory was found whole, and the disks have been told to go back to the
 	// checkpoint's snapshots, if it has any.
-	Checked bool `protobuf:"varint,2,opt,name=checked,proto3" json:"checked,omitempty"`
+	Verified bool `protobuf:"varint,2,opt,name=verified,proto3" json:"verified,omitempty"`
 	// Where the checkpoint can't be used the machine is started instead of being
 	// stopped.
-	OrStart bool `protobuf:"varint,3,opt,name=or_start,json=orStart,proto3" json:"or_start,omitempty"`
+	BootOnFailure bool `protobuf:"varint,3,opt,name=boot_on_failure,json=bootOnFailure,proto3" json:"boot_on_failure,omitempty"`
 	// The server that the machine is to go on on; empty: any.
 	ServerId      string `protobuf:"bytes,4,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2501,16 +2501,16 @@ func (x *Resume) GetCheckpointId() string {
 	return ""
 }
 
-func (x *Resume) GetChecked() bool {
+func (x *Resume) GetVerified() bool {
 	if x != nil {
-		return x.Checked
+		return x.Verified
 	}
 	return false
 }
 
-func (x *Resume) GetOrStart() bool {
+func (x *Resume) GetBootOnFailure() bool {
 	if x != nil {
-		return x.OrStart
+		return x.BootOnFailure
 	}
 	return false
 }
@@ -2541,10 +2541,10 @@ type Assignment struct {
 	LastMigration *MigrationReport `protobuf:"bytes,6,opt,name=last_migration,json=lastMigration,proto3" json:"last_migration,omitempty"`
 	// What the guest that was started last is made of, where that differs from the
 	// spec; only what waits for the next start. Absent: it was never started.
-	InForce *Hardware `protobuf:"bytes,7,opt,name=in_force,json=inForce,proto3" json:"in_force,omitempty"`
+	ActiveHardware *Hardware `protobuf:"bytes,7,opt,name=active_hardware,json=activeHardware,proto3" json:"active_hardware,omitempty"`
 	// The server that a machine which does not run ran on last; what its console
 	// printed last is kept there.
-	RanOn string `protobuf:"bytes,8,opt,name=ran_on,json=ranOn,proto3" json:"ran_on,omitempty"`
+	LastServerId string `protobuf:"bytes,8,opt,name=last_server_id,json=lastServerId,proto3" json:"last_server_id,omitempty"`
 	// When a copy of a program was last restarted so that servers are evenly full.
 	LastBalanced  *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last_balanced,json=lastBalanced,proto3" json:"last_balanced,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2623,16 +2623,16 @@ func (x *Assignment) GetLastMigration() *MigrationReport {
 	return nil
 }
 
-func (x *Assignment) GetInForce() *Hardware {
+func (x *Assignment) GetActiveHardware() *Hardware {
 	if x != nil {
-		return x.InForce
+		return x.ActiveHardware
 	}
 	return nil
 }
 
-func (x *Assignment) GetRanOn() string {
+func (x *Assignment) GetLastServerId() string {
 	if x != nil {
-		return x.RanOn
+		return x.LastServerId
 	}
 	return ""
 }
@@ -2658,10 +2658,10 @@ type Hardware struct {
 	Networks []*Device `protobuf:"bytes,5,rep,name=networks,proto3" json:"networks,omitempty"`
 	// What its processors can do. Unspecified: it is emulated, or was started by an older server, as
 	// with "host"; then the name is that of its server's.
-	Processor     Processor `protobuf:"varint,6,opt,name=processor,proto3,enum=argon.v1.Processor" json:"processor,omitempty"`
-	ProcessorName string    `protobuf:"bytes,7,opt,name=processor_name,json=processorName,proto3" json:"processor_name,omitempty"`
+	CpuLevel CpuLevel `protobuf:"varint,6,opt,name=cpu_level,json=cpuLevel,proto3,enum=argon.v1.CpuLevel" json:"cpu_level,omitempty"`
+	CpuName  string   `protobuf:"bytes,7,opt,name=cpu_name,json=cpuName,proto3" json:"cpu_name,omitempty"`
 	// The model that they are of (Settings.processor_model).
-	ProcessorModel string `protobuf:"bytes,8,opt,name=processor_model,json=processorModel,proto3" json:"processor_model,omitempty"`
+	CpuModel string `protobuf:"bytes,8,opt,name=cpu_model,json=cpuModel,proto3" json:"cpu_model,omitempty"`
 	// The drives that it was given for what was in them. They stay when they are empty.
 	CdDrive     bool `protobuf:"varint,9,opt,name=cd_drive,json=cdDrive,proto3" json:"cd_drive,omitempty"`
 	FloppyDrive bool `protobuf:"varint,10,opt,name=floppy_drive,json=floppyDrive,proto3" json:"floppy_drive,omitempty"`
@@ -2741,23 +2741,23 @@ func (x *Hardware) GetNetworks() []*Device {
 	return nil
 }
 
-func (x *Hardware) GetProcessor() Processor {
+func (x *Hardware) GetCpuLevel() CpuLevel {
 	if x != nil {
-		return x.Processor
+		return x.CpuLevel
 	}
-	return Processor_PROCESSOR_UNSPECIFIED
+	return CpuLevel_CPU_LEVEL_UNSPECIFIED
 }
 
-func (x *Hardware) GetProcessorName() string {
+func (x *Hardware) GetCpuName() string {
 	if x != nil {
-		return x.ProcessorName
+		return x.CpuName
 	}
 	return ""
 }
 
-func (x *Hardware) GetProcessorModel() string {
+func (x *Hardware) GetCpuModel() string {
 	if x != nil {
-		return x.ProcessorModel
+		return x.CpuModel
 	}
 	return ""
 }
@@ -2869,7 +2869,7 @@ type Move struct {
 	// It may start again where it was: somebody wants it restarted.
 	Restart bool `protobuf:"varint,4,opt,name=restart,proto3" json:"restart,omitempty"`
 	// The machine of a higher priority that gets its room; empty: none does.
-	YieldsTo      string `protobuf:"bytes,5,opt,name=yields_to,json=yieldsTo,proto3" json:"yields_to,omitempty"`
+	PreemptedBy   string `protobuf:"bytes,5,opt,name=preempted_by,json=preemptedBy,proto3" json:"preempted_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2932,9 +2932,9 @@ func (x *Move) GetRestart() bool {
 	return false
 }
 
-func (x *Move) GetYieldsTo() string {
+func (x *Move) GetPreemptedBy() string {
 	if x != nil {
-		return x.YieldsTo
+		return x.PreemptedBy
 	}
 	return ""
 }
@@ -3301,7 +3301,7 @@ type MachineStatus struct {
 	// Why its disks and network cards are not as wanted yet; one line.
 	DevicesDetail string `protobuf:"bytes,11,opt,name=devices_detail,json=devicesDetail,proto3" json:"devices_detail,omitempty"`
 	// Of a copy of a program that is asked for its health: the last answer was not good.
-	Unwell bool `protobuf:"varint,12,opt,name=unwell,proto3" json:"unwell,omitempty"`
+	Unhealthy bool `protobuf:"varint,12,opt,name=unhealthy,proto3" json:"unhealthy,omitempty"`
 	// The size of each disk as it was last announced to the running guest.
 	DiskSizes     []*DiskSize `protobuf:"bytes,20,rep,name=disk_sizes,json=diskSizes,proto3" json:"disk_sizes,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3415,9 +3415,9 @@ func (x *MachineStatus) GetDevicesDetail() string {
 	return ""
 }
 
-func (x *MachineStatus) GetUnwell() bool {
+func (x *MachineStatus) GetUnhealthy() bool {
 	if x != nil {
-		return x.Unwell
+		return x.Unhealthy
 	}
 	return false
 }
@@ -3556,7 +3556,7 @@ var File_argon_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb3\x02\n" +
+	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbf\x02\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12&\n" +
@@ -3566,22 +3566,24 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"assignment\x12/\n" +
 	"\x06status\x18\x05 \x01(\v2\x17.argon.v1.MachineStatusR\x06status\x12\x1f\n" +
 	"\vcloned_from\x18\x06 \x01(\tR\n" +
-	"clonedFrom\x12)\n" +
-	"\acopy_of\x18\a \x01(\v2\x10.argon.v1.CopyOfR\x06copyOf\"\xdf\x01\n" +
-	"\x06CopyOf\x12\x1d\n" +
+	"clonedFrom\x125\n" +
+	"\vinstance_of\x18\a \x01(\v2\x14.argon.v1.InstanceOfR\n" +
+	"instanceOf\"\xe2\x01\n" +
 	"\n" +
-	"program_id\x18\x01 \x01(\tR\tprogramId\x12\x18\n" +
-	"\aprogram\x18\x02 \x01(\tR\aprogram\x12\x16\n" +
+	"InstanceOf\x12\x15\n" +
+	"\x06app_id\x18\x01 \x01(\tR\x05appId\x12\x10\n" +
+	"\x03app\x18\x02 \x01(\tR\x03app\x12\x16\n" +
 	"\x06number\x18\x03 \x01(\rR\x06number\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\rR\brevision\x12\x1b\n" +
 	"\tserver_id\x18\x05 \x01(\tR\bserverId\x12\x10\n" +
-	"\x03run\x18\x06 \x01(\rR\x03run\x12\x14\n" +
-	"\x05tries\x18\a \x01(\rR\x05tries\x12#\n" +
-	"\x03end\x18\b \x01(\v2\x11.argon.v1.TaskEndR\x03end\"_\n" +
-	"\aTaskEnd\x12\x12\n" +
-	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x10\n" +
-	"\x03how\x18\x02 \x01(\tR\x03how\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xb1\a\n" +
+	"\x03run\x18\x06 \x01(\rR\x03run\x12\x1a\n" +
+	"\battempts\x18\a \x01(\rR\battempts\x12,\n" +
+	"\x06result\x18\b \x01(\v2\x14.argon.v1.TaskResultR\x06result\"r\n" +
+	"\n" +
+	"TaskResult\x12\x12\n" +
+	"\x04code\x18\x01 \x01(\x05R\x04code\x12 \n" +
+	"\vdescription\x18\x02 \x01(\tR\vdescription\x12.\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xe0\a\n" +
 	"\vMachineSpec\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
@@ -3593,36 +3595,36 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bfirmware\x18\a \x01(\x0e2\x12.argon.v1.FirmwareR\bfirmware\x12(\n" +
 	"\x06limits\x18\b \x01(\v2\x10.argon.v1.LimitsR\x06limits\x122\n" +
 	"\n" +
-	"first_boot\x18\t \x01(\v2\x13.argon.v1.FirstBootR\tfirstBoot\x12)\n" +
+	"cloud_init\x18\t \x01(\v2\x13.argon.v1.CloudInitR\tcloudInit\x121\n" +
 	"\aon_loss\x18\n" +
-	" \x01(\x0e2\x10.argon.v1.OnLossR\x06onLoss\x12D\n" +
-	"\x10checkpoint_every\x18\v \x01(\v2\x19.google.protobuf.DurationR\x0fcheckpointEvery\x12)\n" +
+	" \x01(\x0e2\x18.argon.v1.FailoverPolicyR\x06onLoss\x12J\n" +
+	"\x13checkpoint_interval\x18\v \x01(\v2\x19.google.protobuf.DurationR\x12checkpointInterval\x12)\n" +
 	"\x10checkpoints_kept\x18\f \x01(\rR\x0fcheckpointsKept\x12<\n" +
 	"\fstop_timeout\x18\r \x01(\v2\x19.google.protobuf.DurationR\vstopTimeout\x121\n" +
-	"\tcontainer\x18\x0e \x01(\v2\x13.argon.v1.ContainerR\tcontainer\x12%\n" +
-	"\x05moves\x18\x0f \x01(\x0e2\x0f.argon.v1.MovesR\x05moves\x12.\n" +
-	"\bpriority\x18\x10 \x01(\x0e2\x12.argon.v1.PriorityR\bpriority\x12\x14\n" +
-	"\x05apart\x18\x11 \x01(\tR\x05apart\x12\x1a\n" +
-	"\btogether\x18\x12 \x01(\tR\btogether\x12%\n" +
+	"\tcontainer\x18\x0e \x01(\v2\x13.argon.v1.ContainerR\tcontainer\x127\n" +
+	"\trebalance\x18\x0f \x01(\x0e2\x19.argon.v1.RebalancePolicyR\trebalance\x12.\n" +
+	"\bpriority\x18\x10 \x01(\x0e2\x12.argon.v1.PriorityR\bpriority\x12#\n" +
+	"\ranti_affinity\x18\x11 \x01(\tR\fantiAffinity\x12\x1a\n" +
+	"\baffinity\x18\x12 \x01(\tR\baffinity\x12%\n" +
 	"\x05model\x18\x13 \x01(\v2\x0f.argon.v1.ModelR\x05model\x12\x19\n" +
 	"\bmax_cpus\x18\x14 \x01(\rR\amaxCpus\x12(\n" +
 	"\x10max_memory_bytes\x18\x15 \x01(\x04R\x0emaxMemoryBytes\x12\x19\n" +
-	"\bboot_url\x18\x16 \x01(\tR\abootUrl\"\x86\x04\n" +
+	"\bboot_url\x18\x16 \x01(\tR\abootUrl\"\x87\x04\n" +
 	"\x05Model\x12\x18\n" +
 	"\aprofile\x18\x01 \x01(\tR\aprofile\x12+\n" +
 	"\achipset\x18\x02 \x01(\x0e2\x11.argon.v1.ChipsetR\achipset\x12,\n" +
-	"\bdisk_bus\x18\x03 \x01(\x0e2\x11.argon.v1.DiskBusR\adiskBus\x12'\n" +
-	"\x04card\x18\x04 \x01(\x0e2\x13.argon.v1.CardModelR\x04card\x12+\n" +
+	"\bdisk_bus\x18\x03 \x01(\x0e2\x11.argon.v1.DiskBusR\adiskBus\x12$\n" +
+	"\x03nic\x18\x04 \x01(\x0e2\x12.argon.v1.NicModelR\x03nic\x12+\n" +
 	"\apointer\x18\x05 \x01(\x0e2\x11.argon.v1.PointerR\apointer\x12%\n" +
 	"\x05clock\x18\x06 \x01(\x0e2\x0f.argon.v1.ClockR\x05clock\x12&\n" +
-	"\x04boot\x18\a \x01(\x0e2\x12.argon.v1.BootFromR\x04boot\x12(\n" +
-	"\x06screen\x18\b \x01(\x0e2\x10.argon.v1.ScreenR\x06screen\x12.\n" +
+	"\x04boot\x18\a \x01(\x0e2\x12.argon.v1.BootFromR\x04boot\x12,\n" +
+	"\x06screen\x18\b \x01(\x0e2\x14.argon.v1.VideoModelR\x06screen\x12.\n" +
 	"\bkeyboard\x18\t \x01(\x0e2\x12.argon.v1.KeyboardR\bkeyboard\x12\x1f\n" +
 	"\x03tpm\x18\n" +
 	" \x01(\x0e2\r.argon.v1.TpmR\x03tpm\x125\n" +
 	"\vsecure_boot\x18\v \x01(\x0e2\x14.argon.v1.SecureBootR\n" +
 	"secureBoot\x121\n" +
-	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\"\x88\x04\n" +
+	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\"\xa0\x04\n" +
 	"\tContainer\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
@@ -3631,18 +3633,18 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x04user\x18\x05 \x01(\tR\x04user\x12\x19\n" +
 	"\bwork_dir\x18\x06 \x01(\tR\aworkDir\x12\x1b\n" +
 	"\tread_only\x18\a \x01(\bR\breadOnly\x12'\n" +
-	"\x06mounts\x18\b \x03(\v2\x0f.argon.v1.MountR\x06mounts\x12(\n" +
-	"\x06health\x18\t \x01(\v2\x10.argon.v1.HealthR\x06health\x12-\n" +
+	"\x06mounts\x18\b \x03(\v2\x0f.argon.v1.MountR\x06mounts\x12-\n" +
+	"\x06health\x18\t \x01(\v2\x15.argon.v1.HealthCheckR\x06health\x12-\n" +
 	"\asecrets\x18\n" +
-	" \x03(\v2\x13.argon.v1.SecretUseR\asecrets\x12#\n" +
+	" \x03(\v2\x13.argon.v1.SecretRefR\asecrets\x12#\n" +
 	"\rreload_signal\x18\v \x01(\tR\freloadSignal\x12\x1a\n" +
 	"\bterminal\x18\f \x01(\bR\bterminal\x120\n" +
 	"\x14writable_layer_bytes\x18( \x01(\x04R\x12writableLayerBytes\x12\x1d\n" +
 	"\n" +
-	"pids_limit\x18) \x01(\rR\tpidsLimit\x12\x14\n" +
-	"\x05share\x18\r \x01(\tR\x05share\x12\x10\n" +
+	"pids_limit\x18) \x01(\rR\tpidsLimit\x12'\n" +
+	"\x0fmessaging_group\x18\r \x01(\tR\x0emessagingGroup\x12\x10\n" +
 	"\x03bus\x18\x0e \x01(\bR\x03bus\"i\n" +
-	"\tSecretUse\x12\x12\n" +
+	"\tSecretRef\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bvariable\x18\x02 \x01(\tR\bvariable\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\tR\x04path\x12\x18\n" +
@@ -3651,12 +3653,12 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\x1f\n" +
 	"\vfile_system\x18\x03 \x01(\tR\n" +
-	"fileSystem\"\x84\x01\n" +
-	"\x06Health\x12\x1b\n" +
+	"fileSystem\"\x8f\x01\n" +
+	"\vHealthCheck\x12\x1b\n" +
 	"\thttp_path\x18\x01 \x01(\tR\bhttpPath\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x18\n" +
-	"\acommand\x18\x03 \x03(\tR\acommand\x12/\n" +
-	"\x05every\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05every\"\xd1\x01\n" +
+	"\acommand\x18\x03 \x03(\tR\acommand\x125\n" +
+	"\binterval\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\binterval\"\xd1\x01\n" +
 	"\x06Limits\x12\x1f\n" +
 	"\vcpu_percent\x18\x01 \x01(\rR\n" +
 	"cpuPercent\x12\x1d\n" +
@@ -3675,7 +3677,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"network_id\x18\x02 \x01(\tR\tnetworkId\x12\x1c\n" +
 	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xf7\x01\n" +
-	"\tFirstBoot\x12\x1a\n" +
+	"\tCloudInit\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\rR\brevision\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x1e\n" +
 	"\bssh_keys\x18\x03 \x03(\tB\x03\x80\x01\x01R\asshKeys\x12(\n" +
@@ -3683,22 +3685,22 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tuser_data\x18\x05 \x01(\fB\x03\x80\x01\x01R\buserData\x12*\n" +
 	"\x0enetwork_config\x18\x06 \x01(\fB\x03\x80\x01\x01R\rnetworkConfig\x12\"\n" +
 	"\n" +
-	"content_id\x18\a \x01(\tB\x03\x80\x01\x01R\tcontentId\"\x8e\x02\n" +
+	"content_id\x18\a \x01(\tB\x03\x80\x01\x01R\tcontentId\"\x96\x02\n" +
 	"\n" +
-	"MachineRun\x12(\n" +
-	"\x06wanted\x18\x01 \x01(\x0e2\x10.argon.v1.WantedR\x06wanted\x12\x1d\n" +
+	"MachineRun\x120\n" +
+	"\adesired\x18\x01 \x01(\x0e2\x16.argon.v1.DesiredStateR\adesired\x12\x1d\n" +
 	"\n" +
 	"force_stop\x18\x02 \x01(\bR\tforceStop\x12(\n" +
 	"\x06resume\x18\x03 \x01(\v2\x10.argon.v1.ResumeR\x06resume\x12\x19\n" +
 	"\bstart_on\x18\x04 \x01(\tR\astartOn\x12\x1c\n" +
 	"\tdetaching\x18\x05 \x03(\tR\tdetaching\x12#\n" +
 	"\rgeneration_id\x18\x06 \x01(\tR\fgenerationId\x12/\n" +
-	"\tboot_once\x18\a \x01(\x0e2\x12.argon.v1.BootFromR\bbootOnce\"\x7f\n" +
+	"\tboot_once\x18\a \x01(\x0e2\x12.argon.v1.BootFromR\bbootOnce\"\x8e\x01\n" +
 	"\x06Resume\x12#\n" +
-	"\rcheckpoint_id\x18\x01 \x01(\tR\fcheckpointId\x12\x18\n" +
-	"\achecked\x18\x02 \x01(\bR\achecked\x12\x19\n" +
-	"\bor_start\x18\x03 \x01(\bR\aorStart\x12\x1b\n" +
-	"\tserver_id\x18\x04 \x01(\tR\bserverId\"\xfe\x02\n" +
+	"\rcheckpoint_id\x18\x01 \x01(\tR\fcheckpointId\x12\x1a\n" +
+	"\bverified\x18\x02 \x01(\bR\bverified\x12&\n" +
+	"\x0fboot_on_failure\x18\x03 \x01(\bR\rbootOnFailure\x12\x1b\n" +
+	"\tserver_id\x18\x04 \x01(\tR\bserverId\"\x9b\x03\n" +
 	"\n" +
 	"Assignment\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x14\n" +
@@ -3707,19 +3709,19 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"last_epoch\x18\x03 \x01(\x04R\tlastEpoch\x12\"\n" +
 	"\x04move\x18\x04 \x01(\v2\x0e.argon.v1.MoveR\x04move\x121\n" +
 	"\tmigration\x18\x05 \x01(\v2\x13.argon.v1.MigrationR\tmigration\x12@\n" +
-	"\x0elast_migration\x18\x06 \x01(\v2\x19.argon.v1.MigrationReportR\rlastMigration\x12-\n" +
-	"\bin_force\x18\a \x01(\v2\x12.argon.v1.HardwareR\ainForce\x12\x15\n" +
-	"\x06ran_on\x18\b \x01(\tR\x05ranOn\x12?\n" +
-	"\rlast_balanced\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\flastBalanced\"\x8e\x04\n" +
+	"\x0elast_migration\x18\x06 \x01(\v2\x19.argon.v1.MigrationReportR\rlastMigration\x12;\n" +
+	"\x0factive_hardware\x18\a \x01(\v2\x12.argon.v1.HardwareR\x0eactiveHardware\x12$\n" +
+	"\x0elast_server_id\x18\b \x01(\tR\flastServerId\x12?\n" +
+	"\rlast_balanced\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\flastBalanced\"\xf4\x03\n" +
 	"\bHardware\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x12\n" +
 	"\x04seed\x18\x03 \x01(\bR\x04seed\x12&\n" +
 	"\x05disks\x18\x04 \x03(\v2\x10.argon.v1.DeviceR\x05disks\x12,\n" +
-	"\bnetworks\x18\x05 \x03(\v2\x10.argon.v1.DeviceR\bnetworks\x121\n" +
-	"\tprocessor\x18\x06 \x01(\x0e2\x13.argon.v1.ProcessorR\tprocessor\x12%\n" +
-	"\x0eprocessor_name\x18\a \x01(\tR\rprocessorName\x12'\n" +
-	"\x0fprocessor_model\x18\b \x01(\tR\x0eprocessorModel\x12\x19\n" +
+	"\bnetworks\x18\x05 \x03(\v2\x10.argon.v1.DeviceR\bnetworks\x12/\n" +
+	"\tcpu_level\x18\x06 \x01(\x0e2\x12.argon.v1.CpuLevelR\bcpuLevel\x12\x19\n" +
+	"\bcpu_name\x18\a \x01(\tR\acpuName\x12\x1b\n" +
+	"\tcpu_model\x18\b \x01(\tR\bcpuModel\x12\x19\n" +
 	"\bcd_drive\x18\t \x01(\bR\acdDrive\x12!\n" +
 	"\ffloppy_drive\x18\n" +
 	" \x01(\bR\vfloppyDrive\x12/\n" +
@@ -3729,13 +3731,13 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x11boot_memory_bytes\x18\x0e \x01(\x04R\x0fbootMemoryBytes\",\n" +
 	"\x06Device\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
-	"\x04slot\x18\x02 \x01(\rR\x04slot\"\xab\x01\n" +
+	"\x04slot\x18\x02 \x01(\rR\x04slot\"\xb1\x01\n" +
 	"\x04Move\x12$\n" +
 	"\x0efrom_server_id\x18\x01 \x01(\tR\ffromServerId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x18\n" +
-	"\arestart\x18\x04 \x01(\bR\arestart\x12\x1b\n" +
-	"\tyields_to\x18\x05 \x01(\tR\byieldsTo\"\xbe\x02\n" +
+	"\arestart\x18\x04 \x01(\bR\arestart\x12!\n" +
+	"\fpreempted_by\x18\x05 \x01(\tR\vpreemptedBy\"\xbe\x02\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12 \n" +
 	"\fto_server_id\x18\x02 \x01(\tR\n" +
@@ -3769,7 +3771,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\aresumed\x12\x1c\n" +
 	"\tcancelled\x18\v \x01(\bR\tcancelled\x12;\n" +
 	"\vdrain_since\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"drainSince\"\xf3\x03\n" +
+	"drainSince\"\xf9\x03\n" +
 	"\rMachineStatus\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12\x14\n" +
@@ -3782,8 +3784,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x05guest\x18\t \x01(\v2\x13.argon.v1.GuestInfoR\x05guest\x12!\n" +
 	"\fmachine_type\x18\n" +
 	" \x01(\tR\vmachineType\x12%\n" +
-	"\x0edevices_detail\x18\v \x01(\tR\rdevicesDetail\x12\x16\n" +
-	"\x06unwell\x18\f \x01(\bR\x06unwell\x121\n" +
+	"\x0edevices_detail\x18\v \x01(\tR\rdevicesDetail\x12\x1c\n" +
+	"\tunhealthy\x18\f \x01(\bR\tunhealthy\x121\n" +
 	"\n" +
 	"disk_sizes\x18\x14 \x03(\v2\x12.argon.v1.DiskSizeR\tdiskSizes\"\\\n" +
 	"\bDiskSize\x12\x1b\n" +
@@ -3794,13 +3796,13 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tGuestInfo\x12\x1a\n" +
 	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x0e\n" +
 	"\x02os\x18\x02 \x01(\tR\x02os\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses*V\n" +
-	"\x06Screen\x12\x16\n" +
-	"\x12SCREEN_UNSPECIFIED\x10\x00\x12\x0e\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses*n\n" +
 	"\n" +
-	"SCREEN_VGA\x10\x01\x12\x11\n" +
-	"\rSCREEN_CIRRUS\x10\x02\x12\x11\n" +
-	"\rSCREEN_VMWARE\x10\x03*H\n" +
+	"VideoModel\x12\x1b\n" +
+	"\x17VIDEO_MODEL_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fVIDEO_MODEL_VGA\x10\x01\x12\x16\n" +
+	"\x12VIDEO_MODEL_CIRRUS\x10\x02\x12\x16\n" +
+	"\x12VIDEO_MODEL_VMWARE\x10\x03*H\n" +
 	"\bKeyboard\x12\x18\n" +
 	"\x14KEYBOARD_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fKEYBOARD_PS2\x10\x01\x12\x10\n" +
@@ -3830,15 +3832,15 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\rDISK_BUS_SCSI\x10\x02\x12\x11\n" +
 	"\rDISK_BUS_NVME\x10\x03\x12\x11\n" +
 	"\rDISK_BUS_SATA\x10\x04\x12\x10\n" +
-	"\fDISK_BUS_IDE\x10\x05*\xae\x01\n" +
-	"\tCardModel\x12\x1a\n" +
-	"\x16CARD_MODEL_UNSPECIFIED\x10\x00\x12\x15\n" +
-	"\x11CARD_MODEL_VIRTIO\x10\x01\x12\x15\n" +
-	"\x11CARD_MODEL_E1000E\x10\x02\x12\x14\n" +
-	"\x10CARD_MODEL_E1000\x10\x03\x12\x16\n" +
-	"\x12CARD_MODEL_RTL8139\x10\x04\x12\x14\n" +
-	"\x10CARD_MODEL_PCNET\x10\x05\x12\x13\n" +
-	"\x0fCARD_MODEL_NE2K\x10\x06*X\n" +
+	"\fDISK_BUS_IDE\x10\x05*\xa6\x01\n" +
+	"\bNicModel\x12\x19\n" +
+	"\x15NIC_MODEL_UNSPECIFIED\x10\x00\x12\x14\n" +
+	"\x10NIC_MODEL_VIRTIO\x10\x01\x12\x14\n" +
+	"\x10NIC_MODEL_E1000E\x10\x02\x12\x13\n" +
+	"\x0fNIC_MODEL_E1000\x10\x03\x12\x15\n" +
+	"\x11NIC_MODEL_RTL8139\x10\x04\x12\x13\n" +
+	"\x0fNIC_MODEL_PCNET\x10\x05\x12\x12\n" +
+	"\x0eNIC_MODEL_NE2K\x10\x06*X\n" +
 	"\aPointer\x12\x17\n" +
 	"\x13POINTER_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0ePOINTER_VIRTIO\x10\x01\x12\x0f\n" +
@@ -3858,25 +3860,25 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x14PRIORITY_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fPRIORITY_LOW\x10\x01\x12\x11\n" +
 	"\rPRIORITY_HIGH\x10\x02\x12\x14\n" +
-	"\x10PRIORITY_HIGHEST\x10\x03*A\n" +
-	"\x05Moves\x12\x15\n" +
-	"\x11MOVES_UNSPECIFIED\x10\x00\x12\x0f\n" +
-	"\vMOVES_NEVER\x10\x01\x12\x10\n" +
-	"\fMOVES_ALWAYS\x10\x02*J\n" +
+	"\x10PRIORITY_HIGHEST\x10\x03*l\n" +
+	"\x0fRebalancePolicy\x12 \n" +
+	"\x1cREBALANCE_POLICY_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16REBALANCE_POLICY_NEVER\x10\x01\x12\x1b\n" +
+	"\x17REBALANCE_POLICY_ALWAYS\x10\x02*J\n" +
 	"\bFirmware\x12\x18\n" +
 	"\x14FIRMWARE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rFIRMWARE_BIOS\x10\x01\x12\x11\n" +
-	"\rFIRMWARE_UEFI\x10\x02*J\n" +
-	"\x06OnLoss\x12\x17\n" +
-	"\x13ON_LOSS_UNSPECIFIED\x10\x00\x12\x13\n" +
-	"\x0fON_LOSS_RESTART\x10\x01\x12\x12\n" +
-	"\x0eON_LOSS_RESUME\x10\x02*r\n" +
-	"\x06Wanted\x12\x16\n" +
-	"\x12WANTED_UNSPECIFIED\x10\x00\x12\x12\n" +
-	"\x0eWANTED_RUNNING\x10\x01\x12\x12\n" +
-	"\x0eWANTED_STOPPED\x10\x02\x12\x12\n" +
-	"\x0eWANTED_REMOVED\x10\x03\x12\x14\n" +
-	"\x10WANTED_SUSPENDED\x10\x04*m\n" +
+	"\rFIRMWARE_UEFI\x10\x02*j\n" +
+	"\x0eFailoverPolicy\x12\x1f\n" +
+	"\x1bFAILOVER_POLICY_UNSPECIFIED\x10\x00\x12\x1b\n" +
+	"\x17FAILOVER_POLICY_RESTART\x10\x01\x12\x1a\n" +
+	"\x16FAILOVER_POLICY_RESUME\x10\x02*\x9b\x01\n" +
+	"\fDesiredState\x12\x1d\n" +
+	"\x19DESIRED_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
+	"\x15DESIRED_STATE_RUNNING\x10\x01\x12\x19\n" +
+	"\x15DESIRED_STATE_STOPPED\x10\x02\x12\x19\n" +
+	"\x15DESIRED_STATE_REMOVED\x10\x03\x12\x1b\n" +
+	"\x17DESIRED_STATE_SUSPENDED\x10\x04*m\n" +
 	"\x0eMigrationPhase\x12\x1f\n" +
 	"\x1bMIGRATION_PHASE_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19MIGRATION_PHASE_PREPARING\x10\x01\x12\x1b\n" +
@@ -3908,37 +3910,37 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
 var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_argon_v1_machine_proto_goTypes = []any{
-	(Screen)(0),                   // 0: argon.v1.Screen
+	(VideoModel)(0),               // 0: argon.v1.VideoModel
 	(Keyboard)(0),                 // 1: argon.v1.Keyboard
 	(Tpm)(0),                      // 2: argon.v1.Tpm
 	(SecureBoot)(0),               // 3: argon.v1.SecureBoot
 	(Iothreads)(0),                // 4: argon.v1.Iothreads
 	(Chipset)(0),                  // 5: argon.v1.Chipset
 	(DiskBus)(0),                  // 6: argon.v1.DiskBus
-	(CardModel)(0),                // 7: argon.v1.CardModel
+	(NicModel)(0),                 // 7: argon.v1.NicModel
 	(Pointer)(0),                  // 8: argon.v1.Pointer
 	(Clock)(0),                    // 9: argon.v1.Clock
 	(BootFrom)(0),                 // 10: argon.v1.BootFrom
 	(Priority)(0),                 // 11: argon.v1.Priority
-	(Moves)(0),                    // 12: argon.v1.Moves
+	(RebalancePolicy)(0),          // 12: argon.v1.RebalancePolicy
 	(Firmware)(0),                 // 13: argon.v1.Firmware
-	(OnLoss)(0),                   // 14: argon.v1.OnLoss
-	(Wanted)(0),                   // 15: argon.v1.Wanted
+	(FailoverPolicy)(0),           // 14: argon.v1.FailoverPolicy
+	(DesiredState)(0),             // 15: argon.v1.DesiredState
 	(MigrationPhase)(0),           // 16: argon.v1.MigrationPhase
 	(MachineState)(0),             // 17: argon.v1.MachineState
 	(*Machine)(nil),               // 18: argon.v1.Machine
-	(*CopyOf)(nil),                // 19: argon.v1.CopyOf
-	(*TaskEnd)(nil),               // 20: argon.v1.TaskEnd
+	(*InstanceOf)(nil),            // 19: argon.v1.InstanceOf
+	(*TaskResult)(nil),            // 20: argon.v1.TaskResult
 	(*MachineSpec)(nil),           // 21: argon.v1.MachineSpec
 	(*Model)(nil),                 // 22: argon.v1.Model
 	(*Container)(nil),             // 23: argon.v1.Container
-	(*SecretUse)(nil),             // 24: argon.v1.SecretUse
+	(*SecretRef)(nil),             // 24: argon.v1.SecretRef
 	(*Mount)(nil),                 // 25: argon.v1.Mount
-	(*Health)(nil),                // 26: argon.v1.Health
+	(*HealthCheck)(nil),           // 26: argon.v1.HealthCheck
 	(*Limits)(nil),                // 27: argon.v1.Limits
 	(*PublishedPort)(nil),         // 28: argon.v1.PublishedPort
 	(*NetworkInterface)(nil),      // 29: argon.v1.NetworkInterface
-	(*FirstBoot)(nil),             // 30: argon.v1.FirstBoot
+	(*CloudInit)(nil),             // 30: argon.v1.CloudInit
 	(*MachineRun)(nil),            // 31: argon.v1.MachineRun
 	(*Resume)(nil),                // 32: argon.v1.Resume
 	(*Assignment)(nil),            // 33: argon.v1.Assignment
@@ -3955,7 +3957,7 @@ var file_argon_v1_machine_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil), // 44: google.protobuf.Timestamp
 	(Acceleration)(0),             // 45: argon.v1.Acceleration
 	(*durationpb.Duration)(nil),   // 46: google.protobuf.Duration
-	(Processor)(0),                // 47: argon.v1.Processor
+	(CpuLevel)(0),                 // 47: argon.v1.CpuLevel
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
 	43, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
@@ -3963,48 +3965,48 @@ var file_argon_v1_machine_proto_depIdxs = []int32{
 	31, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
 	33, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
 	40, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
-	19, // 5: argon.v1.Machine.copy_of:type_name -> argon.v1.CopyOf
-	20, // 6: argon.v1.CopyOf.end:type_name -> argon.v1.TaskEnd
-	44, // 7: argon.v1.TaskEnd.time:type_name -> google.protobuf.Timestamp
+	19, // 5: argon.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
+	20, // 6: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
+	44, // 7: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
 	29, // 8: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
 	28, // 9: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
 	45, // 10: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
 	13, // 11: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
 	27, // 12: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
-	30, // 13: argon.v1.MachineSpec.first_boot:type_name -> argon.v1.FirstBoot
-	14, // 14: argon.v1.MachineSpec.on_loss:type_name -> argon.v1.OnLoss
-	46, // 15: argon.v1.MachineSpec.checkpoint_every:type_name -> google.protobuf.Duration
+	30, // 13: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
+	14, // 14: argon.v1.MachineSpec.on_loss:type_name -> argon.v1.FailoverPolicy
+	46, // 15: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
 	46, // 16: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
 	23, // 17: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
-	12, // 18: argon.v1.MachineSpec.moves:type_name -> argon.v1.Moves
+	12, // 18: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
 	11, // 19: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
 	22, // 20: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
 	5,  // 21: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
 	6,  // 22: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
-	7,  // 23: argon.v1.Model.card:type_name -> argon.v1.CardModel
+	7,  // 23: argon.v1.Model.nic:type_name -> argon.v1.NicModel
 	8,  // 24: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
 	9,  // 25: argon.v1.Model.clock:type_name -> argon.v1.Clock
 	10, // 26: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
-	0,  // 27: argon.v1.Model.screen:type_name -> argon.v1.Screen
+	0,  // 27: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
 	1,  // 28: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
 	2,  // 29: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
 	3,  // 30: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
 	4,  // 31: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
 	25, // 32: argon.v1.Container.mounts:type_name -> argon.v1.Mount
-	26, // 33: argon.v1.Container.health:type_name -> argon.v1.Health
-	24, // 34: argon.v1.Container.secrets:type_name -> argon.v1.SecretUse
-	46, // 35: argon.v1.Health.every:type_name -> google.protobuf.Duration
-	15, // 36: argon.v1.MachineRun.wanted:type_name -> argon.v1.Wanted
+	26, // 33: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
+	24, // 34: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
+	46, // 35: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	15, // 36: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
 	32, // 37: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
 	10, // 38: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
 	36, // 39: argon.v1.Assignment.move:type_name -> argon.v1.Move
 	37, // 40: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
 	39, // 41: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	34, // 42: argon.v1.Assignment.in_force:type_name -> argon.v1.Hardware
+	34, // 42: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
 	44, // 43: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
 	35, // 44: argon.v1.Hardware.disks:type_name -> argon.v1.Device
 	35, // 45: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	47, // 46: argon.v1.Hardware.processor:type_name -> argon.v1.Processor
+	47, // 46: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
 	10, // 47: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
 	44, // 48: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
 	16, // 49: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase

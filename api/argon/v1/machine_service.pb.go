@@ -34,11 +34,11 @@ type MachineView struct {
 	Activity []string `protobuf:"bytes,4,rep,name=activity,proto3" json:"activity,omitempty"`
 	// What is wanted of it that its guest gets only when it starts next; one line
 	// each.
-	NextStart []string `protobuf:"bytes,5,rep,name=next_start,json=nextStart,proto3" json:"next_start,omitempty"`
+	PendingRestart []string `protobuf:"bytes,5,rep,name=pending_restart,json=pendingRestart,proto3" json:"pending_restart,omitempty"`
 	// Its published ports that some servers can't open, and why; one line each.
 	ClosedPorts []string `protobuf:"bytes,6,rep,name=closed_ports,json=closedPorts,proto3" json:"closed_ports,omitempty"`
 	// What its guest is being given, or is to let go of, while it runs; one line each.
-	Changing []string `protobuf:"bytes,7,rep,name=changing,proto3" json:"changing,omitempty"`
+	PendingHotplug []string `protobuf:"bytes,7,rep,name=pending_hotplug,json=pendingHotplug,proto3" json:"pending_hotplug,omitempty"`
 	// Of its network interfaces, in their order; empty where one is in no network.
 	NetworkNames []string `protobuf:"bytes,8,rep,name=network_names,json=networkNames,proto3" json:"network_names,omitempty"`
 	// How busy it keeps its server's processors, in hundredths of one, on average over some
@@ -106,9 +106,9 @@ func (x *MachineView) GetActivity() []string {
 	return nil
 }
 
-func (x *MachineView) GetNextStart() []string {
+func (x *MachineView) GetPendingRestart() []string {
 	if x != nil {
-		return x.NextStart
+		return x.PendingRestart
 	}
 	return nil
 }
@@ -120,9 +120,9 @@ func (x *MachineView) GetClosedPorts() []string {
 	return nil
 }
 
-func (x *MachineView) GetChanging() []string {
+func (x *MachineView) GetPendingHotplug() []string {
 	if x != nil {
-		return x.Changing
+		return x.PendingHotplug
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ type CreateMachineRequest struct {
 	On     string            `protobuf:"bytes,7,opt,name=on,proto3" json:"on,omitempty"`
 	Labels map[string]string `protobuf:"bytes,8,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Where its program (spec.container) has its volumes. What is not there is made.
-	Volumes []*ProgramVolume `protobuf:"bytes,9,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Volumes []*AppVolume `protobuf:"bytes,9,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// The image of a CD that is in its drive. With that, and disk_bytes without an image, the boot
 	// disk is empty.
 	Cd string `protobuf:"bytes,10,opt,name=cd,proto3" json:"cd,omitempty"`
@@ -257,7 +257,7 @@ func (x *CreateMachineRequest) GetLabels() map[string]string {
 	return nil
 }
 
-func (x *CreateMachineRequest) GetVolumes() []*ProgramVolume {
+func (x *CreateMachineRequest) GetVolumes() []*AppVolume {
 	if x != nil {
 		return x.Volumes
 	}
@@ -1560,9 +1560,9 @@ type SetMachineResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Machine *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	// What takes effect only when it starts next; one line each.
-	NextStart     []string `protobuf:"bytes,2,rep,name=next_start,json=nextStart,proto3" json:"next_start,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PendingRestart []string `protobuf:"bytes,2,rep,name=pending_restart,json=pendingRestart,proto3" json:"pending_restart,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SetMachineResponse) Reset() {
@@ -1602,9 +1602,9 @@ func (x *SetMachineResponse) GetMachine() *MachineView {
 	return nil
 }
 
-func (x *SetMachineResponse) GetNextStart() []string {
+func (x *SetMachineResponse) GetPendingRestart() []string {
 	if x != nil {
-		return x.NextStart
+		return x.PendingRestart
 	}
 	return nil
 }
@@ -2247,11 +2247,11 @@ func (x *CancelMigrationResponse) GetMachine() *MachineView {
 	return nil
 }
 
-type SetFirstBootRequest struct {
+type SetCloudInitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Absent: none any more. Its revision is not for the caller to set.
-	FirstBoot *FirstBoot `protobuf:"bytes,2,opt,name=first_boot,json=firstBoot,proto3" json:"first_boot,omitempty"`
+	CloudInit *CloudInit `protobuf:"bytes,2,opt,name=cloud_init,json=cloudInit,proto3" json:"cloud_init,omitempty"`
 	// As in meta.revision when it was read: refused if somebody has changed it since.
 	// 0: whatever it is now.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -2259,20 +2259,20 @@ type SetFirstBootRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SetFirstBootRequest) Reset() {
-	*x = SetFirstBootRequest{}
+func (x *SetCloudInitRequest) Reset() {
+	*x = SetCloudInitRequest{}
 	mi := &file_argon_v1_machine_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SetFirstBootRequest) String() string {
+func (x *SetCloudInitRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SetFirstBootRequest) ProtoMessage() {}
+func (*SetCloudInitRequest) ProtoMessage() {}
 
-func (x *SetFirstBootRequest) ProtoReflect() protoreflect.Message {
+func (x *SetCloudInitRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_machine_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2284,53 +2284,53 @@ func (x *SetFirstBootRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SetFirstBootRequest.ProtoReflect.Descriptor instead.
-func (*SetFirstBootRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use SetCloudInitRequest.ProtoReflect.Descriptor instead.
+func (*SetCloudInitRequest) Descriptor() ([]byte, []int) {
 	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{35}
 }
 
-func (x *SetFirstBootRequest) GetName() string {
+func (x *SetCloudInitRequest) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *SetFirstBootRequest) GetFirstBoot() *FirstBoot {
+func (x *SetCloudInitRequest) GetCloudInit() *CloudInit {
 	if x != nil {
-		return x.FirstBoot
+		return x.CloudInit
 	}
 	return nil
 }
 
-func (x *SetFirstBootRequest) GetRevision() int64 {
+func (x *SetCloudInitRequest) GetRevision() int64 {
 	if x != nil {
 		return x.Revision
 	}
 	return 0
 }
 
-type SetFirstBootResponse struct {
+type SetCloudInitResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SetFirstBootResponse) Reset() {
-	*x = SetFirstBootResponse{}
+func (x *SetCloudInitResponse) Reset() {
+	*x = SetCloudInitResponse{}
 	mi := &file_argon_v1_machine_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SetFirstBootResponse) String() string {
+func (x *SetCloudInitResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SetFirstBootResponse) ProtoMessage() {}
+func (*SetCloudInitResponse) ProtoMessage() {}
 
-func (x *SetFirstBootResponse) ProtoReflect() protoreflect.Message {
+func (x *SetCloudInitResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_machine_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2342,12 +2342,12 @@ func (x *SetFirstBootResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SetFirstBootResponse.ProtoReflect.Descriptor instead.
-func (*SetFirstBootResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use SetCloudInitResponse.ProtoReflect.Descriptor instead.
+func (*SetCloudInitResponse) Descriptor() ([]byte, []int) {
 	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{36}
 }
 
-func (x *SetFirstBootResponse) GetMachine() *MachineView {
+func (x *SetCloudInitResponse) GetMachine() *MachineView {
 	if x != nil {
 		return x.Machine
 	}
@@ -3196,21 +3196,20 @@ var File_argon_v1_machine_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/machine_service.proto\x12\bargon.v1\x1a!argon/v1/checkpoint_service.proto\x1a\x16argon/v1/machine.proto\x1a\x19argon/v1/permission.proto\x1a\x16argon/v1/program.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\"\xd3\x02\n" +
+	"\x1eargon/v1/machine_service.proto\x12\bargon.v1\x1a!argon/v1/checkpoint_service.proto\x1a\x16argon/v1/machine.proto\x1a\x19argon/v1/permission.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\"\xea\x02\n" +
 	"\vMachineView\x12+\n" +
 	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x12\x1f\n" +
 	"\vserver_name\x18\x02 \x01(\tR\n" +
 	"serverName\x12!\n" +
 	"\fvolume_names\x18\x03 \x03(\tR\vvolumeNames\x12\x1a\n" +
-	"\bactivity\x18\x04 \x03(\tR\bactivity\x12\x1d\n" +
-	"\n" +
-	"next_start\x18\x05 \x03(\tR\tnextStart\x12!\n" +
-	"\fclosed_ports\x18\x06 \x03(\tR\vclosedPorts\x12\x1a\n" +
-	"\bchanging\x18\a \x03(\tR\bchanging\x12#\n" +
+	"\bactivity\x18\x04 \x03(\tR\bactivity\x12'\n" +
+	"\x0fpending_restart\x18\x05 \x03(\tR\x0ependingRestart\x12!\n" +
+	"\fclosed_ports\x18\x06 \x03(\tR\vclosedPorts\x12'\n" +
+	"\x0fpending_hotplug\x18\a \x03(\tR\x0ependingHotplug\x12#\n" +
 	"\rnetwork_names\x18\b \x03(\tR\fnetworkNames\x12$\n" +
 	"\vcpu_percent\x18\t \x01(\rH\x00R\n" +
 	"cpuPercent\x88\x01\x01B\x0e\n" +
-	"\f_cpu_percent\"\x88\x04\n" +
+	"\f_cpu_percent\"\x84\x04\n" +
 	"\x14CreateMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12\x14\n" +
@@ -3220,8 +3219,8 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\breplicas\x18\x05 \x01(\rR\breplicas\x12\x18\n" +
 	"\astopped\x18\x06 \x01(\bR\astopped\x12\x0e\n" +
 	"\x02on\x18\a \x01(\tR\x02on\x12B\n" +
-	"\x06labels\x18\b \x03(\v2*.argon.v1.CreateMachineRequest.LabelsEntryR\x06labels\x121\n" +
-	"\avolumes\x18\t \x03(\v2\x17.argon.v1.ProgramVolumeR\avolumes\x12\x0e\n" +
+	"\x06labels\x18\b \x03(\v2*.argon.v1.CreateMachineRequest.LabelsEntryR\x06labels\x12-\n" +
+	"\avolumes\x18\t \x03(\v2\x13.argon.v1.AppVolumeR\avolumes\x12\x0e\n" +
 	"\x02cd\x18\n" +
 	" \x01(\tR\x02cd\x12\x16\n" +
 	"\x06floppy\x18\v \x01(\tR\x06floppy\x12+\n" +
@@ -3323,11 +3322,10 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
-	"\x14_deletion_protection\"d\n" +
+	"\x14_deletion_protection\"n\n" +
 	"\x12SetMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x1d\n" +
-	"\n" +
-	"next_start\x18\x02 \x03(\tR\tnextStart\"N\n" +
+	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12'\n" +
+	"\x0fpending_restart\x18\x02 \x03(\tR\x0ependingRestart\"N\n" +
 	"\x18CheckpointMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -3372,12 +3370,12 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"J\n" +
 	"\x17CancelMigrationResponse\x12/\n" +
 	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"y\n" +
-	"\x13SetFirstBootRequest\x12\x12\n" +
+	"\x13SetCloudInitRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x122\n" +
 	"\n" +
-	"first_boot\x18\x02 \x01(\v2\x13.argon.v1.FirstBootR\tfirstBoot\x12\x1a\n" +
+	"cloud_init\x18\x02 \x01(\v2\x13.argon.v1.CloudInitR\tcloudInit\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"G\n" +
-	"\x14SetFirstBootResponse\x12/\n" +
+	"\x14SetCloudInitResponse\x12/\n" +
 	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"+\n" +
 	"\x15ReadConsoleLogRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\",\n" +
@@ -3451,7 +3449,7 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\amachine\x10\x05\x18\x01\x12i\n" +
 	"\x0fCancelMigration\x12 .argon.v1.CancelMigrationRequest\x1a!.argon.v1.CancelMigrationResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\amachine\x10\x05\x18\x01\x12`\n" +
-	"\fSetFirstBoot\x12\x1d.argon.v1.SetFirstBootRequest\x1a\x1e.argon.v1.SetFirstBootResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\fSetCloudInit\x12\x1d.argon.v1.SetCloudInitRequest\x1a\x1e.argon.v1.SetCloudInitResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\amachine\x10\a\x18\x01\x12Z\n" +
 	"\n" +
 	"SetMachine\x12\x1b.argon.v1.SetMachineRequest\x1a\x1c.argon.v1.SetMachineResponse\"\x11\x8a\xb5\x18\r\n" +
@@ -3536,8 +3534,8 @@ var file_argon_v1_machine_service_proto_goTypes = []any{
 	(*MigrateMachineResponse)(nil),    // 32: argon.v1.MigrateMachineResponse
 	(*CancelMigrationRequest)(nil),    // 33: argon.v1.CancelMigrationRequest
 	(*CancelMigrationResponse)(nil),   // 34: argon.v1.CancelMigrationResponse
-	(*SetFirstBootRequest)(nil),       // 35: argon.v1.SetFirstBootRequest
-	(*SetFirstBootResponse)(nil),      // 36: argon.v1.SetFirstBootResponse
+	(*SetCloudInitRequest)(nil),       // 35: argon.v1.SetCloudInitRequest
+	(*SetCloudInitResponse)(nil),      // 36: argon.v1.SetCloudInitResponse
 	(*ReadConsoleLogRequest)(nil),     // 37: argon.v1.ReadConsoleLogRequest
 	(*ReadConsoleLogResponse)(nil),    // 38: argon.v1.ReadConsoleLogResponse
 	(*ConsoleRequest)(nil),            // 39: argon.v1.ConsoleRequest
@@ -3558,7 +3556,7 @@ var file_argon_v1_machine_service_proto_goTypes = []any{
 	(*ImportMachineRequest_File)(nil), // 54: argon.v1.ImportMachineRequest.File
 	(*Machine)(nil),                   // 55: argon.v1.Machine
 	(*MachineSpec)(nil),               // 56: argon.v1.MachineSpec
-	(*ProgramVolume)(nil),             // 57: argon.v1.ProgramVolume
+	(*AppVolume)(nil),                 // 57: argon.v1.AppVolume
 	(*Storage)(nil),                   // 58: argon.v1.Storage
 	(MachineState)(0),                 // 59: argon.v1.MachineState
 	(BootFrom)(0),                     // 60: argon.v1.BootFrom
@@ -3567,13 +3565,13 @@ var file_argon_v1_machine_service_proto_goTypes = []any{
 	(*NetworkInterface)(nil),          // 63: argon.v1.NetworkInterface
 	(*CheckpointView)(nil),            // 64: argon.v1.CheckpointView
 	(*durationpb.Duration)(nil),       // 65: google.protobuf.Duration
-	(*FirstBoot)(nil),                 // 66: argon.v1.FirstBoot
+	(*CloudInit)(nil),                 // 66: argon.v1.CloudInit
 }
 var file_argon_v1_machine_service_proto_depIdxs = []int32{
 	55, // 0: argon.v1.MachineView.machine:type_name -> argon.v1.Machine
 	56, // 1: argon.v1.CreateMachineRequest.spec:type_name -> argon.v1.MachineSpec
 	51, // 2: argon.v1.CreateMachineRequest.labels:type_name -> argon.v1.CreateMachineRequest.LabelsEntry
-	57, // 3: argon.v1.CreateMachineRequest.volumes:type_name -> argon.v1.ProgramVolume
+	57, // 3: argon.v1.CreateMachineRequest.volumes:type_name -> argon.v1.AppVolume
 	58, // 4: argon.v1.CreateMachineRequest.storage:type_name -> argon.v1.Storage
 	0,  // 5: argon.v1.CreateMachineResponse.machine:type_name -> argon.v1.MachineView
 	59, // 6: argon.v1.ListMachinesRequest.states:type_name -> argon.v1.MachineState
@@ -3600,8 +3598,8 @@ var file_argon_v1_machine_service_proto_depIdxs = []int32{
 	65, // 27: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
 	0,  // 28: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
 	0,  // 29: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
-	66, // 30: argon.v1.SetFirstBootRequest.first_boot:type_name -> argon.v1.FirstBoot
-	0,  // 31: argon.v1.SetFirstBootResponse.machine:type_name -> argon.v1.MachineView
+	66, // 30: argon.v1.SetCloudInitRequest.cloud_init:type_name -> argon.v1.CloudInit
+	0,  // 31: argon.v1.SetCloudInitResponse.machine:type_name -> argon.v1.MachineView
 	1,  // 32: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
 	54, // 33: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
 	0,  // 34: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
@@ -3614,7 +3612,7 @@ var file_argon_v1_machine_service_proto_depIdxs = []int32{
 	13, // 41: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
 	31, // 42: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
 	33, // 43: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
-	35, // 44: argon.v1.MachineService.SetFirstBoot:input_type -> argon.v1.SetFirstBootRequest
+	35, // 44: argon.v1.MachineService.SetCloudInit:input_type -> argon.v1.SetCloudInitRequest
 	21, // 45: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
 	15, // 46: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
 	17, // 47: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
@@ -3639,7 +3637,7 @@ var file_argon_v1_machine_service_proto_depIdxs = []int32{
 	14, // 66: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
 	32, // 67: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
 	34, // 68: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
-	36, // 69: argon.v1.MachineService.SetFirstBoot:output_type -> argon.v1.SetFirstBootResponse
+	36, // 69: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
 	22, // 70: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
 	16, // 71: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
 	18, // 72: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
@@ -3670,7 +3668,7 @@ func file_argon_v1_machine_service_proto_init() {
 	file_argon_v1_checkpoint_service_proto_init()
 	file_argon_v1_machine_proto_init()
 	file_argon_v1_permission_proto_init()
-	file_argon_v1_program_proto_init()
+	file_argon_v1_app_proto_init()
 	file_argon_v1_volume_proto_init()
 	file_argon_v1_machine_service_proto_msgTypes[0].OneofWrappers = []any{}
 	file_argon_v1_machine_service_proto_msgTypes[21].OneofWrappers = []any{}

@@ -30,7 +30,7 @@ type Network struct {
 	Spec  *NetworkSpec           `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// Tells its packets from those of other networks on their way between servers
 	// (the VNI of RFC 7348). Given by the cluster, from 1 on.
-	Number        uint32 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"`
+	Vni           uint32 `protobuf:"varint,3,opt,name=vni,proto3" json:"vni,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -79,9 +79,9 @@ func (x *Network) GetSpec() *NetworkSpec {
 	return nil
 }
 
-func (x *Network) GetNumber() uint32 {
+func (x *Network) GetVni() uint32 {
 	if x != nil {
-		return x.Number
+		return x.Vni
 	}
 	return 0
 }
@@ -92,7 +92,7 @@ type NetworkSpec struct {
 	// Types that are valid to be assigned to Kind:
 	//
 	//	*NetworkSpec_Overlay
-	//	*NetworkSpec_Lan
+	//	*NetworkSpec_Bridged
 	Kind          isNetworkSpec_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -144,10 +144,10 @@ func (x *NetworkSpec) GetOverlay() *Overlay {
 	return nil
 }
 
-func (x *NetworkSpec) GetLan() *Lan {
+func (x *NetworkSpec) GetBridged() *Bridged {
 	if x != nil {
-		if x, ok := x.Kind.(*NetworkSpec_Lan); ok {
-			return x.Lan
+		if x, ok := x.Kind.(*NetworkSpec_Bridged); ok {
+			return x.Bridged
 		}
 	}
 	return nil
@@ -161,13 +161,13 @@ type NetworkSpec_Overlay struct {
 	Overlay *Overlay `protobuf:"bytes,1,opt,name=overlay,proto3,oneof"`
 }
 
-type NetworkSpec_Lan struct {
-	Lan *Lan `protobuf:"bytes,2,opt,name=lan,proto3,oneof"`
+type NetworkSpec_Bridged struct {
+	Bridged *Bridged `protobuf:"bytes,2,opt,name=bridged,proto3,oneof"`
 }
 
 func (*NetworkSpec_Overlay) isNetworkSpec_Kind() {}
 
-func (*NetworkSpec_Lan) isNetworkSpec_Kind() {}
+func (*NetworkSpec_Bridged) isNetworkSpec_Kind() {}
 
 // Overlay is a network of its own, the same on all servers.
 type Overlay struct {
@@ -249,7 +249,7 @@ func (x *Overlay) GetEncrypted() bool {
 // Lan is the network that the servers are in themselves, or another that they are
 // connected to: machines in it are hosts there as the servers are, and get their
 // addresses as all others there do, or from Argon.
-type Lan struct {
+type Bridged struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The bridge that machines are connected to, on every server that has one of that name.
 	Bridge string `protobuf:"bytes,1,opt,name=bridge,proto3" json:"bridge,omitempty"`
@@ -263,7 +263,7 @@ type Lan struct {
 	Gateway string `protobuf:"bytes,4,opt,name=gateway,proto3" json:"gateway,omitempty"`
 	// Bridge is no bridge but a network card: each server that has it makes a bridge, which takes
 	// over the card's addresses. Without this a card is refused.
-	Card bool `protobuf:"varint,5,opt,name=card,proto3" json:"card,omitempty"`
+	Nic bool `protobuf:"varint,5,opt,name=nic,proto3" json:"nic,omitempty"`
 	// The VLAN that it is, on the network that the bridge or card leads to; 0: none.
 	Vlan uint32 `protobuf:"varint,6,opt,name=vlan,proto3" json:"vlan,omitempty"`
 	// The router there that servers tell by BGP which addresses lead to their machines; unset:
@@ -273,20 +273,20 @@ type Lan struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Lan) Reset() {
-	*x = Lan{}
+func (x *Bridged) Reset() {
+	*x = Bridged{}
 	mi := &file_argon_v1_network_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Lan) String() string {
+func (x *Bridged) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Lan) ProtoMessage() {}
+func (*Bridged) ProtoMessage() {}
 
-func (x *Lan) ProtoReflect() protoreflect.Message {
+func (x *Bridged) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_network_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -298,54 +298,54 @@ func (x *Lan) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Lan.ProtoReflect.Descriptor instead.
-func (*Lan) Descriptor() ([]byte, []int) {
+// Deprecated: Use Bridged.ProtoReflect.Descriptor instead.
+func (*Bridged) Descriptor() ([]byte, []int) {
 	return file_argon_v1_network_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *Lan) GetBridge() string {
+func (x *Bridged) GetBridge() string {
 	if x != nil {
 		return x.Bridge
 	}
 	return ""
 }
 
-func (x *Lan) GetSubnets() []string {
+func (x *Bridged) GetSubnets() []string {
 	if x != nil {
 		return x.Subnets
 	}
 	return nil
 }
 
-func (x *Lan) GetRange() string {
+func (x *Bridged) GetRange() string {
 	if x != nil {
 		return x.Range
 	}
 	return ""
 }
 
-func (x *Lan) GetGateway() string {
+func (x *Bridged) GetGateway() string {
 	if x != nil {
 		return x.Gateway
 	}
 	return ""
 }
 
-func (x *Lan) GetCard() bool {
+func (x *Bridged) GetNic() bool {
 	if x != nil {
-		return x.Card
+		return x.Nic
 	}
 	return false
 }
 
-func (x *Lan) GetVlan() uint32 {
+func (x *Bridged) GetVlan() uint32 {
 	if x != nil {
 		return x.Vlan
 	}
 	return 0
 }
 
-func (x *Lan) GetBgpPeer() *BgpPeer {
+func (x *Bridged) GetBgpPeer() *BgpPeer {
 	if x != nil {
 		return x.BgpPeer
 	}
@@ -438,14 +438,14 @@ var File_argon_v1_network_proto protoreflect.FileDescriptor
 
 const file_argon_v1_network_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/network.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\"p\n" +
+	"\x16argon/v1/network.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\"j\n" +
 	"\aNetwork\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
-	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.NetworkSpecR\x04spec\x12\x16\n" +
-	"\x06number\x18\x03 \x01(\rR\x06number\"g\n" +
+	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.NetworkSpecR\x04spec\x12\x10\n" +
+	"\x03vni\x18\x03 \x01(\rR\x03vni\"s\n" +
 	"\vNetworkSpec\x12-\n" +
-	"\aoverlay\x18\x01 \x01(\v2\x11.argon.v1.OverlayH\x00R\aoverlay\x12!\n" +
-	"\x03lan\x18\x02 \x01(\v2\r.argon.v1.LanH\x00R\x03lanB\x06\n" +
+	"\aoverlay\x18\x01 \x01(\v2\x11.argon.v1.OverlayH\x00R\aoverlay\x12-\n" +
+	"\abridged\x18\x02 \x01(\v2\x11.argon.v1.BridgedH\x00R\abridgedB\x06\n" +
 	"\x04kind\"\x87\x01\n" +
 	"\aOverlay\x12\x18\n" +
 	"\asubnets\x18\x01 \x03(\tR\asubnets\x12\x1a\n" +
@@ -453,13 +453,13 @@ const file_argon_v1_network_proto_rawDesc = "" +
 	"\x06no_nat\x18\x03 \x01(\bR\x05noNat\x12!\n" +
 	"\tencrypted\x18\x04 \x01(\bH\x00R\tencrypted\x88\x01\x01B\f\n" +
 	"\n" +
-	"_encrypted\"\xbd\x01\n" +
-	"\x03Lan\x12\x16\n" +
+	"_encrypted\"\xbf\x01\n" +
+	"\aBridged\x12\x16\n" +
 	"\x06bridge\x18\x01 \x01(\tR\x06bridge\x12\x18\n" +
 	"\asubnets\x18\x02 \x03(\tR\asubnets\x12\x14\n" +
 	"\x05range\x18\x03 \x01(\tR\x05range\x12\x18\n" +
-	"\agateway\x18\x04 \x01(\tR\agateway\x12\x12\n" +
-	"\x04card\x18\x05 \x01(\bR\x04card\x12\x12\n" +
+	"\agateway\x18\x04 \x01(\tR\agateway\x12\x10\n" +
+	"\x03nic\x18\x05 \x01(\bR\x03nic\x12\x12\n" +
 	"\x04vlan\x18\x06 \x01(\rR\x04vlan\x12,\n" +
 	"\bbgp_peer\x18\n" +
 	" \x01(\v2\x11.argon.v1.BgpPeerR\abgpPeer\"\x7f\n" +
@@ -487,7 +487,7 @@ var file_argon_v1_network_proto_goTypes = []any{
 	(*Network)(nil),     // 0: argon.v1.Network
 	(*NetworkSpec)(nil), // 1: argon.v1.NetworkSpec
 	(*Overlay)(nil),     // 2: argon.v1.Overlay
-	(*Lan)(nil),         // 3: argon.v1.Lan
+	(*Bridged)(nil),     // 3: argon.v1.Bridged
 	(*BgpPeer)(nil),     // 4: argon.v1.BgpPeer
 	(*Meta)(nil),        // 5: argon.v1.Meta
 }
@@ -495,8 +495,8 @@ var file_argon_v1_network_proto_depIdxs = []int32{
 	5, // 0: argon.v1.Network.meta:type_name -> argon.v1.Meta
 	1, // 1: argon.v1.Network.spec:type_name -> argon.v1.NetworkSpec
 	2, // 2: argon.v1.NetworkSpec.overlay:type_name -> argon.v1.Overlay
-	3, // 3: argon.v1.NetworkSpec.lan:type_name -> argon.v1.Lan
-	4, // 4: argon.v1.Lan.bgp_peer:type_name -> argon.v1.BgpPeer
+	3, // 3: argon.v1.NetworkSpec.bridged:type_name -> argon.v1.Bridged
+	4, // 4: argon.v1.Bridged.bgp_peer:type_name -> argon.v1.BgpPeer
 	5, // [5:5] is the sub-list for method output_type
 	5, // [5:5] is the sub-list for method input_type
 	5, // [5:5] is the sub-list for extension type_name
@@ -512,7 +512,7 @@ func file_argon_v1_network_proto_init() {
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_network_proto_msgTypes[1].OneofWrappers = []any{
 		(*NetworkSpec_Overlay)(nil),
-		(*NetworkSpec_Lan)(nil),
+		(*NetworkSpec_Bridged)(nil),
 	}
 	file_argon_v1_network_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}

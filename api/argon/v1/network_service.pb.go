@@ -30,7 +30,7 @@ type NetworkView struct {
 	// How many interfaces are in it.
 	Interfaces uint32 `protobuf:"varint,2,opt,name=interfaces,proto3" json:"interfaces,omitempty"`
 	// The names of the servers that have no bridge for it, and run no machines of it.
-	NotOn []string `protobuf:"bytes,3,rep,name=not_on,json=notOn,proto3" json:"not_on,omitempty"`
+	UnavailableServers []string `protobuf:"bytes,3,rep,name=unavailable_servers,json=unavailableServers,proto3" json:"unavailable_servers,omitempty"`
 	// Why, where such a server knows: its name, and one line.
 	Problems []string `protobuf:"bytes,4,rep,name=problems,proto3" json:"problems,omitempty"`
 	// Security risks of the network's configuration, one line each.
@@ -83,9 +83,9 @@ func (x *NetworkView) GetInterfaces() uint32 {
 	return 0
 }
 
-func (x *NetworkView) GetNotOn() []string {
+func (x *NetworkView) GetUnavailableServers() []string {
 	if x != nil {
-		return x.NotOn
+		return x.UnavailableServers
 	}
 	return nil
 }
@@ -775,7 +775,7 @@ type TraceNetworkResponse struct {
 	// How far it gets, one line each.
 	Hops []string `protobuf:"bytes,1,rep,name=hops,proto3" json:"hops,omitempty"`
 	// Why it gets no further, in one line; empty: it arrives.
-	Stopped       string `protobuf:"bytes,2,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	DropReason    string `protobuf:"bytes,2,opt,name=drop_reason,json=dropReason,proto3" json:"drop_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -817,9 +817,9 @@ func (x *TraceNetworkResponse) GetHops() []string {
 	return nil
 }
 
-func (x *TraceNetworkResponse) GetStopped() string {
+func (x *TraceNetworkResponse) GetDropReason() string {
 	if x != nil {
-		return x.Stopped
+		return x.DropReason
 	}
 	return ""
 }
@@ -828,13 +828,13 @@ var File_argon_v1_network_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_network_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/network_service.proto\x12\bargon.v1\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\xa9\x01\n" +
+	"\x1eargon/v1/network_service.proto\x12\bargon.v1\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\xc3\x01\n" +
 	"\vNetworkView\x12+\n" +
 	"\anetwork\x18\x01 \x01(\v2\x11.argon.v1.NetworkR\anetwork\x12\x1e\n" +
 	"\n" +
 	"interfaces\x18\x02 \x01(\rR\n" +
-	"interfaces\x12\x15\n" +
-	"\x06not_on\x18\x03 \x03(\tR\x05notOn\x12\x1a\n" +
+	"interfaces\x12/\n" +
+	"\x13unavailable_servers\x18\x03 \x03(\tR\x12unavailableServers\x12\x1a\n" +
 	"\bproblems\x18\x04 \x03(\tR\bproblems\x12\x1a\n" +
 	"\bwarnings\x18F \x03(\tR\bwarnings\"q\n" +
 	"\rNetworkMember\x12\x18\n" +
@@ -878,10 +878,11 @@ const file_argon_v1_network_service_proto_rawDesc = "" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\x12\n" +
 	"\x04port\x18\x03 \x01(\rR\x04port\x12\x10\n" +
-	"\x03udp\x18\x04 \x01(\bR\x03udp\"D\n" +
+	"\x03udp\x18\x04 \x01(\bR\x03udp\"K\n" +
 	"\x14TraceNetworkResponse\x12\x12\n" +
-	"\x04hops\x18\x01 \x03(\tR\x04hops\x12\x18\n" +
-	"\astopped\x18\x02 \x01(\tR\astopped2\xd6\x04\n" +
+	"\x04hops\x18\x01 \x03(\tR\x04hops\x12\x1f\n" +
+	"\vdrop_reason\x18\x02 \x01(\tR\n" +
+	"dropReason2\xd6\x04\n" +
 	"\x0eNetworkService\x12c\n" +
 	"\rCreateNetwork\x12\x1e.argon.v1.CreateNetworkRequest\x1a\x1f.argon.v1.CreateNetworkResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\anetwork\x10\x06\x18\x01\x12`\n" +

@@ -87,7 +87,7 @@ type SecretValue struct {
 	// The key that it is sealed with. Servers have that, the catalog does not.
 	KeyId string `protobuf:"bytes,3,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
 	// Not shown.
-	Sealed        []byte `protobuf:"bytes,4,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	Ciphertext    []byte `protobuf:"bytes,4,opt,name=ciphertext,proto3" json:"ciphertext,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -143,9 +143,9 @@ func (x *SecretValue) GetKeyId() string {
 	return ""
 }
 
-func (x *SecretValue) GetSealed() []byte {
+func (x *SecretValue) GetCiphertext() []byte {
 	if x != nil {
-		return x.Sealed
+		return x.Ciphertext
 	}
 	return nil
 }
@@ -157,12 +157,14 @@ const file_argon_v1_secret_proto_rawDesc = "" +
 	"\x15argon/v1/secret.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"[\n" +
 	"\x06Secret\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12-\n" +
-	"\x06values\x18\x02 \x03(\v2\x15.argon.v1.SecretValueR\x06values\"\x8d\x01\n" +
+	"\x06values\x18\x02 \x03(\v2\x15.argon.v1.SecretValueR\x06values\"\x95\x01\n" +
 	"\vSecretValue\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x15\n" +
-	"\x06key_id\x18\x03 \x01(\tR\x05keyId\x12\x1b\n" +
-	"\x06sealed\x18\x04 \x01(\fB\x03\x80\x01\x01R\x06sealedB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x06key_id\x18\x03 \x01(\tR\x05keyId\x12#\n" +
+	"\n" +
+	"ciphertext\x18\x04 \x01(\fB\x03\x80\x01\x01R\n" +
+	"ciphertextB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_secret_proto_rawDescOnce sync.Once

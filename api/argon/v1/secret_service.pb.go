@@ -28,7 +28,7 @@ type SecretView struct {
 	// Without what it says.
 	Secret *Secret `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"`
 	// The names of the programs that use it.
-	Programs []string `protobuf:"bytes,2,rep,name=programs,proto3" json:"programs,omitempty"`
+	Apps []string `protobuf:"bytes,2,rep,name=apps,proto3" json:"apps,omitempty"`
 	// Those of the machines that do. They have another value when they start next.
 	Machines      []string `protobuf:"bytes,3,rep,name=machines,proto3" json:"machines,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -72,9 +72,9 @@ func (x *SecretView) GetSecret() *Secret {
 	return nil
 }
 
-func (x *SecretView) GetPrograms() []string {
+func (x *SecretView) GetApps() []string {
 	if x != nil {
-		return x.Programs
+		return x.Apps
 	}
 	return nil
 }
@@ -724,11 +724,11 @@ var File_argon_v1_secret_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_secret_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/secret_service.proto\x12\bargon.v1\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\"n\n" +
+	"\x1dargon/v1/secret_service.proto\x12\bargon.v1\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\"f\n" +
 	"\n" +
 	"SecretView\x12(\n" +
-	"\x06secret\x18\x01 \x01(\v2\x10.argon.v1.SecretR\x06secret\x12\x1a\n" +
-	"\bprograms\x18\x02 \x03(\tR\bprograms\x12\x1a\n" +
+	"\x06secret\x18\x01 \x01(\v2\x10.argon.v1.SecretR\x06secret\x12\x12\n" +
+	"\x04apps\x18\x02 \x03(\tR\x04apps\x12\x1a\n" +
 	"\bmachines\x18\x03 \x03(\tR\bmachines\"]\n" +
 	"\x10SetSecretRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +

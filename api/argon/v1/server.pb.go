@@ -138,64 +138,64 @@ func (VoterRole) EnumDescriptor() ([]byte, []int) {
 
 // Processor is what a guest's processors can do: all of its server's, or what all of a time can (the
 // levels of x86-64, from the System V ABI's supplement).
-type Processor int32
+type CpuLevel int32
 
 const (
-	Processor_PROCESSOR_UNSPECIFIED Processor = 0
-	Processor_PROCESSOR_HOST        Processor = 1
-	Processor_PROCESSOR_V1          Processor = 2
+	CpuLevel_CPU_LEVEL_UNSPECIFIED CpuLevel = 0
+	CpuLevel_CPU_LEVEL_HOST        CpuLevel = 1
+	CpuLevel_CPU_LEVEL_V1          CpuLevel = 2
 	// Since about 2009.
-	Processor_PROCESSOR_V2 Processor = 3
+	CpuLevel_CPU_LEVEL_V2 CpuLevel = 3
 	// Since about 2015.
-	Processor_PROCESSOR_V3 Processor = 4
+	CpuLevel_CPU_LEVEL_V3 CpuLevel = 4
 	// With AVX-512.
-	Processor_PROCESSOR_V4 Processor = 5
+	CpuLevel_CPU_LEVEL_V4 CpuLevel = 5
 )
 
-// Enum value maps for Processor.
+// Enum value maps for CpuLevel.
 var (
-	Processor_name = map[int32]string{
-		0: "PROCESSOR_UNSPECIFIED",
-		1: "PROCESSOR_HOST",
-		2: "PROCESSOR_V1",
-		3: "PROCESSOR_V2",
-		4: "PROCESSOR_V3",
-		5: "PROCESSOR_V4",
+	CpuLevel_name = map[int32]string{
+		0: "CPU_LEVEL_UNSPECIFIED",
+		1: "CPU_LEVEL_HOST",
+		2: "CPU_LEVEL_V1",
+		3: "CPU_LEVEL_V2",
+		4: "CPU_LEVEL_V3",
+		5: "CPU_LEVEL_V4",
 	}
-	Processor_value = map[string]int32{
-		"PROCESSOR_UNSPECIFIED": 0,
-		"PROCESSOR_HOST":        1,
-		"PROCESSOR_V1":          2,
-		"PROCESSOR_V2":          3,
-		"PROCESSOR_V3":          4,
-		"PROCESSOR_V4":          5,
+	CpuLevel_value = map[string]int32{
+		"CPU_LEVEL_UNSPECIFIED": 0,
+		"CPU_LEVEL_HOST":        1,
+		"CPU_LEVEL_V1":          2,
+		"CPU_LEVEL_V2":          3,
+		"CPU_LEVEL_V3":          4,
+		"CPU_LEVEL_V4":          5,
 	}
 )
 
-func (x Processor) Enum() *Processor {
-	p := new(Processor)
+func (x CpuLevel) Enum() *CpuLevel {
+	p := new(CpuLevel)
 	*p = x
 	return p
 }
 
-func (x Processor) String() string {
+func (x CpuLevel) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (Processor) Descriptor() protoreflect.EnumDescriptor {
+func (CpuLevel) Descriptor() protoreflect.EnumDescriptor {
 	return file_argon_v1_server_proto_enumTypes[2].Descriptor()
 }
 
-func (Processor) Type() protoreflect.EnumType {
+func (CpuLevel) Type() protoreflect.EnumType {
 	return &file_argon_v1_server_proto_enumTypes[2]
 }
 
-func (x Processor) Number() protoreflect.EnumNumber {
+func (x CpuLevel) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use Processor.Descriptor instead.
-func (Processor) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use CpuLevel.Descriptor instead.
+func (CpuLevel) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
 }
 
@@ -285,14 +285,14 @@ type Server struct {
 	// Absent: it takes machines and replicas like any other.
 	Drain *Drain `protobuf:"bytes,18,opt,name=drain,proto3" json:"drain,omitempty"`
 	// How often its address changed.
-	Moves uint32 `protobuf:"varint,19,opt,name=moves,proto3" json:"moves,omitempty"`
+	AddressChanges uint32 `protobuf:"varint,19,opt,name=address_changes,json=addressChanges,proto3" json:"address_changes,omitempty"`
 	// When its certificate ends; absent: not known yet.
 	CertificateExpires *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=certificate_expires,json=certificateExpires,proto3" json:"certificate_expires,omitempty"`
 	// Why guests there are emulated, in one line; empty: they are not.
 	AccelerationDetail string `protobuf:"bytes,21,opt,name=acceleration_detail,json=accelerationDetail,proto3" json:"acceleration_detail,omitempty"`
 	// Why guests there open no connections of their own, in one line; empty: they
 	// do.
-	ClosedNetwork string `protobuf:"bytes,22,opt,name=closed_network,json=closedNetwork,proto3" json:"closed_network,omitempty"`
+	NoOutboundReason string `protobuf:"bytes,22,opt,name=no_outbound_reason,json=noOutboundReason,proto3" json:"no_outbound_reason,omitempty"`
 	// Where its replicas lie.
 	Disks []*Disk `protobuf:"bytes,23,rep,name=disks,proto3" json:"disks,omitempty"`
 	// Published ports that can't be opened there now.
@@ -305,14 +305,14 @@ type Server struct {
 	// The bridges of its host that machines can be connected to (Lan.bridge), by name.
 	Bridges []string `protobuf:"bytes,27,rep,name=bridges,proto3" json:"bridges,omitempty"`
 	// It knows of addresses that follow machines, and answers for them.
-	Addresses bool `protobuf:"varint,28,opt,name=addresses,proto3" json:"addresses,omitempty"`
+	FloatingIps bool `protobuf:"varint,28,opt,name=floating_ips,json=floatingIps,proto3" json:"floating_ips,omitempty"`
 	// It holds machines in networks to the firewall's rules. Servers that know of none never
 	// say so.
 	Firewall bool `protobuf:"varint,30,opt,name=firewall,proto3" json:"firewall,omitempty"`
 	// By what it encrypts what it sends to others for networks; absent: it can't.
 	Encryption *Encryption `protobuf:"bytes,31,opt,name=encryption,proto3" json:"encryption,omitempty"`
 	// The network cards of its host that Argon can make bridges for (Lan.card).
-	Cards []*NetworkCard `protobuf:"bytes,34,rep,name=cards,proto3" json:"cards,omitempty"`
+	Nics []*HostNic `protobuf:"bytes,34,rep,name=nics,proto3" json:"nics,omitempty"`
 	// It can have VLANs (Lan.vlan).
 	Vlans bool `protobuf:"varint,35,opt,name=vlans,proto3" json:"vlans,omitempty"`
 	// Where others reach its data port, by a link of its own; empty: at its address. They use
@@ -322,14 +322,14 @@ type Server struct {
 	// "192.0.2.11/24": nobody else can have them.
 	HostAddresses []string `protobuf:"bytes,37,rep,name=host_addresses,json=hostAddresses,proto3" json:"host_addresses,omitempty"`
 	// It can run copies of programs.
-	Programs bool `protobuf:"varint,38,opt,name=programs,proto3" json:"programs,omitempty"`
+	Apps bool `protobuf:"varint,38,opt,name=apps,proto3" json:"apps,omitempty"`
 	// The newest secret encryption key that it has fetched. A confined server fetches none.
 	SecretKeyId string `protobuf:"bytes,50,opt,name=secret_key_id,json=secretKeyId,proto3" json:"secret_key_id,omitempty"`
 	// What it is not for, though it could: running machines and programs, keeping volumes and
 	// images, and voting.
-	RunsNothing  bool `protobuf:"varint,39,opt,name=runs_nothing,json=runsNothing,proto3" json:"runs_nothing,omitempty"`
-	KeepsNothing bool `protobuf:"varint,40,opt,name=keeps_nothing,json=keepsNothing,proto3" json:"keeps_nothing,omitempty"`
-	NeverVotes   bool `protobuf:"varint,41,opt,name=never_votes,json=neverVotes,proto3" json:"never_votes,omitempty"`
+	NoCompute bool `protobuf:"varint,39,opt,name=no_compute,json=noCompute,proto3" json:"no_compute,omitempty"`
+	NoStore   bool `protobuf:"varint,40,opt,name=no_store,json=noStore,proto3" json:"no_store,omitempty"`
+	NoVote    bool `protobuf:"varint,41,opt,name=no_vote,json=noVote,proto3" json:"no_vote,omitempty"`
 	// How busy its processors were in the last minutes, in hundredths of all of them.
 	BusyPercent uint32 `protobuf:"varint,42,opt,name=busy_percent,json=busyPercent,proto3" json:"busy_percent,omitempty"`
 	// It knows a server by a renewed certificate, too. Servers that don't never say so, and
@@ -337,11 +337,11 @@ type Server struct {
 	Renewals bool `protobuf:"varint,51,opt,name=renewals,proto3" json:"renewals,omitempty"`
 	// The authorities that it trusts, the present one first, and the one that signed its
 	// certificate: each the beginning of a SHA-256 of the certificate in PEM, hex.
-	Authorities []string `protobuf:"bytes,52,rep,name=authorities,proto3" json:"authorities,omitempty"`
-	Authority   string   `protobuf:"bytes,53,opt,name=authority,proto3" json:"authority,omitempty"`
+	TrustedCas []string `protobuf:"bytes,52,rep,name=trusted_cas,json=trustedCas,proto3" json:"trusted_cas,omitempty"`
+	IssuingCa  string   `protobuf:"bytes,53,opt,name=issuing_ca,json=issuingCa,proto3" json:"issuing_ca,omitempty"`
 	// The highest level that its processors have, and what they are called.
-	Processor     Processor `protobuf:"varint,54,opt,name=processor,proto3,enum=argon.v1.Processor" json:"processor,omitempty"`
-	ProcessorName string    `protobuf:"bytes,55,opt,name=processor_name,json=processorName,proto3" json:"processor_name,omitempty"`
+	CpuLevel CpuLevel `protobuf:"varint,54,opt,name=cpu_level,json=cpuLevel,proto3,enum=argon.v1.CpuLevel" json:"cpu_level,omitempty"`
+	CpuName  string   `protobuf:"bytes,55,opt,name=cpu_name,json=cpuName,proto3" json:"cpu_name,omitempty"`
 	// It can give machines a TPM.
 	Tpm           bool `protobuf:"varint,56,opt,name=tpm,proto3" json:"tpm,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -504,9 +504,9 @@ func (x *Server) GetDrain() *Drain {
 	return nil
 }
 
-func (x *Server) GetMoves() uint32 {
+func (x *Server) GetAddressChanges() uint32 {
 	if x != nil {
-		return x.Moves
+		return x.AddressChanges
 	}
 	return 0
 }
@@ -525,9 +525,9 @@ func (x *Server) GetAccelerationDetail() string {
 	return ""
 }
 
-func (x *Server) GetClosedNetwork() string {
+func (x *Server) GetNoOutboundReason() string {
 	if x != nil {
-		return x.ClosedNetwork
+		return x.NoOutboundReason
 	}
 	return ""
 }
@@ -567,9 +567,9 @@ func (x *Server) GetBridges() []string {
 	return nil
 }
 
-func (x *Server) GetAddresses() bool {
+func (x *Server) GetFloatingIps() bool {
 	if x != nil {
-		return x.Addresses
+		return x.FloatingIps
 	}
 	return false
 }
@@ -588,9 +588,9 @@ func (x *Server) GetEncryption() *Encryption {
 	return nil
 }
 
-func (x *Server) GetCards() []*NetworkCard {
+func (x *Server) GetNics() []*HostNic {
 	if x != nil {
-		return x.Cards
+		return x.Nics
 	}
 	return nil
 }
@@ -616,9 +616,9 @@ func (x *Server) GetHostAddresses() []string {
 	return nil
 }
 
-func (x *Server) GetPrograms() bool {
+func (x *Server) GetApps() bool {
 	if x != nil {
-		return x.Programs
+		return x.Apps
 	}
 	return false
 }
@@ -630,23 +630,23 @@ func (x *Server) GetSecretKeyId() string {
 	return ""
 }
 
-func (x *Server) GetRunsNothing() bool {
+func (x *Server) GetNoCompute() bool {
 	if x != nil {
-		return x.RunsNothing
+		return x.NoCompute
 	}
 	return false
 }
 
-func (x *Server) GetKeepsNothing() bool {
+func (x *Server) GetNoStore() bool {
 	if x != nil {
-		return x.KeepsNothing
+		return x.NoStore
 	}
 	return false
 }
 
-func (x *Server) GetNeverVotes() bool {
+func (x *Server) GetNoVote() bool {
 	if x != nil {
-		return x.NeverVotes
+		return x.NoVote
 	}
 	return false
 }
@@ -665,30 +665,30 @@ func (x *Server) GetRenewals() bool {
 	return false
 }
 
-func (x *Server) GetAuthorities() []string {
+func (x *Server) GetTrustedCas() []string {
 	if x != nil {
-		return x.Authorities
+		return x.TrustedCas
 	}
 	return nil
 }
 
-func (x *Server) GetAuthority() string {
+func (x *Server) GetIssuingCa() string {
 	if x != nil {
-		return x.Authority
+		return x.IssuingCa
 	}
 	return ""
 }
 
-func (x *Server) GetProcessor() Processor {
+func (x *Server) GetCpuLevel() CpuLevel {
 	if x != nil {
-		return x.Processor
+		return x.CpuLevel
 	}
-	return Processor_PROCESSOR_UNSPECIFIED
+	return CpuLevel_CPU_LEVEL_UNSPECIFIED
 }
 
-func (x *Server) GetProcessorName() string {
+func (x *Server) GetCpuName() string {
 	if x != nil {
-		return x.ProcessorName
+		return x.CpuName
 	}
 	return ""
 }
@@ -701,7 +701,7 @@ func (x *Server) GetTpm() bool {
 }
 
 // NetworkCard is one of a server's host.
-type NetworkCard struct {
+type HostNic struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The server's own address is on it, or on the bridge that was made for it.
@@ -712,20 +712,20 @@ type NetworkCard struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *NetworkCard) Reset() {
-	*x = NetworkCard{}
+func (x *HostNic) Reset() {
+	*x = HostNic{}
 	mi := &file_argon_v1_server_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *NetworkCard) String() string {
+func (x *HostNic) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*NetworkCard) ProtoMessage() {}
+func (*HostNic) ProtoMessage() {}
 
-func (x *NetworkCard) ProtoReflect() protoreflect.Message {
+func (x *HostNic) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_server_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -737,26 +737,26 @@ func (x *NetworkCard) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use NetworkCard.ProtoReflect.Descriptor instead.
-func (*NetworkCard) Descriptor() ([]byte, []int) {
+// Deprecated: Use HostNic.ProtoReflect.Descriptor instead.
+func (*HostNic) Descriptor() ([]byte, []int) {
 	return file_argon_v1_server_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *NetworkCard) GetName() string {
+func (x *HostNic) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *NetworkCard) GetOwn() bool {
+func (x *HostNic) GetOwn() bool {
 	if x != nil {
 		return x.Own
 	}
 	return false
 }
 
-func (x *NetworkCard) GetProblem() string {
+func (x *HostNic) GetProblem() string {
 	if x != nil {
 		return x.Problem
 	}
@@ -1445,7 +1445,7 @@ var File_argon_v1_server_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8f\r\n" +
+	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfc\f\n" +
 	"\x06Server\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
@@ -1466,39 +1466,41 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x12certificate_serial\x18\x0f \x01(\tR\x11certificateSerial\x12 \n" +
 	"\vcontainment\x18\x10 \x01(\tR\vcontainment\x12 \n" +
 	"\vconfinement\x18\x11 \x01(\tR\vconfinement\x12%\n" +
-	"\x05drain\x18\x12 \x01(\v2\x0f.argon.v1.DrainR\x05drain\x12\x14\n" +
-	"\x05moves\x18\x13 \x01(\rR\x05moves\x12K\n" +
+	"\x05drain\x18\x12 \x01(\v2\x0f.argon.v1.DrainR\x05drain\x12'\n" +
+	"\x0faddress_changes\x18\x13 \x01(\rR\x0eaddressChanges\x12K\n" +
 	"\x13certificate_expires\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x12certificateExpires\x12/\n" +
-	"\x13acceleration_detail\x18\x15 \x01(\tR\x12accelerationDetail\x12%\n" +
-	"\x0eclosed_network\x18\x16 \x01(\tR\rclosedNetwork\x12$\n" +
+	"\x13acceleration_detail\x18\x15 \x01(\tR\x12accelerationDetail\x12,\n" +
+	"\x12no_outbound_reason\x18\x16 \x01(\tR\x10noOutboundReason\x12$\n" +
 	"\x05disks\x18\x17 \x03(\v2\x0e.argon.v1.DiskR\x05disks\x127\n" +
 	"\fclosed_ports\x18\x18 \x03(\v2\x14.argon.v1.ClosedPortR\vclosedPorts\x12+\n" +
 	"\x11directory_problem\x18\x19 \x01(\tR\x10directoryProblem\x12\x1a\n" +
 	"\bnetworks\x18\x1a \x01(\bR\bnetworks\x12\x18\n" +
-	"\abridges\x18\x1b \x03(\tR\abridges\x12\x1c\n" +
-	"\taddresses\x18\x1c \x01(\bR\taddresses\x12\x1a\n" +
+	"\abridges\x18\x1b \x03(\tR\abridges\x12!\n" +
+	"\ffloating_ips\x18\x1c \x01(\bR\vfloatingIps\x12\x1a\n" +
 	"\bfirewall\x18\x1e \x01(\bR\bfirewall\x124\n" +
 	"\n" +
 	"encryption\x18\x1f \x01(\v2\x14.argon.v1.EncryptionR\n" +
-	"encryption\x12+\n" +
-	"\x05cards\x18\" \x03(\v2\x15.argon.v1.NetworkCardR\x05cards\x12\x14\n" +
+	"encryption\x12%\n" +
+	"\x04nics\x18\" \x03(\v2\x11.argon.v1.HostNicR\x04nics\x12\x14\n" +
 	"\x05vlans\x18# \x01(\bR\x05vlans\x12!\n" +
 	"\fdata_address\x18$ \x01(\tR\vdataAddress\x12%\n" +
-	"\x0ehost_addresses\x18% \x03(\tR\rhostAddresses\x12\x1a\n" +
-	"\bprograms\x18& \x01(\bR\bprograms\x12\"\n" +
-	"\rsecret_key_id\x182 \x01(\tR\vsecretKeyId\x12!\n" +
-	"\fruns_nothing\x18' \x01(\bR\vrunsNothing\x12#\n" +
-	"\rkeeps_nothing\x18( \x01(\bR\fkeepsNothing\x12\x1f\n" +
-	"\vnever_votes\x18) \x01(\bR\n" +
-	"neverVotes\x12!\n" +
+	"\x0ehost_addresses\x18% \x03(\tR\rhostAddresses\x12\x12\n" +
+	"\x04apps\x18& \x01(\bR\x04apps\x12\"\n" +
+	"\rsecret_key_id\x182 \x01(\tR\vsecretKeyId\x12\x1d\n" +
+	"\n" +
+	"no_compute\x18' \x01(\bR\tnoCompute\x12\x19\n" +
+	"\bno_store\x18( \x01(\bR\anoStore\x12\x17\n" +
+	"\ano_vote\x18) \x01(\bR\x06noVote\x12!\n" +
 	"\fbusy_percent\x18* \x01(\rR\vbusyPercent\x12\x1a\n" +
-	"\brenewals\x183 \x01(\bR\brenewals\x12 \n" +
-	"\vauthorities\x184 \x03(\tR\vauthorities\x12\x1c\n" +
-	"\tauthority\x185 \x01(\tR\tauthority\x121\n" +
-	"\tprocessor\x186 \x01(\x0e2\x13.argon.v1.ProcessorR\tprocessor\x12%\n" +
-	"\x0eprocessor_name\x187 \x01(\tR\rprocessorName\x12\x10\n" +
-	"\x03tpm\x188 \x01(\bR\x03tpm\"M\n" +
-	"\vNetworkCard\x12\x12\n" +
+	"\brenewals\x183 \x01(\bR\brenewals\x12\x1f\n" +
+	"\vtrusted_cas\x184 \x03(\tR\n" +
+	"trustedCas\x12\x1d\n" +
+	"\n" +
+	"issuing_ca\x185 \x01(\tR\tissuingCa\x12/\n" +
+	"\tcpu_level\x186 \x01(\x0e2\x12.argon.v1.CpuLevelR\bcpuLevel\x12\x19\n" +
+	"\bcpu_name\x187 \x01(\tR\acpuName\x12\x10\n" +
+	"\x03tpm\x188 \x01(\bR\x03tpm\"I\n" +
+	"\aHostNic\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03own\x18\x02 \x01(\bR\x03own\x12\x18\n" +
 	"\aproblem\x18\x03 \x01(\tR\aproblem\"H\n" +
@@ -1576,14 +1578,14 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x16VOTER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11VOTER_ROLE_CLIENT\x10\x01\x12\x16\n" +
 	"\x12VOTER_ROLE_LEARNER\x10\x02\x12\x14\n" +
-	"\x10VOTER_ROLE_VOTER\x10\x03*\x82\x01\n" +
-	"\tProcessor\x12\x19\n" +
-	"\x15PROCESSOR_UNSPECIFIED\x10\x00\x12\x12\n" +
-	"\x0ePROCESSOR_HOST\x10\x01\x12\x10\n" +
-	"\fPROCESSOR_V1\x10\x02\x12\x10\n" +
-	"\fPROCESSOR_V2\x10\x03\x12\x10\n" +
-	"\fPROCESSOR_V3\x10\x04\x12\x10\n" +
-	"\fPROCESSOR_V4\x10\x05*o\n" +
+	"\x10VOTER_ROLE_VOTER\x10\x03*\x81\x01\n" +
+	"\bCpuLevel\x12\x19\n" +
+	"\x15CPU_LEVEL_UNSPECIFIED\x10\x00\x12\x12\n" +
+	"\x0eCPU_LEVEL_HOST\x10\x01\x12\x10\n" +
+	"\fCPU_LEVEL_V1\x10\x02\x12\x10\n" +
+	"\fCPU_LEVEL_V2\x10\x03\x12\x10\n" +
+	"\fCPU_LEVEL_V3\x10\x04\x12\x10\n" +
+	"\fCPU_LEVEL_V4\x10\x05*o\n" +
 	"\fAcceleration\x12\x1c\n" +
 	"\x18ACCELERATION_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10ACCELERATION_KVM\x10\x01\x12\x14\n" +
@@ -1607,10 +1609,10 @@ var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_argon_v1_server_proto_goTypes = []any{
 	(Role)(0),                     // 0: argon.v1.Role
 	(VoterRole)(0),                // 1: argon.v1.VoterRole
-	(Processor)(0),                // 2: argon.v1.Processor
+	(CpuLevel)(0),                 // 2: argon.v1.CpuLevel
 	(Acceleration)(0),             // 3: argon.v1.Acceleration
 	(*Server)(nil),                // 4: argon.v1.Server
-	(*NetworkCard)(nil),           // 5: argon.v1.NetworkCard
+	(*HostNic)(nil),               // 5: argon.v1.HostNic
 	(*Encryption)(nil),            // 6: argon.v1.Encryption
 	(*Disk)(nil),                  // 7: argon.v1.Disk
 	(*DiskUsage)(nil),             // 8: argon.v1.DiskUsage
@@ -1636,8 +1638,8 @@ var file_argon_v1_server_proto_depIdxs = []int32{
 	7,  // 7: argon.v1.Server.disks:type_name -> argon.v1.Disk
 	9,  // 8: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
 	6,  // 9: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
-	5,  // 10: argon.v1.Server.cards:type_name -> argon.v1.NetworkCard
-	2,  // 11: argon.v1.Server.processor:type_name -> argon.v1.Processor
+	5,  // 10: argon.v1.Server.nics:type_name -> argon.v1.HostNic
+	2,  // 11: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
 	16, // 12: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
 	16, // 13: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
 	16, // 14: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp

@@ -499,10 +499,10 @@ type DiskView struct {
 	Usage    *DiskUsage `protobuf:"bytes,3,opt,name=usage,proto3" json:"usage,omitempty"`
 	Replicas uint32     `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// The volumes that its failure would leave without a replica in sync, and with a single one.
-	LostWithIt    []string `protobuf:"bytes,5,rep,name=lost_with_it,json=lostWithIt,proto3" json:"lost_with_it,omitempty"`
-	LeftWithOne   []string `protobuf:"bytes,6,rep,name=left_with_one,json=leftWithOne,proto3" json:"left_with_one,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	VolumesLostOnFailure      []string `protobuf:"bytes,5,rep,name=volumes_lost_on_failure,json=volumesLostOnFailure,proto3" json:"volumes_lost_on_failure,omitempty"`
+	VolumesLeftWithOneReplica []string `protobuf:"bytes,6,rep,name=volumes_left_with_one_replica,json=volumesLeftWithOneReplica,proto3" json:"volumes_left_with_one_replica,omitempty"`
+	unknownFields             protoimpl.UnknownFields
+	sizeCache                 protoimpl.SizeCache
 }
 
 func (x *DiskView) Reset() {
@@ -563,16 +563,16 @@ func (x *DiskView) GetReplicas() uint32 {
 	return 0
 }
 
-func (x *DiskView) GetLostWithIt() []string {
+func (x *DiskView) GetVolumesLostOnFailure() []string {
 	if x != nil {
-		return x.LostWithIt
+		return x.VolumesLostOnFailure
 	}
 	return nil
 }
 
-func (x *DiskView) GetLeftWithOne() []string {
+func (x *DiskView) GetVolumesLeftWithOneReplica() []string {
 	if x != nil {
-		return x.LeftWithOne
+		return x.VolumesLeftWithOneReplica
 	}
 	return nil
 }
@@ -808,15 +808,15 @@ type ServerView struct {
 	Alive    bool                   `protobuf:"varint,2,opt,name=alive,proto3" json:"alive,omitempty"`
 	Machines uint32                 `protobuf:"varint,3,opt,name=machines,proto3" json:"machines,omitempty"`
 	// Copies of programs, which are not counted as machines.
-	Copies   uint32 `protobuf:"varint,20,opt,name=copies,proto3" json:"copies,omitempty"`
-	Replicas uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	Instances uint32 `protobuf:"varint,20,opt,name=instances,proto3" json:"instances,omitempty"`
+	Replicas  uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// CPUs, memory and disk that records give away here.
 	Allocated *Resources `protobuf:"bytes,5,opt,name=allocated,proto3" json:"allocated,omitempty"`
 	// While it is drained: what is still to leave, and what keeps it; one line
 	// each.
 	Draining []string `protobuf:"bytes,6,rep,name=draining,proto3" json:"draining,omitempty"`
 	// What its removal by force would cost; one line each.
-	RemovalCosts []string `protobuf:"bytes,7,rep,name=removal_costs,json=removalCosts,proto3" json:"removal_costs,omitempty"`
+	RemovalRisks []string `protobuf:"bytes,7,rep,name=removal_risks,json=removalRisks,proto3" json:"removal_risks,omitempty"`
 	// What is on its disk, as it measured it.
 	Usage *Usage `protobuf:"bytes,8,opt,name=usage,proto3" json:"usage,omitempty"`
 	// It tells others the catalog (Cluster.relay_ids).
@@ -879,9 +879,9 @@ func (x *ServerView) GetMachines() uint32 {
 	return 0
 }
 
-func (x *ServerView) GetCopies() uint32 {
+func (x *ServerView) GetInstances() uint32 {
 	if x != nil {
-		return x.Copies
+		return x.Instances
 	}
 	return 0
 }
@@ -907,9 +907,9 @@ func (x *ServerView) GetDraining() []string {
 	return nil
 }
 
-func (x *ServerView) GetRemovalCosts() []string {
+func (x *ServerView) GetRemovalRisks() []string {
 	if x != nil {
-		return x.RemovalCosts
+		return x.RemovalRisks
 	}
 	return nil
 }
@@ -943,7 +943,7 @@ func (x *ServerView) GetShutdownRisks() []string {
 }
 
 // Whereabouts is where a server is reached.
-type Whereabouts struct {
+type ServerEndpoint struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	ServerId string                 `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	Name     string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -953,25 +953,25 @@ type Whereabouts struct {
 	PeerPort uint32                 `protobuf:"varint,6,opt,name=peer_port,json=peerPort,proto3" json:"peer_port,omitempty"`
 	EtcdPort uint32                 `protobuf:"varint,7,opt,name=etcd_port,json=etcdPort,proto3" json:"etcd_port,omitempty"`
 	// It keeps the catalog.
-	Votes         bool `protobuf:"varint,8,opt,name=votes,proto3" json:"votes,omitempty"`
+	Voter         bool `protobuf:"varint,8,opt,name=voter,proto3" json:"voter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Whereabouts) Reset() {
-	*x = Whereabouts{}
+func (x *ServerEndpoint) Reset() {
+	*x = ServerEndpoint{}
 	mi := &file_argon_v1_server_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Whereabouts) String() string {
+func (x *ServerEndpoint) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Whereabouts) ProtoMessage() {}
+func (*ServerEndpoint) ProtoMessage() {}
 
-func (x *Whereabouts) ProtoReflect() protoreflect.Message {
+func (x *ServerEndpoint) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_server_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -983,63 +983,63 @@ func (x *Whereabouts) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Whereabouts.ProtoReflect.Descriptor instead.
-func (*Whereabouts) Descriptor() ([]byte, []int) {
+// Deprecated: Use ServerEndpoint.ProtoReflect.Descriptor instead.
+func (*ServerEndpoint) Descriptor() ([]byte, []int) {
 	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *Whereabouts) GetServerId() string {
+func (x *ServerEndpoint) GetServerId() string {
 	if x != nil {
 		return x.ServerId
 	}
 	return ""
 }
 
-func (x *Whereabouts) GetName() string {
+func (x *ServerEndpoint) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *Whereabouts) GetAddress() string {
+func (x *ServerEndpoint) GetAddress() string {
 	if x != nil {
 		return x.Address
 	}
 	return ""
 }
 
-func (x *Whereabouts) GetApiPort() uint32 {
+func (x *ServerEndpoint) GetApiPort() uint32 {
 	if x != nil {
 		return x.ApiPort
 	}
 	return 0
 }
 
-func (x *Whereabouts) GetDataPort() uint32 {
+func (x *ServerEndpoint) GetDataPort() uint32 {
 	if x != nil {
 		return x.DataPort
 	}
 	return 0
 }
 
-func (x *Whereabouts) GetPeerPort() uint32 {
+func (x *ServerEndpoint) GetPeerPort() uint32 {
 	if x != nil {
 		return x.PeerPort
 	}
 	return 0
 }
 
-func (x *Whereabouts) GetEtcdPort() uint32 {
+func (x *ServerEndpoint) GetEtcdPort() uint32 {
 	if x != nil {
 		return x.EtcdPort
 	}
 	return 0
 }
 
-func (x *Whereabouts) GetVotes() bool {
+func (x *ServerEndpoint) GetVoter() bool {
 	if x != nil {
-		return x.Votes
+		return x.Voter
 	}
 	return false
 }
@@ -1408,7 +1408,7 @@ func (x *SetServerResponse) GetServer() *ServerView {
 	return nil
 }
 
-type MeetServersRequest struct {
+type DiscoverServersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "host" or "host:port" of their APIs.
 	Addresses     []string `protobuf:"bytes,1,rep,name=addresses,proto3" json:"addresses,omitempty"`
@@ -1416,20 +1416,20 @@ type MeetServersRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MeetServersRequest) Reset() {
-	*x = MeetServersRequest{}
+func (x *DiscoverServersRequest) Reset() {
+	*x = DiscoverServersRequest{}
 	mi := &file_argon_v1_server_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MeetServersRequest) String() string {
+func (x *DiscoverServersRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MeetServersRequest) ProtoMessage() {}
+func (*DiscoverServersRequest) ProtoMessage() {}
 
-func (x *MeetServersRequest) ProtoReflect() protoreflect.Message {
+func (x *DiscoverServersRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_server_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1441,40 +1441,40 @@ func (x *MeetServersRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MeetServersRequest.ProtoReflect.Descriptor instead.
-func (*MeetServersRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use DiscoverServersRequest.ProtoReflect.Descriptor instead.
+func (*DiscoverServersRequest) Descriptor() ([]byte, []int) {
 	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{19}
 }
 
-func (x *MeetServersRequest) GetAddresses() []string {
+func (x *DiscoverServersRequest) GetAddresses() []string {
 	if x != nil {
 		return x.Addresses
 	}
 	return nil
 }
 
-type MeetServersResponse struct {
+type DiscoverServersResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Who answered there, in the order of the addresses.
-	Met           []*Whereabouts `protobuf:"bytes,1,rep,name=met,proto3" json:"met,omitempty"`
+	Discovered    []*ServerEndpoint `protobuf:"bytes,1,rep,name=discovered,proto3" json:"discovered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MeetServersResponse) Reset() {
-	*x = MeetServersResponse{}
+func (x *DiscoverServersResponse) Reset() {
+	*x = DiscoverServersResponse{}
 	mi := &file_argon_v1_server_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MeetServersResponse) String() string {
+func (x *DiscoverServersResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MeetServersResponse) ProtoMessage() {}
+func (*DiscoverServersResponse) ProtoMessage() {}
 
-func (x *MeetServersResponse) ProtoReflect() protoreflect.Message {
+func (x *DiscoverServersResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_v1_server_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1486,21 +1486,21 @@ func (x *MeetServersResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MeetServersResponse.ProtoReflect.Descriptor instead.
-func (*MeetServersResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use DiscoverServersResponse.ProtoReflect.Descriptor instead.
+func (*DiscoverServersResponse) Descriptor() ([]byte, []int) {
 	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{20}
 }
 
-func (x *MeetServersResponse) GetMet() []*Whereabouts {
+func (x *DiscoverServersResponse) GetDiscovered() []*ServerEndpoint {
 	if x != nil {
-		return x.Met
+		return x.Discovered
 	}
 	return nil
 }
 
 type IntroduceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Self          *Whereabouts           `protobuf:"bytes,1,opt,name=self,proto3" json:"self,omitempty"`
+	Self          *ServerEndpoint        `protobuf:"bytes,1,opt,name=self,proto3" json:"self,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1535,7 +1535,7 @@ func (*IntroduceRequest) Descriptor() ([]byte, []int) {
 	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{21}
 }
 
-func (x *IntroduceRequest) GetSelf() *Whereabouts {
+func (x *IntroduceRequest) GetSelf() *ServerEndpoint {
 	if x != nil {
 		return x.Self
 	}
@@ -1544,9 +1544,9 @@ func (x *IntroduceRequest) GetSelf() *Whereabouts {
 
 type IntroduceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Self  *Whereabouts           `protobuf:"bytes,1,opt,name=self,proto3" json:"self,omitempty"`
+	Self  *ServerEndpoint        `protobuf:"bytes,1,opt,name=self,proto3" json:"self,omitempty"`
 	// As far as the one that answers knows.
-	Others        []*Whereabouts `protobuf:"bytes,2,rep,name=others,proto3" json:"others,omitempty"`
+	Others        []*ServerEndpoint `protobuf:"bytes,2,rep,name=others,proto3" json:"others,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1581,14 +1581,14 @@ func (*IntroduceResponse) Descriptor() ([]byte, []int) {
 	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{22}
 }
 
-func (x *IntroduceResponse) GetSelf() *Whereabouts {
+func (x *IntroduceResponse) GetSelf() *ServerEndpoint {
 	if x != nil {
 		return x.Self
 	}
 	return nil
 }
 
-func (x *IntroduceResponse) GetOthers() []*Whereabouts {
+func (x *IntroduceResponse) GetOthers() []*ServerEndpoint {
 	if x != nil {
 		return x.Others
 	}
@@ -2174,15 +2174,14 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\n" +
 	"\b_leaving\"?\n" +
 	"\x0fSetDiskResponse\x12,\n" +
-	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"\xd3\x01\n" +
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"\x86\x02\n" +
 	"\bDiskView\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\"\n" +
 	"\x04disk\x18\x02 \x01(\v2\x0e.argon.v1.DiskR\x04disk\x12)\n" +
 	"\x05usage\x18\x03 \x01(\v2\x13.argon.v1.DiskUsageR\x05usage\x12\x1a\n" +
-	"\breplicas\x18\x04 \x01(\rR\breplicas\x12 \n" +
-	"\flost_with_it\x18\x05 \x03(\tR\n" +
-	"lostWithIt\x12\"\n" +
-	"\rleft_with_one\x18\x06 \x03(\tR\vleftWithOne\"D\n" +
+	"\breplicas\x18\x04 \x01(\rR\breplicas\x125\n" +
+	"\x17volumes_lost_on_failure\x18\x05 \x03(\tR\x14volumesLostOnFailure\x12@\n" +
+	"\x1dvolumes_left_with_one_replica\x18\x06 \x03(\tR\x19volumesLeftWithOneReplica\"D\n" +
 	"\x10FindRouteRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"C\n" +
@@ -2195,23 +2194,23 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x10DiagnoseResponse\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"\x9e\x03\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xa4\x03\n" +
 	"\n" +
 	"ServerView\x12(\n" +
 	"\x06server\x18\x01 \x01(\v2\x10.argon.v1.ServerR\x06server\x12\x14\n" +
 	"\x05alive\x18\x02 \x01(\bR\x05alive\x12\x1a\n" +
-	"\bmachines\x18\x03 \x01(\rR\bmachines\x12\x16\n" +
-	"\x06copies\x18\x14 \x01(\rR\x06copies\x12\x1a\n" +
+	"\bmachines\x18\x03 \x01(\rR\bmachines\x12\x1c\n" +
+	"\tinstances\x18\x14 \x01(\rR\tinstances\x12\x1a\n" +
 	"\breplicas\x18\x04 \x01(\rR\breplicas\x121\n" +
 	"\tallocated\x18\x05 \x01(\v2\x13.argon.v1.ResourcesR\tallocated\x12\x1a\n" +
 	"\bdraining\x18\x06 \x03(\tR\bdraining\x12#\n" +
-	"\rremoval_costs\x18\a \x03(\tR\fremovalCosts\x12%\n" +
+	"\rremoval_risks\x18\a \x03(\tR\fremovalRisks\x12%\n" +
 	"\x05usage\x18\b \x01(\v2\x0f.argon.v1.UsageR\x05usage\x12\x14\n" +
 	"\x05relay\x18\t \x01(\bR\x05relay\x12(\n" +
 	"\x05disks\x18\n" +
 	" \x03(\v2\x12.argon.v1.DiskViewR\x05disks\x12%\n" +
-	"\x0eshutdown_risks\x18\v \x03(\tR\rshutdownRisks\"\xe0\x01\n" +
-	"\vWhereabouts\x12\x1b\n" +
+	"\x0eshutdown_risks\x18\v \x03(\tR\rshutdownRisks\"\xe3\x01\n" +
+	"\x0eServerEndpoint\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x19\n" +
@@ -2219,7 +2218,7 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\tdata_port\x18\x05 \x01(\rR\bdataPort\x12\x1b\n" +
 	"\tpeer_port\x18\x06 \x01(\rR\bpeerPort\x12\x1b\n" +
 	"\tetcd_port\x18\a \x01(\rR\betcdPort\x12\x14\n" +
-	"\x05votes\x18\b \x01(\bR\x05votes\"\xa0\x01\n" +
+	"\x05voter\x18\b \x01(\bR\x05voter\"\xa0\x01\n" +
 	"\x0eReadLogRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x14\n" +
 	"\x05lines\x18\x02 \x01(\rR\x05lines\x120\n" +
@@ -2245,16 +2244,18 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x16SetServerRolesResponse\x12,\n" +
 	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"A\n" +
 	"\x11SetServerResponse\x12,\n" +
-	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"2\n" +
-	"\x12MeetServersRequest\x12\x1c\n" +
-	"\taddresses\x18\x01 \x03(\tR\taddresses\">\n" +
-	"\x13MeetServersResponse\x12'\n" +
-	"\x03met\x18\x01 \x03(\v2\x15.argon.v1.WhereaboutsR\x03met\"=\n" +
-	"\x10IntroduceRequest\x12)\n" +
-	"\x04self\x18\x01 \x01(\v2\x15.argon.v1.WhereaboutsR\x04self\"m\n" +
-	"\x11IntroduceResponse\x12)\n" +
-	"\x04self\x18\x01 \x01(\v2\x15.argon.v1.WhereaboutsR\x04self\x12-\n" +
-	"\x06others\x18\x02 \x03(\v2\x15.argon.v1.WhereaboutsR\x06others\"\x85\x01\n" +
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"6\n" +
+	"\x16DiscoverServersRequest\x12\x1c\n" +
+	"\taddresses\x18\x01 \x03(\tR\taddresses\"S\n" +
+	"\x17DiscoverServersResponse\x128\n" +
+	"\n" +
+	"discovered\x18\x01 \x03(\v2\x18.argon.v1.ServerEndpointR\n" +
+	"discovered\"@\n" +
+	"\x10IntroduceRequest\x12,\n" +
+	"\x04self\x18\x01 \x01(\v2\x18.argon.v1.ServerEndpointR\x04self\"s\n" +
+	"\x11IntroduceResponse\x12,\n" +
+	"\x04self\x18\x01 \x01(\v2\x18.argon.v1.ServerEndpointR\x04self\x120\n" +
+	"\x06others\x18\x02 \x03(\v2\x18.argon.v1.ServerEndpointR\x06others\"\x85\x01\n" +
 	"\x12ListServersRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
@@ -2286,7 +2287,7 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"F\n" +
 	"\x16ActivateServerResponse\x12,\n" +
-	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\x8d\n" +
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\x99\n" +
 	"\n" +
 	"\rServerService\x12^\n" +
 	"\vListServers\x12\x1c.argon.v1.ListServersRequest\x1a\x1d.argon.v1.ListServersResponse\"\x12\x8a\xb5\x18\x0e\n" +
@@ -2302,8 +2303,8 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\tSetServer\x12\x1a.argon.v1.SetServerRequest\x1a\x1b.argon.v1.SetServerResponse\"\x10\x8a\xb5\x18\f\n" +
 	"\x06server\x10\a\x18\x01\x12e\n" +
 	"\x0eSetServerRoles\x12\x1f.argon.v1.SetServerRolesRequest\x1a .argon.v1.SetServerRolesResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\a\x18\x01\x12\\\n" +
-	"\vMeetServers\x12\x1c.argon.v1.MeetServersRequest\x1a\x1d.argon.v1.MeetServersResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\a\x18\x01\x12h\n" +
+	"\x0fDiscoverServers\x12 .argon.v1.DiscoverServersRequest\x1a!.argon.v1.DiscoverServersResponse\"\x10\x8a\xb5\x18\f\n" +
 	"\x06server\x10\x05\x18\x02\x12X\n" +
 	"\tIntroduce\x12\x1a.argon.v1.IntroduceRequest\x1a\x1b.argon.v1.IntroduceResponse\"\x12\x8a\xb5\x18\x0e\n" +
 	"\x06server\x10\x01\x18\x03 \x01\x12R\n" +
@@ -2332,47 +2333,47 @@ func file_argon_v1_server_service_proto_rawDescGZIP() []byte {
 
 var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_argon_v1_server_service_proto_goTypes = []any{
-	(*AddDiskRequest)(nil),         // 0: argon.v1.AddDiskRequest
-	(*AddDiskResponse)(nil),        // 1: argon.v1.AddDiskResponse
-	(*DiskLabel)(nil),              // 2: argon.v1.DiskLabel
-	(*FoundReplica)(nil),           // 3: argon.v1.FoundReplica
-	(*SetDiskRequest)(nil),         // 4: argon.v1.SetDiskRequest
-	(*SetDiskResponse)(nil),        // 5: argon.v1.SetDiskResponse
-	(*DiskView)(nil),               // 6: argon.v1.DiskView
-	(*FindRouteRequest)(nil),       // 7: argon.v1.FindRouteRequest
-	(*FindRouteResponse)(nil),      // 8: argon.v1.FindRouteResponse
-	(*DiagnoseRequest)(nil),        // 9: argon.v1.DiagnoseRequest
-	(*DiagnoseResponse)(nil),       // 10: argon.v1.DiagnoseResponse
-	(*ServerView)(nil),             // 11: argon.v1.ServerView
-	(*Whereabouts)(nil),            // 12: argon.v1.Whereabouts
-	(*ReadLogRequest)(nil),         // 13: argon.v1.ReadLogRequest
-	(*ReadLogResponse)(nil),        // 14: argon.v1.ReadLogResponse
-	(*SetServerRequest)(nil),       // 15: argon.v1.SetServerRequest
-	(*SetServerRolesRequest)(nil),  // 16: argon.v1.SetServerRolesRequest
-	(*SetServerRolesResponse)(nil), // 17: argon.v1.SetServerRolesResponse
-	(*SetServerResponse)(nil),      // 18: argon.v1.SetServerResponse
-	(*MeetServersRequest)(nil),     // 19: argon.v1.MeetServersRequest
-	(*MeetServersResponse)(nil),    // 20: argon.v1.MeetServersResponse
-	(*IntroduceRequest)(nil),       // 21: argon.v1.IntroduceRequest
-	(*IntroduceResponse)(nil),      // 22: argon.v1.IntroduceResponse
-	(*ListServersRequest)(nil),     // 23: argon.v1.ListServersRequest
-	(*ListServersResponse)(nil),    // 24: argon.v1.ListServersResponse
-	(*GetServerRequest)(nil),       // 25: argon.v1.GetServerRequest
-	(*GetServerResponse)(nil),      // 26: argon.v1.GetServerResponse
-	(*RemoveServerRequest)(nil),    // 27: argon.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),   // 28: argon.v1.RemoveServerResponse
-	(*DrainServerRequest)(nil),     // 29: argon.v1.DrainServerRequest
-	(*DrainServerResponse)(nil),    // 30: argon.v1.DrainServerResponse
-	(*ActivateServerRequest)(nil),  // 31: argon.v1.ActivateServerRequest
-	(*ActivateServerResponse)(nil), // 32: argon.v1.ActivateServerResponse
-	nil,                            // 33: argon.v1.SetServerRequest.LabelsEntry
-	(*Disk)(nil),                   // 34: argon.v1.Disk
-	(*DiskUsage)(nil),              // 35: argon.v1.DiskUsage
-	(*Server)(nil),                 // 36: argon.v1.Server
-	(*Resources)(nil),              // 37: argon.v1.Resources
-	(*Usage)(nil),                  // 38: argon.v1.Usage
-	(*timestamppb.Timestamp)(nil),  // 39: google.protobuf.Timestamp
-	(Role)(0),                      // 40: argon.v1.Role
+	(*AddDiskRequest)(nil),          // 0: argon.v1.AddDiskRequest
+	(*AddDiskResponse)(nil),         // 1: argon.v1.AddDiskResponse
+	(*DiskLabel)(nil),               // 2: argon.v1.DiskLabel
+	(*FoundReplica)(nil),            // 3: argon.v1.FoundReplica
+	(*SetDiskRequest)(nil),          // 4: argon.v1.SetDiskRequest
+	(*SetDiskResponse)(nil),         // 5: argon.v1.SetDiskResponse
+	(*DiskView)(nil),                // 6: argon.v1.DiskView
+	(*FindRouteRequest)(nil),        // 7: argon.v1.FindRouteRequest
+	(*FindRouteResponse)(nil),       // 8: argon.v1.FindRouteResponse
+	(*DiagnoseRequest)(nil),         // 9: argon.v1.DiagnoseRequest
+	(*DiagnoseResponse)(nil),        // 10: argon.v1.DiagnoseResponse
+	(*ServerView)(nil),              // 11: argon.v1.ServerView
+	(*ServerEndpoint)(nil),          // 12: argon.v1.ServerEndpoint
+	(*ReadLogRequest)(nil),          // 13: argon.v1.ReadLogRequest
+	(*ReadLogResponse)(nil),         // 14: argon.v1.ReadLogResponse
+	(*SetServerRequest)(nil),        // 15: argon.v1.SetServerRequest
+	(*SetServerRolesRequest)(nil),   // 16: argon.v1.SetServerRolesRequest
+	(*SetServerRolesResponse)(nil),  // 17: argon.v1.SetServerRolesResponse
+	(*SetServerResponse)(nil),       // 18: argon.v1.SetServerResponse
+	(*DiscoverServersRequest)(nil),  // 19: argon.v1.DiscoverServersRequest
+	(*DiscoverServersResponse)(nil), // 20: argon.v1.DiscoverServersResponse
+	(*IntroduceRequest)(nil),        // 21: argon.v1.IntroduceRequest
+	(*IntroduceResponse)(nil),       // 22: argon.v1.IntroduceResponse
+	(*ListServersRequest)(nil),      // 23: argon.v1.ListServersRequest
+	(*ListServersResponse)(nil),     // 24: argon.v1.ListServersResponse
+	(*GetServerRequest)(nil),        // 25: argon.v1.GetServerRequest
+	(*GetServerResponse)(nil),       // 26: argon.v1.GetServerResponse
+	(*RemoveServerRequest)(nil),     // 27: argon.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),    // 28: argon.v1.RemoveServerResponse
+	(*DrainServerRequest)(nil),      // 29: argon.v1.DrainServerRequest
+	(*DrainServerResponse)(nil),     // 30: argon.v1.DrainServerResponse
+	(*ActivateServerRequest)(nil),   // 31: argon.v1.ActivateServerRequest
+	(*ActivateServerResponse)(nil),  // 32: argon.v1.ActivateServerResponse
+	nil,                             // 33: argon.v1.SetServerRequest.LabelsEntry
+	(*Disk)(nil),                    // 34: argon.v1.Disk
+	(*DiskUsage)(nil),               // 35: argon.v1.DiskUsage
+	(*Server)(nil),                  // 36: argon.v1.Server
+	(*Resources)(nil),               // 37: argon.v1.Resources
+	(*Usage)(nil),                   // 38: argon.v1.Usage
+	(*timestamppb.Timestamp)(nil),   // 39: google.protobuf.Timestamp
+	(Role)(0),                       // 40: argon.v1.Role
 }
 var file_argon_v1_server_service_proto_depIdxs = []int32{
 	2,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
@@ -2389,10 +2390,10 @@ var file_argon_v1_server_service_proto_depIdxs = []int32{
 	40, // 11: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
 	11, // 12: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
 	11, // 13: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
-	12, // 14: argon.v1.MeetServersResponse.met:type_name -> argon.v1.Whereabouts
-	12, // 15: argon.v1.IntroduceRequest.self:type_name -> argon.v1.Whereabouts
-	12, // 16: argon.v1.IntroduceResponse.self:type_name -> argon.v1.Whereabouts
-	12, // 17: argon.v1.IntroduceResponse.others:type_name -> argon.v1.Whereabouts
+	12, // 14: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
+	12, // 15: argon.v1.IntroduceRequest.self:type_name -> argon.v1.ServerEndpoint
+	12, // 16: argon.v1.IntroduceResponse.self:type_name -> argon.v1.ServerEndpoint
+	12, // 17: argon.v1.IntroduceResponse.others:type_name -> argon.v1.ServerEndpoint
 	11, // 18: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
 	11, // 19: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
 	11, // 20: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
@@ -2404,7 +2405,7 @@ var file_argon_v1_server_service_proto_depIdxs = []int32{
 	31, // 26: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
 	15, // 27: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
 	16, // 28: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
-	19, // 29: argon.v1.ServerService.MeetServers:input_type -> argon.v1.MeetServersRequest
+	19, // 29: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
 	21, // 30: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
 	13, // 31: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
 	9,  // 32: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
@@ -2418,7 +2419,7 @@ var file_argon_v1_server_service_proto_depIdxs = []int32{
 	32, // 40: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
 	18, // 41: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
 	17, // 42: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
-	20, // 43: argon.v1.ServerService.MeetServers:output_type -> argon.v1.MeetServersResponse
+	20, // 43: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
 	22, // 44: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
 	14, // 45: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
 	10, // 46: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse

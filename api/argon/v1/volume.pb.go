@@ -421,7 +421,7 @@ type Volume struct {
 	Meta      *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	SizeBytes uint64                 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// How many replicas are wanted: 1, 2 or 3.
-	ReplicasWanted uint32 `protobuf:"varint,3,opt,name=replicas_wanted,json=replicasWanted,proto3" json:"replicas_wanted,omitempty"`
+	DesiredReplicas uint32 `protobuf:"varint,3,opt,name=desired_replicas,json=desiredReplicas,proto3" json:"desired_replicas,omitempty"`
 	// What it was filled from; empty for an empty one.
 	ImageId       string     `protobuf:"bytes,4,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
 	Replicas      []*Replica `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
@@ -448,13 +448,13 @@ type Volume struct {
 	// served until that is done.
 	RollbackTo uint32 `protobuf:"varint,16,opt,name=rollback_to,json=rollbackTo,proto3" json:"rollback_to,omitempty"`
 	// Above size_bytes: the holder has been asked to let the volume grow.
-	WantedBytes uint64 `protobuf:"varint,17,opt,name=wanted_bytes,json=wantedBytes,proto3" json:"wanted_bytes,omitempty"`
-	Scrub       *Scrub `protobuf:"bytes,18,opt,name=scrub,proto3" json:"scrub,omitempty"`
+	DesiredSizeBytes uint64 `protobuf:"varint,17,opt,name=desired_size_bytes,json=desiredSizeBytes,proto3" json:"desired_size_bytes,omitempty"`
+	Scrub            *Scrub `protobuf:"bytes,18,opt,name=scrub,proto3" json:"scrub,omitempty"`
 	// The checkpoint whose memory it holds: nobody else attaches it. Empty: it is
 	// an ordinary one.
 	CheckpointId string `protobuf:"bytes,19,opt,name=checkpoint_id,json=checkpointId,proto3" json:"checkpoint_id,omitempty"`
 	// The machine that it was made with, and goes with. Empty: it was made apart.
-	MadeFor string `protobuf:"bytes,20,opt,name=made_for,json=madeFor,proto3" json:"made_for,omitempty"`
+	OwnerMachineId string `protobuf:"bytes,20,opt,name=owner_machine_id,json=ownerMachineId,proto3" json:"owner_machine_id,omitempty"`
 	// What keeps it. Unset: a mirror.
 	Store  VolumeStore `protobuf:"varint,21,opt,name=store,proto3,enum=argon.v1.VolumeStore" json:"store,omitempty"`
 	Medium Medium      `protobuf:"varint,22,opt,name=medium,proto3,enum=argon.v1.Medium" json:"medium,omitempty"`
@@ -515,9 +515,9 @@ func (x *Volume) GetSizeBytes() uint64 {
 	return 0
 }
 
-func (x *Volume) GetReplicasWanted() uint32 {
+func (x *Volume) GetDesiredReplicas() uint32 {
 	if x != nil {
-		return x.ReplicasWanted
+		return x.DesiredReplicas
 	}
 	return 0
 }
@@ -613,9 +613,9 @@ func (x *Volume) GetRollbackTo() uint32 {
 	return 0
 }
 
-func (x *Volume) GetWantedBytes() uint64 {
+func (x *Volume) GetDesiredSizeBytes() uint64 {
 	if x != nil {
-		return x.WantedBytes
+		return x.DesiredSizeBytes
 	}
 	return 0
 }
@@ -634,9 +634,9 @@ func (x *Volume) GetCheckpointId() string {
 	return ""
 }
 
-func (x *Volume) GetMadeFor() string {
+func (x *Volume) GetOwnerMachineId() string {
 	if x != nil {
-		return x.MadeFor
+		return x.OwnerMachineId
 	}
 	return ""
 }
@@ -1179,14 +1179,14 @@ func (x *Base) GetFlattening() bool {
 type Scrub struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// How often one was asked for; one is due while finished is lower.
-	Wanted   uint64 `protobuf:"varint,1,opt,name=wanted,proto3" json:"wanted,omitempty"`
-	Finished uint64 `protobuf:"varint,2,opt,name=finished,proto3" json:"finished,omitempty"`
+	Requested uint64 `protobuf:"varint,1,opt,name=requested,proto3" json:"requested,omitempty"`
+	Finished  uint64 `protobuf:"varint,2,opt,name=finished,proto3" json:"finished,omitempty"`
 	// Of the last one that finished.
 	FinishedAt *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=finished_at,json=finishedAt,proto3" json:"finished_at,omitempty"`
 	Regions    uint64                 `protobuf:"varint,4,opt,name=regions,proto3" json:"regions,omitempty"`
 	Repaired   uint64                 `protobuf:"varint,5,opt,name=repaired,proto3" json:"repaired,omitempty"`
 	// Regions that differ and of which nobody can tell which copy is good.
-	Unclear       uint64 `protobuf:"varint,6,opt,name=unclear,proto3" json:"unclear,omitempty"`
+	Unresolved    uint64 `protobuf:"varint,6,opt,name=unresolved,proto3" json:"unresolved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1221,9 +1221,9 @@ func (*Scrub) Descriptor() ([]byte, []int) {
 	return file_argon_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *Scrub) GetWanted() uint64 {
+func (x *Scrub) GetRequested() uint64 {
 	if x != nil {
-		return x.Wanted
+		return x.Requested
 	}
 	return 0
 }
@@ -1256,9 +1256,9 @@ func (x *Scrub) GetRepaired() uint64 {
 	return 0
 }
 
-func (x *Scrub) GetUnclear() uint64 {
+func (x *Scrub) GetUnresolved() uint64 {
 	if x != nil {
-		return x.Unclear
+		return x.Unresolved
 	}
 	return 0
 }
@@ -1275,7 +1275,7 @@ type Attachment struct {
 	Connected bool `protobuf:"varint,4,opt,name=connected,proto3" json:"connected,omitempty"`
 	// Of one for upkeep: the server that wants the volume for a user. The holder
 	// then makes way.
-	WantedBy      string `protobuf:"bytes,5,opt,name=wanted_by,json=wantedBy,proto3" json:"wanted_by,omitempty"`
+	RequestedBy   string `protobuf:"bytes,5,opt,name=requested_by,json=requestedBy,proto3" json:"requested_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1338,9 +1338,9 @@ func (x *Attachment) GetConnected() bool {
 	return false
 }
 
-func (x *Attachment) GetWantedBy() string {
+func (x *Attachment) GetRequestedBy() string {
 	if x != nil {
-		return x.WantedBy
+		return x.RequestedBy
 	}
 	return ""
 }
@@ -1618,12 +1618,12 @@ var File_argon_v1_volume_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe0\a\n" +
+	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfc\a\n" +
 	"\x06Volume\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12'\n" +
-	"\x0freplicas_wanted\x18\x03 \x01(\rR\x0ereplicasWanted\x12\x19\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12)\n" +
+	"\x10desired_replicas\x18\x03 \x01(\rR\x0fdesiredReplicas\x12\x19\n" +
 	"\bimage_id\x18\x04 \x01(\tR\aimageId\x12-\n" +
 	"\breplicas\x18\x05 \x03(\v2\x11.argon.v1.ReplicaR\breplicas\x12&\n" +
 	"\x0fnext_replica_id\x18\x06 \x01(\rR\rnextReplicaId\x12\x14\n" +
@@ -1642,11 +1642,11 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\x10next_snapshot_id\x18\x0e \x01(\rR\x0enextSnapshotId\x12\"\n" +
 	"\x04base\x18\x0f \x01(\v2\x0e.argon.v1.BaseR\x04base\x12\x1f\n" +
 	"\vrollback_to\x18\x10 \x01(\rR\n" +
-	"rollbackTo\x12!\n" +
-	"\fwanted_bytes\x18\x11 \x01(\x04R\vwantedBytes\x12%\n" +
+	"rollbackTo\x12,\n" +
+	"\x12desired_size_bytes\x18\x11 \x01(\x04R\x10desiredSizeBytes\x12%\n" +
 	"\x05scrub\x18\x12 \x01(\v2\x0f.argon.v1.ScrubR\x05scrub\x12#\n" +
-	"\rcheckpoint_id\x18\x13 \x01(\tR\fcheckpointId\x12\x19\n" +
-	"\bmade_for\x18\x14 \x01(\tR\amadeFor\x12+\n" +
+	"\rcheckpoint_id\x18\x13 \x01(\tR\fcheckpointId\x12(\n" +
+	"\x10owner_machine_id\x18\x14 \x01(\tR\x0eownerMachineId\x12+\n" +
 	"\x05store\x18\x15 \x01(\x0e2\x15.argon.v1.VolumeStoreR\x05store\x12(\n" +
 	"\x06medium\x18\x16 \x01(\x0e2\x10.argon.v1.MediumR\x06medium\x12+\n" +
 	"\x05trust\x18( \x01(\x0e2\x15.argon.v1.VolumeTrustR\x05trust\x12!\n" +
@@ -1708,23 +1708,25 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"snapshotId\x12\x1e\n" +
 	"\n" +
 	"flattening\x18\x04 \x01(\bR\n" +
-	"flattening\"\xc8\x01\n" +
-	"\x05Scrub\x12\x16\n" +
-	"\x06wanted\x18\x01 \x01(\x04R\x06wanted\x12\x1a\n" +
+	"flattening\"\xd4\x01\n" +
+	"\x05Scrub\x12\x1c\n" +
+	"\trequested\x18\x01 \x01(\x04R\trequested\x12\x1a\n" +
 	"\bfinished\x18\x02 \x01(\x04R\bfinished\x12;\n" +
 	"\vfinished_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"finishedAt\x12\x18\n" +
 	"\aregions\x18\x04 \x01(\x04R\aregions\x12\x1a\n" +
-	"\brepaired\x18\x05 \x01(\x04R\brepaired\x12\x18\n" +
-	"\aunclear\x18\x06 \x01(\x04R\aunclear\"\xb5\x01\n" +
+	"\brepaired\x18\x05 \x01(\x04R\brepaired\x12\x1e\n" +
+	"\n" +
+	"unresolved\x18\x06 \x01(\x04R\n" +
+	"unresolved\"\xbb\x01\n" +
 	"\n" +
 	"Attachment\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1d\n" +
 	"\n" +
 	"machine_id\x18\x02 \x01(\tR\tmachineId\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1c\n" +
-	"\tconnected\x18\x04 \x01(\bR\tconnected\x12\x1b\n" +
-	"\twanted_by\x18\x05 \x01(\tR\bwantedBy\"\x9c\x03\n" +
+	"\tconnected\x18\x04 \x01(\bR\tconnected\x12!\n" +
+	"\frequested_by\x18\x05 \x01(\tR\vrequestedBy\"\x9c\x03\n" +
 	"\fVolumeStatus\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x127\n" +
 	"\tcondition\x18\x02 \x01(\x0e2\x19.argon.v1.VolumeConditionR\tcondition\x12\x16\n" +

@@ -42,14 +42,14 @@ func shown(t *testing.T) (s *Server, served *Volumes, st *catalog.State) {
 	st.Servers.Put("S", &argonv1.Server{Disks: []*argonv1.Disk{{Problem: "it is gone"}}})
 	st.Usage.Put("S", &argonv1.Usage{FreeBytes: 5, TotalBytes: 10})
 	st.Volumes.Put("V", &argonv1.Volume{
-		Meta: &argonv1.Meta{Name: "db"}, ReplicasWanted: 2,
+		Meta: &argonv1.Meta{Name: "db"}, DesiredReplicas: 2,
 		Replicas: []*argonv1.Replica{{State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}, {State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC}},
 	})
 	st.Machines.Put("M", &argonv1.Machine{
 		Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "S"}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PAUSED},
 	})
 	st.Machines.Put("C", &argonv1.Machine{
-		Meta: &argonv1.Meta{Name: "shop-1"}, CopyOf: &argonv1.CopyOf{Program: "shop", Number: 1},
+		Meta: &argonv1.Meta{Name: "shop-1"}, InstanceOf: &argonv1.InstanceOf{App: "shop", Number: 1},
 		Assignment: &argonv1.Assignment{ServerId: "S"}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
 	})
 	state := func() *catalog.State { return st }
@@ -107,8 +107,8 @@ func TestWhatIsShown(t *testing.T) {
 		`argon_machines{state="paused"} 1`,
 		`argon_machines{state="running"} 0`,
 		`argon_machine_state{machine="web",state="paused"} 1`,
-		`argon_program_copies{state="running"} 1`,
-		`argon_program_copy_state{copy="shop-1",program="shop",state="running"} 1`,
+		`argon_app_copies{state="running"} 1`,
+		`argon_app_copy_state{copy="shop-1",program="shop",state="running"} 1`,
 		`argon_agent_steps{state="waiting"} 2`,
 		`argon_events_waiting 3`,
 		`argon_catalog_revision 7`,

@@ -30,8 +30,8 @@ var (
 	eventsWaiting = desc("argon_events_waiting", "Events that wait to be written to the catalog.")
 	guests        = desc("argon_guests", "Processes that run machines on this server.")
 	machines      = desc("argon_machines", "Machines that this server is to run, by their state.", "state")
-	copies        = desc("argon_program_copies", "Copies of programs that are assigned to this server, by state.", "state")
-	copyState     = desc("argon_program_copy_state", "1 for the current state of a program's copy on this server.", "program", "copy", "state")
+	copies        = desc("argon_app_copies", "Copies of programs that are assigned to this server, by state.", "state")
+	copyState     = desc("argon_app_copy_state", "1 for the current state of a program's copy on this server.", "app", "instance", "state")
 	machineState  = desc("argon_machine_state", "1 for the state that a machine of this server is in.", "machine", "state")
 	diskProblem   = desc("argon_disk_unusable", "1 while the server can't use the disk that its replicas are on.")
 	diskFree      = desc("argon_disk_free_bytes", "Free on the server's disks that work and are not given up.")
@@ -75,9 +75,9 @@ func (p Parts) machines(st *catalog.State, load agent.Load, out chan<- prometheu
 			continue // it goes, or is on its way here
 		}
 		state := word(m.GetStatus().GetState())
-		if c := m.GetCopyOf(); c != nil {
+		if c := m.GetInstanceOf(); c != nil {
 			copyCount[state]++
-			out <- gauge(copyState, 1, c.GetProgram(), m.GetMeta().GetName(), state)
+			out <- gauge(copyState, 1, c.GetApp(), m.GetMeta().GetName(), state)
 			continue
 		}
 		count[state]++

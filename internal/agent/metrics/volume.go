@@ -158,7 +158,7 @@ func (v *Volume) collect(of *argonv1.Volume, out chan<- prometheus.Metric) {
 		waiting = 0
 	}
 	out <- gauge(volumeWaiting, waiting, name)
-	out <- gauge(volumeWanted, of.GetReplicasWanted(), name)
+	out <- gauge(volumeWanted, of.GetDesiredReplicas(), name)
 	out <- gauge(volumeInSync, len(record.InSyncSet(of)), name)
 	copied, ok := attached.(counted)
 	if !ok {

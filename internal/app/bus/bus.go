@@ -28,8 +28,8 @@ const (
 	HealthPath = "/healthz"
 )
 
-// Program is where the container of a bus has Argon's program.
-const Program = "/argon"
+// App is where the container of a bus has Argon's program.
+const App = "/argon"
 
 // redialEvery is how soon a bus is connected again, such as when its server's daemon was
 // restarted.

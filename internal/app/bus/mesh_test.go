@@ -46,7 +46,7 @@ func meshes(t *testing.T, n int) []*bus.Mesh {
 }
 
 // serve serves a copy of a program, and returns its socket.
-func serve(t *testing.T, b *bus.Mesh, program string) string {
+func serve(t *testing.T, b *bus.Mesh, app string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), bus.SocketName)
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "unix", path)
@@ -55,7 +55,7 @@ func serve(t *testing.T, b *bus.Mesh, program string) string {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
-	go func() { done <- b.Serve(ctx, ln, bus.Client{CopyID: catalog.NewID(), Account: program}) }()
+	go func() { done <- b.Serve(ctx, ln, bus.Client{CopyID: catalog.NewID(), Account: app}) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {

@@ -25,16 +25,16 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
-// patience is how long the tests wait for what must come.
-const patience = 30 * time.Second
+// timeout is how long the tests wait for what must come.
+const timeout = 30 * time.Second
 
 // TestMain is the keeper and the maker, too, which tests start as a server does.
 func TestMain(m *testing.M) {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	for name, run := range map[string]func() error{
-		"keeper": func() error { return container.Keep(os.Args[2:], os.Stderr) },
-		"maker":  func() error { return setup.Run(ctx, os.Args[2:], os.Stderr) },
+		"shim":  func() error { return container.RunShim(os.Args[2:], os.Stderr) },
+		"setup": func() error { return setup.Run(ctx, os.Args[2:], os.Stderr) },
 	} {
 		if len(os.Args) < 2 || os.Args[1] != name {
 			continue
@@ -65,9 +65,9 @@ func newHost(t *testing.T) *host {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, to run containers")
 	}
-	for _, program := range []string{"runc", "busybox"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skipf("needs %s", program)
+	for _, app := range []string{"runc", "busybox"} {
+		if _, err := exec.LookPath(app); err != nil {
+			t.Skipf("needs %s", app)
 		}
 	}
 	h := &host{dir: t.TempDir(), groups: fmt.Sprintf("argon-test-container-%d-%d", os.Getpid(), time.Now().UnixNano())}
@@ -95,7 +95,7 @@ func newHost(t *testing.T) *host {
 // engine is that of a daemon.
 func (h *host) engine() *container.Engine {
 	return container.New(container.Options{
-		Runner: runner{h.processes}, Keeper: []string{os.Args[0], "keeper"}, Maker: []string{os.Args[0], "maker"}, Dir: func(id string) string { return filepath.Join(h.dir, id) },
+		Runner: runner{h.processes}, Shim: []string{os.Args[0], "shim"}, Setup: []string{os.Args[0], "setup"}, Dir: func(id string) string { return filepath.Join(h.dir, id) },
 	})
 }
 
@@ -157,7 +157,7 @@ func (h *host) run(t *testing.T, s container.Spec) *container.Container {
 	if s.Root == "" {
 		s.Root = h.root
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	c, err := h.Create(ctx, s)
 	if err != nil {
@@ -173,7 +173,7 @@ func wait(t *testing.T, c *container.Container) container.Exit {
 	t.Helper()
 	select {
 	case <-c.Done():
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Fatal("it does not end")
 	}
 	exit, err := c.Exit()

@@ -17,11 +17,11 @@ import (
 type Options struct {
 	// Runner runs the keepers, and nothing else.
 	Runner proc.Runner
-	// Keeper is the program that calls [Keep], and its arguments before that one's: what
+	// Shim is the program that calls [Keep], and its arguments before that one's: what
 	// programs.Commands returns.
-	Keeper []string
-	// Maker is the program that calls maker.Run, likewise.
-	Maker []string
+	Shim []string
+	// Setup is the program that calls maker.Run, likewise.
+	Setup []string
 	// Dir is the directory of a container, below one that all share. Only root may read it.
 	Dir func(id string) string
 }
@@ -114,7 +114,7 @@ func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
 	}
 	s.setDefaults()
 	s.Files = withHosts(&s)
-	keeper := e.opts.Keeper
+	keeper := e.opts.Shim
 	pid, err := e.opts.Runner.Start(ctx, proc.Process{
 		ID: s.ID, Path: keeper[0], Args: slices.Concat(keeper[1:], []string{dir}),
 		Dir: dir, LogPath: filepath.Join(dir, keeperLog), Limits: s.cgroupLimits(), Namespaces: namespaces,
@@ -123,7 +123,7 @@ func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
 		return nil, fmt.Errorf("starting its keeper: %w", err)
 	}
 	c := e.container(proc.Running{ID: s.ID, PID: pid})
-	return c, c.order(ctx, Order{s, e.opts.Maker})
+	return c, c.order(ctx, Order{s, e.opts.Setup})
 }
 
 // Find takes up a container that runs, whoever has created it; os.ErrNotExist if there is

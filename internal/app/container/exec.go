@@ -54,7 +54,7 @@ func (c *Container) Exec(ctx context.Context, o ExecOptions) (Exit, error) {
 			return Exit{}, err
 		}
 	}
-	e := runc.Program{Args: o.Args, Env: o.Env, WorkDir: o.WorkDir, User: o.User, Terminal: o.Terminal != nil}
+	e := runc.App{Args: o.Args, Env: o.Env, WorkDir: o.WorkDir, User: o.User, Terminal: o.Terminal != nil}
 	err = l.Send(request{Op: opExec, Exec: &e}, p.theirs...)
 	link.CloseAll(p.theirs)
 	if err != nil {

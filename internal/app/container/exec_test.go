@@ -78,7 +78,7 @@ func TestTerminal(t *testing.T) {
 	until := func(text string) {
 		t.Helper()
 		var seen []byte
-		for late := time.After(patience); !bytes.Contains(seen, []byte(text)); {
+		for late := time.After(timeout); !bytes.Contains(seen, []byte(text)); {
 			select {
 			case b, more := <-read:
 				if !more {

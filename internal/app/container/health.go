@@ -68,7 +68,7 @@ func (k *keeper) examine(h Health) {
 			pause = min(pause, firstLook)
 		case !was && !told:
 			told = true
-			k.out.write(Keeper, fmt.Sprintf("it is not well yet: %v", err))
+			k.out.write(Shim, fmt.Sprintf("it is not well yet: %v", err))
 		}
 		if k.pause(pause) {
 			return
@@ -92,12 +92,12 @@ func (k *keeper) setWell(well bool, err error) {
 	defer k.mu.Unlock()
 	is := Running
 	if !well {
-		is = Unwell
+		is = Unhealthy
 	}
 	if k.status != is && k.status != Created {
 		k.status = is
 		if err != nil {
-			k.out.write(Keeper, fmt.Sprintf("it is not well: %v", err))
+			k.out.write(Shim, fmt.Sprintf("it is not well: %v", err))
 		}
 	}
 }
@@ -115,7 +115,7 @@ func (k *keeper) ask(ctx context.Context, h Health) error {
 		}
 		return err
 	}
-	return k.askProgram(ctx, h.Args)
+	return k.askApp(ctx, h.Args)
 }
 
 // askPage gets a page, and an error if the answer isn't 200 to 399. It reads the first line only
@@ -150,14 +150,14 @@ func askPage(ctx context.Context, at, path string) error {
 // maxStatusLine bounds the first line of an answer, in bytes.
 const maxStatusLine = 1 << 10
 
-func (k *keeper) askProgram(ctx context.Context, args []string) error {
+func (k *keeper) askApp(ctx context.Context, args []string) error {
 	fd, err := unix.MemfdCreate("answer", unix.MFD_CLOEXEC) // nobody reads it
 	if err != nil {
 		return err
 	}
 	said := os.NewFile(uintptr(fd), "answer")
 	defer said.Close()
-	one, _, err := k.beginBeside(runc.Program{Args: args}, []*os.File{said, said, said})
+	one, _, err := k.beginBeside(runc.App{Args: args}, []*os.File{said, said, said})
 	if err != nil {
 		return err
 	}

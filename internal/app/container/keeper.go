@@ -26,9 +26,9 @@ import (
 // namespace of its own: when it ends, the kernel ends all that is in the container, and
 // takes back what it has mounted.
 
-// Keep is a keeper's program: with a directory, it runs the container whose that is, from
+// RunShim is a keeper's program: with a directory, it runs the container whose that is, from
 // beginning to end. An [Engine] has it run. log gets what is not the container's own.
-func Keep(args []string, log io.Writer) error {
+func RunShim(args []string, log io.Writer) error {
 	// There is one for each container. What they need is little, and Go lets 4 MiB of garbage come
 	// together before it looks for the first time; this is a tenth of that.
 	debug.SetGCPercent(10)
@@ -59,8 +59,8 @@ type keeper struct {
 	filesDir *os.File
 
 	main *os.Process
-	// upkeep keeps its volumes.
-	upkeep *upkeep
+	// maintenance keeps its volumes.
+	maintenance *maintenance
 
 	mu     sync.Mutex
 	status Status
@@ -98,14 +98,14 @@ func keep(dir string, log io.Writer) (_ Exit, err error) {
 	output := newOutput(filepath.Join(dir, logDir))
 	defer output.close()
 	k.out = output
-	if k.upkeep, err = k.make(dir, o); err != nil && kills.Any() {
+	if k.maintenance, err = k.make(dir, o); err != nil && kills.Any() {
 		err = errNoMemory
 	}
 	if err != nil {
 		return Exit{}, err
 	}
 	k.status = Created
-	defer k.upkeep.close()
+	defer k.maintenance.close()
 	relays, err := openRelays(k.spec.Relays)
 	if err != nil {
 		return Exit{}, errors.Join(err, k.signal(unix.SIGKILL))
@@ -120,7 +120,7 @@ func keep(dir string, log io.Writer) (_ Exit, err error) {
 	if h := k.spec.Health; h != nil {
 		serving.Go(func() { k.examine(*h) })
 	}
-	serving.Go(k.endWithUpkeep)
+	serving.Go(k.endWithMaintenance)
 	exit, err := k.wait()
 	exit.OutOfMemory = kills.Any()
 	_ = l.Close()
@@ -129,15 +129,15 @@ func keep(dir string, log io.Writer) (_ Exit, err error) {
 	return exit, err
 }
 
-// endWithUpkeep ends the container when nobody keeps its volumes any more: it would see errors where
+// endWithMaintenance ends the container when nobody keeps its volumes any more: it would see errors where
 // there is only a fault of the host's.
-func (k *keeper) endWithUpkeep() {
-	if !k.upkeep.stays {
+func (k *keeper) endWithMaintenance() {
+	if !k.maintenance.stays {
 		return
 	}
 	select {
 	case <-k.ended:
-	case <-k.upkeep.ended:
+	case <-k.maintenance.ended:
 		fmt.Fprintln(k.log, "what keeps the container's volumes has ended")
 		_ = k.signal(unix.SIGKILL)
 	}
@@ -173,7 +173,7 @@ func (k *keeper) start() error {
 	}
 	debug.FreeOSMemory()
 	if k.status = Running; k.spec.Health != nil {
-		k.status = Unwell // until it has answered
+		k.status = Unhealthy // until it has answered
 	}
 	return nil
 }

@@ -44,7 +44,7 @@ type request struct {
 	// Signal is its number.
 	Signal int           `json:"signal,omitempty"`
 	Grace  time.Duration `json:"grace,omitempty"`
-	Exec   *runc.Program `json:"exec,omitempty"`
+	Exec   *runc.App     `json:"exec,omitempty"`
 	// Volume is a Mount's Source, which has so many Bytes now.
 	Volume string `json:"volume,omitempty"`
 	Bytes  int64  `json:"bytes,omitempty"`

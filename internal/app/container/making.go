@@ -44,8 +44,8 @@ type Growth struct {
 	Bytes  int64  `json:"bytes"`
 }
 
-// upkeep is a maker as its keeper sees it.
-type upkeep struct {
+// maintenance is a maker as its keeper sees it.
+type maintenance struct {
 	conn link.Conn
 	// stays: there are volumes.
 	stays bool
@@ -55,7 +55,7 @@ type upkeep struct {
 }
 
 // make has the container made, up to its program's first instruction.
-func (k *keeper) make(dir string, o Order) (*upkeep, error) {
+func (k *keeper) make(dir string, o Order) (*maintenance, error) {
 	conn, theirs, err := link.Pair()
 	if err != nil {
 		return nil, err
@@ -67,7 +67,7 @@ func (k *keeper) make(dir string, o Order) (*upkeep, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("starting what makes the container: %w", err), conn.Close())
 	}
-	u := &upkeep{conn: conn, ended: make(chan struct{})}
+	u := &maintenance{conn: conn, ended: make(chan struct{})}
 	failed := make(chan error, 1)
 	go func() { // ends with the program, which close sees to
 		failed <- cmd.Wait()
@@ -88,7 +88,7 @@ func (k *keeper) make(dir string, o Order) (*upkeep, error) {
 }
 
 // order tells a maker what to make, and takes up what it has made.
-func (k *keeper) order(u *upkeep, dir string, o Order) (made Made, err error) {
+func (k *keeper) order(u *maintenance, dir string, o Order) (made Made, err error) {
 	told, err := link.File(o)
 	if err != nil {
 		return made, err
@@ -125,7 +125,7 @@ func (k *keeper) order(u *upkeep, dir string, o Order) (made Made, err error) {
 }
 
 // grow lets a volume be as large as it has become.
-func (u *upkeep) grow(g Growth) error {
+func (u *maintenance) grow(g Growth) error {
 	if !u.stays {
 		return errors.New("the container has no volumes")
 	}
@@ -145,7 +145,7 @@ func (u *upkeep) grow(g Growth) error {
 }
 
 // close has the volumes unmounted, with all that was written. The container must have ended.
-func (u *upkeep) close() {
+func (u *maintenance) close() {
 	_ = u.conn.Close()
 	<-u.ended
 }

@@ -25,7 +25,7 @@ type Stream string
 const (
 	Stdout Stream = "out"
 	Stderr Stream = "err"
-	Keeper Stream = "keeper"
+	Shim   Stream = "shim"
 )
 
 // Line is one that was printed.
@@ -93,7 +93,7 @@ func (o *output) write(s Stream, text string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.lost > 0 {
-		if o.put(Keeper, fmt.Sprintf("%d lines are missing here: they could not be written", o.lost)) != nil {
+		if o.put(Shim, fmt.Sprintf("%d lines are missing here: they could not be written", o.lost)) != nil {
 			o.lost++
 			return
 		}
@@ -131,5 +131,5 @@ func parseLine(text string) Line {
 			return Line{at, Stream(parts[1]), parts[2]}
 		}
 	}
-	return Line{Stream: Keeper, Text: text}
+	return Line{Stream: Shim, Text: text}
 }

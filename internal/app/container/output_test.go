@@ -42,7 +42,7 @@ func TestParseLine(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 6000, time.UTC)
 	for text, want := range map[string]Line{
 		"time=2026-01-02T03:04:05.000006Z out a b ": {at, Stdout, "a b "}, "time=2026-01-02T03:04:05.000006Z err ": {at, Stderr, ""},
-		"": {Stream: Keeper}, "time=x out a": {Stream: Keeper, Text: "time=x out a"}, "half a line": {Stream: Keeper, Text: "half a line"},
+		"": {Stream: Shim}, "time=x out a": {Stream: Shim, Text: "time=x out a"}, "half a line": {Stream: Shim, Text: "half a line"},
 	} {
 		if got := parseLine(text); got != want {
 			t.Errorf("%q: got %+v", text, got)

@@ -28,7 +28,7 @@ func shell(script string) container.Spec { return container.Spec{Args: []string{
 // eventually waits until something is so.
 func eventually(t *testing.T, what string, is func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); !is(); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(timeout); !is(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("not so: %s", what)
 		}
@@ -233,7 +233,7 @@ func TestCannotRun(t *testing.T) {
 		`there is no signal "SIGSPARKLE"`:      {Args: []string{"true"}, StopSignal: "SIGSPARKLE"},
 	} {
 		s.ID, s.Root = "a", h.root
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		_, err := h.Create(ctx, s)
 		cancel()
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "ended") {
@@ -246,7 +246,7 @@ func TestCannotRun(t *testing.T) {
 }
 
 // What turns out to be no program when it begins says so, too.
-func TestNoProgram(t *testing.T) {
+func TestNoApp(t *testing.T) {
 	h := newHost(t)
 	s := container.Spec{Args: []string{"/no"}, Files: []container.File{{Target: "/no", Data: []byte("\x7fELF"), Mode: 0o555}}}
 	if exit := wait(t, h.run(t, s)); exit.Code == 0 || !strings.Contains(h.log(t, "a"), "exec format error") {

@@ -70,7 +70,7 @@ func (k *keeper) answer(l link.Conn) {
 	case opStop:
 		err = k.stop(r.Grace)
 	case opGrow:
-		err = k.upkeep.grow(Growth{r.Volume, r.Bytes})
+		err = k.maintenance.grow(Growth{r.Volume, r.Bytes})
 	case opFiles:
 		var wanted []File
 		if err = told(files, &wanted); err == nil {
@@ -100,7 +100,7 @@ func (k *keeper) answer(l link.Conn) {
 
 // exec runs a program in the container for who is at the other end, and ends it when nobody
 // is there any more.
-func (k *keeper) exec(l link.Conn, e runc.Program, files []*os.File) (*Exit, error) {
+func (k *keeper) exec(l link.Conn, e runc.App, files []*os.File) (*Exit, error) {
 	one, terminal, err := k.beginBeside(e, files)
 	if err != nil {
 		return nil, err
@@ -142,7 +142,7 @@ func (k *keeper) exec(l link.Conn, e runc.Program, files []*os.File) (*Exit, err
 
 // beginBeside starts a program beside the container's own: with its environment, directory and
 // user, where nothing else is said.
-func (k *keeper) beginBeside(e runc.Program, files []*os.File) (one *os.Process, terminal *os.File, err error) {
+func (k *keeper) beginBeside(e runc.App, files []*os.File) (one *os.Process, terminal *os.File, err error) {
 	if k.state() == Created {
 		return nil, nil, errors.New("the container has not been started")
 	}

@@ -140,7 +140,7 @@ const (
 	Created Status = "created"
 	Running Status = "running"
 	// Unwell: it runs, and does not answer its Health as it should.
-	Unwell Status = "unwell"
+	Unhealthy Status = "unhealthy"
 )
 
 // Exit is how a container has ended.
@@ -160,8 +160,8 @@ type Exit struct {
 // Names in a container's directory.
 const (
 	exitFile    = "exit.json"
-	socketFile  = "keeper.sock"
-	keeperLog   = "keeper.log"
+	socketFile  = "shim.sock"
+	keeperLog   = "shim.log"
 	logDir      = "log"
 	oldLayerDir = "layer"      // the writable layer of earlier versions
 	usersFile   = "users.lock" // beside all of them

@@ -124,7 +124,7 @@ func TestVolumeWaits(t *testing.T) {
 	eventually(t, "it writes", func() bool { return strings.Contains(h.log(t, "a"), "ready") })
 	device.Stall()
 	device.AwaitWaiting(1)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	if err := c.Kill(ctx); err != nil {
 		t.Fatal(err)

@@ -203,7 +203,7 @@ func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
 	case s == container.Created:
 		return hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.NotStarted}, nil
 	}
-	return hypervisor.Status{State: hypervisor.Running, Unwell: s == container.Unwell}, nil
+	return hypervisor.Status{State: hypervisor.Running, Unhealthy: s == container.Unhealthy}, nil
 }
 
 func (g *guest) Platform(context.Context) (hypervisor.Platform, error) {

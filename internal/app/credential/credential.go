@@ -30,7 +30,7 @@ import (
 
 // What a copy finds. The certificate is replaced in time, the others stay.
 const (
-	AuthorityFile   = "ca.pem"
+	CAFile          = "ca.pem"
 	CertificateFile = "cert.pem"
 	KeyFile         = "key.pem"
 )
@@ -44,9 +44,9 @@ const (
 	backdate = time.Hour
 )
 
-// Authority signs for all programs of a cluster. It is not stored: each server that may vote
+// CA signs for all programs of a cluster. It is not stored: each server that may vote
 // derives the same one.
-type Authority struct {
+type CA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 }
@@ -58,7 +58,7 @@ func Seed(key []byte) ([]byte, error) {
 }
 
 // Derive computes the authority from its seed.
-func Derive(seed []byte, clusterID string) (*Authority, error) {
+func Derive(seed []byte, clusterID string) (*CA, error) {
 	key, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), seed)
 	if err != nil {
 		return nil, fmt.Errorf("derive the programs' authority: %w", err) // one of 2^32 secrets
@@ -76,32 +76,32 @@ func Derive(seed []byte, clusterID string) (*Authority, error) {
 		return nil, fmt.Errorf("sign the programs' authority: %w", err)
 	}
 	cert, err := x509.ParseCertificate(der)
-	return &Authority{cert, key}, err
+	return &CA{cert, key}, err
 }
 
 // Owner is a copy of a program.
 type Owner struct {
-	Program string
-	Copy    int
+	App  string
+	Copy int
 	// Names are those that others call it by, and Addresses where they reach it.
 	Names     []string
 	Addresses []netip.Addr
 }
 
 // certify signs a certificate, for both ends of a connection.
-func (a *Authority) certify(o Owner, key *ecdsa.PublicKey, now time.Time) ([]byte, error) {
+func (a *CA) certify(o Owner, key *ecdsa.PublicKey, now time.Time) ([]byte, error) {
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 	if err != nil {
 		return nil, err
 	}
 	number := strconv.Itoa(o.Copy)
 	template := &x509.Certificate{
-		SerialNumber: serial, Subject: pkix.Name{CommonName: o.Program + "-" + number},
+		SerialNumber: serial, Subject: pkix.Name{CommonName: o.App + "-" + number},
 		NotBefore: now.Add(-backdate), NotAfter: now.Add(life),
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		DNSNames:    o.Names, BasicConstraintsValid: true,
-		URIs: []*url.URL{{Scheme: "argon", Host: "program", Path: "/" + o.Program + "/" + number}},
+		URIs: []*url.URL{{Scheme: "argon", Host: "app", Path: "/" + o.App + "/" + number}},
 	}
 	for _, ip := range o.Addresses {
 		template.IPAddresses = append(template.IPAddresses, net.IP(ip.AsSlice()))
@@ -110,13 +110,13 @@ func (a *Authority) certify(o Owner, key *ecdsa.PublicKey, now time.Time) ([]byt
 }
 
 // Signed is a copy's certificate and the certificate of the CA that signed it, both DER-encoded.
-type Signed struct{ Certificate, Authority []byte }
+type Signed struct{ Certificate, CA []byte }
 
 // ErrPublicKey reports a public key that Sign does not accept.
 var ErrPublicKey = errors.New("invalid public key (want ECDSA P-256 as DER-encoded SubjectPublicKeyInfo)")
 
 // Sign certifies a DER-encoded public key for a copy.
-func (a *Authority) Sign(o Owner, publicKey []byte, now time.Time) (Signed, error) {
+func (a *CA) Sign(o Owner, publicKey []byte, now time.Time) (Signed, error) {
 	parsed, _ := x509.ParsePKIXPublicKey(publicKey) // nil on failure
 	key, ok := parsed.(*ecdsa.PublicKey)
 	if !ok || key.Curve != elliptic.P256() {
@@ -124,13 +124,13 @@ func (a *Authority) Sign(o Owner, publicKey []byte, now time.Time) (Signed, erro
 	}
 	der, err := a.certify(o, key, now)
 	if err != nil {
-		return Signed{}, fmt.Errorf("certify copy %d of %s: %w", o.Copy, o.Program, err)
+		return Signed{}, fmt.Errorf("certify copy %d of %s: %w", o.Copy, o.App, err)
 	}
-	return Signed{Certificate: der, Authority: a.cert.Raw}, nil
+	return Signed{Certificate: der, CA: a.cert.Raw}, nil
 }
 
 // Renew is RenewWith on a server that has the CA.
-func (a *Authority) Renew(dir string, o Owner, now time.Time) (next time.Time, err error) {
+func (a *CA) Renew(dir string, o Owner, now time.Time) (next time.Time, err error) {
 	return RenewWith(dir, now, func(publicKey []byte) (Signed, error) { return a.Sign(o, publicKey, now) })
 }
 
@@ -150,7 +150,7 @@ func RenewWith(dir string, now time.Time, sign func(publicKey []byte) (Signed, e
 		return time.Time{}, err
 	}
 	return now.Add(renewed), errors.Join(
-		write(filepath.Join(dir, AuthorityFile), "CERTIFICATE", signed.Authority),
+		write(filepath.Join(dir, CAFile), "CERTIFICATE", signed.CA),
 		write(filepath.Join(dir, CertificateFile), "CERTIFICATE", signed.Certificate),
 	)
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/credential"
 )
 
-var web2 = credential.Owner{Program: "web", Copy: 2, Names: []string{"web", "web-2"}, Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.2")}}
+var web2 = credential.Owner{App: "web", Copy: 2, Names: []string{"web", "web-2"}, Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.2")}}
 
 func check(t *testing.T, err error) {
 	t.Helper()
@@ -28,7 +28,7 @@ func check(t *testing.T, err error) {
 	}
 }
 
-func authorityOf(t *testing.T, key string) *credential.Authority {
+func caOf(t *testing.T, key string) *credential.CA {
 	t.Helper()
 	seed, err := credential.Seed([]byte(key))
 	check(t, err)
@@ -55,7 +55,7 @@ func leafIn(t *testing.T, dir string) *x509.Certificate {
 func renewedDir(t *testing.T, key string, now time.Time) string {
 	t.Helper()
 	dir := t.TempDir()
-	_, err := authorityOf(t, key).Renew(dir, web2, now)
+	_, err := caOf(t, key).Renew(dir, web2, now)
 	check(t, err)
 	return dir
 }
@@ -63,7 +63,7 @@ func renewedDir(t *testing.T, key string, now time.Time) string {
 func TestCertificate(t *testing.T) {
 	now := time.Now()
 	leaf := leafIn(t, renewedDir(t, "key", now))
-	if len(leaf.URIs) != 1 || leaf.URIs[0].String() != "argon://program/web/2" || leaf.IsCA {
+	if len(leaf.URIs) != 1 || leaf.URIs[0].String() != "argon://app/web/2" || leaf.IsCA {
 		t.Errorf("got URIs %v, CA = %v", leaf.URIs, leaf.IsCA)
 	}
 	for _, tt := range []struct {
@@ -80,7 +80,7 @@ func TestCertificate(t *testing.T) {
 		{"CA of another cluster", "other key", "web", 0, false},
 	} {
 		roots := x509.NewCertPool()
-		roots.AppendCertsFromPEM(contents(t, renewedDir(t, tt.key, now), credential.AuthorityFile))
+		roots.AppendCertsFromPEM(contents(t, renewedDir(t, tt.key, now), credential.CAFile))
 		for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
 			_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, DNSName: tt.host, CurrentTime: now.Add(tt.after), KeyUsages: []x509.ExtKeyUsage{usage}})
 			if (err == nil) != tt.valid {
@@ -91,7 +91,7 @@ func TestCertificate(t *testing.T) {
 }
 
 func TestRenew(t *testing.T) {
-	now, a := time.Now(), authorityOf(t, "key")
+	now, a := time.Now(), caOf(t, "key")
 	dir := renewedDir(t, "key", now)
 	key, first := contents(t, dir, credential.KeyFile), leafIn(t, dir)
 
@@ -121,7 +121,7 @@ func TestSignRejectsBadKeys(t *testing.T) {
 	other, err := x509.MarshalPKIXPublicKey(make(ed25519.PublicKey, ed25519.PublicKeySize))
 	check(t, err)
 	for name, key := range map[string][]byte{"empty": nil, "garbage": []byte("garbage"), "another algorithm": other} {
-		if _, err := authorityOf(t, "key").Sign(web2, key, time.Now()); !errors.Is(err, credential.ErrPublicKey) {
+		if _, err := caOf(t, "key").Sign(web2, key, time.Now()); !errors.Is(err, credential.ErrPublicKey) {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}

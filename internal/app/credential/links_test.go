@@ -11,11 +11,11 @@ import (
 
 // A container that an earlier version started can still plant links in its directory.
 func TestRenewIgnoresPlantedLinks(t *testing.T) {
-	authority, err := Derive(bytes.Repeat([]byte{1}, 32), "cluster")
+	ca, err := Derive(bytes.Repeat([]byte{1}, 32), "cluster")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{KeyFile, KeyFile + ".new", CertificateFile + ".new", AuthorityFile + ".new"} {
+	for _, name := range []string{KeyFile, KeyFile + ".new", CertificateFile + ".new", CAFile + ".new"} {
 		t.Run(name, func(t *testing.T) {
 			dir, hostKey := t.TempDir(), filepath.Join(t.TempDir(), "host.key")
 			_, err := keyIn(hostKey)
@@ -23,7 +23,7 @@ func TestRenewIgnoresPlantedLinks(t *testing.T) {
 			if err := errors.Join(err, readErr, os.Chmod(hostKey, 0o600), os.Symlink(hostKey, filepath.Join(dir, name))); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := authority.Renew(dir, Owner{Program: "web", Copy: 1}, time.Now()); err != nil {
+			if _, err := ca.Renew(dir, Owner{App: "web", Copy: 1}, time.Now()); err != nil {
 				t.Fatal(err)
 			}
 			if after, err := os.ReadFile(hostKey); err != nil || !bytes.Equal(before, after) {

@@ -11,9 +11,9 @@ const (
 	LocalPort = 12379
 )
 
-// Copy is who is served.
-type Copy struct {
-	ProgramID, Program string
+// Instance is who is served.
+type Instance struct {
+	AppID, App string
 	// Index is the copy's, of so many Copies.
 	Index, Copies int
 	// Epoch grows with each assignment of the copy to a server.
@@ -23,11 +23,11 @@ type Copy struct {
 }
 
 // Environment is what the copy's processes are told, as NAME=VALUE.
-func (c Copy) Environment() []string {
+func (c Instance) Environment() []string {
 	return []string{
-		"ARGON_PROGRAM=" + c.Program,
-		"ARGON_COPY=" + strconv.Itoa(c.Index),
-		"ARGON_COPIES=" + strconv.Itoa(c.Copies),
+		"ARGON_APP=" + c.App,
+		"ARGON_INSTANCE=" + strconv.Itoa(c.Index),
+		"ARGON_INSTANCES=" + strconv.Itoa(c.Copies),
 		"ARGON_SERVER=" + c.Server,
 		"ARGON_ZONE=" + c.Zone,
 		"ARGON_EPOCH=" + strconv.FormatUint(c.Epoch, 10),
@@ -36,12 +36,12 @@ func (c Copy) Environment() []string {
 
 // member is what other copies are told of one.
 type member struct {
-	Copy   int    `json:"copy"`
+	Copy   int    `json:"instance"`
 	Server string `json:"server"`
 	Zone   string `json:"zone,omitempty"`
 	Epoch  uint64 `json:"epoch"`
 }
 
-func (c Copy) member() member {
+func (c Instance) member() member {
 	return member{Copy: c.Index, Server: c.Server, Zone: c.Zone, Epoch: c.Epoch}
 }

@@ -31,7 +31,7 @@ func TestDocumentedCommands(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	for _, want := range []string{"red", "only this copy is here now", "mail to alice", "144", `again: {"copy":1`} {
+	for _, want := range []string{"red", "only this copy is here now", "mail to alice", "144", `again: {"instance":1`} {
 		if !strings.Contains(string(out), want) {
 			t.Errorf("it prints nothing of %q:\n%s", want, out)
 		}

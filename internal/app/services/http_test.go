@@ -50,7 +50,7 @@ func TestKeys(t *testing.T) {
 		{"DELETE", "/kv/?prefix", "", nil, 200, `{"deleted":4}`},
 		{"GET", "/kv/?prefix", "", nil, 200, `{"keys":[],`},
 		{"GET", "/nothing", "", nil, 404, "no /nothing here"},
-		{"GET", "/", "", nil, 200, `"program":"p","copy":1,"server":"s1"`},
+		{"GET", "/", "", nil, 200, `"app":"p","instance":1,"server":"s1"`},
 	} {
 		code, text, _ := s.ask(tc.method, tc.path, tc.body, tc.headers...)
 		if code != tc.code || !strings.Contains(text, tc.want) {
@@ -123,13 +123,13 @@ func TestLock(t *testing.T) {
 	}
 	first := a.follow(t, "POST", "/lock/x")
 	had := first.next()
-	if had["copy"] != 1.0 {
+	if had["instance"] != 1.0 {
 		t.Fatal(had)
 	}
 	if code, text, _ := b.ask("POST", "/lock/x?wait=0s", ""); code != 409 || !strings.Contains(text, "copy 1 on server s1 has it") {
 		t.Error(code, text)
 	}
-	if _, text, _ := b.ask("GET", "/lock/x", ""); !strings.Contains(text, `"copy":1`) {
+	if _, text, _ := b.ask("GET", "/lock/x", ""); !strings.Contains(text, `"instance":1`) {
 		t.Error(text)
 	}
 	got := make(chan *follower)
@@ -141,12 +141,12 @@ func TestLock(t *testing.T) {
 	}
 	first.stop()
 	second := <-got
-	if has := second.next(); has["copy"] != 2.0 || has["number"].(float64) <= had["number"].(float64) {
+	if has := second.next(); has["instance"] != 2.0 || has["number"].(float64) <= had["number"].(float64) {
 		t.Errorf("%v after %v", has, had)
 	}
 	go func() { got <- a.follow(t, "POST", "/lock/x") }()
 	b.end() // the copy
-	if third := (<-got).next(); third["copy"] != 1.0 {
+	if third := (<-got).next(); third["instance"] != 1.0 {
 		t.Error(third)
 	}
 	if second.next() != nil {
@@ -168,7 +168,7 @@ func TestLeaderAndMembers(t *testing.T) {
 		t.Error(now)
 	}
 	b.follow(t, "POST", "/leader")
-	if now := leader.next(); now["copy"] != 2.0 {
+	if now := leader.next(); now["instance"] != 2.0 {
 		t.Error(now)
 	}
 	if now := members.next(); count(now) != 2 {

@@ -87,7 +87,7 @@ func (d *desk) first(ctx context.Context, line string) (*claim, int64, error) {
 
 // hold takes the lock for as long as the request's connection is open.
 func (d *desk) hold(w http.ResponseWriter, r *http.Request, line string) error {
-	patience, err := duration(r, "wait", -1, 0)
+	timeout, err := duration(r, "wait", -1, 0)
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (d *desk) hold(w http.ResponseWriter, r *http.Request, line string) error {
 		return err
 	}
 	number := res.Header.Revision
-	if err := d.await(ctx, line, key, number, patience); err != nil {
+	if err := d.await(ctx, line, key, number, timeout); err != nil {
 		return err
 	}
 	out := lines{w: w}
@@ -131,10 +131,10 @@ func (d *desk) hold(w http.ResponseWriter, r *http.Request, line string) error {
 
 // await waits until a key is the first in its line. patience is for how long; less than 0:
 // for as long as ctx.
-func (d *desk) await(ctx context.Context, line, key string, number int64, patience time.Duration) error {
+func (d *desk) await(ctx context.Context, line, key string, number int64, timeout time.Duration) error {
 	waiting, cancel := context.WithCancel(ctx)
-	if patience >= 0 {
-		waiting, cancel = context.WithTimeout(ctx, patience)
+	if timeout >= 0 {
+		waiting, cancel = context.WithTimeout(ctx, timeout)
 	}
 	defer cancel()
 	for {

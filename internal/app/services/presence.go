@@ -86,7 +86,7 @@ func (d *desk) keepPresence() {
 	for logged := false; d.running.Err() == nil; {
 		l, until, err := d.begin(d.running)
 		if err != nil && !logged && d.running.Err() == nil {
-			d.contract.Log.Warn("failed to register a copy as a member; retrying", "program", d.who.Program, "copy", d.who.Index, "err", err)
+			d.contract.Log.Warn("failed to register a copy as a member; retrying", "app", d.who.App, "instance", d.who.Index, "err", err)
 		}
 		if logged = err != nil; err != nil {
 			_ = backoff.Sleep(d.running, retryPause)

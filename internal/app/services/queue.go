@@ -129,7 +129,7 @@ func (d *desk) countTasks(w http.ResponseWriter, r *http.Request, q queue) error
 // takeTask gives a task to who asks, and waits for one if there is none.
 func (d *desk) takeTask(w http.ResponseWriter, r *http.Request, q queue) error {
 	limit, err1 := duration(r, "for", usualLimit, longestLimit)
-	patience, err2 := duration(r, "wait", 0, 0)
+	timeout, err2 := duration(r, "wait", 0, 0)
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (d *desk) takeTask(w http.ResponseWriter, r *http.Request, q queue) error {
 	}
 	ctx, cancel := l.during(r.Context())
 	defer cancel()
-	waiting, stop := context.WithTimeout(ctx, patience)
+	waiting, stop := context.WithTimeout(ctx, timeout)
 	defer stop()
 	for {
 		t, revision, err := d.tryTake(ctx, q, l)
@@ -304,11 +304,11 @@ func (d *desk) removeTask(w http.ResponseWriter, r *http.Request, q queue, id st
 
 // getResult answers with a job's result, and waits for it.
 func (d *desk) getResult(w http.ResponseWriter, r *http.Request, q queue, id string) error {
-	patience, err := duration(r, "wait", 0, 0)
+	timeout, err := duration(r, "wait", 0, 0)
 	if err != nil {
 		return err
 	}
-	waiting, cancel := context.WithTimeout(r.Context(), patience)
+	waiting, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 	for {
 		res, err := d.own.Txn(r.Context()).Then(clientv3.OpGet(q.result(id)), clientv3.OpGet(q.task(id), clientv3.WithCountOnly())).Commit()

@@ -92,7 +92,7 @@ func TestJobs(t *testing.T) {
 }
 
 // TestFullProgram: one that keeps as much as it may can still work off what there is.
-func TestFullProgram(t *testing.T) {
+func TestFullApp(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	s := serve(t, etcd, "p", 1)
 	for range 3 {
@@ -119,7 +119,7 @@ func TestFullProgram(t *testing.T) {
 			t.Errorf("a result of %d bytes: %d %s", len(tc.result), code, text)
 		}
 	}
-	if has := late.follow(t, "POST", "/lock/x").next(); has["copy"] != 2.0 {
+	if has := late.follow(t, "POST", "/lock/x").next(); has["instance"] != 2.0 {
 		t.Error(has)
 	}
 	if code, text, _ := s.ask("DELETE", "/kv/?prefix", ""); code != 200 {

@@ -36,7 +36,7 @@ type Contract struct {
 
 // Serve serves one copy until ctx ends, which is when the copy has ended, and closes the
 // listener. Then the copy's locks are free, and its tasks are others' to take.
-func (c *Contract) Serve(ctx context.Context, ln net.Listener, who Copy) error {
+func (c *Contract) Serve(ctx context.Context, ln net.Listener, who Instance) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s := &service{contract: c, who: who, running: ctx, opening: make(chan struct{}, 1), gateway: gateway{address: ln.Addr()}}
@@ -80,7 +80,7 @@ func (q quiet) Write(p []byte) (int, error) {
 // service is what one copy is served by.
 type service struct {
 	contract *Contract
-	who      Copy
+	who      Instance
 	running  context.Context // until the copy ends
 	// requests is held by each for reading. tasks are what goes on for the copy beside them.
 	requests sync.RWMutex
@@ -119,14 +119,14 @@ func (s *service) open(ctx context.Context) (*desk, error) {
 	if err != nil {
 		return nil, err
 	}
-	program, err := appetcd.Open(ctx, etcd, s.who.ProgramID)
+	app, err := appetcd.Open(ctx, etcd, s.who.AppID)
 	if err != nil {
 		return nil, err
 	}
-	space, own := program.Space("keys").WithKeyLimit(maxName), program.Space("own")
+	space, own := app.Space("keys").WithKeyLimit(maxName), app.Space("own")
 	lasting := context.WithoutCancel(s.running) // what the copy leaves is put in order after its end
 	d := &desk{service: s, keys: space.Client(lasting), own: own.Always().Client(lasting), larger: own.Client(lasting)}
-	d.etcd, d.backlog = newEtcd(space, d.keys), program.Backlog()
+	d.etcd, d.backlog = newEtcd(space, d.keys), app.Backlog()
 	d.presence.changed = make(chan struct{})
 	s.tasks.Go(d.keepPresence)
 	s.opened = d
@@ -191,9 +191,9 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // about greets who looks around.
 func (s *service) about() any {
 	return struct {
-		Program string `json:"program"`
+		App string `json:"app"`
 		member
-		Copies int      `json:"copies"`
+		Copies int      `json:"instances"`
 		Paths  []string `json:"paths"`
-	}{s.who.Program, s.who.member(), s.who.Copies, []string{"/kv/KEY", "/lock/NAME", "/leader", "/members", "/queue/NAME", "/jobs/NAME"}}
+	}{s.who.App, s.who.member(), s.who.Copies, []string{"/kv/KEY", "/lock/NAME", "/leader", "/members", "/queue/NAME", "/jobs/NAME"}}
 }

@@ -31,7 +31,7 @@ type socket struct {
 }
 
 // serve serves copy number i of a program.
-func serve(t testing.TB, etcd *clientv3.Client, program string, i int) *socket {
+func serve(t testing.TB, etcd *clientv3.Client, app string, i int) *socket {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), services.SocketName)
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "unix", path)
@@ -43,7 +43,7 @@ func serve(t testing.TB, etcd *clientv3.Client, program string, i int) *socket {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		who := services.Copy{ProgramID: program, Program: program, Index: i, Copies: 3, Epoch: 7, Server: fmt.Sprintf("s%d", i)}
+		who := services.Instance{AppID: app, App: app, Index: i, Copies: 3, Epoch: 7, Server: fmt.Sprintf("s%d", i)}
 		if err := c.Serve(ctx, ln, who); err != nil {
 			t.Error(err)
 		}

@@ -110,8 +110,8 @@ func (h *History) Record(client int, in Input, do func() Output) Output {
 
 // Check reports whether all that clients saw is what one register could have shown, and how
 // many operations there were.
-func (h *History) Check(first Register, patience time.Duration) (porcupine.CheckResult, int) {
+func (h *History) Check(first Register, timeout time.Duration) (porcupine.CheckResult, int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return porcupine.CheckOperationsTimeout(Model(first), h.ops, patience), len(h.ops)
+	return porcupine.CheckOperationsTimeout(Model(first), h.ops, timeout), len(h.ops)
 }

@@ -23,9 +23,9 @@ func Behind(outside netip.Addr, m *argonv1.Machine) (*argonv1.NetworkInterface, 
 
 // Meet reports whether two addresses would lead to a port of one machine. What comes from there
 // could have either.
-func Meet(a, b *argonv1.AddressTarget) bool {
-	same := func(p *argonv1.AddressPort) bool {
-		return slices.ContainsFunc(b.GetPorts(), func(q *argonv1.AddressPort) bool { return p.GetPort() == q.GetPort() && p.GetUdp() == q.GetUdp() })
+func Meet(a, b *argonv1.FloatingIPTarget) bool {
+	same := func(p *argonv1.FloatingIPPort) bool {
+		return slices.ContainsFunc(b.GetPorts(), func(q *argonv1.FloatingIPPort) bool { return p.GetPort() == q.GetPort() && p.GetUdp() == q.GetUdp() })
 	}
 	return a.GetMachineId() == b.GetMachineId() && (len(a.GetPorts()) == 0 || len(b.GetPorts()) == 0 || slices.ContainsFunc(a.GetPorts(), same))
 }

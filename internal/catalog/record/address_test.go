@@ -26,16 +26,16 @@ func TestBehind(t *testing.T) {
 }
 
 func TestMeet(t *testing.T) {
-	to := func(machine string, ports ...uint32) *argonv1.AddressTarget {
-		a := &argonv1.AddressTarget{MachineId: machine}
+	to := func(machine string, ports ...uint32) *argonv1.FloatingIPTarget {
+		a := &argonv1.FloatingIPTarget{MachineId: machine}
 		for _, p := range ports {
-			a.Ports = append(a.Ports, &argonv1.AddressPort{Port: p % 100000, Udp: p > 100000})
+			a.Ports = append(a.Ports, &argonv1.FloatingIPPort{Port: p % 100000, Udp: p > 100000})
 		}
 		return a
 	}
 	for _, tt := range []struct {
 		name string
-		a, b *argonv1.AddressTarget
+		a, b *argonv1.FloatingIPTarget
 		want bool
 	}{
 		{"all ports of one", to("web"), to("web"), true},

@@ -5,7 +5,7 @@ import argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 // BeingTaken reports whether a checkpoint is still to be taken, or is being taken.
 func BeingTaken(c *argonv1.Checkpoint) bool {
 	switch c.GetState() {
-	case argonv1.CheckpointState_CHECKPOINT_STATE_WANTED, argonv1.CheckpointState_CHECKPOINT_STATE_TAKING:
+	case argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED, argonv1.CheckpointState_CHECKPOINT_STATE_TAKING:
 		return true
 	}
 	return false
@@ -18,11 +18,11 @@ func ForSuspend(c *argonv1.Checkpoint) bool {
 }
 
 // WantedFor is what has to be wanted of a machine for a checkpoint of it to be taken.
-func WantedFor(c *argonv1.Checkpoint) argonv1.Wanted {
+func WantedFor(c *argonv1.Checkpoint) argonv1.DesiredState {
 	if ForSuspend(c) {
-		return argonv1.Wanted_WANTED_SUSPENDED
+		return argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 	}
-	return argonv1.Wanted_WANTED_RUNNING
+	return argonv1.DesiredState_DESIRED_STATE_RUNNING
 }
 
 // FailCheckpoint writes to the records that a checkpoint was not taken, and reports
@@ -33,6 +33,6 @@ func FailCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, why string) (mach
 	if !ForSuspend(c) || !ToSuspend(m) || m.GetRun().GetResume() != nil {
 		return false
 	}
-	m.Run.Wanted = argonv1.Wanted_WANTED_RUNNING
+	m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING
 	return true
 }

@@ -13,9 +13,9 @@ func MachineEvent(m *argonv1.Machine, severity argonv1.Severity, reason, message
 	return event(Noun(m), m.GetMeta(), severity, strings.Replace(reason, "machine-", Noun(m)+"-", 1), message)
 }
 
-// ProgramEvent is what happened to a program.
-func ProgramEvent(g *argonv1.Program, severity argonv1.Severity, reason, message string) *argonv1.Event {
-	return event("program", g.GetMeta(), severity, reason, message)
+// AppEvent is what happened to a program.
+func AppEvent(g *argonv1.App, severity argonv1.Severity, reason, message string) *argonv1.Event {
+	return event("app", g.GetMeta(), severity, reason, message)
 }
 
 // VolumeEvent is what happened to a volume.

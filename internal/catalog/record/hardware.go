@@ -12,7 +12,7 @@ import (
 func HardwareOf(m *argonv1.Machine) *argonv1.Hardware {
 	s := m.GetSpec()
 	h := &argonv1.Hardware{
-		Cpus: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), Seed: s.GetFirstBoot() != nil,
+		Cpus: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), Seed: s.GetCloudInit() != nil,
 		Disks: inARow(WantedDisks(m)), Networks: inARow(macs(m)), BootOnce: m.GetRun().GetBootOnce(),
 	}
 	if s.GetMaxCpus() > s.GetCpus() {
@@ -30,7 +30,7 @@ const memoryStep = 4 << 20
 // Resized is what a machine's guest is to have while it runs: what is wanted if it has room for that, else
 // what it has. Processors only come (decision 64).
 func Resized(m *argonv1.Machine) (cpus uint32, memoryBytes uint64) {
-	h, cpus, memoryBytes := m.GetAssignment().GetInForce(), m.GetSpec().GetCpus(), m.GetSpec().GetMemoryBytes()
+	h, cpus, memoryBytes := m.GetAssignment().GetActiveHardware(), m.GetSpec().GetCpus(), m.GetSpec().GetMemoryBytes()
 	if h == nil {
 		return cpus, memoryBytes
 	}
@@ -68,7 +68,7 @@ func WantedDisks(m *argonv1.Machine) []string {
 // InForce is what the guest of a machine is made of, as far as is recorded. It is
 // the caller's own.
 func InForce(m *argonv1.Machine) *argonv1.Hardware {
-	h := proto.CloneOf(m.GetAssignment().GetInForce())
+	h := proto.CloneOf(m.GetAssignment().GetActiveHardware())
 	if h == nil {
 		h = HardwareOf(m)
 	}
@@ -81,12 +81,12 @@ func InForce(m *argonv1.Machine) *argonv1.Hardware {
 // AsStarted is the machine as its guest is, without what waits for the next start or
 // is being changed. Whatever takes its guest's memory has to be made of the same.
 func AsStarted(m *argonv1.Machine) *argonv1.Machine {
-	if m == nil || m.GetAssignment().GetInForce() == nil {
+	if m == nil || m.GetAssignment().GetActiveHardware() == nil {
 		return m
 	}
 	h := InForce(m)
 	m = proto.CloneOf(m)
-	m.Assignment.InForce = h
+	m.Assignment.ActiveHardware = h
 	m.Spec.Cpus, m.Spec.MemoryBytes = h.GetCpus(), h.GetMemoryBytes()
 	wanted := m.GetSpec().GetNetworks()
 	m.Spec.VolumeIds, m.Run.Detaching, m.Spec.Networks = deviceIDs(h.GetDisks()), nil, nil
@@ -100,9 +100,9 @@ func AsStarted(m *argonv1.Machine) *argonv1.Machine {
 	}
 	switch {
 	case !h.GetSeed():
-		m.Spec.FirstBoot = nil
-	case m.GetSpec().GetFirstBoot() == nil:
-		m.Spec.FirstBoot = &argonv1.FirstBoot{} // the disk is there, whatever is in it
+		m.Spec.CloudInit = nil
+	case m.GetSpec().GetCloudInit() == nil:
+		m.Spec.CloudInit = &argonv1.CloudInit{} // the disk is there, whatever is in it
 	}
 	return m
 }
@@ -131,26 +131,26 @@ func rename(devices []*argonv1.Device, ids []string) {
 // Change is what a guest that runs has to be given, and to let go of, to have the
 // disks and network cards that are wanted: volumes and hardware addresses.
 type Change struct {
-	Attach, Detach        []string
-	AddCards, RemoveCards []string
+	Attach, Detach      []string
+	AddNICs, RemoveNICs []string
 	// Resize: its processors or its memory are not as Resized says.
 	Resize bool
 }
 
 // None reports whether nothing is to be changed.
 func (c Change) None() bool {
-	return len(c.Attach)+len(c.Detach)+len(c.AddCards)+len(c.RemoveCards) == 0 && !c.Resize
+	return len(c.Attach)+len(c.Detach)+len(c.AddNICs)+len(c.RemoveNICs) == 0 && !c.Resize
 }
 
 // Changing is what a machine's guest lacks, and has too much.
 func Changing(m *argonv1.Machine) Change {
 	h := InForce(m)
-	disks, cards := deviceIDs(h.GetDisks()), deviceIDs(h.GetNetworks())
+	disks, nics := deviceIDs(h.GetDisks()), deviceIDs(h.GetNetworks())
 	c := Change{Attach: without(WantedDisks(m), disks), Detach: slices.Clone(m.GetRun().GetDetaching())}
 	cpus, memory := Resized(m)
 	c.Resize = cpus != h.GetCpus() || memory != h.GetMemoryBytes()
 	if wanted := macs(m); len(wanted) > 0 {
-		c.AddCards, c.RemoveCards = without(wanted, cards), without(cards, wanted)
+		c.AddNICs, c.RemoveNICs = without(wanted, nics), without(nics, wanted)
 	}
 	return c
 }

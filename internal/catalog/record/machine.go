@@ -6,8 +6,8 @@ import (
 
 // Noun is what people call a machine, or what is kept as one: a copy of a program.
 func Noun(m *argonv1.Machine) string {
-	if m.GetCopyOf() != nil {
-		return "copy"
+	if m.GetInstanceOf() != nil {
+		return "instance"
 	}
 	return "machine"
 }
@@ -25,7 +25,7 @@ func Running(m *argonv1.Machine) bool {
 
 // Well reports whether a copy does what it should: it runs, and answers if it is asked how it is.
 func Well(m *argonv1.Machine) bool {
-	return Running(m) && !m.GetStatus().GetUnwell() && !Leaving(m.GetAssignment())
+	return Running(m) && !m.GetStatus().GetUnhealthy() && !Leaving(m.GetAssignment())
 }
 
 // GuestIn reports whether a machine in a state has a guest, even if that stands still.
@@ -71,12 +71,12 @@ func Active(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() !=
 // ToRun reports whether a machine is wanted running. It may have to stop where it is
 // before: see ToRunHere.
 func ToRun(m *argonv1.Machine) bool {
-	return m.GetRun().GetWanted() == argonv1.Wanted_WANTED_RUNNING
+	return m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING
 }
 
 // ToSuspend reports whether a machine is wanted suspended, whether it is already or not.
 func ToSuspend(m *argonv1.Machine) bool {
-	return m.GetRun().GetWanted() == argonv1.Wanted_WANTED_SUSPENDED
+	return m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 }
 
 // KeepsMemory reports whether a machine is to go on from its memory, now or some time,
@@ -88,11 +88,11 @@ func KeepsMemory(m *argonv1.Machine) bool { return ToSuspend(m) || m.GetRun().Ge
 func ToRunHere(m *argonv1.Machine) bool { return ToRun(m) && !Leaving(m.GetAssignment()) }
 
 // WantedHere is what is wanted of a machine where it is assigned.
-func WantedHere(m *argonv1.Machine) argonv1.Wanted {
+func WantedHere(m *argonv1.Machine) argonv1.DesiredState {
 	if ToRun(m) && !ToRunHere(m) {
-		return argonv1.Wanted_WANTED_STOPPED
+		return argonv1.DesiredState_DESIRED_STATE_STOPPED
 	}
-	return m.GetRun().GetWanted()
+	return m.GetRun().GetDesired()
 }
 
 // NextGeneration is the generation of a machine that goes on from a checkpoint,

@@ -15,7 +15,7 @@ const DefaultNetwork = "default"
 // Subnets are a network's, which were checked when it was made; a network outside has none
 // where Argon gives no addresses.
 func Subnets(n *argonv1.Network) (list []netip.Prefix) {
-	for _, text := range slices.Concat(n.GetSpec().GetOverlay().GetSubnets(), n.GetSpec().GetLan().GetSubnets()) {
+	for _, text := range slices.Concat(n.GetSpec().GetOverlay().GetSubnets(), n.GetSpec().GetBridged().GetSubnets()) {
 		if p, err := netip.ParsePrefix(text); err == nil {
 			list = append(list, p)
 		}

@@ -11,30 +11,30 @@ import (
 const (
 	kvm  = argonv1.Acceleration_ACCELERATION_KVM
 	tcg  = argonv1.Acceleration_ACCELERATION_TCG
-	host = argonv1.Processor_PROCESSOR_HOST
-	v1   = argonv1.Processor_PROCESSOR_V1
-	v2   = argonv1.Processor_PROCESSOR_V2
-	v3   = argonv1.Processor_PROCESSOR_V3
-	v4   = argonv1.Processor_PROCESSOR_V4
+	host = argonv1.CpuLevel_CPU_LEVEL_HOST
+	v1   = argonv1.CpuLevel_CPU_LEVEL_V1
+	v2   = argonv1.CpuLevel_CPU_LEVEL_V2
+	v3   = argonv1.CpuLevel_CPU_LEVEL_V3
+	v4   = argonv1.CpuLevel_CPU_LEVEL_V4
 )
 
 func TestProcessorNow(t *testing.T) {
-	server := func(a argonv1.Acceleration, p argonv1.Processor) *argonv1.Server {
-		return &argonv1.Server{Acceleration: a, Processor: p}
+	server := func(a argonv1.Acceleration, p argonv1.CpuLevel) *argonv1.Server {
+		return &argonv1.Server{Acceleration: a, CpuLevel: p}
 	}
 	for _, tt := range []struct {
 		name    string
-		wish    argonv1.Processor
+		wish    argonv1.CpuLevel
 		servers []*argonv1.Server
-		want    argonv1.Processor
+		want    argonv1.CpuLevel
 	}{
 		{"the oldest counts", 0, []*argonv1.Server{server(kvm, v4), server(kvm, v2), server(kvm, v3)}, v2},
 		{"but not where guests are emulated", 0, []*argonv1.Server{server(kvm, v3), server(tcg, v1)}, v3},
-		{"nor one that runs none", 0, []*argonv1.Server{server(kvm, v3), {Acceleration: kvm, Processor: v1, RunsNothing: true}}, v3},
+		{"nor one that runs none", 0, []*argonv1.Server{server(kvm, v3), {Acceleration: kvm, CpuLevel: v1, NoCompute: true}}, v3},
 		{"one that does not say may be the oldest", 0, []*argonv1.Server{server(kvm, v3), server(kvm, 0)}, v1},
 		{"what was said counts", host, []*argonv1.Server{server(kvm, v3), server(kvm, v2)}, host},
 	} {
-		if got := record.ProcessorNow(&argonv1.Settings{Processor: tt.wish}, slices.Values(tt.servers)); got != tt.want {
+		if got := record.ProcessorNow(&argonv1.Settings{CpuLevel: tt.wish}, slices.Values(tt.servers)); got != tt.want {
 			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
 		}
 	}
@@ -42,18 +42,18 @@ func TestProcessorNow(t *testing.T) {
 
 // A guest goes only where its processors can do what it was told at its start.
 func TestProcessorFits(t *testing.T) {
-	here := &argonv1.Server{Processor: v3, ProcessorName: "new"}
+	here := &argonv1.Server{CpuLevel: v3, CpuName: "new"}
 	for _, tt := range []struct {
-		started argonv1.Processor
+		started argonv1.CpuLevel
 		to      *argonv1.Server
 		fits    bool
 	}{
-		{v2, &argonv1.Server{Processor: v3}, true},
-		{v3, &argonv1.Server{Processor: v3, ProcessorName: "other"}, true},
-		{v3, &argonv1.Server{Processor: v2}, false},
-		{host, &argonv1.Server{Processor: v3, ProcessorName: "new"}, true},
-		{host, &argonv1.Server{Processor: v4, ProcessorName: "newer"}, false},
-		{0, &argonv1.Server{Processor: v1}, true}, // it is emulated
+		{v2, &argonv1.Server{CpuLevel: v3}, true},
+		{v3, &argonv1.Server{CpuLevel: v3, CpuName: "other"}, true},
+		{v3, &argonv1.Server{CpuLevel: v2}, false},
+		{host, &argonv1.Server{CpuLevel: v3, CpuName: "new"}, true},
+		{host, &argonv1.Server{CpuLevel: v4, CpuName: "newer"}, false},
+		{0, &argonv1.Server{CpuLevel: v1}, true}, // it is emulated
 	} {
 		h := &argonv1.Hardware{}
 		record.SetProcessor(h, tt.started, here)

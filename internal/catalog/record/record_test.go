@@ -21,7 +21,7 @@ func TestMachineStates(t *testing.T) {
 	for n := range argonv1.MachineState_name {
 		state := argonv1.MachineState(n)
 		m := &argonv1.Machine{
-			Run:        &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_STOPPED},
+			Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_STOPPED},
 			Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 2}, Status: &argonv1.MachineStatus{State: state, ServerId: "a", Epoch: 2},
 		}
 		meaning := func() string {
@@ -37,7 +37,7 @@ func TestMachineStates(t *testing.T) {
 			return strings.Join(is, " ")
 		}
 		got[Word(state)] = meaning()
-		m.Run.Wanted = argonv1.Wanted_WANTED_SUSPENDED
+		m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 		if state == argonv1.MachineState_MACHINE_STATE_SUSPENDED && AtRest(m) {
 			got[Word(state)] += "rests-suspended"
 		}
@@ -52,15 +52,15 @@ func TestMachineStates(t *testing.T) {
 }
 
 func TestWantedOfMachine(t *testing.T) {
-	on := func(w argonv1.Wanted, a *argonv1.Assignment) *argonv1.Machine {
-		return &argonv1.Machine{Run: &argonv1.MachineRun{Wanted: w}, Assignment: a}
+	on := func(w argonv1.DesiredState, a *argonv1.Assignment) *argonv1.Machine {
+		return &argonv1.Machine{Run: &argonv1.MachineRun{Desired: w}, Assignment: a}
 	}
-	run, stop := argonv1.Wanted_WANTED_RUNNING, argonv1.Wanted_WANTED_STOPPED
+	run, stop := argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.DesiredState_DESIRED_STATE_STOPPED
 	leaving := &argonv1.Assignment{ServerId: "a", Epoch: 2, Move: &argonv1.Move{Epoch: 2}}
 	moved := &argonv1.Assignment{ServerId: "b", Epoch: 3, Move: &argonv1.Move{Epoch: 2}}
 	for name, tt := range map[string]struct {
 		m      *argonv1.Machine
-		here   argonv1.Wanted
+		here   argonv1.DesiredState
 		active bool
 	}{
 		"runs":                   {on(run, &argonv1.Assignment{ServerId: "a"}), run, true},
@@ -69,7 +69,7 @@ func TestWantedOfMachine(t *testing.T) {
 		"has stopped":            {on(stop, nil), stop, false},
 		"is to leave":            {on(run, leaving), stop, true},
 		"has left":               {on(run, moved), run, true},
-		"is to go, told to move": {on(argonv1.Wanted_WANTED_REMOVED, leaving), argonv1.Wanted_WANTED_REMOVED, true},
+		"is to go, told to move": {on(argonv1.DesiredState_DESIRED_STATE_REMOVED, leaving), argonv1.DesiredState_DESIRED_STATE_REMOVED, true},
 	} {
 		if here, active := WantedHere(tt.m), Active(tt.m); here != tt.here || active != tt.active {
 			t.Errorf("one that %s: %v is wanted here, active %v; want %v, %v", name, here, active, tt.here, tt.active)
@@ -80,7 +80,7 @@ func TestWantedOfMachine(t *testing.T) {
 func TestFailCheckpoint(t *testing.T) {
 	suspend := argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND
 	suspending := func() *argonv1.Machine {
-		return &argonv1.Machine{Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_SUSPENDED}}
+		return &argonv1.Machine{Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_SUSPENDED}}
 	}
 	saved := suspending()
 	saved.Run.Resume = &argonv1.Resume{}

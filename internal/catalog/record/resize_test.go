@@ -19,7 +19,7 @@ func TestResized(t *testing.T) {
 		"no whole step":      {3, 3, 257, 256},
 	} {
 		m := &argonv1.Machine{Spec: &argonv1.MachineSpec{Cpus: 2, MaxCpus: 4, MemoryBytes: 256 * mib, MaxMemoryBytes: 513 * mib}}
-		m.Assignment = &argonv1.Assignment{InForce: HardwareOf(m)}
+		m.Assignment = &argonv1.Assignment{ActiveHardware: HardwareOf(m)}
 		m.Spec.Cpus, m.Spec.MemoryBytes = c.cpus, c.memory*mib
 		if cpus, memory := Resized(m); cpus != c.getsCPUs || memory != c.getsMemory*mib {
 			t.Errorf("%s: %d processors and %d MiB", name, cpus, memory/mib)

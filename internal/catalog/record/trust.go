@@ -10,7 +10,7 @@ import (
 // alone has written its blocks, or an operator has accepted them. See docs/decisions/0068.
 func Trusted(v *argonv1.Volume) bool {
 	if v.GetTrust() == argonv1.VolumeTrust_VOLUME_TRUST_UNSPECIFIED {
-		return v.GetImageId() == "" && v.GetMadeFor() == "" && v.GetCheckpointId() == ""
+		return v.GetImageId() == "" && v.GetOwnerMachineId() == "" && v.GetCheckpointId() == ""
 	}
 	return v.GetTrust() == argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED
 }

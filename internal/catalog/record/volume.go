@@ -67,11 +67,11 @@ func JustRestored(v *argonv1.Volume) bool {
 
 // ScrubPending reports whether a scrub of a volume was asked for and has not finished.
 func ScrubPending(v *argonv1.Volume) bool {
-	return v.GetScrub().GetWanted() > v.GetScrub().GetFinished()
+	return v.GetScrub().GetRequested() > v.GetScrub().GetFinished()
 }
 
 // Growing reports whether a volume is to become larger than it is.
-func Growing(v *argonv1.Volume) bool { return v.GetWantedBytes() > v.GetSizeBytes() }
+func Growing(v *argonv1.Volume) bool { return v.GetDesiredSizeBytes() > v.GetSizeBytes() }
 
 // Revocable reports whether a machine may take over an attachment that its primary does not release.
 // A confined server has no use for a volume other than machines and maintenance.
@@ -79,8 +79,8 @@ func Revocable(a *argonv1.Attachment, primary *argonv1.Server) bool {
 	return a != nil && a.GetMachineId() == "" && Confined(primary)
 }
 
-// ForUpkeep reports whether a volume is attached for its own sake, and nobody uses it.
-func ForUpkeep(a *argonv1.Attachment) bool {
+// ForMaintenance reports whether a volume is attached for its own sake, and nobody uses it.
+func ForMaintenance(a *argonv1.Attachment) bool {
 	return a != nil && a.GetMachineId() == "" && !a.GetConnected()
 }
 

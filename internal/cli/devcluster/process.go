@@ -24,15 +24,15 @@ type Part string
 
 // The parts of a server.
 const (
-	Guard  Part = "guard"
-	Daemon Part = "daemon"
-	Guests Part = "guests"
+	Supervisor Part = "guard"
+	Daemon     Part = "daemon"
+	Guests     Part = "guests"
 	// Probe is the guest with which a daemon finds out what runs guests, for a second or two.
 	Probe Part = "probe"
 )
 
 // Parts are all of them.
-var Parts = []Part{Guard, Daemon, Guests, Probe}
+var Parts = []Part{Supervisor, Daemon, Guests, Probe}
 
 // process is one process of a server.
 type process struct {
@@ -97,7 +97,7 @@ func partOf(args []string) Part {
 	case slices.Contains(args, "--role=daemon"):
 		return Daemon
 	case slices.Contains(args, "server"):
-		return Guard
+		return Supervisor
 	case slices.Contains(args, "-nodefaults") && !slices.Contains(args, "-name"):
 		return Probe
 	}
@@ -197,7 +197,7 @@ const guardsTurn = 50 * time.Millisecond
 // run on for as long as the guard still stands still.
 func thaw(mark string) error {
 	found, err := processesOf(mark)
-	isGuard := func(p process) bool { return p.part == Guard }
+	isGuard := func(p process) bool { return p.part == Supervisor }
 	for _, first := range []bool{true, false} {
 		for _, p := range found {
 			if isGuard(p) == first {

@@ -106,7 +106,7 @@ func (s *Server) Kill(ctx context.Context, parts ...Part) error {
 	if err := kill(ctx, s.Dir, parts); err != nil {
 		return fmt.Errorf("dev server %s: %w", s.Name, err)
 	}
-	if slices.Contains(parts, Guard) {
+	if slices.Contains(parts, Supervisor) {
 		s.reap()
 	}
 	return nil
@@ -151,7 +151,7 @@ func (s *Server) Resume() error {
 func (s *Server) Reload() error {
 	found, err := processesOf(s.Dir)
 	for _, p := range found {
-		if p.part == Guard {
+		if p.part == Supervisor {
 			err = errors.Join(err, signal(p, s.Dir, unix.SIGHUP))
 		}
 	}
@@ -166,7 +166,7 @@ func (s *Server) Reload() error {
 func (s *Server) Stop(ctx context.Context) error {
 	found, err := processesOf(s.Dir)
 	for _, p := range found {
-		if p.part == Guard {
+		if p.part == Supervisor {
 			err = errors.Join(err, signal(p, s.Dir, unix.SIGTERM))
 		}
 	}

@@ -98,7 +98,7 @@ func plan(o Options) (*Cluster, error) {
 	}
 	if o.Binary == "" {
 		if o.Binary, err = os.Executable(); err != nil {
-			return nil, fmt.Errorf("dev cluster: finding the argon program: %w", err)
+			return nil, fmt.Errorf("dev cluster: finding the argon app: %w", err)
 		}
 	}
 	sum := sha256.Sum256([]byte(dir))

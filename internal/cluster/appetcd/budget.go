@@ -22,15 +22,15 @@ const (
 
 	maxKeepAliveStreams = 64
 	maxWatchKeyBytes    = 4096
-	// maxProgramLeases bounds the leases that outlive the containers which granted them.
-	maxProgramLeases = 32768
+	// maxAppLeases bounds the leases that outlive the containers which granted them.
+	maxAppLeases = 32768
 	// smallCalls and largeCalls are the calls to etcd that run at a time. More calls wait.
 	smallCalls, largeCalls = 16, 2
 )
 
 var (
 	errBacklog          = exhausted("the container has more than %d MiB of unread responses", MaxBacklogBytes>>20)
-	errTooManyLeases    = exhausted("too many leases (limit: %d per container, %d per program)", MaxLeases, maxProgramLeases)
+	errTooManyLeases    = exhausted("too many leases (limit: %d per container, %d per program)", MaxLeases, maxAppLeases)
 	errTooManyWatches   = exhausted("too many watches (limit: %d per container)", MaxWatches)
 	errWatchKeyTooLong  = exhausted("watch key is longer than %d bytes", maxWatchKeyBytes)
 	errWatchStreams     = exhausted("too many watch streams (limit: %d per container)", MaxWatchStreams)
@@ -137,7 +137,7 @@ func (b *budget) reserveLease(id int64, list func() ([]*etcdserverpb.LeaseStatus
 				own[l.GetID()] = true
 			}
 		}
-		b.leases, b.grantsLeft = own, min(MaxLeases-len(own), maxProgramLeases-len(live))
+		b.leases, b.grantsLeft = own, min(MaxLeases-len(own), maxAppLeases-len(live))
 	}
 	if b.grantsLeft <= 0 {
 		return errTooManyLeases

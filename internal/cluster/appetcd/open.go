@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	lastNumber   = "programs"
-	numberPrefix = "program/"
+	lastNumber   = "apps"
+	numberPrefix = "app/"
 	dataPrefix   = "data/"
 	// FullKey is there while nobody may put anything more.
 	FullKey       = "full"
@@ -23,9 +23,9 @@ const (
 	maxNumber = 1<<(63-leaseBits) - 1
 )
 
-// Program is one container's handle on the data of its program. All spaces of a Program share the
+// App is one container's handle on the data of its program. All spaces of a Program share the
 // limits of that container.
-type Program struct {
+type App struct {
 	etcd   *clientv3.Client
 	id     string
 	number int64
@@ -33,21 +33,21 @@ type Program struct {
 }
 
 // Open finds a program in the shared etcd, or makes it known there.
-func Open(ctx context.Context, etcd *clientv3.Client, programID string) (*Program, error) {
-	if programID == "" || strings.Contains(programID, "/") {
-		return nil, fmt.Errorf("program %q: that is no id", programID)
+func Open(ctx context.Context, etcd *clientv3.Client, appID string) (*App, error) {
+	if appID == "" || strings.Contains(appID, "/") {
+		return nil, fmt.Errorf("program %q: that is no id", appID)
 	}
-	p := &Program{etcd: etcd, id: programID, budget: newBudget()}
+	p := &App{etcd: etcd, id: appID, budget: newBudget()}
 	for p.number == 0 {
 		if err := p.enter(ctx); err != nil {
-			return nil, fmt.Errorf("find what program %s keeps: %w", programID, err)
+			return nil, fmt.Errorf("find what program %s keeps: %w", appID, err)
 		}
 	}
 	return p, nil
 }
 
 // enter reads the program's number, or takes one, unless another one is faster.
-func (p *Program) enter(ctx context.Context) error {
+func (p *App) enter(ctx context.Context) error {
 	own := numberPrefix + p.id
 	res, err := p.etcd.Txn(ctx).Then(clientv3.OpGet(own), clientv3.OpGet(lastNumber)).Commit()
 	if err != nil {
@@ -73,14 +73,14 @@ func (p *Program) enter(ctx context.Context) error {
 
 // registration is the transaction that gives a program a number. It succeeds only if the program
 // has none and the number is the next one, which Scope relies on.
-func registration(programID string, number int64) *etcdserverpb.TxnRequest {
+func registration(appID string, number int64) *etcdserverpb.TxnRequest {
 	isNext := absent(lastNumber)
 	if number > 1 {
 		previous := &etcdserverpb.Compare_Value{Value: strconv.AppendInt(nil, number-1, 10)}
 		isNext = &etcdserverpb.Compare{Key: []byte(lastNumber), Target: etcdserverpb.Compare_VALUE, TargetUnion: previous}
 	}
-	txn := &etcdserverpb.TxnRequest{Compare: []*etcdserverpb.Compare{isNext, absent(numberPrefix + programID)}}
-	for _, key := range []string{numberPrefix + programID, lastNumber} {
+	txn := &etcdserverpb.TxnRequest{Compare: []*etcdserverpb.Compare{isNext, absent(numberPrefix + appID)}}
+	for _, key := range []string{numberPrefix + appID, lastNumber} {
 		put := &etcdserverpb.PutRequest{Key: []byte(key), Value: strconv.AppendInt(nil, number, 10)}
 		txn.Success = append(txn.Success, &etcdserverpb.RequestOp{Request: &etcdserverpb.RequestOp_RequestPut{RequestPut: put}})
 	}
@@ -97,10 +97,10 @@ func parseNumber(b []byte) (int64, error) {
 
 // Backlog returns the bytes that wait for the container to read them. The caller adds what it
 // buffers. Above MaxBacklogBytes, requests fail and watches are canceled.
-func (p *Program) Backlog() *Gauge { return &p.budget.backlog }
+func (p *App) Backlog() *Gauge { return &p.budget.backlog }
 
 // Space is a part of what the program keeps.
-func (p *Program) Space(name string) *Space {
+func (p *App) Space(name string) *Space {
 	prefix := dataPrefix + p.id + "/" + name + "/"
 	return &Space{
 		etcd: p.etcd, budget: p.budget, prefix: []byte(prefix), end: []byte(clientv3.GetPrefixRangeEnd(prefix)), leases: p.number << leaseBits,
@@ -121,25 +121,25 @@ func absent(key string) *etcdserverpb.Compare {
 }
 
 // Remove forgets a program and all that it kept. None of its copies may run.
-func Remove(ctx context.Context, etcd *clientv3.Client, programID string) error {
+func Remove(ctx context.Context, etcd *clientv3.Client, appID string) error {
 	_, err := etcd.Txn(ctx).Then(
-		clientv3.OpDelete(dataPrefix+programID+"/", clientv3.WithPrefix()),
-		clientv3.OpDelete(numberPrefix+programID), clientv3.OpDelete(fullKeyPrefix+programID),
+		clientv3.OpDelete(dataPrefix+appID+"/", clientv3.WithPrefix()),
+		clientv3.OpDelete(numberPrefix+appID), clientv3.OpDelete(fullKeyPrefix+appID),
 	).Commit()
 	if err != nil {
-		return fmt.Errorf("remove what program %s kept: %w", programID, err)
+		return fmt.Errorf("remove what program %s kept: %w", appID, err)
 	}
 	return nil
 }
 
 // Exist reports whether a program has stored any key without a lease. Keys with one, such as locks
 // and presence records, end with their container anyway.
-func Exist(ctx context.Context, etcd *clientv3.Client, programID string) (bool, error) {
-	prefix := dataPrefix + programID + "/"
+func Exist(ctx context.Context, etcd *clientv3.Client, appID string) (bool, error) {
+	prefix := dataPrefix + appID + "/"
 	allLeased := clientv3.Compare(clientv3.LeaseValue(prefix), "!=", clientv3.NoLease).WithPrefix()
 	res, err := etcd.Txn(ctx).If(allLeased).Else(clientv3.OpGet(prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())).Commit()
 	if err != nil {
-		return false, fmt.Errorf("count the keys of program %s: %w", programID, err)
+		return false, fmt.Errorf("count the keys of program %s: %w", appID, err)
 	}
 	return !res.Succeeded && res.Responses[0].GetResponseRange().GetCount() > 0, nil
 }

@@ -19,10 +19,10 @@ import (
 type Scope map[string]int64
 
 // NumberOf returns the number of a program, or 0 if it has none yet. A number never changes.
-func NumberOf(ctx context.Context, store mvcc.ReadView, programID string) (int64, error) {
-	res, err := store.Range(ctx, []byte(numberPrefix+programID), nil, mvcc.RangeOptions{})
+func NumberOf(ctx context.Context, store mvcc.ReadView, appID string) (int64, error) {
+	res, err := store.Range(ctx, []byte(numberPrefix+appID), nil, mvcc.RangeOptions{})
 	if err != nil {
-		return 0, fmt.Errorf("read the number of program %s: %w", programID, err)
+		return 0, fmt.Errorf("read the number of program %s: %w", appID, err)
 	}
 	if len(res.KVs) == 0 {
 		return 0, nil
@@ -78,8 +78,8 @@ func (s Scope) FilterLeases(res *etcdserverpb.LeaseLeasesResponse) {
 	res.Leases = slices.DeleteFunc(res.GetLeases(), func(l *etcdserverpb.LeaseStatus) bool { return !s.hasLease(l.GetID()) })
 }
 
-func (s Scope) has(programID string) bool {
-	_, ok := s[programID]
+func (s Scope) has(appID string) bool {
+	_, ok := s[appID]
 	return ok
 }
 
@@ -110,8 +110,8 @@ func (s Scope) canRead(key, end []byte) bool {
 	}
 	name := string(key)
 	directory, id, _ := strings.Cut(name, "/")
-	ofProgram := (directory+"/" == numberPrefix || directory+"/" == fullKeyPrefix) && s.has(id)
-	return len(end) == 0 && (name == lastNumber || name == FullKey || ofProgram)
+	ofApp := (directory+"/" == numberPrefix || directory+"/" == fullKeyPrefix) && s.has(id)
+	return len(end) == 0 && (name == lastNumber || name == FullKey || ofApp)
 }
 
 // isRegistration reports whether txn is exactly the transaction that gives a number to a program

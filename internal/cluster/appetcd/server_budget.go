@@ -19,7 +19,7 @@ import (
 const (
 	// MaxLeasesAtVoter is the number of live leases at which a voter refuses to grant a confined server
 	// another one for the same program. It leaves a reserve above the limit that containers see.
-	MaxLeasesAtVoter = 2 * maxProgramLeases
+	MaxLeasesAtVoter = 2 * maxAppLeases
 	// leaseRecount is how long a count of the live leases is used.
 	leaseRecount = time.Second
 )
@@ -104,8 +104,8 @@ func (s *ServerStream) Close() {
 type LeaseCount struct {
 	mu      sync.Mutex
 	counted time.Time
-	// byProgram maps a program's number to its live leases plus the grants since they were counted.
-	byProgram map[int64]int
+	// byApp maps a program's number to its live leases plus the grants since they were counted.
+	byApp map[int64]int
 }
 
 // LeaseLister lists the live leases of all programs.
@@ -123,14 +123,14 @@ func (c *LeaseCount) Reserve(ctx context.Context, member LeaseLister, id int64, 
 		if err != nil {
 			return status.Errorf(codes.Unavailable, "count leases: %v", err)
 		}
-		c.counted, c.byProgram = time.Now(), map[int64]int{}
+		c.counted, c.byApp = time.Now(), map[int64]int{}
 		for _, l := range live.GetLeases() {
-			c.byProgram[l.GetID()>>leaseBits]++
+			c.byApp[l.GetID()>>leaseBits]++
 		}
 	}
-	if c.byProgram[id>>leaseBits] >= limit {
+	if c.byApp[id>>leaseBits] >= limit {
 		return errTooManyLeases
 	}
-	c.byProgram[id>>leaseBits]++
+	c.byApp[id>>leaseBits]++
 	return nil
 }

@@ -11,7 +11,7 @@ import (
 // Sweep removes what programs have left that are no more: who removed them may have ended before
 // it came to their keys. What exists says must be so now, and not what some server has heard: a
 // program whose keys go has lost them.
-func Sweep(ctx context.Context, etcd *clientv3.Client, exists func(ctx context.Context, programID string) (bool, error)) error {
+func Sweep(ctx context.Context, etcd *clientv3.Client, exists func(ctx context.Context, appID string) (bool, error)) error {
 	res, err := etcd.Get(ctx, numberPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
 		return fmt.Errorf("list the programs that keep something: %w", err)

@@ -14,8 +14,8 @@ import (
 // What a program has left goes, and nothing of others, nor of one that may be there.
 func TestSweep(t *testing.T) {
 	etcd := catalogtest.Start(t)
-	for _, program := range []string{"gone", "here", "unsure"} {
-		if _, err := open(t, etcd, program).Put(t.Context(), "a", "1"); err != nil {
+	for _, app := range []string{"gone", "here", "unsure"} {
+		if _, err := open(t, etcd, app).Put(t.Context(), "a", "1"); err != nil {
 			t.Fatal(err)
 		}
 	}

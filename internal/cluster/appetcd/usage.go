@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// ProgramQuota is how much one program may keep, in bytes.
-	ProgramQuota = 64 << 20
+	// AppQuota is how much one program may keep, in bytes.
+	AppQuota = 64 << 20
 	// keyCost is what a key takes beside its name and its value.
 	keyCost = 128
 	// smallPage and largePage are what a page of keys should have, in bytes.
@@ -53,13 +53,13 @@ func Account(ctx context.Context, etcd *clientv3.Client, most int64) error {
 	if err != nil {
 		return fmt.Errorf("count what programs keep: %w", err)
 	}
-	for program := range a.used {
-		if err := a.judge(ctx, program); err != nil {
+	for app := range a.used {
+		if err := a.judge(ctx, app); err != nil {
 			return err
 		}
 	}
-	for program := range a.full { // of programs that are gone
-		if err := a.judge(ctx, program); err != nil {
+	for app := range a.full { // of programs that are gone
+		if err := a.judge(ctx, app); err != nil {
 			return err
 		}
 	}
@@ -69,15 +69,15 @@ func Account(ctx context.Context, etcd *clientv3.Client, most int64) error {
 		}
 		changed := map[string]bool{}
 		for _, e := range res.Events {
-			program := owner(e.Kv)
-			changed[program] = true
-			a.used[program] -= size(e.PrevKv)
+			app := owner(e.Kv)
+			changed[app] = true
+			a.used[app] -= size(e.PrevKv)
 			if e.Type == clientv3.EventTypePut {
-				a.used[program] += size(e.Kv)
+				a.used[app] += size(e.Kv)
 			}
 		}
-		for program := range changed {
-			if err := a.judge(ctx, program); err != nil {
+		for app := range changed {
+			if err := a.judge(ctx, app); err != nil {
 				return err
 			}
 		}
@@ -89,8 +89,8 @@ func Account(ctx context.Context, etcd *clientv3.Client, most int64) error {
 }
 
 func owner(kv *mvccpb.KeyValue) string {
-	program, _, _ := strings.Cut(strings.TrimPrefix(string(kv.Key), dataPrefix), "/")
-	return program
+	app, _, _ := strings.Cut(strings.TrimPrefix(string(kv.Key), dataPrefix), "/")
+	return app
 }
 
 func size(kv *mvccpb.KeyValue) int64 {
@@ -101,20 +101,20 @@ func size(kv *mvccpb.KeyValue) int64 {
 }
 
 // judge marks a program that keeps too much, until it keeps a good deal less.
-func (a *accounts) judge(ctx context.Context, program string) error {
-	used, was := a.used[program], a.full[program]
+func (a *accounts) judge(ctx context.Context, app string) error {
+	used, was := a.used[app], a.full[app]
 	if used <= 0 {
-		delete(a.used, program)
+		delete(a.used, app)
 	}
 	full := used > a.most || was && used > a.most/10*9
 	if full == was {
 		return nil
 	}
-	if err := mark(ctx, a.etcd, fullKeyPrefix+program, full); err != nil {
+	if err := mark(ctx, a.etcd, fullKeyPrefix+app, full); err != nil {
 		return err
 	}
-	if a.full[program] = full; !full {
-		delete(a.full, program)
+	if a.full[app] = full; !full {
+		delete(a.full, app)
 	}
 	return nil
 }

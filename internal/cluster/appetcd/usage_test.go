@@ -17,9 +17,9 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func open(t *testing.T, etcd *clientv3.Client, program string) *clientv3.Client {
+func open(t *testing.T, etcd *clientv3.Client, app string) *clientv3.Client {
 	t.Helper()
-	p, err := appetcd.Open(t.Context(), etcd, program)
+	p, err := appetcd.Open(t.Context(), etcd, app)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -71,13 +71,13 @@ func outgoing(ctx context.Context) (context.Context, context.CancelFunc) {
 }
 
 // relay carries messages between a program and the shared etcd until one of them ends.
-func relay[Q, A any](program grpc.BidiStreamingServer[Q, A], etcd grpc.BidiStreamingClient[Q, A], out func(*Q) error, in func(*A)) error {
+func relay[Q, A any](app grpc.BidiStreamingServer[Q, A], etcd grpc.BidiStreamingClient[Q, A], out func(*Q) error, in func(*A)) error {
 	refused := make(chan error, 1)
 	// It ends after relay does, when gRPC ends the program's stream: Recv has no other end.
 	go func() {
 		defer func() { _ = etcd.CloseSend() }()
 		for {
-			request, err := program.Recv()
+			request, err := app.Recv()
 			if err != nil {
 				return
 			}
@@ -97,11 +97,11 @@ func relay[Q, A any](program grpc.BidiStreamingServer[Q, A], etcd grpc.BidiStrea
 			case err := <-refused:
 				return err
 			default:
-				return ended(program.Context(), err)
+				return ended(app.Context(), err)
 			}
 		}
 		in(answer)
-		if err := program.Send(answer); err != nil {
+		if err := app.Send(answer); err != nil {
 			return err
 		}
 	}

@@ -78,8 +78,8 @@ func (c call) getRecord(ctx context.Context, req *confinedv1.GetRecordRequest) (
 	return &confinedv1.GetRecordResponse{Record: wrap(st.Visible(c.caller, r))}, nil
 }
 
-func (c call) getFirstBoot(ctx context.Context, req *confinedv1.GetFirstBootRequest) (*confinedv1.GetFirstBootResponse, error) {
-	refers := func(m *argonv1.Machine) bool { return m.GetSpec().GetFirstBoot().GetContentId() == req.GetContentId() }
+func (c call) getFirstBoot(ctx context.Context, req *confinedv1.GetCloudInitRequest) (*confinedv1.GetCloudInitResponse, error) {
+	refers := func(m *argonv1.Machine) bool { return m.GetSpec().GetCloudInit().GetContentId() == req.GetContentId() }
 	err := c.decide(ctx, func(st *catalog.State) error {
 		m := st.Machines.Get(req.GetMachineId())
 		saved := st.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId()).GetMachine()
@@ -92,7 +92,7 @@ func (c call) getFirstBoot(ctx context.Context, req *confinedv1.GetFirstBootRequ
 		return nil, err
 	}
 	content, err := c.Store.FirstBootContent(ctx, req.GetContentId())
-	return &confinedv1.GetFirstBootResponse{FirstBoot: content}, err
+	return &confinedv1.GetCloudInitResponse{CloudInit: content}, err
 }
 
 func (c call) listEvents(ctx context.Context, req *confinedv1.ListEventsRequest) (*confinedv1.ListEventsResponse, error) {
@@ -201,14 +201,14 @@ func (c call) appendEvents(ctx context.Context, req *confinedv1.AppendEventsRequ
 	return &confinedv1.AppendEventsResponse{}, c.Store.Events.Append(ctx, events...)
 }
 
-func (c call) startKeys(ctx context.Context, _ *confinedv1.StartKeysRequest) (*confinedv1.StartKeysResponse, error) {
+func (c call) startKeys(ctx context.Context, _ *confinedv1.StartAppEtcdRequest) (*confinedv1.StartAppEtcdResponse, error) {
 	st, err := c.state(ctx, true)
 	if err != nil {
 		return nil, err
 	}
 	for m := range st.MachinesOn(c.caller) {
-		if m.GetCopyOf() != nil {
-			return &confinedv1.StartKeysResponse{}, c.StartKeys(ctx, c.Store, st)
+		if m.GetInstanceOf() != nil {
+			return &confinedv1.StartAppEtcdResponse{}, c.StartKeys(ctx, c.Store, st)
 		}
 	}
 	return nil, denied("start the programs' etcd without running a program")

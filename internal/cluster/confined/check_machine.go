@@ -16,14 +16,14 @@ const (
 	maxStatus = 32 << 10
 	maxPart   = 8 << 10
 
-	wantedRunning   = argonv1.Wanted_WANTED_RUNNING
-	wantedStopped   = argonv1.Wanted_WANTED_STOPPED
-	wantedSuspended = argonv1.Wanted_WANTED_SUSPENDED
+	wantedRunning   = argonv1.DesiredState_DESIRED_STATE_RUNNING
+	wantedStopped   = argonv1.DesiredState_DESIRED_STATE_STOPPED
+	wantedSuspended = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 
 	preparing = argonv1.MigrationPhase_MIGRATION_PHASE_PREPARING
 	copying   = argonv1.MigrationPhase_MIGRATION_PHASE_COPYING
 
-	checkpointWanted = argonv1.CheckpointState_CHECKPOINT_STATE_WANTED
+	checkpointWanted = argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED
 	checkpointTaking = argonv1.CheckpointState_CHECKPOINT_STATE_TAKING
 	checkpointReady  = argonv1.CheckpointState_CHECKPOINT_STATE_READY
 	checkpointFailed = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED
@@ -47,13 +47,13 @@ func (c checker) machine(was, is, next *argonv1.Machine) error {
 	if s := is.GetStatus(); s.GetServerId() == c.caller && s.GetEpoch() == was.GetAssignment().GetEpoch() {
 		next.Status = s
 	}
-	if next.CopyOf != nil && is.GetCopyOf().GetEnd() != nil {
-		next.CopyOf.End = is.GetCopyOf().GetEnd()
+	if next.InstanceOf != nil && is.GetInstanceOf().GetResult() != nil {
+		next.InstanceOf.Result = is.GetInstanceOf().GetResult()
 	}
 	c.run(was, is, next)
 	return errors.Join(
 		c.hardware(was, is, next),
-		checkReport(is.GetStatus(), maxStatus), checkReport(is.GetCopyOf().GetEnd(), maxPart),
+		checkReport(is.GetStatus(), maxStatus), checkReport(is.GetInstanceOf().GetResult(), maxPart),
 	)
 }
 
@@ -98,11 +98,11 @@ func describes(report *argonv1.MigrationReport, a *argonv1.Assignment) bool {
 // off, is suspended or resumed, or has used its one-time boot device.
 func (c checker) run(was, is, next *argonv1.Machine) {
 	old, requested := was.GetRun(), is.GetRun()
-	switch from, to := old.GetWanted(), requested.GetWanted(); {
+	switch from, to := old.GetDesired(), requested.GetDesired(); {
 	case from == wantedRunning && to == wantedStopped,
 		from == wantedRunning && to == wantedSuspended && old.GetResume() != nil,
 		from == wantedSuspended && to == wantedRunning && old.GetResume() == nil:
-		next.Run.Wanted = to
+		next.Run.Desired = to
 	}
 	if requested.GetBootOnce() == argonv1.BootFrom_BOOT_FROM_UNSPECIFIED {
 		next.Run.BootOnce = requested.GetBootOnce()
@@ -111,7 +111,7 @@ func (c checker) run(was, is, next *argonv1.Machine) {
 	case resume == nil:
 		next.Run.Resume = nil
 	case old.GetResume() != nil:
-		next.Run.Resume.Checked = old.GetResume().GetChecked() || resume.GetChecked()
+		next.Run.Resume.Verified = old.GetResume().GetVerified() || resume.GetVerified()
 	case record.ToSuspend(was):
 		if cp := c.st.Checkpoints.Get(resume.GetCheckpointId()); record.ForSuspend(cp) && cp.GetMachineId() == was.GetMeta().GetId() {
 			next.Run.Resume = &argonv1.Resume{CheckpointId: resume.GetCheckpointId()}
@@ -128,11 +128,11 @@ func (c checker) hardware(was, is, next *argonv1.Machine) error {
 	}
 	next.Spec.VolumeIds = slices.DeleteFunc(next.Spec.VolumeIds, released)
 	next.Run.Detaching = slices.DeleteFunc(next.Run.Detaching, released)
-	h := is.GetAssignment().GetInForce()
+	h := is.GetAssignment().GetActiveHardware()
 	if h == nil {
 		return nil
 	}
-	allowed, known := disksOf(was), []*argonv1.Hardware{record.HardwareOf(was), was.GetAssignment().GetInForce()}
+	allowed, known := disksOf(was), []*argonv1.Hardware{record.HardwareOf(was), was.GetAssignment().GetActiveHardware()}
 	if cp := c.st.Checkpoints.Get(was.GetRun().GetResume().GetCheckpointId()); cp != nil {
 		saved := record.HardwareAt(was, cp)
 		known = append(known, saved)
@@ -144,7 +144,7 @@ func (c checker) hardware(was, is, next *argonv1.Machine) error {
 		return err
 	}
 	// The target of a live migration passes the model to QEMU, which reads CPU options after a comma.
-	if model := h.GetProcessorModel(); model != "" && record.ProcessorModels()[model] == 0 {
+	if model := h.GetCpuModel(); model != "" && record.ProcessorModels()[model] == 0 {
 		return denied("use the unknown CPU model %.64q", model)
 	}
 	for _, d := range h.GetDisks() {
@@ -152,7 +152,7 @@ func (c checker) hardware(was, is, next *argonv1.Machine) error {
 			return denied("add volume %.64q to the guest", d.GetId())
 		}
 	}
-	next.Assignment.InForce = h
+	next.Assignment.ActiveHardware = h
 	return checkReport(h, maxPart)
 }
 
@@ -193,7 +193,7 @@ func checkNICs(h *argonv1.Hardware, known []*argonv1.Hardware) error {
 // disksOf returns the volumes that a machine has, and those that its guest still has.
 func disksOf(m *argonv1.Machine) []string {
 	ids := slices.Clone(m.GetSpec().GetVolumeIds())
-	for _, d := range m.GetAssignment().GetInForce().GetDisks() {
+	for _, d := range m.GetAssignment().GetActiveHardware().GetDisks() {
 		ids = append(ids, d.GetId())
 	}
 	return ids
@@ -213,7 +213,7 @@ func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
 		return denied("change a checkpoint that this server is not taking")
 	}
 	if is.GetState() == checkpointFailed || is.GetState() == checkpointReady && c.runs(m) {
-		next.State, next.Reason, next.PausedBecause, next.Platform = is.State, is.Reason, is.PausedBecause, is.Platform
+		next.State, next.Reason, next.PauseReason, next.Platform = is.State, is.Reason, is.PauseReason, is.Platform
 		next.Taken, next.Pause, next.MemoryBytes, next.StoredBytes = is.Taken, is.Pause, is.MemoryBytes, is.StoredBytes
 	}
 	if len(was.GetSnapshots()) == 0 {
@@ -225,7 +225,7 @@ func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
 		}
 		next.Snapshots = is.GetSnapshots()
 	}
-	if len(is.GetReason())+len(is.GetPausedBecause())+proto.Size(is.GetPlatform()) > maxPart {
+	if len(is.GetReason())+len(is.GetPauseReason())+proto.Size(is.GetPlatform()) > maxPart {
 		return denied("store more than %d bytes of text", maxPart)
 	}
 	return nil

@@ -27,7 +27,7 @@ func (c checker) server(was, is, next *argonv1.Server) error {
 	copyFacts(is, next)
 	// A server that claims to be too old for a feature blocks it in the whole cluster.
 	next.Renewals = was.GetRenewals() || is.GetRenewals()
-	next.Addresses = was.GetAddresses() || is.GetAddresses()
+	next.FloatingIps = was.GetFloatingIps() || is.GetFloatingIps()
 	next.Firewall = was.GetFirewall() || is.GetFirewall()
 	if mayChangeDrain(was.GetDrain(), is.GetDrain()) {
 		next.Drain = is.GetDrain()
@@ -44,11 +44,11 @@ func (c checker) server(was, is, next *argonv1.Server) error {
 func copyFacts(from, to *argonv1.Server) {
 	to.Capacity, to.Used, to.BusyPercent, to.Version = from.Capacity, from.Used, from.BusyPercent, from.Version
 	to.Acceleration, to.AccelerationDetail, to.Tpm = from.Acceleration, from.AccelerationDetail, from.Tpm
-	to.Processor, to.ProcessorName, to.Programs = from.Processor, from.ProcessorName, from.Programs
+	to.CpuLevel, to.CpuName, to.Apps = from.CpuLevel, from.CpuName, from.Apps
 	to.Containment, to.Confinement, to.DirectoryProblem = from.Containment, from.Confinement, from.DirectoryProblem
-	to.ClosedNetwork, to.ClosedPorts, to.HostAddresses = from.ClosedNetwork, from.ClosedPorts, from.HostAddresses
-	to.Networks, to.Bridges, to.Cards, to.Vlans = from.Networks, from.Bridges, from.Cards, from.Vlans
-	to.CertificateExpires, to.Authorities, to.Authority = from.CertificateExpires, from.Authorities, from.Authority
+	to.NoOutboundReason, to.ClosedPorts, to.HostAddresses = from.NoOutboundReason, from.ClosedPorts, from.HostAddresses
+	to.Networks, to.Bridges, to.Nics, to.Vlans = from.Networks, from.Bridges, from.Nics, from.Vlans
+	to.CertificateExpires, to.TrustedCas, to.IssuingCa = from.CertificateExpires, from.TrustedCas, from.IssuingCa
 	to.SecretKeyId = from.SecretKeyId
 }
 
@@ -66,7 +66,7 @@ func (c checker) addresses(was, is, next *argonv1.Server) error {
 		if err := c.checkAddress(was, is.GetAddress()); err != nil {
 			return err
 		}
-		next.Address, next.Moves = is.GetAddress(), was.GetMoves()+1
+		next.Address, next.AddressChanges = is.GetAddress(), was.GetAddressChanges()+1
 	}
 	if is.GetDataAddress() != was.GetDataAddress() && is.GetDataAddress() != "" {
 		if err := c.checkAddress(was, is.GetDataAddress()); err != nil {
@@ -96,7 +96,7 @@ func (c checker) checkAddress(own *argonv1.Server, address string) error {
 	ip = ip.Unmap()
 	for n := range c.st.Networks.Values() {
 		inside := func(subnet netip.Prefix) bool { return subnet.Contains(ip) }
-		if record.Range(n).Contains(ip) || n.GetSpec().GetLan() == nil && slices.ContainsFunc(record.Subnets(n), inside) {
+		if record.Range(n).Contains(ip) || n.GetSpec().GetBridged() == nil && slices.ContainsFunc(record.Subnets(n), inside) {
 			return denied("use address %s of network %s", address, n.GetMeta().GetName())
 		}
 	}

@@ -37,12 +37,12 @@ func fixture() *catalog.State {
 	addMachine := func(id string, a *argonv1.Assignment, volumeIDs ...string) {
 		st.Machines.Put(id, &machine{
 			Meta: meta(id), Spec: &argonv1.MachineSpec{VolumeIds: volumeIDs}, Assignment: a,
-			Run: &argonv1.MachineRun{Wanted: wantedRunning}, Status: &argonv1.MachineStatus{},
+			Run: &argonv1.MachineRun{Desired: wantedRunning}, Status: &argonv1.MachineStatus{},
 		})
 	}
 	for i, id := range []string{"me", "other"} {
 		st.Servers.Put(id, &server{
-			Meta: meta(id), NeverVotes: id == "me", Address: "192.0.2." + string(rune('1'+i)), Renewals: true,
+			Meta: meta(id), NoVote: id == "me", Address: "192.0.2." + string(rune('1'+i)), Renewals: true,
 			Encryption: &argonv1.Encryption{PublicKey: wireGuardKey(byte(i))}, Disks: []*argonv1.Disk{{Name: "d", Leaving: true}},
 		})
 		st.Leases.Put(id, &argonv1.Lease{ServerId: id})
@@ -55,11 +55,11 @@ func fixture() *catalog.State {
 		st.Checkpoints.Put("c-"+id, &checkpoint{Meta: meta("c-" + id), MachineId: "m-" + id, State: checkpointWanted})
 	}
 	st.Checkpoints.Put("taking", &checkpoint{Meta: meta("taking"), MachineId: "m-me", State: checkpointTaking, ServerId: "me"})
-	addMachine("stopped", &argonv1.Assignment{RanOn: "me"})
+	addMachine("stopped", &argonv1.Assignment{LastServerId: "me"})
 	addMachine("sized", &argonv1.Assignment{ServerId: "me"})
 	st.Machines.Get("sized").Spec = &argonv1.MachineSpec{Cpus: 1, MaxCpus: 4, MemoryBytes: 100 << 20, MaxMemoryBytes: 400 << 20}
 	st.Machines.Get("sized").Spec.Networks = []*argonv1.NetworkInterface{{Mac: "52:54:00:00:00:01"}}
-	addMachine("shrunk", &argonv1.Assignment{ServerId: "me", InForce: &argonv1.Hardware{Cpus: 8, MemoryBytes: 800 << 20}})
+	addMachine("shrunk", &argonv1.Assignment{ServerId: "me", ActiveHardware: &argonv1.Hardware{Cpus: 8, MemoryBytes: 800 << 20}})
 	addMachine("arriving", &argonv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{Id: "x", ToServerId: "me", Epoch: 2, Phase: copying}})
 	addMachine("leaving", &argonv1.Assignment{ServerId: "me", Migration: &argonv1.Migration{Id: "x", ToServerId: "other", Epoch: 2, Phase: copying}})
 	st.Volumes.Put("foreign", &volume{Meta: meta("foreign"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "other", inSync)}})
@@ -91,7 +91,7 @@ func TestCheckUpdate(t *testing.T) {
 		}
 	}
 	report := func(m *machine) { m.Status = &argonv1.MachineStatus{ServerId: "me", Epoch: 1, Starts: 1} }
-	guest := func(h *argonv1.Hardware) func(*machine) { return func(m *machine) { m.Assignment.InForce = h } }
+	guest := func(h *argonv1.Hardware) func(*machine) { return func(m *machine) { m.Assignment.ActiveHardware = h } }
 	handOver := func(m *machine) {
 		a := m.Assignment
 		a.LastMigration = &argonv1.MigrationReport{Id: "x", FromServerId: a.ServerId, ToServerId: a.Migration.ToServerId}
@@ -116,22 +116,22 @@ func TestCheckUpdate(t *testing.T) {
 		refused string // A part of the error; empty if the change is allowed.
 	}{
 		{"own facts", s("me", func(s *server) { s.Version, s.Used = "2", &argonv1.Resources{Cpus: 1} }), ""},
-		{"own new address", s("me", func(s *server) { s.Address, s.Moves = "192.0.2.9", 1 }), ""},
+		{"own new address", s("me", func(s *server) { s.Address, s.AddressChanges = "192.0.2.9", 1 }), ""},
 		{"own shutdown", s("me", func(s *server) { s.Drain = &argonv1.Drain{Leaving: true} }), ""},
 		{"own name", s("me", func(s *server) { s.Meta.Name = "server.argon.internal" }), "meta.name"},
 		{"own labels", s("me", func(s *server) { s.Meta.Labels = map[string]string{"pci": "yes"} }), "meta.labels"},
 		{"own zone", s("me", func(s *server) { s.Zone = "z" }), "zone"},
-		{"own vote role", s("me", func(s *server) { s.NeverVotes = false }), "never_votes"},
-		{"own store role", s("me", func(s *server) { s.KeepsNothing = true }), "keeps_nothing"},
+		{"own vote role", s("me", func(s *server) { s.NoVote = false }), "no_vote"},
+		{"own store role", s("me", func(s *server) { s.NoStore = true }), "no_store"},
 		{"own etcd role", s("me", func(s *server) { s.VoterRole = argonv1.VoterRole_VOTER_ROLE_VOTER }), "voter_role"},
 		{"own certificate", s("me", func(s *server) { s.CertificateSerial = "1" }), "certificate_serial"},
 		{"own port", s("me", func(s *server) { s.ApiPort = 1 }), "api_port"},
 		{"blocking all renewals", s("me", func(s *server) { s.Renewals = false }), "renewals"},
-		{"a reserved address", s("me", func(s *server) { s.Address, s.Moves = "Server.Argon.Internal", 1 }), "invalid address"},
-		{"a wildcard address", s("me", func(s *server) { s.Address, s.Moves = "*.argon.internal", 1 }), "invalid address"},
-		{"a loopback address", s("me", func(s *server) { s.Address, s.Moves = "127.0.0.1", 1 }), "loopback"},
-		{"a loopback name", s("me", func(s *server) { s.Address, s.Moves = "localhost", 1 }), "loopback"},
-		{"another server's address", s("me", func(s *server) { s.Address, s.Moves = "::ffff:192.0.2.2", 1 }), "of server other"},
+		{"a reserved address", s("me", func(s *server) { s.Address, s.AddressChanges = "Server.Argon.Internal", 1 }), "invalid address"},
+		{"a wildcard address", s("me", func(s *server) { s.Address, s.AddressChanges = "*.argon.internal", 1 }), "invalid address"},
+		{"a loopback address", s("me", func(s *server) { s.Address, s.AddressChanges = "127.0.0.1", 1 }), "loopback"},
+		{"a loopback name", s("me", func(s *server) { s.Address, s.AddressChanges = "localhost", 1 }), "loopback"},
+		{"another server's address", s("me", func(s *server) { s.Address, s.AddressChanges = "::ffff:192.0.2.2", 1 }), "of server other"},
 		{"another server's address for data", s("me", func(s *server) { s.DataAddress = "192.0.2.2" }), "of server other"},
 		{"another server's WireGuard key", s("me", func(s *server) { s.Encryption.PublicKey = wireGuardKey(1) }), "of server other"},
 		{"a malformed WireGuard key", s("me", func(s *server) { s.Encryption.PublicKey = wireGuardKey(1) + "\n" }), "invalid WireGuard key"},
@@ -143,7 +143,7 @@ func TestCheckUpdate(t *testing.T) {
 		{"another server", s("other", func(s *server) { s.Version = "2" }), "another server"},
 
 		{"own machine's status", m("m-me", report), ""},
-		{"own machine powers off", m("m-me", func(m *machine) { m.Run.Wanted = wantedStopped }), ""},
+		{"own machine powers off", m("m-me", func(m *machine) { m.Run.Desired = wantedStopped }), ""},
 		{"handing over as the source", m("leaving", handOver), ""},
 		{"handing over as the target", m("arriving", handOver), "assignment.server_id"},
 		{"declining as the target", decline(func(*argonv1.MigrationReport) {}), ""},
@@ -153,21 +153,21 @@ func TestCheckUpdate(t *testing.T) {
 		{"reporting another source", decline(func(r *argonv1.MigrationReport) { r.FromServerId = "me" }), "assignment.migration"},
 		{"reporting another target", decline(func(r *argonv1.MigrationReport) { r.ToServerId = "other" }), "assignment.migration"},
 		{"status as the target", m("arriving", report), "status"},
-		{"removing own machine", m("m-me", func(m *machine) { m.Run.Wanted = argonv1.Wanted_WANTED_REMOVED }), "run.wanted"},
+		{"removing own machine", m("m-me", func(m *machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED }), "run.desired"},
 		{"own machine's spec", m("m-me", func(m *machine) { m.Spec.Cpus++ }), "spec.cpus"},
 		{"own machine's labels", m("m-me", func(m *machine) { m.Meta.Labels = map[string]string{"a": "b"} }), "meta.labels"},
 		{"own machine's epoch", m("m-me", func(m *machine) { m.Assignment.Epoch++ }), "assignment.epoch"},
 		{"ordering a migration", m("m-me", func(m *machine) { m.Assignment.Migration = &argonv1.Migration{ToServerId: "other"} }), "assignment.migration"},
 		{"a foreign disk in the spec", m("m-me", func(m *machine) { m.Spec.VolumeIds = []string{"foreign"} }), "spec.volume_ids"},
 		{"a foreign disk in the guest", m("m-me", func(m *machine) {
-			m.Assignment.InForce = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: "foreign"}}}
+			m.Assignment.ActiveHardware = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: "foreign"}}}
 		}), "add volume"},
 		{"a NIC of the machine in the guest", m("sized", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "52:54:00:00:00:01"}}})), ""},
 		{"another NIC in the guest", m("sized", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "52:54:00:00:00:02"}}})), "add NIC"},
 		{"a guest as large as its spec allows", m("sized", guest(&argonv1.Hardware{Cpus: 4, MaxCpus: 4, MemoryBytes: 400 << 20, MaxMemoryBytes: 400 << 20, BootMemoryBytes: 100 << 20})), ""},
 		{"a guest that was started before its spec shrank", m("shrunk", guest(&argonv1.Hardware{Cpus: 8, MemoryBytes: 800 << 20, Seed: true})), ""},
-		{"a known CPU model", m("sized", guest(&argonv1.Hardware{ProcessorModel: "EPYC-Rome"})), ""},
-		{"CPU options in the model", m("sized", guest(&argonv1.Hardware{ProcessorModel: "host,+vmx"})), "CPU model"},
+		{"a known CPU model", m("sized", guest(&argonv1.Hardware{CpuModel: "EPYC-Rome"})), ""},
+		{"CPU options in the model", m("sized", guest(&argonv1.Hardware{CpuModel: "host,+vmx"})), "CPU model"},
 		{"more CPUs for the guest", m("sized", guest(&argonv1.Hardware{Cpus: 5})), "CPUs"},
 		{"room for more CPUs", m("sized", guest(&argonv1.Hardware{MaxCpus: 5})), "CPUs"},
 		{"more memory for the guest", m("sized", guest(&argonv1.Hardware{MemoryBytes: 401 << 20})), "memory"},
@@ -261,7 +261,7 @@ func TestUpdateKeepsImageSource(t *testing.T) {
 func TestMachineTakesOverConfinedMaintenance(t *testing.T) {
 	for _, confined := range []bool{true, false} {
 		st := fixture()
-		st.Servers.Get("other").NeverVotes = confined
+		st.Servers.Get("other").NoVote = confined
 		st.Volumes.Get("v-me").Attachment = &argonv1.Attachment{ServerId: "other"}
 		_, err := checkUpdate(st, "me", []named{edit(&st.Volumes, "v-me", func(v *volume) {
 			v.Epoch, v.Generation, v.Attachment = v.Epoch+1, v.Generation+1, &argonv1.Attachment{ServerId: "me", MachineId: "m-me"}

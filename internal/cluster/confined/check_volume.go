@@ -29,9 +29,9 @@ func (c checker) volume(was, is, next *argonv1.Volume) error {
 	case a.GetServerId() == c.caller:
 		primary(was, is, next)
 		c.addSnapshot(was, is, next)
-	case record.ForUpkeep(a) && is.GetAttachment().GetWantedBy() == c.caller:
+	case record.ForMaintenance(a) && is.GetAttachment().GetRequestedBy() == c.caller:
 		if c.machineUsing(was) != nil || c.mayAttachWithoutMachine(was) {
-			next.Attachment.WantedBy = c.caller
+			next.Attachment.RequestedBy = c.caller
 		}
 	}
 	if cp := c.st.Checkpoints.Get(c.machineUsing(was).GetRun().GetResume().GetCheckpointId()); is.GetRollbackTo() != 0 &&
@@ -101,17 +101,17 @@ func primary(was, is, next *argonv1.Volume) {
 		next.Attachment.Connected = is.GetAttachment().GetConnected()
 	}
 	next.Generation, next.EqualBefore = max(was.Generation, is.Generation), max(was.EqualBefore, is.EqualBefore)
-	next.SizeBytes = max(was.SizeBytes, min(is.SizeBytes, was.WantedBytes))
-	if is.GetWantedBytes() == 0 && next.WantedBytes <= next.SizeBytes {
-		next.WantedBytes = 0
+	next.SizeBytes = max(was.SizeBytes, min(is.SizeBytes, was.DesiredSizeBytes))
+	if is.GetDesiredSizeBytes() == 0 && next.DesiredSizeBytes <= next.SizeBytes {
+		next.DesiredSizeBytes = 0
 	}
 	if is.GetRollbackTo() == 0 {
 		next.RollbackTo = 0
 	}
 	if s := is.GetScrub(); s.GetFinished() > was.GetScrub().GetFinished() {
 		next.Scrub = &argonv1.Scrub{
-			Wanted: max(was.GetScrub().GetWanted(), s.Finished), Finished: s.Finished, FinishedAt: s.FinishedAt,
-			Regions: s.Regions, Repaired: s.Repaired, Unclear: s.Unclear,
+			Requested: max(was.GetScrub().GetRequested(), s.Finished), Finished: s.Finished, FinishedAt: s.FinishedAt,
+			Regions: s.Regions, Repaired: s.Repaired, Unresolved: s.Unresolved,
 		}
 	}
 	for _, r := range next.GetReplicas() {

@@ -82,11 +82,11 @@ func (c *Client) Get(ctx context.Context, ref catalog.Ref) (catalog.Record, erro
 	return unwrap(res.GetRecord())
 }
 
-// FirstBoot implements catalog.Remote.
-func (c *Client) FirstBoot(ctx context.Context, machineID, contentID string) (*argonv1.FirstBoot, error) {
-	res := &confinedv1.GetFirstBootResponse{}
-	err := c.read(ctx, "GetFirstBoot", &confinedv1.GetFirstBootRequest{MachineId: machineID, ContentId: contentID}, res)
-	return res.GetFirstBoot(), err
+// CloudInit implements catalog.Remote.
+func (c *Client) FirstBoot(ctx context.Context, machineID, contentID string) (*argonv1.CloudInit, error) {
+	res := &confinedv1.GetCloudInitResponse{}
+	err := c.read(ctx, "GetCloudInit", &confinedv1.GetCloudInitRequest{MachineId: machineID, ContentId: contentID}, res)
+	return res.GetCloudInit(), err
 }
 
 // ListEvents implements catalog.Remote.
@@ -121,9 +121,9 @@ func (c *Client) AppendEvents(ctx context.Context, events []*argonv1.Event) erro
 	return c.write(ctx, "AppendEvents", &confinedv1.AppendEventsRequest{Events: events}, &confinedv1.AppendEventsResponse{})
 }
 
-// StartKeys has a voter start the programs' etcd, unless one is about to.
+// StartAppEtcd has a voter start the programs' etcd, unless one is about to.
 func (c *Client) StartKeys(ctx context.Context) error {
-	return c.write(ctx, "StartKeys", &confinedv1.StartKeysRequest{}, &confinedv1.StartKeysResponse{})
+	return c.write(ctx, "StartAppEtcd", &confinedv1.StartAppEtcdRequest{}, &confinedv1.StartAppEtcdResponse{})
 }
 
 // GrantLease replaces the caller's lease record and returns the new etcd lease that holds it.

@@ -36,7 +36,7 @@ type Backend struct {
 	View *catalog.View
 	// Leases is the voter's own etcd member.
 	Leases etcdserverpb.LeaseServer
-	// StartKeys chooses the voter that starts the programs' etcd, unless one has been chosen.
+	// StartAppEtcd chooses the voter that starts the programs' etcd, unless one has been chosen.
 	StartKeys func(context.Context, *catalog.Store, *catalog.State) error
 }
 
@@ -83,13 +83,13 @@ func (g *Gateway) Register(s *grpc.Server) {
 			unary(g, "GetCluster", call.getCluster),
 			unary(g, "ListSources", call.listSources),
 			unary(g, "GetRecord", call.getRecord),
-			unary(g, "GetFirstBoot", call.getFirstBoot),
+			unary(g, "GetCloudInit", call.getFirstBoot),
 			unary(g, "ListEvents", call.listEvents),
 			unary(g, "UpdateRecords", call.updateRecords),
 			unary(g, "ReportUsage", call.reportUsage),
 			unary(g, "ReportVolumeStatus", call.reportVolumeStatus),
 			unary(g, "AppendEvents", call.appendEvents),
-			unary(g, "StartKeys", call.startKeys),
+			unary(g, "StartAppEtcd", call.startKeys),
 			unary(g, "GrantLease", call.grantLease),
 		},
 		Streams: []grpc.StreamDesc{{StreamName: "RenewLease", Handler: g.renewLease, ClientStreams: true, ServerStreams: true}},

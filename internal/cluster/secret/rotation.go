@@ -78,10 +78,10 @@ func Begin(c *argonv1.Cluster, id, lost string) {
 
 // SwitchTo has new secrets be sealed with the next key, if that is still this one. authority is
 // sealed with it.
-func SwitchTo(c *argonv1.Cluster, next string, authority *argonv1.SecretValue) {
+func SwitchTo(c *argonv1.Cluster, next string, ca *argonv1.SecretValue) {
 	if next != "" && c.GetNextSecretKeyId() == next {
 		c.FormerSecretKeyId, c.SecretKeyId, c.NextSecretKeyId = c.GetSecretKeyId(), next, ""
-		c.ProgramsAuthority = authority
+		c.AppsCa = ca
 	}
 }
 

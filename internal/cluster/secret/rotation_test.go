@@ -176,7 +176,7 @@ func TestRotation(t *testing.T) {
 
 func TestRotationDoesNotWaitForConfinedServers(t *testing.T) {
 	c := &argonv1.Cluster{SecretKeyId: "old", NextSecretKeyId: "next"}
-	servers := []*argonv1.Server{{SecretKeyId: "next"}, {NeverVotes: true}}
+	servers := []*argonv1.Server{{SecretKeyId: "next"}, {NoVote: true}}
 	if r := RotationOf(c, slices.Values(servers), slices.Values([]*argonv1.Secret{})); r.Step != Switch {
 		t.Errorf("step = %d, waiting for %v; want Switch", r.Step, r.Lack)
 	}

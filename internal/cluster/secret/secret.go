@@ -139,7 +139,7 @@ func (k *Keys) Add(ctx context.Context, keyID string, s *argonv1.Secret, value [
 		return err
 	}
 	next := &argonv1.SecretValue{Version: Latest(s) + 1, Since: timestamppb.New(now), KeyId: keyID}
-	next.Sealed = aead.Seal(nil, nil, value, place(s, next.GetVersion()))
+	next.Ciphertext = aead.Seal(nil, nil, value, place(s, next.GetVersion()))
 	s.Values = append(s.Values, next)
 	return nil
 }
@@ -154,7 +154,7 @@ func (k *Keys) Open(ctx context.Context, s *argonv1.Secret, version uint32) ([]b
 		if err != nil {
 			return nil, fmt.Errorf("secret %s: %w", s.GetMeta().GetName(), err)
 		}
-		value, err := aead.Open(nil, nil, v.GetSealed(), place(s, version))
+		value, err := aead.Open(nil, nil, v.GetCiphertext(), place(s, version))
 		if err != nil {
 			return nil, fmt.Errorf("secret %s is damaged: set it again", s.GetMeta().GetName())
 		}
@@ -169,7 +169,7 @@ func (k *Keys) Seal(ctx context.Context, keyID, as string, value []byte) (*argon
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.SecretValue{KeyId: keyID, Sealed: aead.Seal(nil, nil, value, []byte(as))}, nil
+	return &argonv1.SecretValue{KeyId: keyID, Ciphertext: aead.Seal(nil, nil, value, []byte(as))}, nil
 }
 
 // Unseal opens it, with a key that is here.
@@ -182,7 +182,7 @@ func (k *Keys) Unseal(v *argonv1.SecretValue, as string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	value, err := aead.Open(nil, nil, v.GetSealed(), []byte(as))
+	value, err := aead.Open(nil, nil, v.GetCiphertext(), []byte(as))
 	if err != nil {
 		return nil, fmt.Errorf("%s: it is damaged", as)
 	}
@@ -203,7 +203,7 @@ func (k *Keys) Reseal(ctx context.Context, former, keyID string, s *argonv1.Secr
 		if err != nil {
 			return err
 		}
-		v.KeyId, v.Sealed = keyID, aead.Seal(nil, nil, value, place(s, v.GetVersion()))
+		v.KeyId, v.Ciphertext = keyID, aead.Seal(nil, nil, value, place(s, v.GetVersion()))
 	}
 	return nil
 }

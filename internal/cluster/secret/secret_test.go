@@ -40,7 +40,7 @@ func TestSealAndOpen(t *testing.T) {
 		return string(value)
 	}
 	swapped := proto.CloneOf(s)
-	swapped.Values[0].Sealed = s.GetValues()[1].GetSealed()
+	swapped.Values[0].Ciphertext = s.GetValues()[1].GetCiphertext()
 	other := proto.CloneOf(s)
 	other.Meta.Id = "2"
 	asks := &Keys{Dir: t.TempDir(), Ask: func(_ context.Context, id string) ([]byte, error) { return here.Own(id) }}

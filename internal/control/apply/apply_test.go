@@ -24,22 +24,22 @@ func sizes(text string) (uint64, error) {
 // Each mistake is told with its file, its document and its field.
 func TestMistakes(t *testing.T) {
 	for _, tt := range []struct{ text, want string }{
-		{"kind: program\nname: web\nspec: {copys: 3}", `f, line 1: program web: spec.copys: there is no such field: there are copies, everywhere,`},
+		{"kind: app\nname: web\nspec: {copys: 3}", `f, line 1: program web: spec.copys: there is no such field: there are copies, everywhere,`},
 		{"kind: network\nname: a\n---\n\n# the shop\nkind: prog\nname: web", `f, line 5: kind: prog: give one of network, volume, machine, program, firewall, address`},
 		{"name: web", `f, line 1: kind: <nil>: give one of`},
-		{"kind: program", "f, line 1: program: name: give one"},
-		{"kind: program\nname: web\nspec: {copies: many}", `spec.copies: "many" is no number that it can have`},
-		{"kind: program\nname: web\nspec: {copies: -1}", `spec.copies: "-1" is no number`},
-		{"kind: program\nname: web\nspec: {one: 1}", "spec.one: give true or false"},
-		{"kind: program\nname: web\nspec:", "spec: it is empty: leave it out, or say something"},
-		{"kind: program\nname: web\nspec: {copy: {memoryBytes: much}}", `spec.copy.memoryBytes: "much": not a size`},
-		{"kind: program\nname: web\nspec: {copy: {stopTimeout: soon}}", `spec.copy.stopTimeout: "soon" is no time such as 10s or 5m`},
-		{"kind: program\nname: web\nspec: {copy: {container: {environment: {A: b}}}}", "spec.copy.container.environment: give a list"},
-		{"kind: program\nname: web\nspec: {copy: {container: {environment: [1]}}}", "environment[0]: 1 is no text: write it in quotes"},
-		{"kind: program\nname: web\nspec: {volumes: [{name: a, pth: /a}]}", "spec.volumes[0].pth: there is no such field"},
-		{"kind: program\nname: web\nlabels: [a]", "labels: give names with values"},
-		{"kind: program\nname: web\nspec: {serverLabels: {a: 1}, server_labels: {}}", "spec.serverLabels.a: 1 is no text"},
-		{"kind: program\nname: web\nspec: {serverLabels: {}, server_labels: {}}", "spec.server_labels is given twice"},
+		{"kind: app", "f, line 1: program: name: give one"},
+		{"kind: app\nname: web\nspec: {copies: many}", `spec.instances: "many" is no number that it can have`},
+		{"kind: app\nname: web\nspec: {copies: -1}", `spec.instances: "-1" is no number`},
+		{"kind: app\nname: web\nspec: {one: 1}", "spec.one: give true or false"},
+		{"kind: app\nname: web\nspec:", "spec: it is empty: leave it out, or say something"},
+		{"kind: app\nname: web\nspec: {copy: {memoryBytes: much}}", `spec.template.memoryBytes: "much": not a size`},
+		{"kind: app\nname: web\nspec: {copy: {stopTimeout: soon}}", `spec.template.stopTimeout: "soon" is no time such as 10s or 5m`},
+		{"kind: app\nname: web\nspec: {copy: {container: {environment: {A: b}}}}", "spec.template.container.environment: give a list"},
+		{"kind: app\nname: web\nspec: {copy: {container: {environment: [1]}}}", "environment[0]: 1 is no text: write it in quotes"},
+		{"kind: app\nname: web\nspec: {volumes: [{name: a, pth: /a}]}", "spec.volumes[0].pth: there is no such field"},
+		{"kind: app\nname: web\nlabels: [a]", "labels: give names with values"},
+		{"kind: app\nname: web\nspec: {serverLabels: {a: 1}, server_labels: {}}", "spec.serverLabels.a: 1 is no text"},
+		{"kind: app\nname: web\nspec: {serverLabels: {}, server_labels: {}}", "spec.server_labels is given twice"},
 		{"kind: firewall\nname: a\nspec: {action: maybe}", `spec.action: "maybe" is none of allow, deny`},
 		{"kind: network\nname: a\nspec: {overlay: {}, lan: {}}", "network a: "},
 		{"kind: network\nname: a\nname: b", "already"},
@@ -72,12 +72,12 @@ func read(t *testing.T, text string) *Document {
 
 // What a document says is compared, and nothing else; merged, it is so.
 func TestCompare(t *testing.T) {
-	have := &argonv1.CreateProgramRequest{
+	have := &argonv1.CreateAppRequest{
 		Name: "web", Labels: map[string]string{"role": "web"},
-		Spec: &argonv1.ProgramSpec{Copies: 2, Volumes: []*argonv1.ProgramVolume{{Name: "a", Path: "/a", SizeBytes: 1 << 30}}, Copy: &argonv1.MachineSpec{
+		Spec: &argonv1.AppSpec{Instances: 2, Volumes: []*argonv1.AppVolume{{Name: "a", Path: "/a", SizeBytes: 1 << 30}}, Template: &argonv1.MachineSpec{
 			MemoryBytes: 256 << 20, Container: &argonv1.Container{
-				ImageId: "app", Environment: []string{"A=1"}, Health: &argonv1.Health{Port: 80},
-				Secrets: []*argonv1.SecretUse{{Name: "key", Path: "/run/secrets/key", Version: 3}},
+				ImageId: "app", Environment: []string{"A=1"}, Health: &argonv1.HealthCheck{Port: 80},
+				Secrets: []*argonv1.SecretRef{{Name: "key", Path: "/run/secrets/key", Version: 3}},
 			},
 		}},
 	}
@@ -85,15 +85,15 @@ func TestCompare(t *testing.T) {
 		{"spec: {copies: 2}", ""},
 		{"labels: {role: web}", ""},
 		{"spec: {copy: {memoryBytes: 256MiB, container: {imageId: app, environment: [A=1], secrets: [{name: key}]}}, volumes: [{name: a}]}", ""},
-		{"spec: {copies: 3, copy: {memoryBytes: 512MiB}}", "spec.copies 2 → 3 (spec.copies), spec.copy.memoryBytes 256 MiB → 512 MiB (spec.copy.memory_bytes)"},
+		{"spec: {copies: 3, copy: {memoryBytes: 512MiB}}", "spec.instances 2 → 3 (spec.instances), spec.template.memoryBytes 256 MiB → 512 MiB (spec.template.memory_bytes)"},
 		{"spec: {one: false}", ""},
-		{"spec: {copy: {container: {environment: [A=1, B=2]}}}", "spec.copy.container.environment [A=1] → [A=1, B=2] (spec.copy.container.environment)"},
-		{"spec: {copy: {container: {environment: []}}}", "spec.copy.container.environment [A=1] → none (spec.copy.container.environment)"},
+		{"spec: {copy: {container: {environment: [A=1, B=2]}}}", "spec.template.container.environment [A=1] → [A=1, B=2] (spec.template.container.environment)"},
+		{"spec: {copy: {container: {environment: []}}}", "spec.template.container.environment [A=1] → none (spec.template.container.environment)"},
 		{"spec: {volumes: [{name: a, path: /b}]}", "spec.volumes[0].path /a → /b (spec.volumes)"},
-		{"spec: {copy: {container: {health: {port: 81}}}}", "spec.copy.container.health.port 80 → 81 (spec.copy.container.health.port)"},
-		{"spec: {copy: {stopTimeout: 1m}}", "spec.copy.stopTimeout none → 1m0s (spec.copy.stop_timeout)"},
+		{"spec: {copy: {container: {health: {port: 81}}}}", "spec.template.container.health.port 80 → 81 (spec.template.container.health.port)"},
+		{"spec: {copy: {stopTimeout: 1m}}", "spec.template.stopTimeout none → 1m0s (spec.template.stop_timeout)"},
 	} {
-		d := read(t, "kind: program\nname: web\n"+tt.said)
+		d := read(t, "kind: app\nname: web\n"+tt.said)
 		var got []string
 		for _, c := range d.Changes(have) {
 			got = append(got, fmt.Sprintf("%s (%s)", c, c.Mask))
@@ -114,16 +114,16 @@ func TestCompare(t *testing.T) {
 
 // What is bytes in the API is text in a file.
 func TestText(t *testing.T) {
-	d := read(t, "kind: machine\nname: a\nspec:\n  firstBoot:\n    userData: |\n      #cloud-config\n      packages: [git]\n")
+	d := read(t, "kind: machine\nname: a\nspec:\n  cloudInit:\n    userData: |\n      #cloud-config\n      packages: [git]\n")
 	want := "#cloud-config\npackages: [git]\n"
-	if got := string(d.Request.(*argonv1.CreateMachineRequest).GetSpec().GetFirstBoot().GetUserData()); got != want {
+	if got := string(d.Request.(*argonv1.CreateMachineRequest).GetSpec().GetCloudInit().GetUserData()); got != want {
 		t.Errorf("the user data are %q, want %q", got, want)
 	}
 }
 
 func TestSameNetwork(t *testing.T) {
 	d := read(t, "kind: firewall\nname: a\nspec: {from: [{subnet: 192.0.2.7}]}")
-	have := &argonv1.CreateFirewallRuleRequest{Name: "a", Spec: &argonv1.FirewallRuleSpec{From: []*argonv1.FirewallParty{{Kind: &argonv1.FirewallParty_Subnet{Subnet: "192.0.2.7/32"}}}}}
+	have := &argonv1.CreateFirewallRuleRequest{Name: "a", Spec: &argonv1.FirewallRuleSpec{From: []*argonv1.FirewallPeer{{Kind: &argonv1.FirewallPeer_Subnet{Subnet: "192.0.2.7/32"}}}}}
 	if changes := d.Changes(have); len(changes) > 0 {
 		t.Errorf("an address as it was written differs from the same as it is kept: %v", changes)
 	}

@@ -25,7 +25,7 @@ import (
 
 // Kinds are what a document can be about, in the order in which they are made: each finds there
 // what it needs.
-var Kinds = []string{"network", "volume", "machine", "program", "firewall", "address"}
+var Kinds = []string{"network", "volume", "machine", "app", "firewall", "floating-ip"}
 
 // request is an empty request that makes a thing of a kind; nil: there is no such kind.
 func request(kind string) proto.Message {
@@ -36,12 +36,12 @@ func request(kind string) proto.Message {
 		return &argonv1.CreateVolumeRequest{}
 	case "machine":
 		return &argonv1.CreateMachineRequest{}
-	case "program":
-		return &argonv1.CreateProgramRequest{}
+	case "app":
+		return &argonv1.CreateAppRequest{}
 	case "firewall":
 		return &argonv1.CreateFirewallRuleRequest{}
-	case "address":
-		return &argonv1.CreateAddressRequest{}
+	case "floating-ip":
+		return &argonv1.CreateFloatingIPRequest{}
 	}
 	return nil
 }
@@ -109,7 +109,7 @@ func readOne(text []byte, sizes Sizes) (*Document, error) {
 	numbers := json.NewDecoder(bytes.NewReader(data))
 	numbers.UseNumber()
 	if err := numbers.Decode(&fields); err != nil {
-		return nil, errors.New("it is no list of fields, such as kind: program")
+		return nil, errors.New("it is no list of fields, such as kind: app")
 	}
 	kind, _ := fields["kind"].(string)
 	d := &Document{Kind: kind, Request: request(kind)}
@@ -152,8 +152,8 @@ func Sort(list []*Document) (err error) {
 // one of which has to give its consent first.
 func (d *Document) rank() int {
 	rank := 2 * slices.Index(Kinds, d.Kind)
-	if g, ok := d.Request.(*argonv1.CreateProgramRequest); ok {
-		if group := g.GetSpec().GetCopy().GetContainer().GetShare(); group != "" && group != d.Name {
+	if g, ok := d.Request.(*argonv1.CreateAppRequest); ok {
+		if group := g.GetSpec().GetTemplate().GetContainer().GetMessagingGroup(); group != "" && group != d.Name {
 			rank++
 		}
 	}

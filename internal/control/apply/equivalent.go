@@ -82,9 +82,9 @@ func emptyMeansAbsent(m protoreflect.Message) bool {
 // element is a single value, such as a port, and is compared and replaced as a whole.
 func listKeys(element protoreflect.MessageDescriptor) []protoreflect.Name {
 	switch element.Name() {
-	case "ProgramVolume":
+	case "AppVolume":
 		return []protoreflect.Name{"name"}
-	case "SecretUse":
+	case "SecretRef":
 		return []protoreflect.Name{"name", "variable"}
 	case "NetworkInterface":
 		return []protoreflect.Name{"network_id"}
@@ -94,7 +94,7 @@ func listKeys(element protoreflect.MessageDescriptor) []protoreflect.Name {
 
 // outputOnly lists the fields that only the cluster sets. A document may have them, because the
 // output of `show -o yaml` does, but they are not compared.
-var outputOnly = []protoreflect.FullName{"argon.v1.SecretUse.version", "argon.v1.Container.mounts"}
+var outputOnly = []protoreflect.FullName{"argon.v1.SecretRef.version", "argon.v1.Container.mounts"}
 
 // defaulted lists, by kind, the fields for which a zero value asks the cluster to choose.
 var defaulted = map[string][]string{
@@ -104,7 +104,7 @@ var defaulted = map[string][]string{
 		"disk_bytes", "volumes.size_bytes", "spec.cpus", "spec.memory_bytes", "spec.volume_ids", "spec.networks", "spec.networks.mac",
 		"spec.firmware", "spec.on_loss", "spec.checkpoints_kept", "spec.stop_timeout", "spec.container.secrets.path",
 	},
-	"program":  {"spec.copy.memory_bytes", "spec.copy.stop_timeout", "spec.copy.networks", "spec.copy.container.secrets.path", "spec.job.tasks"},
+	"app":      {"spec.template.memory_bytes", "spec.template.stop_timeout", "spec.template.networks", "spec.template.container.secrets.path", "spec.job.tasks"},
 	"firewall": {"spec.priority"},
 }
 

@@ -13,13 +13,13 @@ type Reference struct {
 // referring are the fields that name things, by the schema, and of which kind those are.
 var referring = map[protoreflect.FullName]string{
 	"argon.v1.NetworkInterface.network_id":         "network",
-	"argon.v1.AddressSpec.network_id":              "network",
+	"argon.v1.FloatingIPSpec.network_id":           "network",
 	"argon.v1.FirewallRuleSpec.network_id":         "network",
 	"argon.v1.MachineSpec.volume_ids":              "volume",
-	"argon.v1.AddressTarget.machine_id":            "machine",
-	"argon.v1.FirewallParty.machine_id":            "machine",
+	"argon.v1.FloatingIPTarget.machine_id":         "machine",
+	"argon.v1.FirewallPeer.machine_id":             "machine",
 	"argon.v1.Container.image_id":                  "program image",
-	"argon.v1.SecretUse.name":                      "secret",
+	"argon.v1.SecretRef.name":                      "secret",
 	"argon.v1.CreateMachineRequest.image":          "image",
 	"argon.v1.CreateVolumeRequest.image":           "image",
 	"argon.v1.CreateMachineRequest.on":             "server",

@@ -167,7 +167,7 @@ func (o Options) clearFor(ctx context.Context, a Action) (err error) {
 		err = o.Store.DeleteUsage(ctx, a.ClearUsage)
 	}
 	if err == nil && a.Balanced {
-		_, err = o.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.Balancing = nil })
+		_, err = o.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.RebalanceRequested = nil })
 	}
 	return err
 }

@@ -14,7 +14,7 @@ func TestBacklog(t *testing.T) {
 	st, now := catalog.NewState(), time.Now()
 	for i := range 20 {
 		id := fmt.Sprintf("%02d", i)
-		st.Machines.Put(id, &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_REMOVED}, Assignment: &argonv1.Assignment{}})
+		st.Machines.Put(id, &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_REMOVED}, Assignment: &argonv1.Assignment{}})
 		st.VolumeStatus.Put(id, &argonv1.VolumeStatus{VolumeId: id})
 	}
 	st.Machines.Get("19").Assignment.ServerId = "lost"

@@ -49,7 +49,7 @@ func (p *Planner) Balance() []Action {
 	}
 	p.balancer.looked, p.actions, p.subject = p.now, nil, catalog.Ref{Kind: catalog.KindCluster}
 	most := max(2, p.st.Leases.Len()/movesOfCluster) - balance.Advancing(p.st, p.now)
-	if asked := p.st.Cluster.GetBalancing().AsTime(); !asked.Equal(p.balancer.asked) {
+	if asked := p.st.Cluster.GetRebalanceRequested().AsTime(); !asked.Equal(p.balancer.asked) {
 		p.balancer.asked, p.balancer.search = asked, balance.Search{} // what it passed over may move now
 	}
 	if p.shift(most); len(p.actions) > 0 {
@@ -67,7 +67,7 @@ func (p *Planner) Balance() []Action {
 		p.balancer.pace.Add(m)
 		p.move(m)
 	}
-	if even && !holds.Soon && p.st.Cluster.GetBalancing() != nil {
+	if even && !holds.Soon && p.st.Cluster.GetRebalanceRequested() != nil {
 		p.endBalancing()
 	}
 	return p.actions
@@ -82,7 +82,7 @@ func (p *Planner) shift(most int) {
 		switch s, known := placement.NextShift(p.st, id); {
 		case !placement.Keeps(p.st, id) || known && s.Volume == nil:
 			p.balancer.measured.Delete(id)
-		case known && len(s.Volume.GetReplicas()) == int(s.Volume.GetReplicasWanted()):
+		case known && len(s.Volume.GetReplicas()) == int(s.Volume.GetDesiredReplicas()):
 			p.moveReplica(s.Volume, s.Replica, id, s.To, "is fuller")
 		}
 	}
@@ -91,7 +91,7 @@ func (p *Planner) shift(most int) {
 // move orders a move.
 func (p *Planner) move(m balance.Move) {
 	why := map[string]string{
-		"zones": "is nearer to the others", "apart": "is further from those that it is to be apart from", "together": "runs those that it is to be with",
+		"zones": "is nearer to the others", "anti-affinity": "is further from those that it is to be apart from", "affinity": "runs those that it is to be with",
 	}[m.Mends]
 	switch {
 	case m.Volume != nil:
@@ -103,7 +103,7 @@ func (p *Planner) move(m balance.Move) {
 	}
 	next := proto.CloneOf(m.Machine)
 	message := fmt.Sprintf("goes to server %s, which %s", p.name(m.To), cmp.Or(why, "is emptier"))
-	if m.Machine.GetCopyOf() != nil { // it can't go while it runs
+	if m.Machine.GetInstanceOf() != nil { // it can't go while it runs
 		workload.OrderRestart(next.Assignment, p.now)
 		next.Run.StartOn, next.Assignment.LastBalanced = m.To, timestamppb.New(p.now)
 	} else {

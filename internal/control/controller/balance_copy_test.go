@@ -13,8 +13,8 @@ import (
 
 // crowdedCopies has all copies of a program on one server, and another that is empty.
 func crowdedCopies(t *testing.T, copies uint32) *operated {
-	g := webProgram()
-	g.Spec.Copies, g.Spec.Copy.MemoryBytes = copies, 3*gib
+	g := webApp()
+	g.Spec.Instances, g.Spec.Template.MemoryBytes = copies, 3*gib
 	r := runs(t, g, "a", "b")
 	r.dead("b")
 	r.pass(10 * time.Second)
@@ -42,7 +42,7 @@ func (r *operated) balance() (moved []*argonv1.Machine, done bool) {
 // Copies move by a restart, one at a time, and an order to move all outlasts that.
 func TestBalanceMovesCopies(t *testing.T) {
 	r := crowdedCopies(t, 4)
-	r.Cluster.Balancing = timestamppb.New(r.now)
+	r.Cluster.RebalanceRequested = timestamppb.New(r.now)
 	for range 2 {
 		moved, _ := r.balance()
 		if len(moved) != 1 {
@@ -67,7 +67,7 @@ func TestBalanceHoldsCopies(t *testing.T) {
 	r.Cluster.Settings.Balance = argonv1.Balance_BALANCE_AUTO
 	fill := func(server string) {
 		m := r.machine("big", server, wantsRun, isRunning)
-		m.Spec.MemoryBytes, m.Spec.Moves = 10*gib, argonv1.Moves_MOVES_NEVER
+		m.Spec.MemoryBytes, m.Spec.Rebalance = 10*gib, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER
 	}
 	fill("a")
 	if moved, _ := r.balance(); len(moved) != 1 {
@@ -86,23 +86,23 @@ func TestBalanceHoldsCopies(t *testing.T) {
 
 // Copies run on when they are pinned, or given another priority.
 func TestCopiesArePinnedWhileTheyRun(t *testing.T) {
-	r := runs(t, webProgram(), "a", "b")
+	r := runs(t, webApp(), "a", "b")
 	r.pass(10 * time.Second)
-	g := updated(r.Programs.Get("g"), "")
-	g.Spec.Copy.Container.Command = nil
-	g.Spec.Copy.Moves, g.Spec.Copy.Priority = argonv1.Moves_MOVES_NEVER, argonv1.Priority_PRIORITY_HIGH
-	r.Programs.Put("g", g)
+	g := updated(r.Apps.Get("g"), "")
+	g.Spec.Template.Container.Command = nil
+	g.Spec.Template.Rebalance, g.Spec.Template.Priority = argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER, argonv1.Priority_PRIORITY_HIGH
+	r.Apps.Put("g", g)
 	r.pass(20 * time.Second)
 	for m := range r.CopiesOf("g") {
-		if m.GetAssignment().GetEpoch() != 1 || m.GetSpec().GetMoves() != argonv1.Moves_MOVES_NEVER || m.GetSpec().GetPriority() != argonv1.Priority_PRIORITY_HIGH {
+		if m.GetAssignment().GetEpoch() != 1 || m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER || m.GetSpec().GetPriority() != argonv1.Priority_PRIORITY_HIGH {
 			t.Errorf("it is %v", m)
 		}
 	}
 }
 
 func TestVolumesOfCopiesLieWhereTheyMay(t *testing.T) {
-	g, want := webProgram(), &argonv1.Storage{ServerLabels: map[string]string{"room": "1"}}
-	g.Spec.Volumes = []*argonv1.ProgramVolume{{Name: "data-{copy}", Path: "/data", Replicas: 1, Storage: want}}
+	g, want := webApp(), &argonv1.Storage{ServerLabels: map[string]string{"room": "1"}}
+	g.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", Replicas: 1, Storage: want}}
 	r := runs(t, g, "a", "b", "c")
 	r.Servers.Get("c").Meta.Labels = want.GetServerLabels()
 	made := 0

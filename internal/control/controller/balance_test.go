@@ -61,7 +61,7 @@ func (b *balanced) settle() {
 		for _, a := range plan {
 			if b.planner.Done(a); a.Balanced {
 				b.Cluster = proto.CloneOf(b.Cluster)
-				b.Cluster.Balancing = nil
+				b.Cluster.RebalanceRequested = nil
 			}
 			for _, r := range append(a.Create, a.Put...) {
 				b.carry(r)
@@ -228,16 +228,16 @@ func TestBalanceMovesWhatItMay(t *testing.T) {
 		"propose":  {balance: argonv1.Balance_BALANCE_PROPOSE},
 		"asked to once": {
 			balance: argonv1.Balance_BALANCE_PROPOSE, machines: true, replicas: true,
-			change: func(b *balanced) { b.Cluster.Balancing = timestamppb.New(b.now) },
+			change: func(b *balanced) { b.Cluster.RebalanceRequested = timestamppb.New(b.now) },
 		},
 		"may move": {machines: true, replicas: true, change: func(b *balanced) {
 			for m := range b.Machines.Values() {
-				m.Spec.Moves = argonv1.Moves_MOVES_ALWAYS
+				m.Spec.Rebalance = argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS
 			}
 		}},
 		"pinned": {balance: argonv1.Balance_BALANCE_AUTO, replicas: true, change: func(b *balanced) {
 			for m := range b.Machines.Values() {
-				m.Spec.Moves = argonv1.Moves_MOVES_NEVER
+				m.Spec.Rebalance = argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER
 			}
 		}},
 	} {
@@ -251,7 +251,7 @@ func TestBalanceMovesWhatItMay(t *testing.T) {
 			if n := machines(b); n > 0 != tt.machines || len(b.moved) > n != tt.replicas {
 				t.Errorf("%d machines moved, and %d replicas", n, len(b.moved)-n)
 			}
-			if b.Cluster.GetBalancing() != nil {
+			if b.Cluster.GetRebalanceRequested() != nil {
 				t.Error("it does not say that it is done")
 			}
 		})
@@ -261,10 +261,10 @@ func TestBalanceMovesWhatItMay(t *testing.T) {
 // A new server is filled no faster than is set, and an order to move all outlasts the pauses.
 func TestBalanceKeepsThePace(t *testing.T) {
 	b := newBalanced(t, argonv1.Balance_BALANCE_PROPOSE)
-	b.Cluster.Balancing, b.Cluster.Settings.BalanceBytesPerSecond = timestamppb.New(b.now), 64<<20
+	b.Cluster.RebalanceRequested, b.Cluster.Settings.BalanceBytesPerSecond = timestamppb.New(b.now), 64<<20
 	b.grow("d")
 	got := func() uint64 { return b.Servers.Get("d").GetUsed().GetDiskBytes() }
-	for b.Cluster.GetBalancing() != nil {
+	for b.Cluster.GetRebalanceRequested() != nil {
 		b.settle()
 		if passed := b.now.Sub(noon); got() > uint64(passed.Seconds())*64<<20+movesOfServer*8*gib {
 			t.Fatalf("it has %d GiB after %v", got()/gib, passed)
@@ -291,7 +291,7 @@ func TestBalanceKeepsReplicas(t *testing.T) {
 		b.settle()
 		id := rapid.SampledFrom([]string{"a", "d"}).Draw(r, "leaves")
 		s := proto.CloneOf(b.Servers.Get(id))
-		s.KeepsNothing = true
+		s.NoStore = true
 		b.Servers.Put(id, s)
 		b.changed(catalog.KindServer, id)
 		b.settle()

@@ -16,8 +16,8 @@ const (
 	checkEvery = 10 * time.Second
 	// checkShare bounds what that may take: one part in so many of the time.
 	checkShare = 1000
-	// syncPatience bounds how long planning waits for a check.
-	syncPatience = 200 * time.Millisecond
+	// syncTimeout bounds how long planning waits for a check.
+	syncTimeout = 200 * time.Millisecond
 )
 
 // check plans for the whole catalog now and then, beside the planning of what has
@@ -52,7 +52,7 @@ func (c *check) missed(ctx context.Context, p *Planner, s sight) []Action {
 	select {
 	case f := <-c.found:
 		if len(f.records) > 0 && c.ahead {
-			ctx, cancel := context.WithTimeout(ctx, syncPatience)
+			ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 			defer cancel()
 			c.ahead = c.sync(ctx) != nil
 			c.found <- f // for the next sight

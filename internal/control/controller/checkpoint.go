@@ -23,7 +23,7 @@ const (
 	// failureShown is how long the record of one that was not taken stays.
 	failureShown = 10 * time.Minute
 
-	cpWanted   = argonv1.CheckpointState_CHECKPOINT_STATE_WANTED
+	cpWanted   = argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED
 	cpTaking   = argonv1.CheckpointState_CHECKPOINT_STATE_TAKING
 	cpReady    = argonv1.CheckpointState_CHECKPOINT_STATE_READY
 	cpFailed   = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED
@@ -55,7 +55,7 @@ func (p *Planner) hopeless(c *argonv1.Checkpoint, m *argonv1.Machine) string {
 	switch {
 	case m == nil:
 		return "the machine is gone"
-	case m.GetRun().GetWanted() != record.WantedFor(c):
+	case m.GetRun().GetDesired() != record.WantedFor(c):
 		return "the machine is to do something else now"
 	case server == "":
 		return "the machine does not run"
@@ -164,7 +164,7 @@ func (p *Planner) putVolume(old, next *argonv1.Volume, what string) {
 // schedule asks for a checkpoint of a machine when it is time, and prunes the
 // oldest ones that were taken so.
 func (p *Planner) schedule(m *argonv1.Machine) {
-	every := m.GetSpec().GetCheckpointEvery().AsDuration()
+	every := m.GetSpec().GetCheckpointInterval().AsDuration()
 	busy, ready := machines.BeingSaved(p.st, m) != nil, []*argonv1.Checkpoint{}
 	due := p.due(m.GetStatus().GetSince(), every)
 	for _, c := range machines.CheckpointsOf(p.st, m.GetMeta().GetId()) {

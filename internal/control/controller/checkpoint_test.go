@@ -11,7 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-const suspend = argonv1.Wanted_WANTED_SUSPENDED
+const suspend = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 
 // checkpoint adds a checkpoint of machine m with its memory and the snapshot of
 // volume v.
@@ -88,7 +88,7 @@ func TestLostMachineIsResumed(t *testing.T) {
 		}, "c", "machine-resumed-from"},
 		{"restarted, as its policy says", func(f fixture, m *argonv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
-			m.Spec.OnLoss = argonv1.OnLoss_ON_LOSS_RESTART
+			m.Spec.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART
 		}, "", ""},
 		{"it did not run yet", func(f fixture, m *argonv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
@@ -102,7 +102,7 @@ func TestLostMachineIsResumed(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			f := newFixture("a", "b").dead("a")
 			m := f.machine("m", "a", run, running)
-			m.Spec.OnLoss, m.Run.GenerationId = argonv1.OnLoss_ON_LOSS_RESUME, "as-before"
+			m.Spec.OnLoss, m.Run.GenerationId = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME, "as-before"
 			tt.change(f, m)
 			got, _, events := planned(f)
 			if got.GetRun().GetResume().GetCheckpointId() != tt.wake || got.GetAssignment().GetServerId() != "b" {
@@ -129,7 +129,7 @@ func TestSuspension(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		change func(f fixture, m *argonv1.Machine)
-		wanted argonv1.Wanted
+		wanted argonv1.DesiredState
 		server string
 		state  argonv1.CheckpointState
 	}{
@@ -152,7 +152,7 @@ func TestSuspension(t *testing.T) {
 		}, suspend, "", cpReady},
 		{"gone on: the memory is used up", func(f fixture, m *argonv1.Machine) {
 			taking(f).State = cpReady
-			m.Run.Wanted, m.Status.State = run, running
+			m.Run.Desired, m.Status.State = run, running
 		}, run, "a", cpRemoving},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -160,8 +160,8 @@ func TestSuspension(t *testing.T) {
 			m := f.machine("m", "a", suspend, running)
 			tt.change(f, m)
 			got, c, _ := planned(f)
-			if got.GetRun().GetWanted() != tt.wanted || got.GetAssignment().GetServerId() != tt.server || c.GetState() != tt.state {
-				t.Errorf("wanted %v on %q, memory %v", got.GetRun().GetWanted(), got.GetAssignment().GetServerId(), c.GetState())
+			if got.GetRun().GetDesired() != tt.wanted || got.GetAssignment().GetServerId() != tt.server || c.GetState() != tt.state {
+				t.Errorf("wanted %v on %q, memory %v", got.GetRun().GetDesired(), got.GetAssignment().GetServerId(), c.GetState())
 			}
 		})
 	}
@@ -195,7 +195,7 @@ func TestSchedule(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			f := newFixture("a", "b")
 			m := f.machine("m", "a", run, running)
-			m.Spec.CheckpointEvery, m.Spec.CheckpointsKept = durationpb.New(30*time.Second), 2
+			m.Spec.CheckpointInterval, m.Spec.CheckpointsKept = durationpb.New(30*time.Second), 2
 			tt.change(f, m)
 			creates, removes := false, 0
 			for _, a := range f.plan(0) {

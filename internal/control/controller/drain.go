@@ -24,7 +24,7 @@ import (
 // drained reports whether machines are to leave a server: it is to be emptied, or not for them.
 func (p *Planner) drained(serverID string) bool {
 	s := p.st.Servers.Get(serverID)
-	return s.GetDrain() != nil || s.GetRunsNothing()
+	return s.GetDrain() != nil || s.GetNoCompute()
 }
 
 // emptied says why.
@@ -44,7 +44,7 @@ func (p *Planner) badDisk(r *argonv1.Replica) bool {
 func (p *Planner) evacuated(serverID string) bool { return evacuated(p.st.Servers.Get(serverID)) }
 
 func evacuated(s *argonv1.Server) bool {
-	return s.GetDrain().GetEvacuate() || s.GetKeepsNothing()
+	return s.GetDrain().GetEvacuate() || s.GetNoStore()
 }
 
 // beginMove orders a machine to leave, if there is a place for it and not too many
@@ -56,7 +56,7 @@ func (p *Planner) beginMove(m *argonv1.Machine) {
 	if p.moving(from) >= record.Parallel(server.GetDrain()) || record.Running(m) && machines.BeingSaved(p.st, m) != nil {
 		return
 	}
-	if g := p.st.Programs.Get(m.GetCopyOf().GetProgramId()); g != nil && record.Well(m) && p.spare(g, slices.Collect(p.st.CopiesOf(g.GetMeta().GetId()))) < 1 {
+	if g := p.st.Apps.Get(m.GetInstanceOf().GetAppId()); g != nil && record.Well(m) && p.spare(g, slices.Collect(p.st.CopiesOf(g.GetMeta().GetId()))) < 1 {
 		return // until others of it do what they should
 	}
 	if workload.ToldToStay(server, m.GetAssignment()) {
@@ -87,7 +87,7 @@ func (p *Planner) beginMove(m *argonv1.Machine) {
 func (p *Planner) whileItRuns(m *argonv1.Machine) (serverID string, err error) {
 	failed := workload.FailedToLeave(p.st.Servers.Get(m.GetAssignment().GetServerId()), m.GetAssignment())
 	switch {
-	case m.GetCopyOf() != nil:
+	case m.GetInstanceOf() != nil:
 		return "", errors.New("it is a copy of a program")
 	case !record.Running(m):
 		return "", errors.New("it does not run")

@@ -23,7 +23,7 @@ const (
 	isRunning = argonv1.MachineState_MACHINE_STATE_RUNNING
 	isStopped = argonv1.MachineState_MACHINE_STATE_STOPPED
 	isPending = argonv1.MachineState_MACHINE_STATE_PENDING
-	wantsRun  = argonv1.Wanted_WANTED_RUNNING
+	wantsRun  = argonv1.DesiredState_DESIRED_STATE_RUNNING
 )
 
 func (f fixture) drain(server string, d *argonv1.Drain) fixture {
@@ -187,7 +187,7 @@ func TestDrainMovesMachines(t *testing.T) {
 			[]string{"machine-stays"},
 		},
 		"one that is stopped by its user gives its place back": {
-			func(f fixture) { leaving(f.machine("m", "a", argonv1.Wanted_WANTED_STOPPED, isStopped)) },
+			func(f fixture) { leaving(f.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_STOPPED, isStopped)) },
 			[]string{"m on , placement 3, leaves 0"},
 		},
 		"other servers' stay": {
@@ -333,8 +333,8 @@ func TestDrainEnds(t *testing.T) {
 				replicas = append(replicas, s+":in")
 			}
 			v := f.volume(fmt.Sprintf("v%d", i), uint32(len(on)), replicas...)
-			if holder := rapid.SampledFrom(append(servers, "")).Draw(t, "holder"); holder != "" {
-				v.Attachment, v.Clean = &argonv1.Attachment{ServerId: holder}, false
+			if primary := rapid.SampledFrom(append(servers, "")).Draw(t, "holder"); primary != "" {
+				v.Attachment, v.Clean = &argonv1.Attachment{ServerId: primary}, false
 			}
 		}
 		evacuate := rapid.Bool().Draw(t, "evacuate")
@@ -370,10 +370,10 @@ func TestDrainEnds(t *testing.T) {
 			}
 		}
 		for name, v := range f.Volumes.All() {
-			if n := countInSync(v); n != int(v.GetReplicasWanted()) {
+			if n := countInSync(v); n != int(v.GetDesiredReplicas()) {
 				t.Errorf("volume %s ends with %d replicas in sync: %v", name, n, show(v))
 			}
-			if evacuate && len(servers) > int(v.GetReplicasWanted()) && slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == "a" }) {
+			if evacuate && len(servers) > int(v.GetDesiredReplicas()) && slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == "a" }) {
 				t.Errorf("volume %s is left behind: %v", name, show(v))
 			}
 		}
@@ -388,7 +388,7 @@ func apply(t *rapid.T, f fixture, a Action) {
 			f.Machines.Put(r.GetMeta().GetId(), r)
 		case *argonv1.Volume:
 			before, after := countInSync(f.Volumes.Get(r.GetMeta().GetId())), countInSync(r)
-			if after < before && after < int(r.GetReplicasWanted()) {
+			if after < before && after < int(r.GetDesiredReplicas()) {
 				t.Fatalf("volume %s goes from %d replicas in sync to %d", r.GetMeta().GetName(), before, after)
 			}
 			f.Volumes.Put(r.GetMeta().GetId(), r)
@@ -449,7 +449,7 @@ func act(t *rapid.T, f fixture) bool {
 		v.Replicas = slices.DeleteFunc(v.Replicas, func(r *argonv1.Replica) bool { return r.GetState() == removing })
 		for _, r := range v.GetReplicas() {
 			switch {
-			case r.GetRetiring() && r.GetState() == inSync && countInSync(v) > int(v.GetReplicasWanted()):
+			case r.GetRetiring() && r.GetState() == inSync && countInSync(v) > int(v.GetDesiredReplicas()):
 				r.State = outOfSync
 			case r.GetState() == creating || r.GetState() == outOfSync && !r.GetRetiring():
 				r.State = inSync

@@ -32,7 +32,7 @@ func newFixture(servers ...string) fixture {
 	f := fixture{catalog.NewState()}
 	for _, s := range servers {
 		f.Servers.Put(s, &argonv1.Server{
-			Meta: meta(s), Programs: true,
+			Meta: meta(s), Apps: true,
 			Capacity: &argonv1.Resources{Cpus: 10, MemoryBytes: 20 * gib, DiskBytes: 100 * gib},
 		})
 		f.alive(s)
@@ -55,9 +55,9 @@ func (f fixture) dead(servers ...string) fixture {
 	return f
 }
 
-func (f fixture) machine(name, server string, wanted argonv1.Wanted, state argonv1.MachineState) *argonv1.Machine {
+func (f fixture) machine(name, server string, wanted argonv1.DesiredState, state argonv1.MachineState) *argonv1.Machine {
 	m := &argonv1.Machine{
-		Meta: meta(name), Assignment: &argonv1.Assignment{ServerId: server, Epoch: 3}, Run: &argonv1.MachineRun{Wanted: wanted}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: gib},
+		Meta: meta(name), Assignment: &argonv1.Assignment{ServerId: server, Epoch: 3}, Run: &argonv1.MachineRun{Desired: wanted}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: gib},
 		Status: &argonv1.MachineStatus{
 			State: state, ServerId: server, Epoch: 3, Starts: 2, Since: timestamppb.New(noon.Add(-time.Minute)),
 		},
@@ -70,7 +70,7 @@ func (f fixture) machine(name, server string, wanted argonv1.Wanted, state argon
 // from 1.
 func (f fixture) volume(name string, wanted uint32, replicas ...string) *argonv1.Volume {
 	v := &argonv1.Volume{
-		Meta: meta(name), SizeBytes: gib, ReplicasWanted: wanted, Epoch: 4, Clean: true,
+		Meta: meta(name), SizeBytes: gib, DesiredReplicas: wanted, Epoch: 4, Clean: true,
 		NextReplicaId: uint32(len(replicas) + 1),
 	}
 	states := map[string]argonv1.ReplicaState{

@@ -26,7 +26,7 @@ const (
 )
 
 // job does what is next about a job's tasks.
-func (p *Planner) job(g *argonv1.Program, copies map[uint32]*argonv1.Machine) {
+func (p *Planner) job(g *argonv1.App, copies map[uint32]*argonv1.Machine) {
 	if p.begin(g, copies) {
 		return
 	}
@@ -42,7 +42,7 @@ func (p *Planner) job(g *argonv1.Program, copies map[uint32]*argonv1.Machine) {
 		case was == apps.TaskFailed:
 			ended++
 			failed++
-		case g.GetWanted() != argonv1.Wanted_WANTED_RUNNING:
+		case g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING:
 			if m != nil {
 				p.wantCopy(g, m)
 			}
@@ -62,7 +62,7 @@ func (p *Planner) job(g *argonv1.Program, copies map[uint32]*argonv1.Machine) {
 	for _, m := range copies {
 		p.removeCopy(m)
 	}
-	if g.GetWanted() == argonv1.Wanted_WANTED_RUNNING && g.GetRun() > 0 && g.GetRunEnded() == nil && ended == job.GetTasks() {
+	if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && g.GetRun() > 0 && g.GetRunEnded() == nil && ended == job.GetTasks() {
 		p.endRun(g, failed)
 		return
 	}
@@ -70,13 +70,13 @@ func (p *Planner) job(g *argonv1.Program, copies map[uint32]*argonv1.Machine) {
 }
 
 // begin begins a job's next run if it is time, and reports whether it has.
-func (p *Planner) begin(g *argonv1.Program, copies map[uint32]*argonv1.Machine) bool {
-	if g.GetWanted() != argonv1.Wanted_WANTED_RUNNING {
+func (p *Planner) begin(g *argonv1.App, copies map[uint32]*argonv1.Machine) bool {
+	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return false
 	}
 	job, runs := g.GetSpec().GetJob(), g.GetRun() > 0 && g.GetRunEnded() == nil
 	next := proto.CloneOf(g)
-	if job.GetAt() == "" {
+	if job.GetSchedule() == "" {
 		if g.GetRun() > 0 {
 			return false
 		}
@@ -95,8 +95,8 @@ func (p *Planner) begin(g *argonv1.Program, copies map[uint32]*argonv1.Machine) 
 			if !runs {
 				why = "nobody was there to begin it"
 			}
-			next.RunBegan = timestamppb.New(p.now)
-			p.actJob(g, next, argonv1.Severity_SEVERITY_WARNING, "program-left-out", fmt.Sprintf("the run of %s was left out: %s", due.Format("2006-01-02 15:04 MST"), why))
+			next.RunStarted = timestamppb.New(p.now)
+			p.actJob(g, next, argonv1.Severity_SEVERITY_WARNING, "app-left-out", fmt.Sprintf("the run of %s was left out: %s", due.Format("2006-01-02 15:04 MST"), why))
 			return true
 		}
 	}
@@ -107,8 +107,8 @@ func (p *Planner) begin(g *argonv1.Program, copies map[uint32]*argonv1.Machine) 
 		return true
 	}
 	next.Run++
-	next.RunBegan, next.RunEnded = timestamppb.New(p.now), nil
-	p.actJob(g, next, argonv1.Severity_SEVERITY_INFO, "program-begun", fmt.Sprintf("run %d has begun", next.GetRun()))
+	next.RunStarted, next.RunEnded = timestamppb.New(p.now), nil
+	p.actJob(g, next, argonv1.Severity_SEVERITY_INFO, "app-begun", fmt.Sprintf("run %d has begun", next.GetRun()))
 	return true
 }
 
@@ -120,35 +120,35 @@ func values(m map[uint32]*argonv1.Machine) []*argonv1.Machine {
 	return list
 }
 
-func (p *Planner) endRun(g *argonv1.Program, failed uint32) {
+func (p *Planner) endRun(g *argonv1.App, failed uint32) {
 	next := proto.CloneOf(g)
 	next.RunEnded = timestamppb.New(p.now)
-	severity, reason, message := argonv1.Severity_SEVERITY_INFO, "program-done", fmt.Sprintf("run %d: all %d tasks are done", g.GetRun(), g.GetSpec().GetJob().GetTasks())
+	severity, reason, message := argonv1.Severity_SEVERITY_INFO, "app-done", fmt.Sprintf("run %d: all %d tasks are done", g.GetRun(), g.GetSpec().GetJob().GetTasks())
 	if failed > 0 {
-		severity, reason = argonv1.Severity_SEVERITY_ERROR, "program-failed"
+		severity, reason = argonv1.Severity_SEVERITY_ERROR, "app-failed"
 		message = fmt.Sprintf("run %d: %d of %d tasks have failed", g.GetRun(), failed, g.GetSpec().GetJob().GetTasks())
 	}
 	p.actJob(g, next, severity, reason, message)
 }
 
-func (p *Planner) actJob(g, next *argonv1.Program, severity argonv1.Severity, reason, message string) {
+func (p *Planner) actJob(g, next *argonv1.App, severity argonv1.Severity, reason, message string) {
 	p.act(Action{
 		Why: fmt.Sprintf("program %s: %s", g.GetMeta().GetName(), message), Put: []proto.Message{next},
-		Events: []*argonv1.Event{record.ProgramEvent(g, severity, reason, message)},
+		Events: []*argonv1.Event{record.AppEvent(g, severity, reason, message)},
 	})
 }
 
 // startTask starts a task again: in another run of its job, or after it has failed. It returns the
 // reason if the task cannot be started.
-func (p *Planner) startTask(g *argonv1.Program, m *argonv1.Machine) (problem string) {
+func (p *Planner) startTask(g *argonv1.App, m *argonv1.Machine) (problem string) {
 	if m.GetAssignment().GetServerId() != "" {
 		return "" // until it has given its server back
 	}
-	c := m.GetCopyOf()
+	c := m.GetInstanceOf()
 	again := c.GetRun() == g.GetRun()
 	if again {
-		pause := min(firstRetry<<min(c.GetTries()-1, 16), longestRetry)
-		if next := c.GetEnd().GetTime().AsTime().Add(pause); p.now.Before(next) {
+		pause := min(firstRetry<<min(c.GetAttempts()-1, 16), longestRetry)
+		if next := c.GetResult().GetTime().AsTime().Add(pause); p.now.Before(next) {
 			p.at(next)
 			return ""
 		}
@@ -159,17 +159,17 @@ func (p *Planner) startTask(g *argonv1.Program, m *argonv1.Machine) (problem str
 		p.wait()
 		return fmt.Sprintf("start task %d: %v", c.GetNumber(), err)
 	}
-	next.CopyOf.Run, next.CopyOf.End = g.GetRun(), nil
-	if next.CopyOf.Tries = 1; again {
-		next.CopyOf.Tries = c.GetTries() + 1
+	next.InstanceOf.Run, next.InstanceOf.Result = g.GetRun(), nil
+	if next.InstanceOf.Attempts = 1; again {
+		next.InstanceOf.Attempts = c.GetAttempts() + 1
 	}
-	next.Run.Wanted, next.Run.ForceStop = argonv1.Wanted_WANTED_RUNNING, false
+	next.Run.Desired, next.Run.ForceStop = argonv1.DesiredState_DESIRED_STATE_RUNNING, false
 	p.putCopy(a, next, fmt.Sprintf("is started in run %d of its job", g.GetRun()))
 	return ""
 }
 
 // limitTask ends a task that takes too long.
-func (p *Planner) limitTask(g *argonv1.Program, m *argonv1.Machine) {
+func (p *Planner) limitTask(g *argonv1.App, m *argonv1.Machine) {
 	limit := g.GetSpec().GetJob().GetTimeLimit().AsDuration()
 	if limit == 0 || !record.Running(m) {
 		return
@@ -180,7 +180,7 @@ func (p *Planner) limitTask(g *argonv1.Program, m *argonv1.Machine) {
 		return
 	}
 	next := proto.CloneOf(m)
-	next.Run.Wanted, next.Run.ForceStop = argonv1.Wanted_WANTED_STOPPED, true
-	next.CopyOf.End = &argonv1.TaskEnd{Code: -1, How: fmt.Sprintf("it took longer than %v", limit), Time: timestamppb.New(p.now)}
-	p.putMachine(m, next, next.GetCopyOf().GetEnd().GetHow())
+	next.Run.Desired, next.Run.ForceStop = argonv1.DesiredState_DESIRED_STATE_STOPPED, true
+	next.InstanceOf.Result = &argonv1.TaskResult{Code: -1, Description: fmt.Sprintf("it took longer than %v", limit), Time: timestamppb.New(p.now)}
+	p.putMachine(m, next, next.GetInstanceOf().GetResult().GetDescription())
 }

@@ -21,7 +21,7 @@ func (p *Planner) machine(m *argonv1.Machine) {
 	if record.ToSuspend(m) && m.GetRun().GetResume() == nil { // its memory is not in the store yet
 		if !p.beingSuspended(m) {
 			next := proto.CloneOf(m)
-			next.Run.Wanted = argonv1.Wanted_WANTED_RUNNING
+			next.Run.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING
 			p.putMachine(m, next, "is not being suspended any more")
 		}
 		return
@@ -52,12 +52,12 @@ func (p *Planner) machine(m *argonv1.Machine) {
 // left to that.
 func asWorkload(m *argonv1.Machine) workload.Workload {
 	w := workload.Workload{Assignment: m.GetAssignment(), AtRest: record.AtRest(m), Arrived: record.Arrived(m)}
-	switch m.GetRun().GetWanted() {
-	case argonv1.Wanted_WANTED_RUNNING:
+	switch m.GetRun().GetDesired() {
+	case argonv1.DesiredState_DESIRED_STATE_RUNNING:
 		w.Wanted = workload.ToRun
-	case argonv1.Wanted_WANTED_REMOVED:
+	case argonv1.DesiredState_DESIRED_STATE_REMOVED:
 		w.Wanted = workload.ToRemove
-	case argonv1.Wanted_WANTED_STOPPED, argonv1.Wanted_WANTED_SUSPENDED:
+	case argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.DesiredState_DESIRED_STATE_SUSPENDED:
 		w.Wanted = workload.ToRest
 	}
 	return w
@@ -94,7 +94,7 @@ func (p *Planner) unplace(m *argonv1.Machine) {
 
 // place finds a server for a machine that has none, or whose server is lost.
 func (p *Planner) place(m *argonv1.Machine) {
-	if on := m.GetAssignment(); on.GetMove().GetYieldsTo() != "" && !p.lost(on.GetServerId()) {
+	if on := m.GetAssignment(); on.GetMove().GetPreemptedBy() != "" && !p.lost(on.GetServerId()) {
 		p.yield(m)
 		return
 	}
@@ -114,7 +114,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 		}
 		events = append(events, p.onLoss(next)...)
 	}
-	if on := m.GetCopyOf().GetServerId(); on != "" && p.lost(on) { // it is that server's, and comes back with it
+	if on := m.GetInstanceOf().GetServerId(); on != "" && p.lost(on) { // it is that server's, and comes back with it
 		p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, prefix)
 		p.putMachine(m, next, "waits for its server", events...)
 		return
@@ -152,7 +152,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 
 // onLoss does what a machine's policy says when it is lost while it runs.
 func (p *Planner) onLoss(m *argonv1.Machine) []*argonv1.Event {
-	if m.GetSpec().GetOnLoss() != argonv1.OnLoss_ON_LOSS_RESUME || m.GetRun().GetResume() != nil || !record.HasGuest(m) {
+	if m.GetSpec().GetOnLoss() != argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || m.GetRun().GetResume() != nil || !record.HasGuest(m) {
 		return nil
 	}
 	c := machines.LastCheckpoint(p.st, m.GetMeta().GetId())
@@ -160,7 +160,7 @@ func (p *Planner) onLoss(m *argonv1.Machine) []*argonv1.Event {
 		return []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-not-resumed",
 			"it has no checkpoint to be resumed from: it is started")}
 	}
-	m.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId(), OrStart: true}
+	m.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId(), BootOnFailure: true}
 	m.Run.GenerationId = record.NextGeneration(c.GetMachine(), catalog.NewGeneration())
 	return []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-resumed-from",
 		fmt.Sprintf("it goes on from checkpoint %s of %s: what it did since then is lost",

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	run    = argonv1.Wanted_WANTED_RUNNING
-	stop   = argonv1.Wanted_WANTED_STOPPED
-	remove = argonv1.Wanted_WANTED_REMOVED
+	run    = argonv1.DesiredState_DESIRED_STATE_RUNNING
+	stop   = argonv1.DesiredState_DESIRED_STATE_STOPPED
+	remove = argonv1.DesiredState_DESIRED_STATE_REMOVED
 
 	pending  = argonv1.MachineState_MACHINE_STATE_PENDING
 	starting = argonv1.MachineState_MACHINE_STATE_STARTING

@@ -84,7 +84,7 @@ func TestClocksOfOthersDoNotCount(t *testing.T) {
 			f.Servers.Get(id).Meta.Created = wrong.Draw(t, "created")
 			f.Leases.Get(id).Since = wrong.Draw(t, "since")
 		}
-		m := f.machine("m", "a", argonv1.Wanted_WANTED_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING)
+		m := f.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING)
 		m.Meta.Created, m.Status.Since = wrong.Draw(t, "created"), wrong.Draw(t, "since")
 		begin := noon
 		seen := Observation{}.Observe(f.State, begin)
@@ -159,7 +159,7 @@ func TestServersThatGoAndComeBackAreNews(t *testing.T) {
 func TestCheckpointsWaitByTheLeadersClock(t *testing.T) {
 	for _, ahead := range []time.Duration{-48 * time.Hour, 0, 48 * time.Hour} {
 		f := newFixture("a", "b")
-		m := f.machine("m", "a", argonv1.Wanted_WANTED_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING)
+		m := f.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING)
 		m.Spec.VolumeIds = []string{"v"}
 		f.checkpoint("c", cpWanted, -ahead)
 		seen := f.watched(noon)

@@ -89,7 +89,7 @@ func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time
 	p.last, p.missing = st, seen.Lost
 	p.scrubbing = scrubbing(st)
 	each(p, todo, catalog.KindServer, &st.Servers, p.server)
-	each(p, todo, catalog.KindProgram, &st.Programs, p.program)
+	each(p, todo, catalog.KindApp, &st.Apps, p.app)
 	each(p, todo, catalog.KindMachine, &st.Machines, p.machine)
 	each(p, todo, catalog.KindCheckpoint, &st.Checkpoints, p.checkpoint)
 	each(p, todo, catalog.KindMachine, &p.st.Machines, p.schedule)

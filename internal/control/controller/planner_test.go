@@ -47,8 +47,8 @@ type changing struct {
 func newChanging(t *rapid.T) *changing {
 	f := newFixture("a", "b")
 	f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{}}
-	m := f.machine("m", "a", argonv1.Wanted_WANTED_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING)
-	m.Spec.VolumeIds, m.Spec.CheckpointEvery, m.Spec.MemoryBytes = []string{"v"}, durationpb.New(time.Hour), 10*gib
+	m := f.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING)
+	m.Spec.VolumeIds, m.Spec.CheckpointInterval, m.Spec.MemoryBytes = []string{"v"}, durationpb.New(time.Hour), 10*gib
 	f.volume("v", 2, "a:in", "b:in").Snapshots = []*argonv1.Snapshot{{Id: 1, Name: "s", State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, ReplicaIds: []uint32{1}}}
 	clone := f.volume("w", 1, "a:in")
 	clone.Base, clone.Replicas[0].Based = &argonv1.Base{VolumeId: "v", SnapshotId: 1}, true
@@ -74,7 +74,7 @@ func (w *changing) touch(kind, id string) {
 // change lets one thing happen, as a user, a server, or time does it.
 func (w *changing) change() {
 	server := w.pick("server", "a", "b")
-	switch w.pick("happens", "lease", "server", "machine", "machine", "status", "volume", "volume", "replica", "image", "checkpoint", "time", "attachment", "usage", "program", "program", "copy") {
+	switch w.pick("happens", "lease", "server", "machine", "machine", "status", "volume", "volume", "replica", "image", "checkpoint", "time", "attachment", "usage", "app", "app", "copy") {
 	case "lease":
 		if w.Leases.Has(server) {
 			w.Leases.Delete(server)
@@ -100,8 +100,8 @@ func (w *changing) change() {
 		w.changeCheckpoint(server)
 	case "time":
 		w.now = w.now.Add(time.Duration(rapid.IntRange(1, 400).Draw(w.T, "minutes")) * time.Minute)
-	case "program":
-		w.changeProgram()
+	case "app":
+		w.changeApp()
 	case "copy":
 		if ids := slices.Sorted(w.copies()); len(ids) > 0 {
 			w.report(w.pick("copy", ids...))
@@ -122,31 +122,31 @@ func (w *changing) copies() iter.Seq[string] {
 	}
 }
 
-func (w *changing) changeProgram() {
-	g := proto.CloneOf(w.Programs.Get("g"))
+func (w *changing) changeApp() {
+	g := proto.CloneOf(w.Apps.Get("g"))
 	if g == nil {
-		g = webProgram()
+		g = webApp()
 	}
-	switch w.pick("program", "copies", "everywhere", "update", "stops", "runs", "goes", "job", "timed") {
+	switch w.pick("app", "copies", "everywhere", "update", "stops", "runs", "goes", "job", "timed") {
 	case "copies":
-		g.Spec.Copies, g.Spec.Everywhere, g.Spec.Job = rapid.Uint32Range(0, 3).Draw(w.T, "copies"), false, nil
+		g.Spec.Instances, g.Spec.Everywhere, g.Spec.Job = rapid.Uint32Range(0, 3).Draw(w.T, "copies"), false, nil
 	case "everywhere":
 		g.Spec.Everywhere, g.Spec.Job = true, nil
 	case "job":
 		g.Spec.Job = &argonv1.Job{Tasks: 3, Parallel: rapid.Uint32Range(0, 2).Draw(w.T, "parallel"), Retries: 1}
 	case "timed":
-		g.Spec.Job = &argonv1.Job{Tasks: 1, At: "0 * * * *", Replace: w.maybe("replace")}
+		g.Spec.Job = &argonv1.Job{Tasks: 1, Schedule: "0 * * * *", Replace: w.maybe("replace")}
 	case "update":
 		g = updated(g, w.pick("command", "new", "newer"))
 	case "stops":
-		g.Wanted = argonv1.Wanted_WANTED_STOPPED
+		g.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 	case "runs":
-		g.Wanted = argonv1.Wanted_WANTED_RUNNING
+		g.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING
 	case "goes":
-		g.Wanted = argonv1.Wanted_WANTED_REMOVED
+		g.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED
 	}
-	w.Programs.Put("g", g)
-	w.touch(catalog.KindProgram, "g")
+	w.Apps.Put("g", g)
+	w.touch(catalog.KindApp, "g")
 }
 
 func (w *changing) changeServer(id string) {
@@ -176,11 +176,11 @@ func (w *changing) changeMachine(id string) {
 			Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: 10 * gib},
 		}
 		if w.maybe("checkpoints") {
-			m.Spec.CheckpointEvery = durationpb.New(time.Hour)
+			m.Spec.CheckpointInterval = durationpb.New(time.Hour)
 		}
 	}
-	m.Run.Wanted = rapid.SampledFrom([]argonv1.Wanted{
-		argonv1.Wanted_WANTED_RUNNING, argonv1.Wanted_WANTED_RUNNING, argonv1.Wanted_WANTED_STOPPED, argonv1.Wanted_WANTED_SUSPENDED, argonv1.Wanted_WANTED_REMOVED,
+	m.Run.Desired = rapid.SampledFrom([]argonv1.DesiredState{
+		argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.DesiredState_DESIRED_STATE_SUSPENDED, argonv1.DesiredState_DESIRED_STATE_REMOVED,
 	}).Draw(w.T, "wanted")
 	if m.Spec.VolumeIds = nil; w.maybe("disk") {
 		m.Spec.VolumeIds = []string{w.pick("disk", "v", "w")}
@@ -201,8 +201,8 @@ func (w *changing) report(id string) {
 			argonv1.MachineState_MACHINE_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_SUSPENDED, argonv1.MachineState_MACHINE_STATE_FAILED,
 		}).Draw(w.T, "state"),
 	}
-	if c := m.GetCopyOf(); c.GetRun() > 0 && w.maybe("the task ends") {
-		c.End, m.Run.Wanted = &argonv1.TaskEnd{Code: rapid.Int32Range(0, 1).Draw(w.T, "code"), Time: timestamppb.New(w.now)}, argonv1.Wanted_WANTED_STOPPED
+	if c := m.GetInstanceOf(); c.GetRun() > 0 && w.maybe("the task ends") {
+		c.Result, m.Run.Desired = &argonv1.TaskResult{Code: rapid.Int32Range(0, 1).Draw(w.T, "code"), Time: timestamppb.New(w.now)}, argonv1.DesiredState_DESIRED_STATE_STOPPED
 	}
 	if w.maybe("migration ends") {
 		m.Assignment.Migration = nil
@@ -223,7 +223,7 @@ func (w *changing) changeVolume(id string) {
 	}
 	switch w.pick("volume", "replicas", "replicas", "snapshot", "snapshot goes", "goes") {
 	case "replicas":
-		v.ReplicasWanted = rapid.Uint32Range(1, 3).Draw(w.T, "replicas")
+		v.DesiredReplicas = rapid.Uint32Range(1, 3).Draw(w.T, "replicas")
 	case "snapshot":
 		if len(v.GetSnapshots()) == 0 && len(v.GetReplicas()) > 0 {
 			v.Snapshots = []*argonv1.Snapshot{{Id: 1, Name: "s", State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, ReplicaIds: []uint32{v.GetReplicas()[0].GetId()}}}
@@ -353,8 +353,8 @@ func (f fixture) carry(a Action) (changed []catalog.Ref) {
 			f.Images.Put(r.GetMeta().GetId(), r)
 		case *argonv1.Checkpoint:
 			f.Checkpoints.Put(r.GetMeta().GetId(), r)
-		case *argonv1.Program:
-			f.Programs.Put(r.GetMeta().GetId(), r)
+		case *argonv1.App:
+			f.Apps.Put(r.GetMeta().GetId(), r)
 		}
 		changed = append(changed, refOf(r))
 	}
@@ -369,8 +369,8 @@ func (f fixture) carry(a Action) (changed []catalog.Ref) {
 			f.Images.Delete(ref.ID)
 		case catalog.KindCheckpoint:
 			f.Checkpoints.Delete(ref.ID)
-		case catalog.KindProgram:
-			f.Programs.Delete(ref.ID)
+		case catalog.KindApp:
+			f.Apps.Delete(ref.ID)
 		}
 		changed = append(changed, ref)
 	}
@@ -396,8 +396,8 @@ func refOf(r proto.Message) catalog.Ref {
 		return catalog.Ref{Kind: catalog.KindImage, ID: id}
 	case *argonv1.Checkpoint:
 		return catalog.Ref{Kind: catalog.KindCheckpoint, ID: id}
-	case *argonv1.Program:
-		return catalog.Ref{Kind: catalog.KindProgram, ID: id}
+	case *argonv1.App:
+		return catalog.Ref{Kind: catalog.KindApp, ID: id}
 	}
 	panic(fmt.Sprintf("%T is planned", r))
 }

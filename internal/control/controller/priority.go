@@ -35,7 +35,7 @@ func (p *Planner) makeRoom(m *argonv1.Machine) (waits string) {
 	}
 	var names []string
 	for other := range p.st.MachinesMoving() {
-		if other.GetAssignment().GetMove().GetYieldsTo() == id {
+		if other.GetAssignment().GetMove().GetPreemptedBy() == id {
 			names = append(names, other.GetMeta().GetName())
 		}
 	}
@@ -57,7 +57,7 @@ func (p *Planner) makeRoom(m *argonv1.Machine) (waits string) {
 func (p *Planner) orderToYield(o, to *argonv1.Machine) {
 	next := proto.CloneOf(o)
 	workload.OrderRestart(next.Assignment, p.now)
-	next.Assignment.Move.YieldsTo = to.GetMeta().GetId()
+	next.Assignment.Move.PreemptedBy = to.GetMeta().GetId()
 	message := fmt.Sprintf("is stopped so that %s has room, which is of a higher priority", to.GetMeta().GetName())
 	p.putMachine(o, next, message, record.MachineEvent(o, argonv1.Severity_SEVERITY_WARNING, "machine-yields", message))
 }
@@ -67,7 +67,7 @@ func (p *Planner) orderToYield(o, to *argonv1.Machine) {
 func (p *Planner) yield(m *argonv1.Machine) {
 	p.wait()
 	next := proto.CloneOf(m)
-	to := p.st.Machines.Get(m.GetAssignment().GetMove().GetYieldsTo()).GetMeta().GetName()
+	to := p.st.Machines.Get(m.GetAssignment().GetMove().GetPreemptedBy()).GetMeta().GetName()
 	workload.Unassign(next.Assignment)
 	p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, fmt.Sprintf("it gave its room to %s", cmp.Or(to, "another one")))
 	p.putMachine(m, next, "has stopped, and gives its room to another one")

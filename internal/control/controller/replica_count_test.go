@@ -26,7 +26,7 @@ func TestLoweredReplicaCount(t *testing.T) {
 func TestImageReplicaCount(t *testing.T) {
 	for _, wanted := range []uint32{1, 3} {
 		f := newFixture("a", "b", "c")
-		f.Images.Put("i", &argonv1.Image{Meta: meta("i"), SizeBytes: gib, ReplicasWanted: wanted, Copies: []*argonv1.ImageCopy{
+		f.Images.Put("i", &argonv1.Image{Meta: meta("i"), SizeBytes: gib, DesiredReplicas: wanted, Copies: []*argonv1.ImageCopy{
 			{ServerId: "a", Ready: true}, {ServerId: "b", Ready: true, Moving: wanted == 1},
 		}})
 		actions := f.plan(time.Minute)

@@ -32,8 +32,8 @@ func TestApartAndTogether(t *testing.T) {
 		large    string
 		together bool
 	}{
-		"apart":    {spec: &argonv1.MachineSpec{Apart: "x"}, large: "d"},
-		"together": {spec: &argonv1.MachineSpec{Together: "x"}, together: true},
+		"apart":    {spec: &argonv1.MachineSpec{AntiAffinity: "x"}, large: "d"},
+		"together": {spec: &argonv1.MachineSpec{Affinity: "x"}, together: true},
 	} {
 		b := newBalanced(t, argonv1.Balance_BALANCE_OFF)
 		b.grow("d", "e", "f", "g")

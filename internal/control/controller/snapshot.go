@@ -99,7 +99,7 @@ func (p *Planner) scrub(v *argonv1.Volume) {
 	if v.Scrub == nil {
 		v.Scrub = &argonv1.Scrub{}
 	}
-	v.Scrub.Wanted++
+	v.Scrub.Requested++
 	p.scrubbing = true
 }
 

@@ -154,11 +154,11 @@ func TestScrubsAreDueOneByOne(t *testing.T) {
 	f := newFixture("a", "b")
 	long := timestamppb.New(noon.Add(-8 * 24 * time.Hour))
 	for _, name := range []string{"v", "w"} {
-		f.volume(name, 1, "a:in").Scrub = &argonv1.Scrub{Wanted: 3, Finished: 3, FinishedAt: long}
+		f.volume(name, 1, "a:in").Scrub = &argonv1.Scrub{Requested: 3, Finished: 3, FinishedAt: long}
 	}
 	f.volume("fresh", 1, "a:in")
 	next := only[*argonv1.Volume](t, f.plan(time.Second))
-	if next.GetMeta().GetName() != "v" || next.GetScrub().GetWanted() != 4 {
+	if next.GetMeta().GetName() != "v" || next.GetScrub().GetRequested() != 4 {
 		t.Fatalf("planned %v", next)
 	}
 	f.Volumes.Put("v", next)

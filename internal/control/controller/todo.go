@@ -85,7 +85,7 @@ func (p *Planner) todo(st *catalog.State, changes catalog.Changes, now time.Time
 // everything are all records that are planned for.
 func everything(st *catalog.State) []catalog.Ref {
 	return slices.Concat(
-		refs(catalog.KindServer, &st.Servers), refs(catalog.KindProgram, &st.Programs), refs(catalog.KindMachine, &st.Machines),
+		refs(catalog.KindServer, &st.Servers), refs(catalog.KindApp, &st.Apps), refs(catalog.KindMachine, &st.Machines),
 		refs(catalog.KindCheckpoint, &st.Checkpoints), refs(catalog.KindVolume, &st.Volumes),
 		slices.DeleteFunc(refs(catalog.KindVolume, &st.VolumeStatus), func(r catalog.Ref) bool { return st.Volumes.Has(r.ID) }),
 		refs(catalog.KindUsage, &st.Usage), refs(catalog.KindImage, &st.Images))
@@ -121,8 +121,8 @@ func (t todo) changed(st *catalog.State, r catalog.Ref) {
 		t.add(catalog.KindVolume, r.ID)
 	case catalog.KindImage:
 		t.add(catalog.KindImage, r.ID)
-	case catalog.KindProgram:
-		t.add(catalog.KindProgram, r.ID)
+	case catalog.KindApp:
+		t.add(catalog.KindApp, r.ID)
 	case catalog.KindUsage:
 		t.add(catalog.KindUsage, r.ID)
 	}
@@ -150,8 +150,8 @@ func (t todo) server(st *catalog.State, id string) {
 	for m := range st.CopiesOnlyFor(id) {
 		t.machine(st, m.GetMeta().GetId())
 	}
-	for g := range st.ProgramsEverywhere() {
-		t.add(catalog.KindProgram, g.GetMeta().GetId())
+	for g := range st.AppsEverywhere() {
+		t.add(catalog.KindApp, g.GetMeta().GetId())
 	}
 }
 
@@ -164,8 +164,8 @@ func (t todo) machine(st *catalog.State, id string) {
 	if c := m.GetRun().GetResume().GetCheckpointId(); c != "" {
 		t.checkpoint(st, c)
 	}
-	if c := m.GetCopyOf(); c != nil {
-		t.add(catalog.KindProgram, c.GetProgramId())
+	if c := m.GetInstanceOf(); c != nil {
+		t.add(catalog.KindApp, c.GetAppId())
 	}
 }
 

@@ -59,7 +59,7 @@ func (p *Planner) volume(v *argonv1.Volume) {
 // a server that was just lost, and to copy and compare them would be half of that plan.
 func (p *Planner) asWanted(v *argonv1.Volume) bool {
 	leaves := func(r *argonv1.Replica) bool { return record.BeingRemoved(r) || r.GetRetiring() || p.givenUp(v, r) }
-	return !v.GetRemoving() && v.GetTemporaryFor() == nil && len(v.GetSnapshots()) == 0 && len(v.GetReplicas()) == int(v.GetReplicasWanted()) &&
+	return !v.GetRemoving() && v.GetTemporaryFor() == nil && len(v.GetSnapshots()) == 0 && len(v.GetReplicas()) == int(v.GetDesiredReplicas()) &&
 		!slices.ContainsFunc(v.GetReplicas(), leaves) && !baseUnused(v) && !p.scrubDue(v)
 }
 
@@ -155,7 +155,7 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 			stay = append(stay, r.GetServerId())
 		}
 	}
-	missing := int(v.GetReplicasWanted()) - len(stay)
+	missing := int(v.GetDesiredReplicas()) - len(stay)
 	if missing <= 0 {
 		return nil
 	}
@@ -237,11 +237,11 @@ func (p *Planner) dropSurplus(v *argonv1.Volume) {
 				good = append(good, r)
 			}
 		}
-		if len(good) < int(v.GetReplicasWanted()) || len(all) <= int(v.GetReplicasWanted()) {
+		if len(good) < int(v.GetDesiredReplicas()) || len(all) <= int(v.GetDesiredReplicas()) {
 			return
 		}
 		spare := slices.DeleteFunc(slices.Clone(all), func(r *argonv1.Replica) bool {
-			needed := len(good) == int(v.GetReplicasWanted()) && slices.Contains(good, r)
+			needed := len(good) == int(v.GetDesiredReplicas()) && slices.Contains(good, r)
 			return needed || !p.mayLeave(v, r) && !p.mayRetire(v, r, good) || p.depended(v, r)
 		})
 		if len(spare) == 0 {
@@ -264,7 +264,7 @@ func (p *Planner) mayRetire(v *argonv1.Volume, r *argonv1.Replica, good []*argon
 		others--
 	}
 	return v.GetAttachment() != nil && placement.Alive(p.st, v.GetAttachment().GetServerId()) &&
-		others >= max(1, int(v.GetReplicasWanted()))
+		others >= max(1, int(v.GetDesiredReplicas()))
 }
 
 // sparest orders replicas by how well the volume does without them.

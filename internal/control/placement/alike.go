@@ -25,7 +25,7 @@ func prefixed(with, word string) string {
 
 // keysOf are those of one machine.
 func keysOf(m *argonv1.Machine) [3]string {
-	return [3]string{m.GetCopyOf().GetProgramId(), apart(m.GetSpec().GetApart()), together(m.GetSpec().GetTogether())}
+	return [3]string{m.GetInstanceOf().GetAppId(), apart(m.GetSpec().GetAntiAffinity()), together(m.GetSpec().GetAffinity())}
 }
 
 // alikeTo are those that share something, as of now; nil if that is nothing.

@@ -37,7 +37,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		add(none, func(s *argonv1.Server) bool { return s.GetMeta().GetId() == home })
 	}
 	if d.Trusted {
-		add(errors.New("a bus needs a server with the vote role, and no such server is available"), func(s *argonv1.Server) bool { return !s.GetNeverVotes() })
+		add(errors.New("a bus needs a server with the vote role, and no such server is available"), func(s *argonv1.Server) bool { return !s.GetNoVote() })
 	}
 	if d.Zone != "" {
 		add(fmt.Errorf("no server of zone %s takes it now", d.Zone), func(s *argonv1.Server) bool { return record.InZone(s, d.Zone) })
@@ -49,9 +49,9 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 			return ok && value == want
 		})
 	}
-	if d.Program != "" {
+	if d.App != "" {
 		must = append(must, condition{
-			func(c *candidate) bool { return c.programs },
+			func(c *candidate) bool { return c.apps },
 			errors.New("no server that is alive can run programs: that takes runc, installed and run as root, and mkfs.ext4"),
 		})
 	}
@@ -67,10 +67,10 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	if d.TPM {
 		add(errors.New("no server that is alive can give it a TPM: install swtpm"), (*argonv1.Server).GetTpm)
 	}
-	if d.Started.GetProcessor() != argonv1.Processor_PROCESSOR_UNSPECIFIED {
+	if d.Started.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		add(errors.New("no server that is alive has the processors that it was started on"), func(s *argonv1.Server) bool { return record.ProcessorFits(d.Started, s) == nil })
 	}
-	if d.Level != argonv1.Processor_PROCESSOR_UNSPECIFIED {
+	if d.Level != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		add(fmt.Errorf("no server with processors of level %s takes it now: see `argon cluster set --cpu`", record.Word(d.Level)),
 			func(s *argonv1.Server) bool { return !record.ProcessorBelow(s, d.Level) })
 	}
@@ -81,15 +81,15 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 // there is no room for it, there is none for the next one like it.
 type refusal struct {
 	Need
-	program, networks, kvm bool
-	level                  argonv1.Processor
+	app, networks, kvm bool
+	level              argonv1.CpuLevel
 }
 
 // plain is the refusal that there may be of a demand; ok: it names nothing else.
 func (d *Demand) plain(only string, must []condition) (r refusal, ok bool) {
-	r = refusal{d.Need, d.Program != "", d.Networks, d.KVM, d.Level}
+	r = refusal{d.Need, d.App != "", d.Networks, d.KVM, d.Level}
 	conditions := 0
-	for _, is := range []bool{r.program, r.networks, r.kvm, r.level != argonv1.Processor_PROCESSOR_UNSPECIFIED} {
+	for _, is := range []bool{r.app, r.networks, r.kvm, r.level != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED} {
 		if is {
 			conditions++
 		}

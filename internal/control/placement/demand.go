@@ -23,13 +23,13 @@ type Demand struct {
 	// Started is what its guest is made of already, and has to find again; nil: there is none yet.
 	Started *argonv1.Hardware
 	// Level is that of the processors which its guest is to find if it boots on KVM; unspecified: any.
-	Level argonv1.Processor
-	// Program is the id of the program that it is a copy of. Copies are spread over
+	Level argonv1.CpuLevel
+	// App is the id of the program that it is a copy of. Copies are spread over
 	// servers, and over zones first. So are machines that are Apart, and others are Together.
-	Program, Apart, Together string
+	App, Apart, Together string
 	// Networks: it is in one. LANs are those of them that are outside.
 	Networks bool
-	LANs     []*argonv1.Lan
+	LANs     []*argonv1.Bridged
 	// Outside are the bridges by which others find it. Servers that have them are preferred.
 	Outside []string
 	// Volumes are the ids of its volumes. The more of them a server has in sync, the
@@ -155,7 +155,7 @@ func (l *Ledger) chooser(d *Demand) *chooser {
 		c.not = append(c.not, l.at(id))
 	}
 	if d.On == "" {
-		c.alike, c.company = l.alikeTo(cmp.Or(d.Program, apart(d.Apart))), l.alikeTo(together(d.Together))
+		c.alike, c.company = l.alikeTo(cmp.Or(d.App, apart(d.Apart))), l.alikeTo(together(d.Together))
 	}
 	return c
 }

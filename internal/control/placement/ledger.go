@@ -159,8 +159,8 @@ func (l *Ledger) touchImage(i *argonv1.Image) {
 type candidate struct {
 	server *argonv1.Server
 	// runs and keeps: it may be given workloads, and replicas.
-	runs, keeps             bool
-	kvm, networks, programs bool
+	runs, keeps         bool
+	kvm, networks, apps bool
 	// place is the candidate's among all, zone its zone's number.
 	place, zone int32
 	// What it has free.
@@ -241,7 +241,7 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 	have := s.GetCapacity()
 	if c.server != s {
 		c.server, c.zone = s, l.zones.number(s.GetZone())
-		c.kvm, c.networks, c.programs = s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM, s.GetNetworks(), s.GetPrograms()
+		c.kvm, c.networks, c.apps = s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM, s.GetNetworks(), s.GetApps()
 		p = running | keeping
 	}
 	c.runs, c.keeps = Runs(l.st, id), Keeps(l.st, id)

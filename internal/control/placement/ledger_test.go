@@ -71,19 +71,19 @@ func TestLedgerKeepsUp(t *testing.T) {
 func BenchmarkPlace(b *testing.B) {
 	f := newFixture()
 	for i := range 5000 {
-		f.server(fmt.Sprintf("s%04d", i), fmt.Sprintf("hall-%d/rack-%d", i/1000, i/40)).Programs = true
+		f.server(fmt.Sprintf("s%04d", i), fmt.Sprintf("hall-%d/rack-%d", i/1000, i/40)).Apps = true
 	}
-	for name, program := range map[string]string{"machines": "", "copies": "g"} {
+	for name, app := range map[string]string{"machines": "", "copies": "g"} {
 		b.Run(name, func(b *testing.B) {
 			l, n := NewLedger(f.now().Clone()), 0
 			for b.Loop() {
-				id, err := l.Place(Demand{Need: Need{MemoryBytes: 100 * mib}, Program: program})
+				id, err := l.Place(Demand{Need: Need{MemoryBytes: 100 * mib}, App: app})
 				if err != nil {
 					b.Fatal(err)
 				}
 				m := &argonv1.Machine{Meta: &argonv1.Meta{Id: fmt.Sprint(n)}, Spec: &argonv1.MachineSpec{MemoryBytes: 100 * mib}, Assignment: &argonv1.Assignment{ServerId: id}}
-				if program != "" {
-					m.CopyOf = &argonv1.CopyOf{ProgramId: program}
+				if app != "" {
+					m.InstanceOf = &argonv1.InstanceOf{AppId: app}
 				}
 				l.PutMachine(m)
 				n++

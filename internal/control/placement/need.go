@@ -29,14 +29,14 @@ const copyOverhead = 16 << 20
 // NeedOf is what the records set aside for a machine.
 func NeedOf(m *argonv1.Machine) Need {
 	s := m.GetSpec()
-	if m.GetCopyOf() != nil {
+	if m.GetInstanceOf() != nil {
 		return Need{CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: copyOverhead, EmulatedBytes: copyOverhead}
 	}
 	overhead := func(a hypervisor.Acceleration) uint64 {
 		return uint64(hypervisor.Overhead(int(s.GetCpus()), int64(s.GetMemoryBytes()), a))
 	}
 	n := Need{CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: overhead(hypervisor.KVM), EmulatedBytes: overhead(hypervisor.TCG)}
-	if h := m.GetAssignment().GetInForce(); h.GetMaxMemoryBytes() > 0 && m.GetAssignment().GetServerId() != "" {
+	if h := m.GetAssignment().GetActiveHardware(); h.GetMaxMemoryBytes() > 0 && m.GetAssignment().GetServerId() != "" {
 		n.MemoryBytes = max(n.MemoryBytes, h.GetMemoryBytes()) // until its guest has given it back
 	}
 	if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG {

@@ -63,7 +63,7 @@ func TestAllocated(t *testing.T) {
 	f.server("a", "")
 	f.server("b", "")
 	f.machine("m1", "a", 2*gib, 3)
-	f.machine("m2", "a", gib, 1).Run.Wanted = argonv1.Wanted_WANTED_STOPPED
+	f.machine("m2", "a", gib, 1).Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 	f.machine("m3", "b", gib, 1)
 	f.machine("m4", "", 7*gib, 1)
 	f.volume("v1", 10*gib, "a", "b")

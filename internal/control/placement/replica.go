@@ -47,7 +47,7 @@ type Replicas struct {
 // next one on another, and is preferred: so its machine keeps its data near.
 func More(st *catalog.State, v *argonv1.Volume, count int) Replicas {
 	want := Replicas{
-		Count: count, NeedBytes: CopyBytes(st, v), SizeBytes: max(v.GetSizeBytes(), v.GetWantedBytes()),
+		Count: count, NeedBytes: CopyBytes(st, v), SizeBytes: max(v.GetSizeBytes(), v.GetDesiredSizeBytes()),
 		Near: BaseServers(st, v), Coming: BaseComing(st, v), Storage: v.GetStorage(),
 	}
 	for _, r := range v.GetReplicas() {

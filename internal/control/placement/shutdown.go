@@ -79,7 +79,7 @@ func (c shutdownCheck) voteCanMove(voters []string) bool {
 	}
 	eligible, up, successor := 0, 0, false
 	for id, s := range c.st.Servers.All() {
-		if s.GetNeverVotes() {
+		if s.GetNoVote() {
 			continue
 		}
 		if eligible++; Alive(c.st, id) {
@@ -156,7 +156,7 @@ func VoterIDs(st *catalog.State) (catalogVoters, appVoters []string) {
 	for _, s := range st.Voters() {
 		catalogVoters = append(catalogVoters, s.GetMeta().GetId())
 	}
-	for _, m := range st.Cluster.GetKeys().GetMembers() {
+	for _, m := range st.Cluster.GetAppEtcd().GetMembers() {
 		if m.GetMemberId() != 0 && !m.GetLearner() {
 			appVoters = append(appVoters, m.GetServerId())
 		}

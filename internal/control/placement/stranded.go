@@ -42,7 +42,7 @@ func (t rehearsal) move(v *argonv1.Volume) bool {
 		return false
 	}
 	want := More(t.st, v, 1)
-	if len(want.Never) >= int(v.GetReplicasWanted()) {
+	if len(want.Never) >= int(v.GetDesiredReplicas()) {
 		return true
 	}
 	found, _ := t.PlaceReplicas(want)

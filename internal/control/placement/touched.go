@@ -48,9 +48,9 @@ func (t touched) by(st *catalog.State, r catalog.Ref) {
 		a := st.Machines.Get(r.ID).GetAssignment()
 		t[a.GetServerId()], t[a.GetMigration().GetToServerId()] = struct{}{}, struct{}{}
 	case catalog.KindVolume:
-		t.holders(st.Volumes.Get(r.ID))
+		t.primaries(st.Volumes.Get(r.ID))
 		for c := range st.ClonesOfVolume(r.ID) { // what is still copied of them depends on its size
-			t.holders(c)
+			t.primaries(c)
 		}
 	case catalog.KindImage:
 		for _, c := range st.Images.Get(r.ID).GetCopies() {
@@ -61,14 +61,14 @@ func (t touched) by(st *catalog.State, r catalog.Ref) {
 		for v := range st.VolumesOn(r.ID) {
 			for _, replica := range v.GetReplicas() {
 				if !record.InSync(replica) {
-					t.holders(v)
+					t.primaries(v)
 				}
 			}
 		}
 	}
 }
 
-func (t touched) holders(v *argonv1.Volume) {
+func (t touched) primaries(v *argonv1.Volume) {
 	for _, r := range v.GetReplicas() {
 		t[r.GetServerId()] = struct{}{}
 	}

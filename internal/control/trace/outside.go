@@ -93,7 +93,7 @@ func (w *walk) leave(on, to *argonv1.Server) bool {
 		return w.stop("network %s is isolated: there is no way out of it", places[0].Name)
 	}
 	w.hop("%s on %s, in no network", w.From.GetMeta().GetName(), w.server(on.GetMeta().GetId()))
-	if why := on.GetClosedNetwork(); why != "" {
+	if why := on.GetNoOutboundReason(); why != "" {
 		return w.stop("machines there open no connections of their own: %s", why)
 	}
 	return w.out(on, w.route())
@@ -137,8 +137,8 @@ func (w *walk) followed(p place, by Route) string {
 }
 
 // follows is the address outside that it is for, if that leads to a machine.
-func (w *walk) follows() *argonv1.Address {
-	for a := range w.st.Addresses.Values() {
+func (w *walk) follows() *argonv1.FloatingIP {
+	for a := range w.st.FloatingIPs.Values() {
 		if slices.Contains(a.GetSpec().GetIps(), w.To.Address.String()) {
 			return a
 		}
@@ -147,7 +147,7 @@ func (w *walk) follows() *argonv1.Address {
 }
 
 // led goes on where such an address leads.
-func (w *walk) led(a *argonv1.Address) bool {
+func (w *walk) led(a *argonv1.FloatingIP) bool {
 	on := w.st.Servers.Get(w.From.GetAssignment().GetServerId())
 	if !w.leave(on, nil) {
 		return false
@@ -158,13 +158,13 @@ func (w *walk) led(a *argonv1.Address) bool {
 	if !w.runs(to) {
 		return false
 	}
-	leads := func(p *argonv1.AddressPort) bool { return p.GetPort() == uint32(w.Port) && p.GetUdp() == w.UDP }
+	leads := func(p *argonv1.FloatingIPPort) bool { return p.GetPort() == uint32(w.Port) && p.GetUdp() == w.UDP }
 	switch ports := target.GetPorts(); {
 	case len(ports) == 0 || slices.ContainsFunc(ports, leads):
 	case w.Port == 0:
 		return w.hop("server %s, which answers there", w.server(to.GetAssignment().GetServerId()))
 	default:
-		return w.stop("address %s does not lead %s there: `argon address set` changes that", name, w.kind())
+		return w.stop("address %s does not lead %s there: `argon floating-ip set` changes that", name, w.kind())
 	}
 	own, _ := record.Behind(w.To.Address, to)
 	for _, there := range w.places(to) {

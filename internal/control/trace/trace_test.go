@@ -27,11 +27,11 @@ func named(name string) *argonv1.Meta { return &argonv1.Meta{Id: name, Name: nam
 // The addresses 192.0.2.50 and, by port 80 only, 192.0.2.51 of office lead to db, .52 to off, .53 to web.
 func cluster() *catalog.State {
 	st := catalog.NewState()
-	for ip, to := range map[string]*argonv1.AddressTarget{
-		"192.0.2.50": {MachineId: "db"}, "192.0.2.51": {MachineId: "db", Ports: []*argonv1.AddressPort{{Port: 80}}}, "192.0.2.52": {MachineId: "off"},
-		"192.0.2.53": {MachineId: "web", Ports: []*argonv1.AddressPort{{Port: 80}}},
+	for ip, to := range map[string]*argonv1.FloatingIPTarget{
+		"192.0.2.50": {MachineId: "db"}, "192.0.2.51": {MachineId: "db", Ports: []*argonv1.FloatingIPPort{{Port: 80}}}, "192.0.2.52": {MachineId: "off"},
+		"192.0.2.53": {MachineId: "web", Ports: []*argonv1.FloatingIPPort{{Port: 80}}},
 	} {
-		st.Addresses.Put(ip, &argonv1.Address{Meta: named("at" + ip[8:]), Spec: &argonv1.AddressSpec{NetworkId: "office", Ips: []string{ip}, To: to}})
+		st.FloatingIPs.Put(ip, &argonv1.FloatingIP{Meta: named("at" + ip[8:]), Spec: &argonv1.FloatingIPSpec{NetworkId: "office", Ips: []string{ip}, To: to}})
 	}
 	for name, address := range map[string]string{"s1": "192.0.2.1", "s2": "192.0.2.2", "s3": "192.0.2.3"} {
 		st.Servers.Put(name, &argonv1.Server{Meta: named(name), Address: address})
@@ -43,9 +43,9 @@ func cluster() *catalog.State {
 		{Meta: named("shop"), Spec: overlay(&argonv1.Overlay{Subnets: []string{"10.1.0.0/24"}})},
 		{Meta: named("lab"), Spec: overlay(&argonv1.Overlay{Subnets: []string{"10.2.0.0/24"}, Isolated: true})},
 		{Meta: named("routed"), Spec: overlay(&argonv1.Overlay{Subnets: []string{"10.3.0.0/24"}, NoNat: true})},
-		{Meta: named("office"), Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{Lan: &argonv1.Lan{Bridge: "br0"}}}},
+		{Meta: named("office"), Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}},
 	} {
-		n.Number = uint32(i + 1)
+		n.Vni = uint32(i + 1)
 		st.Networks.Put(n.GetMeta().GetName(), n)
 	}
 	for name, where := range map[string]string{
@@ -84,14 +84,14 @@ func overlay(o *argonv1.Overlay) *argonv1.NetworkSpec {
 
 // rules are on what db is sent, and on what web sends.
 func rules(st *catalog.State) {
-	one := func(machine string) []*argonv1.FirewallParty {
-		return []*argonv1.FirewallParty{{Kind: &argonv1.FirewallParty_MachineId{MachineId: machine}}}
+	one := func(machine string) []*argonv1.FirewallPeer {
+		return []*argonv1.FirewallPeer{{Kind: &argonv1.FirewallPeer_MachineId{MachineId: machine}}}
 	}
 	const allow, deny = argonv1.FirewallAction_FIREWALL_ACTION_ALLOW, argonv1.FirewallAction_FIREWALL_ACTION_DENY
 	for i, r := range []*argonv1.FirewallRule{
 		{Meta: named("web-db"), Spec: &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: allow, From: one("web"), To: one("db"), Ports: []*argonv1.PortRange{{First: 5432}}}},
 		{Meta: named("no-db"), Spec: &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: deny, To: one("db")}},
-		{Meta: named("no-smtp"), Spec: &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: deny, Out: true, From: one("web"), Ports: []*argonv1.PortRange{{First: 25}}}},
+		{Meta: named("no-smtp"), Spec: &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: deny, Egress: true, From: one("web"), Ports: []*argonv1.PortRange{{First: 25}}}},
 	} {
 		r.Spec.Priority = uint32(i + 1)
 		st.Firewall.Put(r.GetMeta().GetName(), r)
@@ -137,7 +137,7 @@ func TestTrace(t *testing.T) {
 		{"web", "192.0.2.50", 80, web + "out of s1, with its address 192.0.2.1; address at50, which leads to db; db (10.1.0.3, mac-of-db) on s2"},
 		{"desk", "192.0.2.51", 80, "desk (mac-of-desk) on s1; bridge br0 of s1, for network office; the network outside; address at51, which leads to db; db (10.1.0.3, mac-of-db) on s2"},
 		{"web", "192.0.2.51", 0, web + "out of s1, with its address 192.0.2.1; address at51, which leads to db; server s2, which answers there"},
-		{"web", "192.0.2.51", 22, web + "out of s1, with its address 192.0.2.1; address at51, which leads to db; STOPPED address at51 does not lead TCP 22 there: `argon address set` changes that"},
+		{"web", "192.0.2.51", 22, web + "out of s1, with its address 192.0.2.1; address at51, which leads to db; STOPPED address at51 does not lead TCP 22 there: `argon floating-ip set` changes that"},
 		{"web", "192.0.2.52", 80, web + "out of s1, with its address 192.0.2.1; address at52, which leads to off; STOPPED machine off does not run"},
 		{"db", "192.0.2.77", 80, db + "out of s2, with the address 192.0.2.50, which leads to it; 192.0.2.77, outside: Argon knows no more"},
 		{"db", "198.51.100.7", 80, db + "out of s2, with its address 203.0.113.1; 198.51.100.7, outside: Argon knows no more"},

@@ -24,7 +24,7 @@ func Assign(a *argonv1.Assignment, serverID string) {
 // Unassign takes a workload that rests off its server.
 func Unassign(a *argonv1.Assignment) {
 	if a.GetServerId() != "" {
-		a.RanOn = a.GetServerId()
+		a.LastServerId = a.GetServerId()
 	}
 	a.ServerId, a.Move = "", nil
 }

@@ -84,10 +84,10 @@ func TestOrdersEnd(t *testing.T) {
 	if Assign(a, "b"); a.GetMove().GetFromServerId() != "a" {
 		t.Errorf("nobody knows any more where it came from: %v", a)
 	}
-	if Unassign(a); a.GetMove() != nil || a.GetServerId() != "" || a.GetRanOn() != "b" {
+	if Unassign(a); a.GetMove() != nil || a.GetServerId() != "" || a.GetLastServerId() != "b" {
 		t.Errorf("after it was taken off its server: %v", a)
 	}
-	if Unassign(a); a.GetRanOn() != "b" {
+	if Unassign(a); a.GetLastServerId() != "b" {
 		t.Errorf("it forgot where it ran: %v", a)
 	}
 }

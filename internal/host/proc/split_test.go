@@ -35,16 +35,16 @@ func (a *all) Exit(id string) *Exit { return &Exit{ID: id, Code: 3} }
 // Two who share a runner see, end and start their own only.
 func TestSplit(t *testing.T) {
 	shared := &all{}
-	programs, machines := Split(shared, "program-")
-	for _, r := range []Runner{programs, machines} {
+	apps, machines := Split(shared, "app-")
+	for _, r := range []Runner{apps, machines} {
 		if _, err := r.Start(t.Context(), Process{ID: "a"}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if !slices.Equal(shared.ids, []string{"program-a", "a"}) {
+	if !slices.Equal(shared.ids, []string{"app-a", "a"}) {
 		t.Errorf("there are %q", shared.ids)
 	}
-	for i, r := range []Runner{programs, machines} {
+	for i, r := range []Runner{apps, machines} {
 		if got, err := r.List(t.Context()); err != nil || !slices.Equal(got, []Running{{ID: "a", PID: i + 1}}) {
 			t.Errorf("one sees %v, %v", got, err)
 		}
@@ -52,7 +52,7 @@ func TestSplit(t *testing.T) {
 			t.Errorf("one's exit is %+v", got)
 		}
 	}
-	if err := programs.Kill(t.Context(), "a"); err != nil {
+	if err := apps.Kill(t.Context(), "a"); err != nil {
 		t.Fatal(err)
 	}
 	if !slices.Equal(shared.ids, []string{"a"}) {

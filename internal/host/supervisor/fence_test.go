@@ -386,7 +386,7 @@ func TestKillFindsAStart(t *testing.T) {
 	cancel()
 	c.begin(gone, request{Seq: 2, Op: opKill, ID: "a"})()
 	start()
-	for deadline := time.Now().Add(patience); !g.Empty() && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(timeout); !g.Empty() && time.Now().Before(deadline); {
 		time.Sleep(time.Millisecond)
 	}
 	if list := g.List(); len(list) != 0 {

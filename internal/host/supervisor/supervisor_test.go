@@ -32,7 +32,7 @@ const (
 	// mountsName holds other mounts than there are, watchdogName a watchdog.
 	mountsName   = "ARGON_GUARD_TEST_MOUNTS"
 	watchdogName = "ARGON_GUARD_TEST_WATCHDOG"
-	patience     = 30 * time.Second // a hang, not a measure
+	timeout      = 30 * time.Second // a hang, not a measure
 	finalCode    = 3
 )
 
@@ -265,7 +265,7 @@ func (w *world) ask(format string, args ...any) string {
 			return false
 		}
 		defer nc.Close()
-		_ = nc.SetDeadline(time.Now().Add(patience))
+		_ = nc.SetDeadline(time.Now().Add(timeout))
 		fmt.Fprintf(nc, format+"\n", args...)
 		reply, err = bufio.NewReader(nc).ReadString('\n')
 		return err == nil
@@ -299,9 +299,9 @@ func (w *world) startFor(lease time.Duration, id string) (pid int) {
 
 func (w *world) until(what string, f func() bool) {
 	w.t.Helper()
-	for deadline := time.Now().Add(patience); !f(); time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(timeout); !f(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			w.t.Fatalf("not so after %v: %s", patience, what)
+			w.t.Fatalf("not so after %v: %s", timeout, what)
 		}
 	}
 }

@@ -75,9 +75,9 @@ func BootsFromNetwork(m *argonv1.Model, once argonv1.BootFrom) bool {
 	return Of(m).GetBoot() == argonv1.BootFrom_BOOT_FROM_NETWORK || once == argonv1.BootFrom_BOOT_FROM_NETWORK
 }
 
-// Card is what a guest finds its interfaces on.
-func Card(m *argonv1.Model) hypervisor.Card {
-	return hypervisor.Card(unless(record.Word(Of(m).GetCard()), "virtio"))
+// NIC is what a guest finds its interfaces on.
+func NIC(m *argonv1.Model) hypervisor.NIC {
+	return hypervisor.NIC(unless(record.Word(Of(m).GetNic()), "virtio"))
 }
 
 // unless is a word, or nothing for the one that goes without saying.

@@ -16,15 +16,15 @@ import (
 type Had struct {
 	// Bus is that of its boot disk, and Card its first network card, by the words of QEMU, libvirt or an
 	// OVF; empty: not said.
-	Bus, Card                       string
+	Bus, NIC                        string
 	Q35, LocalTime, TPM, SecureBoot bool
 }
 
 // Nearest is the model with which a guest most likely boots. notes say what is other than it was.
 func Nearest(h Had) (m *argonv1.Model, notes []string) {
 	bus, sameBus := nearestBus(h)
-	card, sameCard := nearestCard(h.Card)
-	m = &argonv1.Model{Chipset: pc, DiskBus: bus, Card: card}
+	nic, sameNIC := nearestNIC(h.NIC)
+	m = &argonv1.Model{Chipset: pc, DiskBus: bus, Nic: nic}
 	switch bus {
 	case ide, scsi:
 		m.Profile = "legacy"
@@ -46,8 +46,8 @@ func Nearest(h Had) (m *argonv1.Model, notes []string) {
 	if !sameBus {
 		notes = append(notes, fmt.Sprintf("its disks were on %.30q, and are on %s here", h.Bus, record.Word(bus)))
 	}
-	if !sameCard {
-		notes = append(notes, fmt.Sprintf("its network card was %.30q, and is %s here", h.Card, record.Word(card)))
+	if !sameNIC {
+		notes = append(notes, fmt.Sprintf("its network card was %.30q, and is %s here", h.NIC, record.Word(nic)))
 	}
 	return m, notes
 }
@@ -70,14 +70,14 @@ func nearestBus(h Had) (bus argonv1.DiskBus, same bool) {
 	return sata, false
 }
 
-func nearestCard(word string) (card argonv1.CardModel, same bool) {
+func nearestNIC(word string) (nic argonv1.NicModel, same bool) {
 	word = strings.ToLower(word)
 	if word == "" {
-		return argonv1.CardModel_CARD_MODEL_UNSPECIFIED, true
+		return argonv1.NicModel_NIC_MODEL_UNSPECIFIED, true
 	}
-	for _, card := range []argonv1.CardModel{argonv1.CardModel_CARD_MODEL_VIRTIO, e1000e, e1000, rtl8139, pcnet, argonv1.CardModel_CARD_MODEL_NE2K} {
-		if strings.HasPrefix(word, record.Word(card)) {
-			return card, true
+	for _, nic := range []argonv1.NicModel{argonv1.NicModel_NIC_MODEL_VIRTIO, e1000e, e1000, rtl8139, pcnet, argonv1.NicModel_NIC_MODEL_NE2K} {
+		if strings.HasPrefix(word, record.Word(nic)) {
+			return nic, true
 		}
 	}
 	return e1000, false

@@ -45,13 +45,13 @@ const (
 	nvme    = argonv1.DiskBus_DISK_BUS_NVME
 	sata    = argonv1.DiskBus_DISK_BUS_SATA
 	ide     = argonv1.DiskBus_DISK_BUS_IDE
-	e1000e  = argonv1.CardModel_CARD_MODEL_E1000E
-	e1000   = argonv1.CardModel_CARD_MODEL_E1000
-	rtl8139 = argonv1.CardModel_CARD_MODEL_RTL8139
-	pcnet   = argonv1.CardModel_CARD_MODEL_PCNET
+	e1000e  = argonv1.NicModel_NIC_MODEL_E1000E
+	e1000   = argonv1.NicModel_NIC_MODEL_E1000
+	rtl8139 = argonv1.NicModel_NIC_MODEL_RTL8139
+	pcnet   = argonv1.NicModel_NIC_MODEL_PCNET
 	usb     = argonv1.Pointer_POINTER_USB
 	ps2     = argonv1.Pointer_POINTER_PS2
-	cirrus  = argonv1.Screen_SCREEN_CIRRUS
+	cirrus  = argonv1.VideoModel_VIDEO_MODEL_CIRRUS
 	tpm     = argonv1.Tpm_TPM_ON
 	secure  = argonv1.SecureBoot_SECURE_BOOT_ON
 	local   = argonv1.Clock_CLOCK_LOCAL
@@ -63,11 +63,11 @@ func Profiles() []Profile {
 		{Usual, "Linux since 2.6.25, and others that have drivers for virtual machines", []Line{
 			{pc, "starts quickest, and takes disks and cards while it runs"},
 			{virtio, "the fastest"},
-			{argonv1.CardModel_CARD_MODEL_VIRTIO, "the fastest"},
+			{argonv1.NicModel_NIC_MODEL_VIRTIO, "the fastest"},
 			{argonv1.Pointer_POINTER_VIRTIO, "is where the viewer's is"},
 			{argonv1.Clock_CLOCK_UTC, "what all but Windows and DOS expect"},
 			{argonv1.BootFrom_BOOT_FROM_DISK, "a CD comes next: that installs onto an empty disk"},
-			{argonv1.Screen_SCREEN_VGA, "every system has it"},
+			{argonv1.VideoModel_VIDEO_MODEL_VGA, "every system has it"},
 			{argonv1.Keyboard_KEYBOARD_PS2, "every system has it"},
 			{argonv1.Tpm_TPM_OFF, "few need one"},
 			{argonv1.SecureBoot_SECURE_BOOT_OFF, "not all are signed"},

@@ -34,11 +34,11 @@ func TestProfiles(t *testing.T) {
 }
 
 func TestOf(t *testing.T) {
-	m := &argonv1.Model{Profile: "legacy", Card: pcnet}
-	if got := Of(m); got.GetCard() != pcnet || got.GetDiskBus() != ide || got.GetChipset() != pc {
+	m := &argonv1.Model{Profile: "legacy", Nic: pcnet}
+	if got := Of(m); got.GetNic() != pcnet || got.GetDiskBus() != ide || got.GetChipset() != pc {
 		t.Errorf("what was said is not so: %v", got)
 	}
-	if got := Guest(nil, nil); got != (hypervisor.Model{}) || Disk(nil, 0) != hypervisor.VirtIO || Card(nil) != hypervisor.VirtIOCard {
+	if got := Guest(nil, nil); got != (hypervisor.Model{}) || Disk(nil, 0) != hypervisor.VirtIO || NIC(nil) != hypervisor.VirtIONIC {
 		t.Errorf("a machine that says nothing gets %+v", got)
 	}
 	for _, tt := range []struct {

@@ -52,7 +52,7 @@ func (g *guest) setBootIndex(ctx context.Context, s hypervisor.Spec, of hypervis
 	case of == hypervisor.FromCD && s.Model.CDDrive:
 		device = peripherals + cdID
 	case of == hypervisor.FromNetwork && slices.ContainsFunc(s.Networks, func(n hypervisor.Network) bool { return n.BootROM }):
-		device = peripherals + cardID(0)
+		device = peripherals + nicID(0)
 	case of == hypervisor.FromFloppy && s.Model.FloppyDrive:
 		var bus string
 		if err := g.executeWith(ctx, "qom-get", map[string]string{"path": peripherals + floppyID, "property": "parent_bus"}, &bus); err != nil {

@@ -245,7 +245,7 @@ func networkDevice(n hypervisor.Network, chipset hypervisor.Chipset) properties 
 	if chipset == hypervisor.Q35 {
 		place = property{"bus", portID(n.Slot)}
 	}
-	p := properties{{"driver", cards[n.Card]}, {"id", cardID(n.Slot)}, {"netdev", networkID(n.Slot)}, place}
+	p := properties{{"driver", nics[n.NIC]}, {"id", nicID(n.Slot)}, {"netdev", networkID(n.Slot)}, place}
 	if n.BootROM {
 		p = append(p, property{"bootindex", bootLater[hypervisor.FromNetwork]})
 	} else {
@@ -254,13 +254,13 @@ func networkDevice(n hypervisor.Network, chipset hypervisor.Chipset) properties 
 	if n.MAC != "" {
 		p = append(p, property{"mac", n.MAC})
 	}
-	if n.MTU > 0 && n.Card == hypervisor.VirtIOCard { // the others can't be told
+	if n.MTU > 0 && n.NIC == hypervisor.VirtIONIC { // the others can't be told
 		p = append(p, property{"host_mtu", n.MTU})
 	}
 	return p
 }
 
-func cardID(slot int) string { return fmt.Sprintf("card%d", slot) }
+func nicID(slot int) string { return fmt.Sprintf("card%d", slot) }
 
 // escape makes a value of an option: a comma would end it.
 func escape(s string) string { return strings.ReplaceAll(s, ",", ",,") }

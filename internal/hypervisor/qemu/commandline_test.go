@@ -38,7 +38,7 @@ func TestCommandLine(t *testing.T) {
 			ID: "g", Name: "web", CPUs: 1, MemoryBytes: 128 << 20, Acceleration: hypervisor.KVM, Processor: hypervisor.V3, Dir: "/run/g",
 			Model:    hypervisor.Model{Chipset: hypervisor.Q35, Pointer: hypervisor.USB, LocalTime: true, CDDrive: true, Plain: true},
 			Disks:    []hypervisor.Disk{{Socket: "/run/v.nbd", Export: "v", Serial: "0", Bus: hypervisor.SATA}, {Slot: 1, Socket: "/run/c.nbd", Export: "c", Serial: "1", Bus: hypervisor.CDDrive}},
-			Networks: []hypervisor.Network{{Card: hypervisor.E1000E}},
+			Networks: []hypervisor.Network{{NIC: hypervisor.E1000E}},
 		},
 		"kvm": {ID: "g", Name: "a,b", CPUs: 1, MemoryBytes: 128 << 20, Acceleration: hypervisor.KVM, Dir: "/run/a,b/g"},
 	} {

@@ -15,8 +15,8 @@ import (
 // Guests do the same whatever hardware they find.
 func TestConformance(t *testing.T) {
 	models := []*argonv1.Model{ // what no profile has
-		{DiskBus: argonv1.DiskBus_DISK_BUS_SCSI, Card: argonv1.CardModel_CARD_MODEL_NE2K},
-		{DiskBus: argonv1.DiskBus_DISK_BUS_SATA, Screen: argonv1.Screen_SCREEN_VMWARE, Keyboard: argonv1.Keyboard_KEYBOARD_USB},
+		{DiskBus: argonv1.DiskBus_DISK_BUS_SCSI, Nic: argonv1.NicModel_NIC_MODEL_NE2K},
+		{DiskBus: argonv1.DiskBus_DISK_BUS_SATA, Screen: argonv1.VideoModel_VIDEO_MODEL_VMWARE, Keyboard: argonv1.Keyboard_KEYBOARD_USB},
 		{Chipset: argonv1.Chipset_CHIPSET_Q35},
 		{DiskBus: argonv1.DiskBus_DISK_BUS_NVME},
 		{Iothreads: argonv1.Iothreads_IOTHREADS_ON},
@@ -31,7 +31,7 @@ func TestConformance(t *testing.T) {
 
 func conforms(t *testing.T, m *argonv1.Model) {
 	w := newWorld(t)
-	w.spec.Model, w.spec.Disks[0].Bus, w.spec.Networks = hardware.Guest(m, nil), hardware.Disk(&argonv1.MachineSpec{Model: m}, 0), []hypervisor.Network{{Card: hardware.Card(m)}}
+	w.spec.Model, w.spec.Disks[0].Bus, w.spec.Networks = hardware.Guest(m, nil), hardware.Disk(&argonv1.MachineSpec{Model: m}, 0), []hypervisor.Network{{NIC: hardware.NIC(m)}}
 	w.spec.Disks[0].Iothread = hardware.Iothreads(m)
 	hypervisortest.Run(t, hypervisortest.Options{
 		Open: func() (hypervisor.Hypervisor, func()) {

@@ -77,7 +77,7 @@ func (g *guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
 			names[diskNode(slot)] = true
 		}
 	}
-	has := hypervisor.Devices{Disks: slots(names, diskNode, hypervisor.MaxDisks), Networks: slots(names, cardID, hypervisor.MaxNetworks)}
+	has := hypervisor.Devices{Disks: slots(names, diskNode, hypervisor.MaxDisks), Networks: slots(names, nicID, hypervisor.MaxNetworks)}
 	if len(has.Disks) == 0 {
 		return has, fmt.Errorf("guest %s: %w", g.id, hypervisor.ErrOldGuest)
 	}
@@ -180,7 +180,7 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 	if err != nil {
 		return err
 	}
-	if names[cardID(n.Slot)] {
+	if names[nicID(n.Slot)] {
 		return fmt.Errorf("guest %s has a network card in slot %d already", g.id, n.Slot)
 	}
 	g.dropNetwork(ctx, n.Slot) // what was left of one before
@@ -228,7 +228,7 @@ func (g *guest) dropNetwork(ctx context.Context, slot int) {
 
 // RemoveNetwork implements hypervisor.Plugger.
 func (g *guest) RemoveNetwork(ctx context.Context, slot int) error {
-	if err := g.unplug(ctx, cardID(slot)); err != nil {
+	if err := g.unplug(ctx, nicID(slot)); err != nil {
 		return err
 	}
 	g.dropNetwork(ctx, slot)

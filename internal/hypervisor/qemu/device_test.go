@@ -38,15 +38,15 @@ func TestDevices(t *testing.T) {
 		}
 	}
 	has([]int{0}, []int{0})
-	card := hypervisor.Network{Slot: 2, MAC: "52:54:00:00:00:07"}
-	if err := errors.Join(g.AddDisk(t.Context(), d), g.AddNetwork(t.Context(), card)); err != nil {
+	nic := hypervisor.Network{Slot: 2, MAC: "52:54:00:00:00:07"}
+	if err := errors.Join(g.AddDisk(t.Context(), d), g.AddNetwork(t.Context(), nic)); err != nil {
 		t.Fatal(err)
 	}
 	has([]int{0, 4}, []int{0, 2})
 	if err := g.AddDisk(t.Context(), d); err == nil {
 		t.Error("two disks in one place")
 	}
-	if err := g.AddNetwork(t.Context(), card); err == nil {
+	if err := g.AddNetwork(t.Context(), nic); err == nil {
 		t.Error("two cards in one place")
 	}
 	more.Grow(3 << 20)
@@ -55,7 +55,7 @@ func TestDevices(t *testing.T) {
 	}
 	for range 2 {
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-		disk, network := g.RemoveDisk(ctx, d.Slot), g.RemoveNetwork(ctx, card.Slot)
+		disk, network := g.RemoveDisk(ctx, d.Slot), g.RemoveNetwork(ctx, nic.Slot)
 		cancel()
 		if !errors.Is(disk, hypervisor.ErrHeld) || !errors.Is(network, hypervisor.ErrHeld) && !errors.Is(network, context.DeadlineExceeded) {
 			t.Fatalf("got %v and %v", disk, network)

@@ -105,9 +105,9 @@ func diskOn(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 	return properties{{"driver", "virtio-blk-pci"}, addr(slotDisk + d.Slot)}
 }
 
-// cards are the drivers of network cards.
-var cards = map[hypervisor.Card]string{
-	hypervisor.VirtIOCard: "virtio-net-pci", hypervisor.E1000E: "e1000e", hypervisor.E1000: "e1000",
+// nics are the drivers of network cards.
+var nics = map[hypervisor.NIC]string{
+	hypervisor.VirtIONIC: "virtio-net-pci", hypervisor.E1000E: "e1000e", hypervisor.E1000: "e1000",
 	hypervisor.RTL8139: "rtl8139", hypervisor.PCnet: "pcnet", hypervisor.NE2K: "ne2k_pci",
 }
 

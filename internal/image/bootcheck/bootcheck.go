@@ -17,7 +17,7 @@ type Report struct {
 	kernel  string
 	drivers map[string]bool
 	// disks and cards are named by where they were.
-	disks, cards []mention
+	disks, nics []mention
 }
 
 // mention is a device's name in a file.
@@ -57,7 +57,7 @@ func (r Report) Advice(machine, on string) (lines []string) {
 		}
 		lines = append(r.obstacles(buses[i]), way)
 	}
-	for _, c := range r.cards {
+	for _, c := range r.nics {
 		lines = append(lines, fmt.Sprintf("its %s has the card %s, which may have another name here: see `ip link` on its console", c.file, c.name))
 	}
 	return lines

@@ -22,7 +22,7 @@ var (
 	notAtBoot   = regexp.MustCompile(`\b(noauto|nofail)\b`)
 	firstKernel = regexp.MustCompile(`(?m)^\s*(?:linux\w*|kernel)\s.*`)
 	asRoot      = regexp.MustCompile(`\broot=` + diskByPlace)
-	cardByPlace = regexp.MustCompile(`(?m)^[^#\n]*?\b(en[ops]\d\w{0,11}|em\d|p\dp\d)\b`)
+	nicByPlace  = regexp.MustCompile(`(?m)^[^#\n]*?\b(en[ops]\d\w{0,11}|em\d|p\dp\d)\b`)
 	plainName   = regexp.MustCompile(`^[\w@][\w.+~-]{0,99}$`)
 	digits      = regexp.MustCompile(`\d+`)
 )
@@ -101,7 +101,7 @@ func (r *Report) readEtc(etc dir) {
 	}
 	for _, file := range files {
 		if text := etc.text(file); !strings.Contains(text, "set-name:") { // netplan gives the name itself
-			r.cards = add(r.cards, "/etc/"+file, cardByPlace.FindStringSubmatch(text+"\n"+file))
+			r.nics = add(r.nics, "/etc/"+file, nicByPlace.FindStringSubmatch(text+"\n"+file))
 		}
 	}
 }

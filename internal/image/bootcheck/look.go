@@ -55,9 +55,9 @@ func lookAtExports(ctx context.Context, uris []string) (Report, error) {
 
 // Look reads a machine's disks. It needs FUSE and grub-fstest.
 func Look(ctx context.Context, disks []*io.SectionReader) (Report, error) {
-	program, err := exec.LookPath("grub-fstest")
+	app, err := exec.LookPath("grub-fstest")
 	if err != nil {
-		if program, err = exec.LookPath("grub2-fstest"); err != nil {
+		if app, err = exec.LookPath("grub2-fstest"); err != nil {
 			return Report{}, errors.New("that needs grub-fstest: install grub-common")
 		}
 	}
@@ -69,14 +69,14 @@ func Look(ctx context.Context, disks []*io.SectionReader) (Report, error) {
 	}
 	defer hide()
 	top := dir{run: func(read func(io.Reader) error, args ...string) error {
-		return run(box.Command(ctx, program, slices.Concat([]string{"-c", strconv.Itoa(len(paths))}, paths, args)...), read)
+		return run(box.Command(ctx, app, slices.Concat([]string{"-c", strconv.Itoa(len(paths))}, paths, args)...), read)
 	}}
 	var systems []dir
 	for _, device := range guestDevice.FindAllString(top.output("ls"), -1) {
 		systems = append(systems, dir{top.run, device})
 	}
 	if len(systems) == 0 {
-		return Report{}, fmt.Errorf("%s can't read %s", program, paths[0])
+		return Report{}, fmt.Errorf("%s can't read %s", app, paths[0])
 	}
 	return inspect(systems), ctx.Err()
 }

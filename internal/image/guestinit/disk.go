@@ -77,8 +77,8 @@ func enterRoot(device string) error {
 
 // awaitFile waits for a device, which is found after its driver has come.
 func awaitFile(path string) error {
-	const every, patience = 10 * time.Millisecond, time.Minute
-	for range patience / every {
+	const every, timeout = 10 * time.Millisecond, time.Minute
+	for range timeout / every {
 		if _, err := os.Stat(path); err == nil {
 			return nil
 		}

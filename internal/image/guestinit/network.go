@@ -23,49 +23,49 @@ var forAll = map[string]string{"ip_unprivileged_port_start": "0", "ping_group_ra
 
 // connect gives all network cards their addresses, those that come later, too, for as long as the
 // machine runs. It returns when the first address has come, or patience is over.
-func connect(patience time.Duration) error {
+func connect(timeout time.Duration) error {
 	for name, value := range forAll {
 		if err := os.WriteFile(filepath.Join("/proc/sys/net/ipv4", name), []byte(value), 0); err != nil {
 			return fmt.Errorf("opening ports to the program: %w", err)
 		}
 	}
-	cards := make(chan netlink.LinkUpdate)
-	if err := netlink.LinkSubscribeWithOptions(cards, nil, netlink.LinkSubscribeOptions{ListExisting: true}); err != nil {
+	nics := make(chan netlink.LinkUpdate)
+	if err := netlink.LinkSubscribeWithOptions(nics, nil, netlink.LinkSubscribeOptions{ListExisting: true}); err != nil {
 		return fmt.Errorf("looking for network cards: %w", err)
 	}
 	first := make(chan struct{}, 1)
 	go func() {
 		known := map[int]bool{}
-		for card := range cards {
-			if i := card.Attrs().Index; card.Header.Type == unix.RTM_NEWLINK && !known[i] {
+		for nic := range nics {
+			if i := nic.Attrs().Index; nic.Header.Type == unix.RTM_NEWLINK && !known[i] {
 				known[i] = true
-				begin(card.Link, first)
+				begin(nic.Link, first)
 			}
 		}
 	}()
 	select {
 	case <-first:
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		fmt.Println("argon: no network has given this machine an address yet")
 	}
 	return nil
 }
 
 // begin has a card used.
-func begin(card netlink.Link, first chan<- struct{}) {
-	about := card.Attrs()
+func begin(nic netlink.Link, first chan<- struct{}) {
+	about := nic.Attrs()
 	// Its addresses are its own: whether others have them need not be found out.
 	err := os.WriteFile(filepath.Join("/proc/sys/net/ipv6/conf", about.Name, "accept_dad"), []byte("0"), 0)
 	if errors.Is(err, os.ErrNotExist) {
 		err = nil // a kernel without IPv6
 	}
-	if err := errors.Join(err, netlink.LinkSetUp(card)); err != nil {
+	if err := errors.Join(err, netlink.LinkSetUp(nic)); err != nil {
 		fmt.Printf("argon: network card %s: %v\n", about.Name, err)
 		return
 	}
 	if about.Flags&net.FlagLoopback == 0 {
-		go keep(card, ask4, first)
-		go keep(card, ask6, first)
+		go keep(nic, ask4, first)
+		go keep(nic, ask6, first)
 	}
 }
 
@@ -82,23 +82,23 @@ type lease struct {
 const askAgain = 10 * time.Second
 
 // keep asks for an address until there is one, and again before it is over, until the card is gone.
-func keep(card netlink.Link, ask func(context.Context, string) (lease, error), first chan<- struct{}) {
+func keep(nic netlink.Link, ask func(context.Context, string) (lease, error), first chan<- struct{}) {
 	var has lease
 	for {
-		if _, err := netlink.LinkByIndex(card.Attrs().Index); err != nil {
+		if _, err := netlink.LinkByIndex(nic.Attrs().Index); err != nil {
 			return
 		}
-		l, err := ask(context.Background(), card.Attrs().Name)
+		l, err := ask(context.Background(), nic.Attrs().Name)
 		if err != nil {
 			time.Sleep(askAgain)
 			continue
 		}
 		if has.address.IPNet != nil && !has.address.Equal(l.address) {
-			_ = netlink.AddrDel(card, &has.address) // it may be another's now
+			_ = netlink.AddrDel(nic, &has.address) // it may be another's now
 		}
 		has = l
-		if err := l.use(card); err != nil {
-			fmt.Printf("argon: network card %s: %v\n", card.Attrs().Name, err)
+		if err := l.use(nic); err != nil {
+			fmt.Printf("argon: network card %s: %v\n", nic.Attrs().Name, err)
 		}
 		select {
 		case first <- struct{}{}:
@@ -109,12 +109,12 @@ func keep(card netlink.Link, ask func(context.Context, string) (lease, error), f
 }
 
 // use gives a card what was given.
-func (l lease) use(card netlink.Link) error {
-	if err := netlink.AddrReplace(card, &l.address); err != nil {
+func (l lease) use(nic netlink.Link) error {
+	if err := netlink.AddrReplace(nic, &l.address); err != nil {
 		return fmt.Errorf("address %s: %w", l.address.IPNet, err)
 	}
 	if l.gateway != nil {
-		if err := netlink.RouteReplace(&netlink.Route{LinkIndex: card.Attrs().Index, Gw: l.gateway, Priority: card.Attrs().Index}); err != nil {
+		if err := netlink.RouteReplace(&netlink.Route{LinkIndex: nic.Attrs().Index, Gw: l.gateway, Priority: nic.Attrs().Index}); err != nil {
 			return fmt.Errorf("route by %s: %w", l.gateway, err)
 		}
 	}
@@ -132,8 +132,8 @@ func (l lease) use(card netlink.Link) error {
 }
 
 // ask4 asks for an address of IPv4.
-func ask4(ctx context.Context, card string) (l lease, err error) {
-	c, err := nclient4.New(card)
+func ask4(ctx context.Context, nic string) (l lease, err error) {
+	c, err := nclient4.New(nic)
 	if err != nil {
 		return l, err
 	}
@@ -154,8 +154,8 @@ func ask4(ctx context.Context, card string) (l lease, err error) {
 }
 
 // ask6 asks for one of IPv6. The way out is told by routers, to the kernel.
-func ask6(ctx context.Context, card string) (l lease, err error) {
-	c, err := nclient6.New(card)
+func ask6(ctx context.Context, nic string) (l lease, err error) {
+	c, err := nclient6.New(nic)
 	if err != nil {
 		return l, err
 	}

@@ -65,14 +65,14 @@ func run() error {
 	if err := about.tellName(); err != nil {
 		return err
 	}
-	if err := connect(networkPatience); err != nil {
+	if err := connect(networkTimeout); err != nil {
 		return err
 	}
 	return runProgram(o, who)
 }
 
-// networkPatience is how long a program waits for a first address. Without any it runs all the same.
-const networkPatience = 30 * time.Second
+// networkTimeout is how long a program waits for a first address. Without any it runs all the same.
+const networkTimeout = 30 * time.Second
 
 // loadDrivers loads modules in the order of their names. That one has nothing to do here is no
 // mistake.

@@ -28,9 +28,9 @@ type Host struct {
 	// Shell runs sh there, as somebody who may read its disks, with the script that it gets: such as
 	// "ssh", "root@old", "sh -s".
 	Shell []string
-	// Patience is for how long it may send nothing while its disk is read; 0: five minutes. A connection that
+	// Timeout is for how long it may send nothing while its disk is read; 0: five minutes. A connection that
 	// is cut without a word, by a firewall or with the host's power, would be waited for for hours.
-	Patience time.Duration
+	Timeout time.Duration
 }
 
 // BlockSize is how much is compared at once, in bytes: a checksum costs the host a process or two.
@@ -40,7 +40,7 @@ const BlockSize = 4 << 20
 type About struct {
 	System string // as uname has it
 	Size   int64  // of the disk, in bytes
-	Cards  []Card
+	NICs   []NIC
 	UEFI   bool // it is a Linux that was started so
 	sum    checksum
 }
@@ -103,7 +103,7 @@ func (h Host) Look(ctx context.Context, disk string) (About, error) {
 				interfaces = append(interfaces, lines.Text())
 			}
 		}
-		about.Cards = readCards(interfaces, devices)
+		about.NICs = readNICs(interfaces, devices)
 		return lines.Err()
 	})
 	switch {
@@ -174,21 +174,21 @@ func (h Host) run(ctx context.Context, script string, read func(io.Reader) error
 func (h Host) read(ctx context.Context, script string, read func(io.Reader) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	patience := cmp.Or(h.Patience, 5*time.Minute)
+	timeout := cmp.Or(h.Timeout, 5*time.Minute)
 	return h.run(ctx, script, func(out io.Reader) error {
-		return read(watched{out, patience, func() { cancel(fmt.Errorf("the host has sent nothing for %s", patience)) }})
+		return read(watched{out, timeout, func() { cancel(fmt.Errorf("the host has sent nothing for %s", timeout)) }})
 	})
 }
 
 // watched gives up on a read that takes too long. The time between reads is the volume's, and does not count.
 type watched struct {
-	from     io.Reader
-	patience time.Duration
-	giveUp   func()
+	from    io.Reader
+	timeout time.Duration
+	giveUp  func()
 }
 
 func (w watched) Read(p []byte) (int, error) {
-	defer time.AfterFunc(w.patience, w.giveUp).Stop()
+	defer time.AfterFunc(w.timeout, w.giveUp).Stop()
 	return w.from.Read(p)
 }
 

@@ -97,7 +97,7 @@ func TestCopyBreaksOff(t *testing.T) {
 		"dropped within a block":  {Host{Shell: whileCopying("sh -s 2>/dev/null | head -c 6000000; " + drops)}, "Connection reset by peer", 2},
 		"ended without a word":    {Host{Shell: whileCopying("sh -s 2>/dev/null | head -c 6000000")}, "ceased to answer", 2},
 		"a bad sector":            {Host{Shell: whileCopying(`sed 's/dd if/[ $n != 2 ] \&\& &/' | sh -s`)}, "can't read its block 2", 1},
-		"silent for ever":         {Host{Shell: []string{"/bin/sh", "-c", "exec sleep 100000"}, Patience: time.Millisecond}, "has sent nothing", 3},
+		"silent for ever":         {Host{Shell: []string{"/bin/sh", "-c", "exec sleep 100000"}, Timeout: time.Millisecond}, "has sent nothing", 3},
 	} {
 		volume := make(memory, len(content))
 		if _, err := c.host.Copy(t.Context(), disk, about, volume, quiet); err == nil || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), "begin again") {

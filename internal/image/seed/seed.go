@@ -43,7 +43,7 @@ var (
 
 // Check refuses, with an ErrBad, what cloud-init would refuse or ignore without
 // anybody noticing, and what is too much.
-func Check(b *argonv1.FirstBoot) error {
+func Check(b *argonv1.CloudInit) error {
 	if n := Size(b); n > MaxBytes {
 		return bad("all that is given for the first boot has %d bytes: at most %d; have the rest fetched with #include", n, MaxBytes)
 	}
@@ -68,7 +68,7 @@ func Check(b *argonv1.FirstBoot) error {
 }
 
 // Size is how much of MaxBytes is used.
-func Size(b *argonv1.FirstBoot) int {
+func Size(b *argonv1.CloudInit) int {
 	n := len(b.GetUser()) + len(b.GetPasswordHash()) + len(b.GetUserData()) + len(b.GetNetworkConfig())
 	for _, k := range b.GetSshKeys() {
 		n += len(k)
@@ -123,7 +123,7 @@ type File struct {
 
 // Files are those that a machine's disk has: the same wherever they are made.
 func Files(m *argonv1.Machine) ([]File, error) {
-	b := m.GetSpec().GetFirstBoot()
+	b := m.GetSpec().GetCloudInit()
 	meta, err := yaml.Marshal(map[string]any{
 		"instance-id":    fmt.Sprintf("%s-%d", m.GetMeta().GetId(), b.GetRevision()),
 		"local-hostname": m.GetMeta().GetName(),
@@ -149,7 +149,7 @@ func Files(m *argonv1.Machine) ([]File, error) {
 }
 
 // cloudConfig is what the fields of a first boot mean to cloud-init.
-func cloudConfig(b *argonv1.FirstBoot) ([]byte, error) {
+func cloudConfig(b *argonv1.CloudInit) ([]byte, error) {
 	config := map[string]any{}
 	user := map[string]any{}
 	if name := b.GetUser(); name != "" {

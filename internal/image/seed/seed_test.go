@@ -23,27 +23,27 @@ var folded = strings.Replace(key, " alice", "\n  alice", 1)
 
 func TestCheck(t *testing.T) {
 	for name, c := range map[string]struct {
-		boot *argonv1.FirstBoot
+		boot *argonv1.CloudInit
 		says string // "": it is fine
 	}{
 		"nothing":              {nil, ""},
-		"all":                  {&argonv1.FirstBoot{User: "alice", SshKeys: []string{key, `from="10.*" ` + key}, PasswordHash: "$6$salt$abc/DEF.", UserData: []byte("#cloud-config\na: 1\n"), NetworkConfig: []byte("version: 2\n")}, ""},
-		"a script":             {&argonv1.FirstBoot{UserData: []byte("#!/bin/sh\n\tx: [\n")}, ""},
-		"a strange user":       {&argonv1.FirstBoot{User: "Alice"}, "a-z"},
-		"a user with options":  {&argonv1.FirstBoot{User: "-o"}, "a-z"},
-		"a password":           {&argonv1.FirstBoot{PasswordHash: "secret"}, "openssl passwd"},
-		"a hash and more":      {&argonv1.FirstBoot{PasswordHash: "$6$x$y:\nz"}, "openssl passwd"},
-		"a private key":        {&argonv1.FirstBoot{SshKeys: []string{"-----BEGIN OPENSSH PRIVATE KEY-----"}}, "private"},
-		"a key that is none":   {&argonv1.FirstBoot{SshKeys: []string{"ssh-rsa hello"}}, "no public SSH key"},
-		"a key of another":     {&argonv1.FirstBoot{SshKeys: []string{strings.Replace(key, "ssh-ed25519", "ssh-rsa", 1)}}, "no public SSH key"},
-		"an empty key":         {&argonv1.FirstBoot{SshKeys: []string{""}}, "no public SSH key"},
-		"two keys in one":      {&argonv1.FirstBoot{SshKeys: []string{key + "\n" + key}}, "more than one line"},
-		"many keys":            {&argonv1.FirstBoot{SshKeys: make([]string, 101)}, "at most 100"},
-		"broken configuration": {&argonv1.FirstBoot{UserData: []byte("#cloud-config\na: [\n")}, "user data can't be read"},
-		"broken network":       {&argonv1.FirstBoot{NetworkConfig: []byte("a: [\n")}, "network configuration can't be read"},
-		"a list":               {&argonv1.FirstBoot{NetworkConfig: []byte("- a\n")}, "network configuration can't be read"},
-		"as much as may be":    {&argonv1.FirstBoot{UserData: bytes.Repeat([]byte("x"), MaxBytes)}, ""},
-		"too much":             {&argonv1.FirstBoot{UserData: bytes.Repeat([]byte("x"), MaxBytes), User: "a"}, "at most 65536"},
+		"all":                  {&argonv1.CloudInit{User: "alice", SshKeys: []string{key, `from="10.*" ` + key}, PasswordHash: "$6$salt$abc/DEF.", UserData: []byte("#cloud-config\na: 1\n"), NetworkConfig: []byte("version: 2\n")}, ""},
+		"a script":             {&argonv1.CloudInit{UserData: []byte("#!/bin/sh\n\tx: [\n")}, ""},
+		"a strange user":       {&argonv1.CloudInit{User: "Alice"}, "a-z"},
+		"a user with options":  {&argonv1.CloudInit{User: "-o"}, "a-z"},
+		"a password":           {&argonv1.CloudInit{PasswordHash: "secret"}, "openssl passwd"},
+		"a hash and more":      {&argonv1.CloudInit{PasswordHash: "$6$x$y:\nz"}, "openssl passwd"},
+		"a private key":        {&argonv1.CloudInit{SshKeys: []string{"-----BEGIN OPENSSH PRIVATE KEY-----"}}, "private"},
+		"a key that is none":   {&argonv1.CloudInit{SshKeys: []string{"ssh-rsa hello"}}, "no public SSH key"},
+		"a key of another":     {&argonv1.CloudInit{SshKeys: []string{strings.Replace(key, "ssh-ed25519", "ssh-rsa", 1)}}, "no public SSH key"},
+		"an empty key":         {&argonv1.CloudInit{SshKeys: []string{""}}, "no public SSH key"},
+		"two keys in one":      {&argonv1.CloudInit{SshKeys: []string{key + "\n" + key}}, "more than one line"},
+		"many keys":            {&argonv1.CloudInit{SshKeys: make([]string, 101)}, "at most 100"},
+		"broken configuration": {&argonv1.CloudInit{UserData: []byte("#cloud-config\na: [\n")}, "user data can't be read"},
+		"broken network":       {&argonv1.CloudInit{NetworkConfig: []byte("a: [\n")}, "network configuration can't be read"},
+		"a list":               {&argonv1.CloudInit{NetworkConfig: []byte("- a\n")}, "network configuration can't be read"},
+		"as much as may be":    {&argonv1.CloudInit{UserData: bytes.Repeat([]byte("x"), MaxBytes)}, ""},
+		"too much":             {&argonv1.CloudInit{UserData: bytes.Repeat([]byte("x"), MaxBytes), User: "a"}, "at most 65536"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := Check(c.boot)
@@ -57,27 +57,27 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-func machine(boot *argonv1.FirstBoot) *argonv1.Machine {
-	return &argonv1.Machine{Meta: &argonv1.Meta{Id: "01M", Name: "web"}, Spec: &argonv1.MachineSpec{FirstBoot: boot}}
+func machine(boot *argonv1.CloudInit) *argonv1.Machine {
+	return &argonv1.Machine{Meta: &argonv1.Meta{Id: "01M", Name: "web"}, Spec: &argonv1.MachineSpec{CloudInit: boot}}
 }
 
 func TestFiles(t *testing.T) {
 	own := []byte("#!/bin/sh\n")
 	for name, c := range map[string]struct {
-		boot *argonv1.FirstBoot
+		boot *argonv1.CloudInit
 		want map[string]string
 	}{
-		"only a name": {&argonv1.FirstBoot{Revision: 1}, map[string]string{
+		"only a name": {&argonv1.CloudInit{Revision: 1}, map[string]string{
 			"meta-data": "instance-id: 01M-1\nlocal-hostname: web\n", "user-data": "#cloud-config\n{}\n",
 		}},
-		"a user": {&argonv1.FirstBoot{Revision: 3, User: "alice", SshKeys: []string{key}, PasswordHash: "$6$a$b"}, map[string]string{
+		"a user": {&argonv1.CloudInit{Revision: 3, User: "alice", SshKeys: []string{key}, PasswordHash: "$6$a$b"}, map[string]string{
 			"meta-data": "instance-id: 01M-3\nlocal-hostname: web\n",
 			"user-data": "#cloud-config\nssh_authorized_keys:\n- " + folded + "\nuser:\n  hashed_passwd: $6$a$b\n  lock_passwd: false\n  name: alice\n",
 		}},
-		"root": {&argonv1.FirstBoot{User: "root"}, map[string]string{
+		"root": {&argonv1.CloudInit{User: "root"}, map[string]string{
 			"meta-data": "instance-id: 01M-0\nlocal-hostname: web\n", "user-data": "#cloud-config\ndisable_root: false\nuser:\n  name: root\n",
 		}},
-		"their own": {&argonv1.FirstBoot{SshKeys: []string{key}, UserData: own, NetworkConfig: []byte("version: 2\n")}, map[string]string{
+		"their own": {&argonv1.CloudInit{SshKeys: []string{key}, UserData: own, NetworkConfig: []byte("version: 2\n")}, map[string]string{
 			"meta-data": "instance-id: 01M-0\nlocal-hostname: web\n", "user-data": string(own), "network-config": "version: 2\n",
 			"vendor-data": "#cloud-config\nssh_authorized_keys:\n- " + folded + "\n",
 		}},
@@ -99,7 +99,7 @@ func TestFiles(t *testing.T) {
 // What a user gives can't become more than the value it is.
 func TestNothingEscapes(t *testing.T) {
 	evil := key + "' \"\\ : {[#&*!|> runcmd: [reboot]"
-	files, err := Files(machine(&argonv1.FirstBoot{SshKeys: []string{evil}}))
+	files, err := Files(machine(&argonv1.CloudInit{SshKeys: []string{evil}}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -113,7 +113,7 @@ func TestNothingEscapes(t *testing.T) {
 }
 
 func TestDisk(t *testing.T) {
-	files, err := Files(machine(&argonv1.FirstBoot{Revision: 1, UserData: bytes.Repeat([]byte("u"), MaxBytes), NetworkConfig: []byte("version: 2\n")}))
+	files, err := Files(machine(&argonv1.CloudInit{Revision: 1, UserData: bytes.Repeat([]byte("u"), MaxBytes), NetworkConfig: []byte("version: 2\n")}))
 	if err != nil {
 		t.Fatal(err)
 	}

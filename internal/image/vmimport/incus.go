@@ -74,7 +74,7 @@ func (m *Machine) readIncusIndex(from io.Reader) error {
 	case err != nil:
 		return fmt.Errorf("its index can't be read: %w", err)
 	case index.Type != "virtual-machine":
-		return errors.New("it is no virtual machine: for containers, see `argon program`")
+		return errors.New("it is no virtual machine: for containers, see `argon app`")
 	case index.Optimized:
 		return errors.New("only its own kind of pool can read it: export it without --optimized-storage")
 	}
@@ -103,7 +103,7 @@ func hasAlias(n *yamlv3.Node) bool {
 func (m *Machine) takeIncus(i *incusInstance) {
 	memory, _ := humanize.ParseBytes(i.Config["limits.memory"])
 	h := had{cpus: incusCPUs(i.Config["limits.cpu"]), memoryBytes: cmp.Or(memory, 1<<30), uefi: i.Config["security.csm"] != "true"}
-	h.Q35, h.Card, h.SecureBoot = true, "virtio", i.Config["security.secureboot"] != "false"
+	h.Q35, h.NIC, h.SecureBoot = true, "virtio", i.Config["security.secureboot"] != "false"
 	h.LocalTime = strings.HasPrefix(strings.ToLower(i.Config["image.os"]), "windows")
 	for _, name := range slices.SortedFunc(maps.Keys(i.Devices), numbered) {
 		switch d := i.Devices[name]; {

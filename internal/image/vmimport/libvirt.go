@@ -91,9 +91,9 @@ func (m *Machine) readDomain(from io.Reader) ([]element, error) {
 	h.Q35 = strings.Contains(os.first("type").attr("machine"), "q35")
 	h.LocalTime = domain.first("clock").attr("offset") == "localtime"
 	h.TPM, h.SecureBoot = len(devices.all("tpm")) > 0, os.first("loader").attr("secure") == "yes"
-	for _, card := range devices.all("interface") {
-		h.macs = append(h.macs, card.first("mac").attr("address"))
-		h.Card = cmp.Or(h.Card, card.first("model").attr("type"), "rtl8139")
+	for _, nic := range devices.all("interface") {
+		h.macs = append(h.macs, nic.first("mac").attr("address"))
+		h.NIC = cmp.Or(h.NIC, nic.first("model").attr("type"), "rtl8139")
 	}
 	disks := m.disksOf(devices)
 	if len(disks) > 0 {

@@ -17,7 +17,7 @@ import (
 
 var (
 	proxmoxDisk = regexp.MustCompile(`^(ide|sata|scsi|virtio)\d+$`)
-	proxmoxCard = regexp.MustCompile(`([\w-]+)=((?:\w\w:){5}\w\w)`)
+	proxmoxNIC  = regexp.MustCompile(`([\w-]+)=((?:\w\w:){5}\w\w)`)
 )
 
 func (m *Machine) proxmox(ctx context.Context, from io.Reader) error {
@@ -73,9 +73,9 @@ func (m *Machine) readProxmox(text string, disks []string) []string {
 		h.Bus = cmp.Or(conf["scsihw"], "lsi")
 	}
 	for _, key := range slices.SortedFunc(maps.Keys(conf), numbered) {
-		switch card := proxmoxCard.FindStringSubmatch(conf[key]); {
-		case strings.HasPrefix(key, "net") && card != nil:
-			h.Card, h.macs = cmp.Or(h.Card, card[1]), append(h.macs, card[2])
+		switch nic := proxmoxNIC.FindStringSubmatch(conf[key]); {
+		case strings.HasPrefix(key, "net") && nic != nil:
+			h.NIC, h.macs = cmp.Or(h.NIC, nic[1]), append(h.macs, nic[2])
 		case proxmoxDisk.MatchString(key) && !slices.Contains(disks, key) && !strings.Contains(conf[key], "media=cdrom"):
 			m.note("its disk %s is not in the backup", key)
 		}

@@ -35,11 +35,11 @@ func (m *Machine) take(h had) {
 	model, notes := hardware.Nearest(h.Had)
 	m.Spec.Model, m.Notes = model, append(m.Notes, notes...)
 	for _, text := range h.macs {
-		card := &argonv1.NetworkInterface{}
+		nic := &argonv1.NetworkInterface{}
 		if mac, err := hypervisor.ParseMAC(text); err == nil {
-			card.Mac = mac
+			nic.Mac = mac
 		}
-		m.Spec.Networks = append(m.Spec.Networks, card)
+		m.Spec.Networks = append(m.Spec.Networks, nic)
 	}
 }
 

@@ -53,7 +53,7 @@ func open(t *testing.T, first []byte, others ...string) (summary string, disks [
 		disks = append(disks, string(data))
 	}
 	s, h := m.Spec, hardware.Of(m.Spec.GetModel())
-	words := []string{record.Word(s.GetFirmware()), record.Word(h.GetChipset()), record.Word(h.GetDiskBus()), record.Word(h.GetCard()), record.Word(h.GetClock())}
+	words := []string{record.Word(s.GetFirmware()), record.Word(h.GetChipset()), record.Word(h.GetDiskBus()), record.Word(h.GetNic()), record.Word(h.GetClock())}
 	for _, n := range s.GetNetworks() {
 		words = append(words, n.GetMac())
 	}

@@ -153,7 +153,7 @@ var questions = []bpf.Instruction{
 
 // listen hears the questions that come in at a device, before any rule or bridge does.
 func listen(at *net.Interface) (*os.File, error) {
-	program, err := bpf.Assemble(questions)
+	app, err := bpf.Assemble(questions)
 	if err != nil {
 		return nil, err
 	}
@@ -162,8 +162,8 @@ func listen(at *net.Interface) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	filter := make([]unix.SockFilter, len(program))
-	for i, one := range program {
+	filter := make([]unix.SockFilter, len(app))
+	for i, one := range app {
 		filter[i] = unix.SockFilter{Code: one.Op, Jt: one.Jt, Jf: one.Jf, K: one.K}
 	}
 	// Kernels before 4.20 can't leave out what goes the other way: it is no question.

@@ -36,8 +36,8 @@ const (
 	lastWords = time.Second
 	// resolvers is where this host says whom it asks.
 	resolvers = "/etc/resolv.conf"
-	// patience is for each of them.
-	patience = 3 * time.Second
+	// timeout is for each of them.
+	timeout = 3 * time.Second
 )
 
 // service is that of one network.
@@ -154,7 +154,7 @@ func lookUp(n layout.Network, name string) (records []dns.RR, known bool) {
 	}
 	machine := strings.TrimSuffix(strings.TrimSuffix(name, "."), "."+strings.TrimSuffix(zone, "."))
 	for m := range n.All() {
-		if runs := m.Here || m.At.IsValid(); m.Machine != machine && (m.Program != machine || !runs) {
+		if runs := m.Here || m.At.IsValid(); m.Machine != machine && (m.App != machine || !runs) {
 			continue // a program's name leads to all its copies that run
 		}
 		for _, a := range m.Addresses {

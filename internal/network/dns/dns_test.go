@@ -22,9 +22,9 @@ var shop = layout.Network{
 	Members: []layout.Member{
 		{Machine: "web", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.2"), netip.MustParseAddr("fd07::2")}},
 		{Machine: "db", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.3")}},
-		{Machine: "app-1", Program: "app", Here: true, Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.4")}},
-		{Machine: "app-2", Program: "app", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.5")}},
-		{Machine: "app-3", Program: "app", At: netip.MustParseAddr("192.0.2.2"), Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.6")}},
+		{Machine: "app-1", App: "app", Here: true, Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.4")}},
+		{Machine: "app-2", App: "app", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.5")}},
+		{Machine: "app-3", App: "app", At: netip.MustParseAddr("192.0.2.2"), Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.6")}},
 	},
 }
 
@@ -93,14 +93,14 @@ func TestBegin(t *testing.T) {
 		s, err = Begin(func() layout.Network { return network })
 		return err
 	})
-	ask := func(from *networktest.Host, protocol, at string, patience time.Duration) error {
+	ask := func(from *networktest.Host, protocol, at string, timeout time.Duration) error {
 		return from.Try(func() error {
 			conn, err := net.Dial(protocol, at+":53")
 			if err != nil {
 				return err
 			}
 			defer conn.Close()
-			reply, _, err := (&dns.Client{Net: protocol, Timeout: patience}).ExchangeWithConn(new(dns.Msg).SetQuestion("db.", dns.TypeA), &dns.Conn{Conn: conn})
+			reply, _, err := (&dns.Client{Net: protocol, Timeout: timeout}).ExchangeWithConn(new(dns.Msg).SetQuestion("db.", dns.TypeA), &dns.Conn{Conn: conn})
 			if err == nil && len(reply.Answer) != 1 {
 				err = fmt.Errorf("answered %v", reply)
 			}

@@ -33,7 +33,7 @@ func (l queryLimiter) ReadTCP(conn net.Conn, timeout time.Duration) ([]byte, err
 
 // exchange sends a query to a resolver and returns the reply in wire format.
 func exchange(network, resolver string, q *dns.Msg) ([]byte, error) {
-	conn, err := dns.DialTimeout(network, resolver, patience)
+	conn, err := dns.DialTimeout(network, resolver, timeout)
 	if err != nil {
 		return nil, err
 	}
@@ -41,7 +41,7 @@ func exchange(network, resolver string, q *dns.Msg) ([]byte, error) {
 	if edns := q.IsEdns0(); edns != nil {
 		conn.UDPSize = edns.UDPSize()
 	}
-	if err := conn.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return nil, err
 	}
 	if err := conn.WriteMsg(q); err != nil {

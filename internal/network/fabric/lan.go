@@ -26,7 +26,7 @@ func Bridges() ([]string, error) {
 	}
 	var names []string
 	for _, l := range list {
-		if name := l.Attrs().Name; l.Type() == "bridge" && !ownNames.MatchString(name) && !layout.IsCardBridge(name) && !containers.MatchString(name) {
+		if name := l.Attrs().Name; l.Type() == "bridge" && !ownNames.MatchString(name) && !layout.IsNICBridge(name) && !containers.MatchString(name) {
 			names = append(names, name)
 		}
 	}

@@ -18,7 +18,7 @@ import (
 // crowd is a network of so many machines, 20 on each server.
 func crowd(machines int) *catalog.State {
 	st := catalog.NewState()
-	st.Networks.Put("shop", &argonv1.Network{Meta: &argonv1.Meta{Id: "shop", Name: "shop"}, Number: 1, Spec: &argonv1.NetworkSpec{
+	st.Networks.Put("shop", &argonv1.Network{Meta: &argonv1.Meta{Id: "shop", Name: "shop"}, Vni: 1, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.0.0.0/8"}}},
 	}})
 	address := func(first byte, i int) string {

@@ -208,9 +208,9 @@ func ownAddresses(c *nftables.Conn, t *nftables.Table, networks []layout.Network
 }
 
 // speaker is an element of the set: each part fills up whole registers of four bytes.
-func speaker(tap, mac string, a netip.Addr) []byte { return append(card(tap, mac), a.AsSlice()...) }
+func speaker(tap, mac string, a netip.Addr) []byte { return append(nic(tap, mac), a.AsSlice()...) }
 
-func card(tap, mac string) []byte {
+func nic(tap, mac string) []byte {
 	key := make([]byte, 16, 28)
 	copy(key, tap)
 	hardware, _ := net.ParseMAC(mac) // the catalog has good ones only
@@ -222,7 +222,7 @@ func card(tap, mac string) []byte {
 func inLANs(networks []layout.Network) (free, managed []nftables.SetElement) {
 	for _, n := range networks {
 		for _, m := range n.Here() {
-			switch key := (nftables.SetElement{Key: card(m.Tap, m.MAC)}); {
+			switch key := (nftables.SetElement{Key: nic(m.Tap, m.MAC)}); {
 			case n.LAN == "":
 			case n.Managed():
 				managed = append(managed, key)

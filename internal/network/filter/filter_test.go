@@ -100,8 +100,8 @@ func listen(t *testing.T, h *networktest.Host, at string) <-chan string {
 }
 
 const (
-	// patience is for what is to get through, on a busy machine, too.
-	patience = 20 * time.Second
+	// timeout is for what is to get through, on a busy machine, too.
+	timeout = 20 * time.Second
 	// soon is how long what is not to get through is waited for.
 	soon = 700 * time.Millisecond
 )
@@ -109,7 +109,7 @@ const (
 // reaches reports whether a host can connect. source is the address that it says it has.
 func reaches(t *testing.T, h *networktest.Host, source, to string) bool {
 	t.Helper()
-	return dial(t, h, source, to, patience)
+	return dial(t, h, source, to, timeout)
 }
 
 // barred reports whether a host can't connect.
@@ -232,7 +232,7 @@ func TestHostInLAN(t *testing.T) {
 	const db, another = "10.7.0.3", "10.7.0.77"
 	listen(t, w.db, ":80")
 	received := receive(t, w.db, db)
-	if send(w.machine, db); !received(patience) {
+	if send(w.machine, db); !received(timeout) {
 		t.Fatal("without rules it does not get there, either")
 	}
 	w.apply()
@@ -277,7 +277,7 @@ func TestTunnels(t *testing.T) {
 		}
 		network.Servers = []netip.Addr{netip.MustParseAddr(at[1])}
 		apply()
-		if send(other, at[0]); !received(patience) {
+		if send(other, at[0]); !received(timeout) {
 			t.Errorf("the server %s does not get into the tunnels", at[1])
 		}
 	}

@@ -74,7 +74,7 @@ func TestFirewall(t *testing.T) {
 		tt.rules()
 		w.apply()
 		for _, try := range tt.pass {
-			if !w.try(t, try, patience) {
+			if !w.try(t, try, timeout) {
 				t.Errorf("%s: %s does not pass", tt.what, try)
 			}
 		}
@@ -86,7 +86,7 @@ func TestFirewall(t *testing.T) {
 	}
 	w.network.Rules = nil
 	w.apply()
-	if !w.try(t, "web db:81", patience) || w.try(t, "outside db:80", soon) {
+	if !w.try(t, "web db:81", timeout) || w.try(t, "outside db:80", soon) {
 		t.Error("without rules it is not as it was before")
 	}
 }
@@ -160,7 +160,7 @@ func TestConnectionsGoOn(t *testing.T) {
 	w.network.Rules = w.network.Rules[1:]
 	w.apply()
 	for _, ends := range [][2]net.Conn{{from, to}, {to, from}} {
-		_ = ends[1].SetReadDeadline(time.Now().Add(patience))
+		_ = ends[1].SetReadDeadline(time.Now().Add(timeout))
 		if _, err := ends[0].Write([]byte("x")); err != nil {
 			t.Fatal(err)
 		}
@@ -216,11 +216,11 @@ func TestAnswersByUDP(t *testing.T) {
 		if answers.reach(asks, soon) {
 			t.Errorf("out=%v: an answer without a question", out)
 		}
-		if !asks.reach(answers, patience) {
+		if !asks.reach(answers, timeout) {
 			t.Fatalf("out=%v: nobody is asked", out)
 		}
 		w.apply()
-		if !answers.reach(asks, patience) {
+		if !answers.reach(asks, timeout) {
 			t.Errorf("out=%v: who was asked can't answer", out)
 		}
 		if other.reach(asks, soon) {
@@ -242,7 +242,7 @@ func TestNobodyOutsideIsInside(t *testing.T) {
 	received, from, pretends := post(t, w.machine, own+":1000"), post(t, w.outside, beyond+":1000"), post(t, w.outside, dbAddress+":1000")
 	w.rule(layout.Rule{Allow: true, Peers: prefixes(dbAddress+"/32", beyond+"/32")}, web)
 	w.apply()
-	if !from.reach(received, patience) {
+	if !from.reach(received, timeout) {
 		t.Fatal("who is allowed does not get there")
 	}
 	if pretends.reach(received, soon) {
@@ -277,7 +277,7 @@ func TestFirewallInLAN(t *testing.T) {
 	if !barred(t, w.machine, "", "[fd00::3]:81") || !barred(t, w.machine, "", dbAddress+":80") {
 		t.Error("what is denied is reached")
 	}
-	if answers.reach(asks, soon) || !asks.reach(answers, patience) || !answers.reach(asks, patience) {
+	if answers.reach(asks, soon) || !asks.reach(answers, timeout) || !answers.reach(asks, timeout) {
 		t.Error("by UDP who was asked may answer, and nobody else")
 	}
 }
@@ -294,7 +294,7 @@ func TestManyRules(t *testing.T) {
 		w.rule(layout.Rule{Peers: far, Protocols: []byte{unix.IPPROTO_TCP, unix.IPPROTO_UDP}, Ports: only(80)}, db)
 	}
 	w.apply()
-	if !w.try(t, "web db:80", patience) {
+	if !w.try(t, "web db:80", timeout) {
 		t.Error("a machine that no rule is about is denied")
 	}
 }

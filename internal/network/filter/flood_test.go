@@ -22,9 +22,9 @@ func TestFlood(t *testing.T) {
 	conn := map[string]*packet.Conn{}
 	for name, host := range map[string]func(func() error){"from": w.machine.Do, "to": w.db.Do} {
 		host(func() error {
-			card, err := net.InterfaceByName("eth0")
+			nic, err := net.InterfaceByName("eth0")
 			if err == nil {
-				conn[name], err = packet.Listen(card, packet.Raw, unix.ETH_P_ARP, nil)
+				conn[name], err = packet.Listen(nic, packet.Raw, unix.ETH_P_ARP, nil)
 			}
 			return err
 		})

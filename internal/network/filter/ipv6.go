@@ -42,7 +42,7 @@ func ownAddresses6(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 		Table: t, Name: "own6", Concatenation: true,
 		KeyType: nftables.MustConcatSetType(nftables.TypeIFName, nftables.TypeEtherAddr, nftables.TypeIP6Addr),
 	}
-	cards := &nftables.Set{
+	nics := &nftables.Set{
 		Table: t, Name: "cards6", Concatenation: true, KeyType: nftables.MustConcatSetType(nftables.TypeIFName, nftables.TypeEtherAddr),
 	}
 	var addresses, speakers []nftables.SetElement
@@ -52,11 +52,11 @@ func ownAddresses6(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 			if n.LAN != "" || i < 0 {
 				continue
 			}
-			speakers = append(speakers, nftables.SetElement{Key: card(m.Tap, m.MAC)})
+			speakers = append(speakers, nftables.SetElement{Key: nic(m.Tap, m.MAC)})
 			addresses = append(addresses, nftables.SetElement{Key: speaker(m.Tap, m.MAC, m.Addresses[i])})
 		}
 	}
-	if err := errors.Join(c.AddSet(own, addresses), c.AddSet(cards, speakers)); err != nil {
+	if err := errors.Join(c.AddSet(own, addresses), c.AddSet(nics, speakers)); err != nil {
 		return nil, err
 	}
 	chain := c.AddChain(&nftables.Chain{Table: t, Name: "spoken6"})
@@ -64,13 +64,13 @@ func ownAddresses6(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 	r.add(
 		join(is(ipam.Link, source6), drop),
 		join(not(discovery), together(own, sender6, source6), accept),
-		join(not(together(cards, sender6)), drop),
+		join(not(together(nics, sender6)), drop),
 		join(not(discovery), linkLocal(source6), accept),
 		join(not(discovery), drop),
 		join(message(routerHere), drop),
 		join(message(redirect), drop),
 	)
-	r.add(neighbours(own, cards)...)
+	r.add(neighbours(own, nics)...)
 	r.add(
 		join(discovery, together(own, sender6, source6), accept),
 		join(discovery, linkLocal(source6), accept),
@@ -81,7 +81,7 @@ func ownAddresses6(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 }
 
 // neighbours drop what would have others believe that an address is somebody else's.
-func neighbours(own, cards *nftables.Set) (list []words) {
+func neighbours(own, nics *nftables.Set) (list []words) {
 	// What is said has to be all in one packet, where it is looked for (RFC 6980).
 	for _, kind := range []byte{question, reply} {
 		list = append(list, join(message(kind), not(directly(icmp6)), drop))
@@ -102,7 +102,7 @@ func neighbours(own, cards *nftables.Set) (list []words) {
 		list = append(list,
 			join(kind, longer(whole), drop),
 			join(kind, longer(bare), words{option6.load(1)}, not(words{equals([]byte{one.option, 1})}), drop),
-			join(kind, longer(bare), not(together(cards, adapter6)), drop))
+			join(kind, longer(bare), not(together(nics, adapter6)), drop))
 	}
 	return list
 }

@@ -144,7 +144,7 @@ func TestNeighbours(t *testing.T) {
 	} {
 		within := soon
 		if tc.passes {
-			within = patience
+			within = timeout
 		}
 		w.machine.Do(func() error { return from.WriteTo(tc.message, nil, netip.MustParseAddr("ff02::1")) })
 		if err := hears(to, tc.message.Type(), within); (err == nil) != tc.passes {
@@ -154,8 +154,8 @@ func TestNeighbours(t *testing.T) {
 }
 
 // hears waits for a message of a kind from the machine.
-func hears(c *ndp.Conn, kind icmpv6.ICMPType, patience time.Duration) error {
-	_ = c.SetReadDeadline(time.Now().Add(patience))
+func hears(c *ndp.Conn, kind icmpv6.ICMPType, timeout time.Duration) error {
+	_ = c.SetReadDeadline(time.Now().Add(timeout))
 	for {
 		m, _, from, err := c.ReadFrom()
 		if err != nil || from.WithZone("") == netip.MustParseAddr(own6) && m.Type() == kind {
@@ -208,7 +208,7 @@ func TestNoAnswersToDHCP(t *testing.T) {
 			return err == nil
 		}
 		w.server.Do(func() error { return Apply(nil) })
-		if !heard(patience) {
+		if !heard(timeout) {
 			t.Fatalf("without rules nothing gets to %v, either", to)
 		}
 		w.apply()

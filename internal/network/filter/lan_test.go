@@ -35,7 +35,7 @@ func TestManagedLAN(t *testing.T) {
 		_, _, err := questions.ReadFrom(make([]byte, 10))
 		return err == nil
 	}
-	if !heard(patience) {
+	if !heard(timeout) {
 		t.Fatal("without rules nobody hears it, either")
 	}
 	w.apply()

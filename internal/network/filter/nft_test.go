@@ -108,7 +108,7 @@ func TestRARP(t *testing.T) {
 		"sender IP":  announce(ownMAC, ownMAC, "\x0a\x07\x00\x03", "forged IP"),
 	}
 	valid := announce(ownMAC, ownMAC, noIP, "valid announcement")
-	for deadline := time.Now().Add(patience); !valid(); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(timeout); !valid(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the valid announcement was dropped")
 		}

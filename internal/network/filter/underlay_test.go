@@ -10,7 +10,7 @@ import (
 
 func TestClusterPortsAreClosed(t *testing.T) {
 	const server4, server6, stranger = "10.7.0.3", "fd07::3", "10.7.0.33"
-	// A large cluster, so that the address set needs several netlink messages.
+	// A large cluster, so that the floating-ip set needs several netlink messages.
 	underlay := layout.Underlay{Ports: []uint16{7440}}
 	for i := range 5000 {
 		underlay.Addresses = append(underlay.Addresses, netip.AddrFrom4([4]byte{10, 99, byte(i >> 8), byte(i)}))
@@ -66,7 +66,7 @@ func TestVXLANOnlyToClusterAddress(t *testing.T) {
 	atLocal, atSecond := receive(t, w.server, local), receive(t, w.server, second)
 	send(w.outside, second)
 	send(w.outside, local)
-	if !atLocal(patience) {
+	if !atLocal(timeout) {
 		t.Error("a packet to the cluster address was dropped")
 	}
 	if atSecond(soon) {

@@ -54,8 +54,8 @@ type Options struct {
 	Log   *slog.Logger
 }
 
-// Cards are those of one server. Safe for concurrent use.
-type Cards struct {
+// NICs are those of one server. Safe for concurrent use.
+type NICs struct {
 	opts Options
 
 	mu sync.Mutex
@@ -79,13 +79,13 @@ type problem struct {
 }
 
 // New makes Cards, which do nothing yet.
-func New(o Options) *Cards {
-	return &Cards{opts: o, notes: map[string]note{}, problems: map[string]problem{}}
+func New(o Options) *NICs {
+	return &NICs{opts: o, notes: map[string]note{}, problems: map[string]problem{}}
 }
 
 // Restore makes the bridges again that the host has lost when it restarted, and takes those
 // back that were never seen to work. It is for the time before the server needs its network.
-func (c *Cards) Restore(ctx context.Context) error {
+func (c *NICs) Restore(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	data, err := os.ReadFile(c.opts.Notes)
@@ -98,11 +98,11 @@ func (c *Cards) Restore(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("which network cards have bridges: %w", err)
 	}
-	for _, card := range slices.Sorted(maps.Keys(c.notes)) {
-		if n := c.notes[card]; n.Trial {
-			err = errors.Join(err, c.back(card))
+	for _, nic := range slices.Sorted(maps.Keys(c.notes)) {
+		if n := c.notes[nic]; n.Trial {
+			err = errors.Join(err, c.back(nic))
 		} else {
-			c.make(ctx, card, n.Bridge, n.Others)
+			c.make(ctx, nic, n.Bridge, n.Others)
 		}
 	}
 	return err
@@ -110,7 +110,7 @@ func (c *Cards) Restore(ctx context.Context) error {
 
 // Run makes the bridges that are wanted, and removes others, until ctx ends. They stay then,
 // for the next daemon.
-func (c *Cards) Run(ctx context.Context, wanted func() (Wanted, <-chan struct{})) error {
+func (c *NICs) Run(ctx context.Context, wanted func() (Wanted, <-chan struct{})) error {
 	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	for {
@@ -135,75 +135,75 @@ func (c *Cards) Run(ctx context.Context, wanted func() (Wanted, <-chan struct{})
 	}
 }
 
-func (c *Cards) equal(ctx context.Context, w Wanted) {
+func (c *NICs) equal(ctx context.Context, w Wanted) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, card := range slices.Sorted(maps.Keys(c.notes)) {
-		if w.Bridges[card] != c.notes[card].Bridge {
-			if err := c.back(card); err != nil {
-				c.opts.Log.Error("a network card did not get its addresses back from its bridge", "card", card, "err", err)
+	for _, nic := range slices.Sorted(maps.Keys(c.notes)) {
+		if w.Bridges[nic] != c.notes[nic].Bridge {
+			if err := c.back(nic); err != nil {
+				c.opts.Log.Error("a network card did not get its addresses back from its bridge", "card", nic, "err", err)
 			}
 		}
 	}
-	maps.DeleteFunc(c.problems, func(card string, _ problem) bool { return w.Bridges[card] == "" })
-	for _, card := range slices.Sorted(maps.Keys(w.Bridges)) {
-		c.make(ctx, card, w.Bridges[card], w.Others)
+	maps.DeleteFunc(c.problems, func(nic string, _ problem) bool { return w.Bridges[nic] == "" })
+	for _, nic := range slices.Sorted(maps.Keys(w.Bridges)) {
+		c.make(ctx, nic, w.Bridges[nic], w.Others)
 	}
 }
 
 // Release gives all cards their addresses back: the server has left its cluster.
-func (c *Cards) Release() error {
+func (c *NICs) Release() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var failed []error
-	for _, card := range slices.Sorted(maps.Keys(c.notes)) {
-		failed = append(failed, c.back(card))
+	for _, nic := range slices.Sorted(maps.Keys(c.notes)) {
+		failed = append(failed, c.back(nic))
 	}
 	return errors.Join(failed...)
 }
 
 // Made are the cards that have their bridge, and Problem says why one that is to has none.
-func (c *Cards) Made() (cards []string) {
+func (c *NICs) Made() (nics []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for card, n := range c.notes {
-		if !n.Trial && c.problems[card].text == "" {
-			cards = append(cards, card)
+	for nic, n := range c.notes {
+		if !n.Trial && c.problems[nic].text == "" {
+			nics = append(nics, nic)
 		}
 	}
-	slices.Sort(cards)
-	return cards
+	slices.Sort(nics)
+	return nics
 }
 
 // Problem: see Made.
-func (c *Cards) Problem(card string) string {
+func (c *NICs) Problem(nic string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.problems[card].text
+	return c.problems[nic].text
 }
 
 // make moves a card to its bridge, if it is not there, and notes how that went. The caller
 // holds mu.
-func (c *Cards) make(ctx context.Context, card, bridge string, others []string) {
-	if p, failed := c.problems[card]; failed && time.Since(p.since) < tryAgain {
+func (c *NICs) make(ctx context.Context, nic, bridge string, others []string) {
+	if p, failed := c.problems[nic]; failed && time.Since(p.since) < tryAgain {
 		return
 	}
-	err := c.try(ctx, card, bridge, others)
-	if errors.Is(err, errNoCard) {
-		err = c.note(card, nil)
+	err := c.try(ctx, nic, bridge, others)
+	if errors.Is(err, errNoNIC) {
+		err = c.note(nic, nil)
 	}
 	if err == nil {
-		delete(c.problems, card)
+		delete(c.problems, nic)
 		return
 	}
-	c.opts.Log.Error("a network card stays as it was; it is tried again in an hour, or when argon starts", "card", card, "err", err)
-	c.problems[card] = problem{err.Error(), time.Now()}
+	c.opts.Log.Error("a network card stays as it was; it is tried again in an hour, or when argon starts", "card", nic, "err", err)
+	c.problems[nic] = problem{err.Error(), time.Now()}
 }
 
 var errCutOff = errors.New("nobody answered any more when its addresses were on a bridge, so they were taken back: do firewall rules of the host name the card?")
 
-func (c *Cards) try(ctx context.Context, card, bridge string, others []string) error {
-	k, err := c.kernel(card, bridge)
+func (c *NICs) try(ctx context.Context, nic, bridge string, others []string) error {
+	k, err := c.kernel(nic, bridge)
 	if err != nil {
 		return err
 	}
@@ -212,27 +212,27 @@ func (c *Cards) try(ctx context.Context, card, bridge string, others []string) e
 	if err != nil {
 		return err
 	}
-	steps, known := Into(h), c.notes[card]
+	steps, known := Into(h), c.notes[nic]
 	if known.Bridge == bridge && !known.Trial && (len(steps) == 0 || h.Joined) {
 		return k.all(steps) // what the card was given since
 	}
 	witnesses := k.witnesses(ctx, others, h)
-	if err := c.note(card, &note{Bridge: bridge, Trial: true}); err != nil {
+	if err := c.note(nic, &note{Bridge: bridge, Trial: true}); err != nil {
 		return err
 	}
 	if err := k.all(steps); err != nil {
-		return errors.Join(err, c.back(card))
+		return errors.Join(err, c.back(nic))
 	}
 	if !answered(ctx, witnesses) {
-		return errors.Join(errCutOff, c.back(card))
+		return errors.Join(errCutOff, c.back(nic))
 	}
-	c.opts.Log.Info("a network card is in a bridge now, which has its addresses", "card", card, "bridge", bridge)
-	return c.note(card, &note{Bridge: bridge, Others: others[:min(len(others), atMost)]})
+	c.opts.Log.Info("a network card is in a bridge now, which has its addresses", "card", nic, "bridge", bridge)
+	return c.note(nic, &note{Bridge: bridge, Others: others[:min(len(others), atMost)]})
 }
 
 // back gives a card its addresses back, and removes its bridge. The caller holds mu.
-func (c *Cards) back(card string) error {
-	k, err := c.kernel(card, c.notes[card].Bridge)
+func (c *NICs) back(nic string) error {
+	k, err := c.kernel(nic, c.notes[nic].Bridge)
 	if err != nil {
 		return err
 	}
@@ -241,18 +241,18 @@ func (c *Cards) back(card string) error {
 	if err == nil {
 		err = k.all(Back(h))
 	}
-	if err != nil && !errors.Is(err, errNoCard) {
+	if err != nil && !errors.Is(err, errNoNIC) {
 		return err
 	}
-	return c.note(card, nil)
+	return c.note(nic, nil)
 }
 
-func (c *Cards) kernel(card, bridge string) (kernel, error) {
+func (c *NICs) kernel(nic, bridge string) (kernel, error) {
 	handle, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
 		return kernel{}, fmt.Errorf("ask the kernel for network cards: %w", err)
 	}
-	return kernel{handle: handle, card: card, bridge: bridge, mark: "argon server " + c.opts.ServerID() + ": " + card}, nil
+	return kernel{handle: handle, nic: nic, bridge: bridge, mark: "argon server " + c.opts.ServerID() + ": " + nic}, nil
 }
 
 // all makes changes until one fails.
@@ -266,12 +266,12 @@ func (k kernel) all(steps []Step) error {
 }
 
 // note writes down what becomes of a card; nil: nothing. The caller holds mu.
-func (c *Cards) note(card string, n *note) error {
+func (c *NICs) note(nic string, n *note) error {
 	next := maps.Clone(c.notes)
 	if n == nil {
-		delete(next, card)
+		delete(next, nic)
 	} else {
-		next[card] = *n
+		next[nic] = *n
 	}
 	data, err := json.Marshal(next)
 	if err == nil {

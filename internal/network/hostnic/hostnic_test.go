@@ -28,7 +28,7 @@ const (
 type world struct {
 	server, other *networktest.Host
 	notes         string
-	cards         *Cards
+	nics          *NICs
 }
 
 func newWorld(t *testing.T) *world {
@@ -49,7 +49,7 @@ func newWorld(t *testing.T) *world {
 
 // again is another daemon.
 func (w *world) again() {
-	w.cards = New(Options{ServerID: func() string { return "A" }, Notes: w.notes, Log: slog.New(slog.DiscardHandler)})
+	w.nics = New(Options{ServerID: func() string { return "A" }, Notes: w.notes, Log: slog.New(slog.DiscardHandler)})
 }
 
 // has is where the server's address is, and which way leads out.
@@ -82,7 +82,7 @@ const (
 
 func (w *world) want(others ...string) {
 	w.server.Do(func() error {
-		w.cards.equal(context.Background(), Wanted{Bridges: map[string]string{"eth0": bridge}, Others: others})
+		w.nics.equal(context.Background(), Wanted{Bridges: map[string]string{"eth0": bridge}, Others: others})
 		return nil
 	})
 }
@@ -99,7 +99,7 @@ func listen(t *testing.T, h *networktest.Host, at string) {
 }
 
 // TestCard: a server's only card gets a bridge and is free again, and connections go on.
-func TestCard(t *testing.T) {
+func TestNIC(t *testing.T) {
 	w := newWorld(t)
 	listen(t, w.other, ":7440")
 	var conn net.Conn
@@ -120,8 +120,8 @@ func TestCard(t *testing.T) {
 	}
 	flows("at first")
 	w.want("192.0.2.99:7440", other+":7440")
-	if is := w.has(); is != moved || !slices.Equal(w.cards.Made(), []string{"eth0"}) {
-		t.Fatalf("the server has %s, want %s; made: %v, %s", is, moved, w.cards.Made(), w.cards.Problem("eth0"))
+	if is := w.has(); is != moved || !slices.Equal(w.nics.Made(), []string{"eth0"}) {
+		t.Fatalf("the server has %s, want %s; made: %v, %s", is, moved, w.nics.Made(), w.nics.Problem("eth0"))
 	}
 	flows("on the bridge")
 
@@ -140,21 +140,21 @@ func TestCard(t *testing.T) {
 	}
 
 	// The host restarts: only the card is left, as its own configuration has it.
-	w.server.Do(func() error { return w.cards.Release() })
+	w.server.Do(func() error { return w.nics.Release() })
 	if is := w.has(); is != before {
 		t.Fatalf("released, the server has %s, want %s", is, before)
 	}
 	flows("on the card again")
-	if err := w.cards.note("eth0", &note{Bridge: bridge, Others: []string{other + ":7440"}}); err != nil {
+	if err := w.nics.note("eth0", &note{Bridge: bridge, Others: []string{other + ":7440"}}); err != nil {
 		t.Fatal(err)
 	}
 	w.again()
-	w.server.Do(func() error { return w.cards.Restore(t.Context()) })
+	w.server.Do(func() error { return w.nics.Restore(t.Context()) })
 	if is := w.has(); is != moved {
 		t.Errorf("after a restart the server has %s", is)
 	}
-	w.server.Do(func() error { w.cards.equal(t.Context(), Wanted{}); return nil })
-	if is := w.has(); is != before || len(w.cards.Made()) > 0 {
+	w.server.Do(func() error { w.nics.equal(t.Context(), Wanted{}); return nil })
+	if is := w.has(); is != before || len(w.nics.Made()) > 0 {
 		t.Errorf("without its network the server has %s", is)
 	}
 	flows("at last")
@@ -167,8 +167,8 @@ func TestCutOff(t *testing.T) {
 		listen(t, w.other, ":7440")
 		w.server.Do(func() error { return ignore(bridge) })
 		w.want(others...)
-		if is := w.has(); is != before || len(w.cards.Made()) > 0 || w.cards.Problem("eth0") == "" {
-			t.Errorf("%s does not answer: the server has %s, made %v, problem %q", what, is, w.cards.Made(), w.cards.Problem("eth0"))
+		if is := w.has(); is != before || len(w.nics.Made()) > 0 || w.nics.Problem("eth0") == "" {
+			t.Errorf("%s does not answer: the server has %s, made %v, problem %q", what, is, w.nics.Made(), w.nics.Problem("eth0"))
 		}
 	}
 }
@@ -195,22 +195,22 @@ func ignore(device string) error {
 // TestHalfWay: a daemon that ends before it knows whether others still answer leaves all of it
 // to the next one, which takes it back.
 func TestHalfWay(t *testing.T) {
-	for n := range len(Into(card())) {
+	for n := range len(Into(nic())) {
 		w := newWorld(t)
 		w.server.Do(func() error {
-			k, err := w.cards.kernel("eth0", bridge)
+			k, err := w.nics.kernel("eth0", bridge)
 			if err != nil {
 				return err
 			}
 			h, err := k.read()
 			if err == nil {
-				err = w.cards.note("eth0", &note{Bridge: bridge, Trial: true})
+				err = w.nics.note("eth0", &note{Bridge: bridge, Trial: true})
 			}
 			steps := Into(h)
 			return errors.Join(err, k.all(steps[:min(n, len(steps))]))
 		})
 		w.again()
-		w.server.Do(func() error { return w.cards.Restore(t.Context()) })
+		w.server.Do(func() error { return w.nics.Restore(t.Context()) })
 		if is := w.has(); is != before {
 			t.Errorf("after %d steps the next daemon leaves %s", n, is)
 		}
@@ -227,14 +227,14 @@ func TestForeign(t *testing.T) {
 		return netlink.LinkAdd(&netlink.Bridge{LinkAttrs: a})
 	})
 	w.want()
-	if is := w.has(); is != before || w.cards.Problem("eth0") == "" {
-		t.Errorf("with another's bridge the server has %s, problem %q", is, w.cards.Problem("eth0"))
+	if is := w.has(); is != before || w.nics.Problem("eth0") == "" {
+		t.Errorf("with another's bridge the server has %s, problem %q", is, w.nics.Problem("eth0"))
 	}
 	w.server.Do(func() error {
-		w.cards.equal(t.Context(), Wanted{Bridges: map[string]string{"eth7": "argonl7"}})
+		w.nics.equal(t.Context(), Wanted{Bridges: map[string]string{"eth7": "argonl7"}})
 		return nil
 	})
-	if p := w.cards.Problem("eth7"); p != "" || len(w.cards.Made()) > 0 {
-		t.Errorf("a card that is not there: made %v, problem %q", w.cards.Made(), p)
+	if p := w.nics.Problem("eth7"); p != "" || len(w.nics.Made()) > 0 {
+		t.Errorf("a card that is not there: made %v, problem %q", w.nics.Made(), p)
 	}
 }

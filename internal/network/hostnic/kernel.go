@@ -13,29 +13,29 @@ import (
 // This file has the effects of plan.go.
 
 // errNoCard: the host has no card of that name.
-var errNoCard = errors.New("there is no such card")
+var errNoNIC = errors.New("there is no such card")
 
 // kernel is that of this host, for one card.
 type kernel struct {
 	handle *netlink.Handle
-	card   string
+	nic    string
 	bridge string
 	// mark is the alias of the bridge: another one of that name is somebody else's.
 	mark string
 }
 
-func (k kernel) names() [2]string { return [...]string{OnCard: k.card, OnBridge: k.bridge} }
+func (k kernel) names() [2]string { return [...]string{OnNIC: k.nic, OnBridge: k.bridge} }
 
 // read is what the host has now.
 func (k kernel) read() (h Host, err error) {
-	card, err := k.handle.LinkByName(k.card)
+	nic, err := k.handle.LinkByName(k.nic)
 	if isGone(err) {
-		return h, errNoCard
+		return h, errNoNIC
 	}
 	if err != nil {
-		return h, fmt.Errorf("look at %s: %w", k.card, err)
+		return h, fmt.Errorf("look at %s: %w", k.nic, err)
 	}
-	links := []netlink.Link{card}
+	links := []netlink.Link{nic}
 	switch bridge, err := k.handle.LinkByName(k.bridge); {
 	case isGone(err):
 	case err != nil:
@@ -44,9 +44,9 @@ func (k kernel) read() (h Host, err error) {
 		return h, fmt.Errorf("somebody else has made the device %s: remove it, if nobody needs it", k.bridge)
 	default:
 		links = append(links, bridge)
-		h.Made, h.Joined = true, card.Attrs().MasterIndex == bridge.Attrs().Index
+		h.Made, h.Joined = true, nic.Attrs().MasterIndex == bridge.Attrs().Index
 	}
-	if master := card.Attrs().MasterIndex; master != 0 && !h.Joined {
+	if master := nic.Attrs().MasterIndex; master != 0 && !h.Joined {
 		return h, errors.New("it is a part of another device: name that")
 	}
 	for place, l := range links {
@@ -103,23 +103,23 @@ func whole[T any](list func() ([]T, error)) (all []T, err error) {
 
 // do makes one change. What is so already is no error.
 func (k kernel) do(s Step) error {
-	card, err := k.handle.LinkByName(k.card)
+	nic, err := k.handle.LinkByName(k.nic)
 	if err != nil {
-		return fmt.Errorf("look at %s: %w", k.card, err)
+		return fmt.Errorf("look at %s: %w", k.nic, err)
 	}
 	if s.Verb == Make {
-		return k.make(card)
+		return k.make(nic)
 	}
 	bridge, err := k.handle.LinkByName(k.bridge)
 	if err != nil {
 		return fmt.Errorf("look at %s: %w", k.bridge, err)
 	}
-	at := [...]netlink.Link{OnCard: card, OnBridge: bridge}[s.At]
+	at := [...]netlink.Link{OnNIC: nic, OnBridge: bridge}[s.At]
 	switch s.Verb {
 	case Join:
-		err = k.handle.LinkSetMaster(card, bridge)
+		err = k.handle.LinkSetMaster(nic, bridge)
 	case Leave:
-		err = k.handle.LinkSetNoMaster(card)
+		err = k.handle.LinkSetNoMaster(nic)
 	case Remove:
 		err = k.handle.LinkDel(bridge)
 	case Give:
@@ -149,10 +149,10 @@ func given(a netlink.Addr) *netlink.Addr {
 	return b
 }
 
-func (k kernel) make(card netlink.Link) error {
+func (k kernel) make(nic netlink.Link) error {
 	a, off := netlink.NewLinkAttrs(), false
 	// Its own hardware address and MTU: a bridge that was given none takes those of its ports.
-	a.Name, a.MTU, a.HardwareAddr = k.bridge, card.Attrs().MTU, card.Attrs().HardwareAddr
+	a.Name, a.MTU, a.HardwareAddr = k.bridge, nic.Attrs().MTU, nic.Attrs().HardwareAddr
 	b := &netlink.Bridge{LinkAttrs: a, MulticastSnooping: &off}
 	if err := k.handle.LinkAdd(b); err != nil {
 		return fmt.Errorf("make the bridge %s: %w", k.bridge, err)
@@ -174,9 +174,9 @@ func (k kernel) tell(s Step) string {
 	case Make:
 		return "make the bridge " + k.bridge
 	case Join:
-		return fmt.Sprintf("have %s join the bridge %s", k.card, k.bridge)
+		return fmt.Sprintf("have %s join the bridge %s", k.nic, k.bridge)
 	case Leave:
-		return fmt.Sprintf("have %s leave the bridge %s", k.card, k.bridge)
+		return fmt.Sprintf("have %s leave the bridge %s", k.nic, k.bridge)
 	case Remove:
 		return "remove the bridge " + k.bridge
 	case Give:

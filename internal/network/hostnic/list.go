@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// Card is one that can get a bridge.
-type Card struct {
+// NIC is one that can get a bridge.
+type NIC struct {
 	Name string
 	// Own: an address that was asked about is on it, or on its bridge.
 	Own bool
@@ -21,7 +21,7 @@ type Card struct {
 
 // List are the cards of this host that can get a bridge, or have it. own is the server's
 // address.
-func List(own netip.Addr) ([]Card, error) {
+func List(own netip.Addr) ([]NIC, error) {
 	links, err := whole(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list the network cards: %w", err)
@@ -36,14 +36,14 @@ func List(own netip.Addr) ([]Card, error) {
 			on[a.LinkIndex] = append(on[a.LinkIndex], ip.Unmap())
 		}
 	}
-	return cards(links, on, own), nil
+	return nics(links, on, own), nil
 }
 
-// cards chooses them among all devices. on are the addresses of each.
-func cards(links []netlink.Link, on map[int][]netip.Addr, own netip.Addr) (list []Card) {
+// nics chooses them among all devices. on are the addresses of each.
+func nics(links []netlink.Link, on map[int][]netip.Addr, own netip.Addr) (list []NIC) {
 	bridges := map[int]bool{}
 	for _, l := range links {
-		bridges[l.Attrs().Index] = l.Type() == "bridge" && layout.IsCardBridge(l.Attrs().Name)
+		bridges[l.Attrs().Index] = l.Type() == "bridge" && layout.IsNICBridge(l.Attrs().Name)
 	}
 	for _, l := range links {
 		a := l.Attrs()
@@ -63,7 +63,7 @@ func cards(links []netlink.Link, on map[int][]netip.Addr, own netip.Addr) (list 
 			continue
 		}
 		has := slices.Concat(on[a.Index], on[a.MasterIndex])
-		list = append(list, Card{a.Name, slices.Contains(has, own.Unmap())})
+		list = append(list, NIC{a.Name, slices.Contains(has, own.Unmap())})
 	}
 	return list
 }

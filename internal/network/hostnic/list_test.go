@@ -9,12 +9,12 @@ import (
 )
 
 // TestCards: what leads out of a host by a cable is a card, and nothing else.
-func TestCards(t *testing.T) {
+func TestNICs(t *testing.T) {
 	device := func(index int, name string, master int) netlink.LinkAttrs {
 		return netlink.LinkAttrs{Index: index, Name: name, MasterIndex: master, EncapType: "ether"}
 	}
 	own := netip.MustParseAddr("192.0.2.11")
-	got := cards([]netlink.Link{
+	got := nics([]netlink.Link{
 		&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1, Name: "lo", EncapType: "loopback"}},
 		&netlink.Device{LinkAttrs: device(2, "eth0", 3)},
 		&netlink.Bridge{LinkAttrs: device(3, "argonl7", 0)},

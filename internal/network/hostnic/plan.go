@@ -16,7 +16,7 @@ type Place uint8
 
 // The places.
 const (
-	OnCard Place = iota
+	OnNIC Place = iota
 	OnBridge
 )
 
@@ -66,7 +66,7 @@ func Into(h Host) (steps []Step) {
 	if !h.Joined {
 		steps = append(steps, Step{Verb: Join})
 	}
-	return append(steps, move(h, OnCard, OnBridge)...)
+	return append(steps, move(h, OnNIC, OnBridge)...)
 }
 
 // Back are the steps to a card that has all again, and no bridge.
@@ -74,7 +74,7 @@ func Back(h Host) []Step {
 	if !h.Made {
 		return nil
 	}
-	steps := move(h, OnBridge, OnCard)
+	steps := move(h, OnBridge, OnNIC)
 	if h.Joined {
 		steps = append(steps, Step{Verb: Leave})
 	}

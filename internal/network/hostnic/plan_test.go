@@ -24,9 +24,9 @@ func route(to, through string) netlink.Route {
 	return r
 }
 
-// card is a host before anything is done to it.
-func card() (h Host) {
-	h.Has[OnCard] = Config{
+// nic is a host before anything is done to it.
+func nic() (h Host) {
+	h.Has[OnNIC] = Config{
 		Addresses: []netlink.Addr{address("192.0.2.11/24"), address("198.51.100.7/32"), address("fd00::11/64")},
 		Routes:    []netlink.Route{route("0.0.0.0/0", "192.0.2.1"), route("203.0.113.0/24", "")},
 	}
@@ -75,9 +75,9 @@ func (c Config) text() string {
 // TestPlan: after whichever step it ends, the host has all its addresses and ways, and both the
 // way on and the way back lead there.
 func TestPlan(t *testing.T) {
-	all, none := card().Has[OnCard].text(), Config{}.text()
+	all, none := nic().Has[OnNIC].text(), Config{}.text()
 	rapid.Check(t, func(t *rapid.T) {
-		h := card()
+		h := nic()
 		for range rapid.IntRange(0, 5).Draw(t, "attempts") {
 			steps := Into(h)
 			if rapid.Bool().Draw(t, "back") {
@@ -85,12 +85,12 @@ func TestPlan(t *testing.T) {
 			}
 			for _, s := range steps[:rapid.IntRange(0, len(steps)).Draw(t, "steps")] {
 				h = after(h, s)
-				for _, a := range card().Has[OnCard].Addresses {
-					if !slices.ContainsFunc(append(slices.Clone(h.Has[OnCard].Addresses), h.Has[OnBridge].Addresses...), func(b netlink.Addr) bool { return a.IPNet.String() == b.IPNet.String() }) {
+				for _, a := range nic().Has[OnNIC].Addresses {
+					if !slices.ContainsFunc(append(slices.Clone(h.Has[OnNIC].Addresses), h.Has[OnBridge].Addresses...), func(b netlink.Addr) bool { return a.IPNet.String() == b.IPNet.String() }) {
 						t.Fatalf("nobody has %s after %+v", a.IPNet, s)
 					}
 				}
-				if n := len(h.Has[OnCard].Routes) + len(h.Has[OnBridge].Routes); n != 2 {
+				if n := len(h.Has[OnNIC].Routes) + len(h.Has[OnBridge].Routes); n != 2 {
 					t.Fatalf("%d ways after %+v", n, s)
 				}
 			}
@@ -99,13 +99,13 @@ func TestPlan(t *testing.T) {
 		for _, s := range Into(h) {
 			on = after(on, s)
 		}
-		if !on.Made || !on.Joined || on.Has[OnCard].text() != none || on.Has[OnBridge].text() != all || len(Into(on)) > 0 {
+		if !on.Made || !on.Joined || on.Has[OnNIC].text() != none || on.Has[OnBridge].text() != all || len(Into(on)) > 0 {
 			t.Fatalf("from %+v it leads to %+v", h, on)
 		}
 		for _, s := range Back(h) {
 			back = after(back, s)
 		}
-		if back.Made || back.Joined || back.Has[OnCard].text() != all || len(Back(back)) > 0 {
+		if back.Made || back.Joined || back.Has[OnNIC].text() != all || len(Back(back)) > 0 {
 			t.Fatalf("from %+v it leads back to %+v", h, back)
 		}
 	})

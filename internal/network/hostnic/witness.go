@@ -15,9 +15,9 @@ const (
 	enough, atMost = 3, 10
 	// oneTry is how long one has for an answer.
 	oneTry = 300 * time.Millisecond
-	// patience is how long none may answer. It is less than the time after which machines
+	// timeout is how long none may answer. It is less than the time after which machines
 	// of a server that is cut off are ended.
-	patience = 2 * time.Second
+	timeout = 2 * time.Second
 )
 
 // witnesses are other servers that answer at these addresses; without any, the routers that
@@ -32,7 +32,7 @@ func (k kernel) witnesses(ctx context.Context, servers []string, h Host) (list [
 	if len(list) > 0 {
 		return list
 	}
-	for _, r := range append(h.Has[OnCard].Routes, h.Has[OnBridge].Routes...) {
+	for _, r := range append(h.Has[OnNIC].Routes, h.Has[OnBridge].Routes...) {
 		answers := func(ctx context.Context) bool { return k.resolves(ctx, r.Gw) }
 		if r.Gw.To4() != nil && answers(ctx) {
 			list = append(list, answers)
@@ -43,7 +43,7 @@ func (k kernel) witnesses(ctx context.Context, servers []string, h Host) (list [
 
 // answered reports whether one of them answers in time.
 func answered(ctx context.Context, list []func(context.Context) bool) bool {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for len(list) > 0 {
 		for _, answers := range list {

@@ -31,7 +31,7 @@ type Address struct {
 	Leaves string
 }
 
-// AddressPort is one of TCP, or of UDP.
+// FloatingIPPort is one of TCP, or of UDP.
 type AddressPort struct {
 	UDP    bool
 	Number uint16

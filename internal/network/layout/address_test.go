@@ -13,12 +13,12 @@ import (
 func TestAddresses(t *testing.T) {
 	st := catalog.NewState()
 	network := func(id string, number uint32, spec *argonv1.NetworkSpec) {
-		st.Networks.Put(id, &argonv1.Network{Meta: &argonv1.Meta{Id: id, Name: id}, Number: number, Spec: spec})
+		st.Networks.Put(id, &argonv1.Network{Meta: &argonv1.Meta{Id: id, Name: id}, Vni: number, Spec: spec})
 	}
 	overlay := func(subnet string, isolated bool) *argonv1.NetworkSpec {
 		return &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{subnet}, Isolated: isolated}}}
 	}
-	network("office", 1, &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{Lan: &argonv1.Lan{Bridge: "br0"}}})
+	network("office", 1, &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}})
 	network("shop", 2, overlay("10.1.0.0/24", false))
 	network("cellar", 3, overlay("10.2.0.0/24", true))
 	machine := func(id, network, own, on, to string) {
@@ -31,9 +31,9 @@ func TestAddresses(t *testing.T) {
 		}
 		st.Machines.Put(id, m)
 	}
-	address := func(id, ip, to string, ports ...*argonv1.AddressPort) {
-		st.Addresses.Put(id, &argonv1.Address{Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.AddressSpec{
-			NetworkId: "office", Ips: []string{ip}, To: &argonv1.AddressTarget{MachineId: to, Ports: ports},
+	address := func(id, ip, to string, ports ...*argonv1.FloatingIPPort) {
+		st.FloatingIPs.Put(id, &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.FloatingIPSpec{
+			NetworkId: "office", Ips: []string{ip}, To: &argonv1.FloatingIPTarget{MachineId: to, Ports: ports},
 		}})
 	}
 	machine("web", "shop", "10.1.0.2", "a", "")
@@ -42,7 +42,7 @@ func TestAddresses(t *testing.T) {
 	machine("far", "shop", "10.1.0.4", "c", "")
 	machine("new", "shop", "fd00::2", "d", "")
 	address("site6", "2001:db8::50", "new")
-	address("site", "192.0.2.51", "web", &argonv1.AddressPort{Port: 443}, &argonv1.AddressPort{Port: 53, Udp: true})
+	address("site", "192.0.2.51", "web", &argonv1.FloatingIPPort{Port: 443}, &argonv1.FloatingIPPort{Port: 53, Udp: true})
 	address("mail", "192.0.2.50", "moves")
 	address("wines", "192.0.2.52", "wine")
 	address("there", "192.0.2.54", "far")
@@ -77,7 +77,7 @@ func TestAddresses(t *testing.T) {
 func TestRouters(t *testing.T) {
 	st := catalog.NewState()
 	for bridge, peer := range map[string]*argonv1.BgpPeer{"br0": {Address: "192.0.2.1", As: 64513, OwnAs: 64512, Password: "secret"}, "br1": nil, "br2": {Address: "198.51.100.1", As: 1, OwnAs: 1}} {
-		st.Networks.Put(bridge, &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{Lan: &argonv1.Lan{Bridge: bridge, BgpPeer: peer}}}})
+		st.Networks.Put(bridge, &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: bridge, BgpPeer: peer}}}})
 	}
 	st.Networks.Put("shop", &argonv1.Network{})
 	st.Servers.Put("a", &argonv1.Server{Bridges: []string{"br0", "br1"}})

@@ -60,7 +60,7 @@ func rule(st *catalog.State, serverID string, r *argonv1.FirewallRule) Rule {
 	is := Rule{
 		Name: r.GetMeta().GetName(),
 		// What a newer argon may say beside allow and deny does not open anything.
-		Out: s.GetOut(), Allow: s.GetAction() == argonv1.FirewallAction_FIREWALL_ACTION_ALLOW,
+		Out: s.GetEgress(), Allow: s.GetAction() == argonv1.FirewallAction_FIREWALL_ACTION_ALLOW,
 		Anyone: len(others) == 0, Peers: record.Outside(others), Protocols: protocols(s),
 	}
 	for _, p := range s.GetPorts() {

@@ -10,26 +10,26 @@ import (
 
 // This file has what sets networks outside apart, which are there without Argon.
 
-// cardBridges are the names of the bridges that are made for network cards.
-var cardBridges = regexp.MustCompile(`^` + Prefix + `l[0-9]+$`)
+// nicBridges are the names of the bridges that are made for network cards.
+var nicBridges = regexp.MustCompile(`^` + Prefix + `l[0-9]+$`)
 
-// IsCardBridge reports whether a device is called as the bridges of network cards are.
-func IsCardBridge(name string) bool { return cardBridges.MatchString(name) }
+// IsNICBridge reports whether a device is called as the bridges of network cards are.
+func IsNICBridge(name string) bool { return nicBridges.MatchString(name) }
 
 // lanDevice is what leads a server's machines to a network outside; empty: it is an overlay.
 func lanDevice(n *argonv1.Network) string {
-	if lan := n.GetSpec().GetLan(); !lan.GetCard() {
+	if lan := n.GetSpec().GetBridged(); !lan.GetNic() {
 		return lan.GetBridge()
 	}
-	return fmt.Sprintf("%sl%d", Prefix, n.GetNumber())
+	return fmt.Sprintf("%sl%d", Prefix, n.GetVni())
 }
 
-// CardBridges are the bridges that are to be made for network cards, by the cards: the same on
+// NICBridges are the bridges that are to be made for network cards, by the cards: the same on
 // every server that has such a card.
-func CardBridges(st *catalog.State) map[string]string {
+func NICBridges(st *catalog.State) map[string]string {
 	all := map[string]string{}
 	for n := range st.Networks.Values() {
-		if lan := n.GetSpec().GetLan(); lan.GetCard() {
+		if lan := n.GetSpec().GetBridged(); lan.GetNic() {
 			all[lan.GetBridge()] = lanDevice(n)
 		}
 	}

@@ -72,7 +72,7 @@ type Network struct {
 type Member struct {
 	// Machine is its machine's name, and Program that of the program that it is a copy of.
 	Machine   string
-	Program   string
+	App       string
 	MAC       string
 	Addresses []netip.Addr
 	// Tap is its device on this server; empty: it has none here. It is Here if it is
@@ -157,7 +157,7 @@ func joined(st *catalog.State, serverID string) (list []*argonv1.Network) {
 			}
 		}
 	}
-	slices.SortFunc(list, func(a, b *argonv1.Network) int { return cmp.Compare(a.GetNumber(), b.GetNumber()) })
+	slices.SortFunc(list, func(a, b *argonv1.Network) int { return cmp.Compare(a.GetVni(), b.GetVni()) })
 	return list
 }
 
@@ -190,11 +190,11 @@ func others(st *catalog.State, serverID string) (list []netip.Addr) {
 func network(st *catalog.State, serverID string, n *argonv1.Network) Network {
 	o := n.GetSpec().GetOverlay()
 	is := Network{
-		ID: n.GetMeta().GetId(), Name: n.GetMeta().GetName(), Number: n.GetNumber(), LAN: lanDevice(n), VLAN: n.GetSpec().GetLan().GetVlan(), Subnets: record.Subnets(n),
+		ID: n.GetMeta().GetId(), Name: n.GetMeta().GetName(), Number: n.GetVni(), LAN: lanDevice(n), VLAN: n.GetSpec().GetBridged().GetVlan(), Subnets: record.Subnets(n),
 		Isolated: o.GetIsolated(), NAT: o != nil && !o.GetNoNat() && !o.GetIsolated(),
 		Encrypted: o.GetEncrypted(), Peers: peers(st, serverID, n),
 	}
-	is.Router, _ = netip.ParseAddr(n.GetSpec().GetLan().GetGateway())
+	is.Router, _ = netip.ParseAddr(n.GetSpec().GetBridged().GetGateway())
 	for m := range st.MachinesIn(is.ID) {
 		for _, i := range interfaces(m, is.ID) {
 			is.Members = append(is.Members, member(st, serverID, m, i))
@@ -233,7 +233,7 @@ func addresses(i *argonv1.NetworkInterface) (list []netip.Addr) {
 }
 
 func member(st *catalog.State, serverID string, m *argonv1.Machine, i *argonv1.NetworkInterface) Member {
-	is := Member{Machine: m.GetMeta().GetName(), Program: m.GetCopyOf().GetProgram(), MAC: i.GetMac(), Addresses: addresses(i), Rate: m.GetSpec().GetLimits().GetNetworkBytesPerSecond()}
+	is := Member{Machine: m.GetMeta().GetName(), App: m.GetInstanceOf().GetApp(), MAC: i.GetMac(), Addresses: addresses(i), Rate: m.GetSpec().GetLimits().GetNetworkBytesPerSecond()}
 	on := m.GetAssignment().GetServerId()
 	if onServer(m, serverID) {
 		is.Tap, is.BootURL = TapName(m.GetMeta().GetId(), i.GetMac()), m.GetSpec().GetBootUrl()

@@ -18,7 +18,7 @@ func TestOf(t *testing.T) {
 		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Address: fmt.Sprintf("192.0.2.%d", i+1)})
 	}
 	for i, id := range []string{"shop", "lab", "far"} {
-		st.Networks.Put(id, &argonv1.Network{Meta: &argonv1.Meta{Id: id, Name: id}, Number: uint32(i + 1), Spec: &argonv1.NetworkSpec{
+		st.Networks.Put(id, &argonv1.Network{Meta: &argonv1.Meta{Id: id, Name: id}, Vni: uint32(i + 1), Spec: &argonv1.NetworkSpec{
 			Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{fmt.Sprintf("10.%d.0.0/16", i)}, Isolated: id == "lab"}},
 		}})
 	}
@@ -57,8 +57,8 @@ func TestOf(t *testing.T) {
 	if text := strings.Join(got, " "); text != want {
 		t.Errorf("a server knows\n%s\nwant\n%s", text, want)
 	}
-	st.Networks.Put("office", &argonv1.Network{Meta: &argonv1.Meta{Id: "office"}, Number: 4, Spec: &argonv1.NetworkSpec{
-		Kind: &argonv1.NetworkSpec_Lan{Lan: &argonv1.Lan{Bridge: "br0"}},
+	st.Networks.Put("office", &argonv1.Network{Meta: &argonv1.Meta{Id: "office"}, Vni: 4, Spec: &argonv1.NetworkSpec{
+		Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}},
 	}})
 	machine("7", "office", "d", "")
 	if lan := Of(st, "d")[0]; lan.LAN != "br0" || lan.NAT {

@@ -24,7 +24,7 @@ type Router struct {
 func Routers(st *catalog.State, serverID string) (list []Router) {
 	server := st.Servers.Get(serverID)
 	for n := range st.Networks.Values() {
-		if r := routerOf(n); r.IP.IsValid() && record.Leads(server, n.GetSpec().GetLan()) {
+		if r := routerOf(n); r.IP.IsValid() && record.Leads(server, n.GetSpec().GetBridged()) {
 			list = append(list, r)
 		}
 	}
@@ -32,7 +32,7 @@ func Routers(st *catalog.State, serverID string) (list []Router) {
 }
 
 func routerOf(n *argonv1.Network) Router {
-	peer := n.GetSpec().GetLan().GetBgpPeer()
+	peer := n.GetSpec().GetBridged().GetBgpPeer()
 	ip, _ := netip.ParseAddr(peer.GetAddress()) // checked when the network was made
 	return Router{IP: ip, AS: peer.GetAs(), Own: peer.GetOwnAs(), Password: peer.GetPassword(), Hops: uint8(peer.GetHops())}
 }

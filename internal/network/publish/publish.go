@@ -110,7 +110,7 @@ func Publications(st *catalog.State) []network.Publication {
 				Machine:   m.GetMeta().GetName(),
 				ServerID:  m.GetAssignment().GetServerId(),
 				Placement: m.GetAssignment().GetEpoch(),
-				Unwell:    m.GetCopyOf() != nil && !record.Well(m),
+				Unhealthy: m.GetInstanceOf() != nil && !record.Well(m),
 			})
 		}
 	}

@@ -131,8 +131,8 @@ func (a *attachment) follow(v *argonv1.Volume) error {
 	switch {
 	case v.GetEpoch() > a.epoch:
 		go a.end(volume.ErrDeposed)
-	case v.GetEpoch() == a.epoch && int64(v.GetWantedBytes()) > a.size.Load():
-		err := a.grow(int64(v.GetWantedBytes()))
+	case v.GetEpoch() == a.epoch && int64(v.GetDesiredSizeBytes()) > a.size.Load():
+		err := a.grow(int64(v.GetDesiredSizeBytes()))
 		if err != nil && a.ctx.Err() == nil {
 			a.note("growth-delayed", fmt.Sprintf("the volume cannot grow yet: %v", err))
 		}
@@ -154,8 +154,8 @@ func (a *attachment) grow(size int64) error {
 	}
 	err = a.record(a.ctx, func(v *argonv1.Volume) {
 		v.SizeBytes = max(v.GetSizeBytes(), uint64(size))
-		if v.GetWantedBytes() <= v.GetSizeBytes() {
-			v.WantedBytes = 0
+		if v.GetDesiredSizeBytes() <= v.GetSizeBytes() {
+			v.DesiredSizeBytes = 0
 		}
 	})
 	if err == nil {

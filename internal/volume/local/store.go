@@ -209,7 +209,7 @@ func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.At
 			return fmt.Errorf("the file of local volume %s: %w", v.GetMeta().GetName(), err)
 		}
 		_ = f.Close() // nothing was written to it
-		_, err = volume.Take(v, volume.Holder{ServerID: s.opts.ServerID, MachineID: req.MachineID}, time.Now())
+		_, err = volume.Take(v, volume.Primary{ServerID: s.opts.ServerID, MachineID: req.MachineID}, time.Now())
 		return err
 	})
 	if err != nil {

@@ -186,7 +186,7 @@ func TestGrowthOnABrokenDisk(t *testing.T) {
 	a := w.attach(false)
 	w.must(<-start(a, volume.OpWrite))
 	w.Disk.OnNextSync(func() error { return syscall.EIO })
-	w.change(func(v *argonv1.Volume) { v.WantedBytes = 2 * mib })
+	w.change(func(v *argonv1.Volume) { v.DesiredSizeBytes = 2 * mib })
 	w.noted("disk-failed")
 	w.noted("growth-delayed")
 	if err := <-start(a, volume.OpFlush); err == nil {
@@ -197,7 +197,7 @@ func TestGrowthOnABrokenDisk(t *testing.T) {
 // A catalog that was restored may know less than the file has: that stays.
 func TestGrowthCutsNothing(t *testing.T) {
 	w := newWorld(t)
-	w.change(func(v *argonv1.Volume) { v.SizeBytes, v.WantedBytes = mib/4, mib/2 })
+	w.change(func(v *argonv1.Volume) { v.SizeBytes, v.DesiredSizeBytes = mib/4, mib/2 })
 	w.attach(false)
 	for changed := w.Records.VolumeChanged("V"); w.Records.Volume("V").GetSizeBytes() != mib/2; changed = w.Records.VolumeChanged("V") {
 		select {

@@ -87,7 +87,7 @@ func accessTo(v *argonv1.Volume, peer Peer, epoch uint64) (replica.Access, error
 func (s *Store) checkSize(ctx context.Context, volumeID string, size int64) error {
 	ctx, cancel := context.WithTimeout(ctx, sizeLookupTimeout)
 	defer cancel()
-	allows := func(v *argonv1.Volume) bool { return uint64(size) <= max(v.GetSizeBytes(), v.GetWantedBytes()) }
+	allows := func(v *argonv1.Volume) bool { return uint64(size) <= max(v.GetSizeBytes(), v.GetDesiredSizeBytes()) }
 	v, err := s.recentRecord(ctx, volumeID, allows)
 	if err != nil {
 		return fmt.Errorf("look up the size of volume %s: %w: %w", volumeID, replica.ErrDenied, err)

@@ -242,7 +242,7 @@ func TestConfinedPrimaryCannotOutgrowTheRecord(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			seen, current := attachedTo("a", 5), attachedTo("a", 5)
-			seen.SizeBytes, current.SizeBytes, current.WantedBytes = testSize, testSize, tt.wanted
+			seen.SizeBytes, current.SizeBytes, current.DesiredSizeBytes = testSize, testSize, tt.wanted
 			nc := newGuardedReplica(t, seen, current).connect(mirror.Peer{ServerID: "a"})
 			if _, err := hello(nc, 5, 0); err != nil {
 				t.Fatal(err)

@@ -70,7 +70,7 @@ type Dialer interface {
 // Options are what an attachment needs.
 type Options struct {
 	VolumeID string
-	Holder   volume.Holder
+	Primary  volume.Primary
 	// Epoch is the record's when it was decided to attach; Attach fails with
 	// volume.ErrDeposed if somebody else was faster.
 	Epoch   uint64
@@ -148,7 +148,7 @@ func Attach(ctx context.Context, opts Options) (*Attachment, error) {
 		if err := volume.Deposed(v, opts.Epoch); err != nil {
 			return err
 		}
-		clean, err = Take(v, opts.Holder, time.Now())
+		clean, err = Take(v, opts.Primary, time.Now())
 		return err
 	})
 	if err != nil {
@@ -159,7 +159,7 @@ func Attach(ctx context.Context, opts Options) (*Attachment, error) {
 	if opts.RollEvery != nil {
 		opts.Config.RollEvery = opts.RollEvery()
 	}
-	opts.Config.ServerID = opts.Holder.ServerID
+	opts.Config.ServerID = opts.Primary.ServerID
 	a := &Attachment{
 		opts:      opts,
 		volume:    v,

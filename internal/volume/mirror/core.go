@@ -24,9 +24,9 @@ type Config struct {
 	// Continue: what ran on the last attachment goes on with this one, so it
 	// must find every acknowledged write, flushed or not.
 	Continue bool
-	// Patience is how long an attachment waits for in-sync replicas that do
+	// Timeout is how long an attachment waits for in-sync replicas that do
 	// not answer, once one has that could be the source.
-	Patience time.Duration
+	Timeout time.Duration
 	// DropAfter is how long an in-sync replica may be out of reach before the
 	// holder takes it out of the set. Until then writes wait for it.
 	DropAfter time.Duration
@@ -84,7 +84,7 @@ const (
 // DefaultConfig has the times of a production attachment.
 func DefaultConfig() Config {
 	return Config{
-		Patience:   2 * time.Second,
+		Timeout:    2 * time.Second,
 		DropAfter:  time.Second,
 		StallAfter: 20 * time.Second,
 		Late:       250 * time.Millisecond,
@@ -152,7 +152,7 @@ type Core struct {
 	proposed  *Proposal
 	barrier   *op // flushes those that stay, before others leave; nil: not begun
 	flushed   bool
-	patience  time.Duration // when waiting for more answers ends; 0: none came
+	timeout   time.Duration // when waiting for more answers ends; 0: none came
 	quiet     bool          // closing: everything was flushed
 	untouched bool          // closing: nothing was served in this epoch
 	noted     map[string]bool
@@ -379,14 +379,14 @@ func (c *Core) tryOpen() {
 			answers[p.id] = answer{gone: p.gone}
 		}
 	}
-	if anyUp && c.patience == 0 {
-		c.patience = c.now + c.cfg.Patience
+	if anyUp && c.timeout == 0 {
+		c.timeout = c.now + c.cfg.Timeout
 	}
 	set := c.set
 	if c.breaks(BreakStaleSource | BreakIgnoreIncarnation | BreakIgnoreFailure) {
 		set, answers = c.brokenAnswers(answers)
 	}
-	ch := choose(set, answers, c.cfg.Clean, !anyUp || c.now < c.patience)
+	ch := choose(set, answers, c.cfg.Clean, !anyUp || c.now < c.timeout)
 	if ch.err != nil {
 		c.end(ch.err, false)
 		return

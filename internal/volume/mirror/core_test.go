@@ -46,14 +46,14 @@ func TestGrowthWaitsForChecksums(t *testing.T) {
 	v.SizeBytes = 512
 	c := aCore(t, v)
 	v = proto.CloneOf(v)
-	v.Scrub = &argonv1.Scrub{Wanted: 1}
+	v.Scrub = &argonv1.Scrub{Requested: 1}
 	listed, _ := sent(c.RecordChanged(0, v), wire.Changed)
 	asked, ok := sent(c.Reply(0, 1, 1, listed.ID, wire.Info{}, nil), wire.Sums)
 	if !ok {
 		t.Fatal("no scrub began")
 	}
 	v = proto.CloneOf(v)
-	v.WantedBytes = 1 << 20
+	v.DesiredSizeBytes = 1 << 20
 	if _, early := sent(c.RecordChanged(0, v), wire.Resize); early {
 		t.Error("the replica was told to grow while it was asked for checksums")
 	}
@@ -67,7 +67,7 @@ func TestGrowthWithoutRoom(t *testing.T) {
 	v := aVolume(inSyncState)
 	c := aCore(t, v)
 	v = proto.CloneOf(v)
-	v.WantedBytes = 2 << 20
+	v.DesiredSizeBytes = 2 << 20
 	asked, _ := sent(c.RecordChanged(0, v), wire.Resize)
 	told := ""
 	for _, e := range c.Reply(0, 1, 1, asked.ID, wire.Info{}, volume.ErrNoSpace) {

@@ -21,10 +21,10 @@ type growing struct {
 // checksums are asked for: of the last region a replica that has grown has more.
 func (c *Core) tryGrow() {
 	g := &c.grow
-	if g.under || c.volume.GetWantedBytes() <= uint64(c.cfg.Size) || c.anyRole(starting) || c.scrub.busy || c.scrub.repairing > 0 {
+	if g.under || c.volume.GetDesiredSizeBytes() <= uint64(c.cfg.Size) || c.anyRole(starting) || c.scrub.busy || c.scrub.repairing > 0 {
 		return
 	}
-	*g = growing{under: true, to: c.volume.GetWantedBytes()}
+	*g = growing{under: true, to: c.volume.GetDesiredSizeBytes()}
 	c.submit(&op{verb: wire.Resize, who: everyone, len: int64(g.to), then: func(*op) { g.done = true }})
 }
 

@@ -10,8 +10,8 @@ import (
 // Meeting is the Group of one server: its attachments wait for each other here,
 // for as long as all of them can stand still. Safe for concurrent use.
 type Meeting struct {
-	// Patience is how long the first one waits for the last.
-	Patience time.Duration
+	// Timeout is how long the first one waits for the last.
+	Timeout time.Duration
 
 	mu     sync.Mutex
 	groups map[string]*gathering
@@ -35,7 +35,7 @@ type gathering struct {
 
 // Meet waits until size volumes have come.
 func (m *Meeting) Meet(ctx context.Context, name string, size int) error {
-	ctx, cancel := context.WithTimeout(ctx, m.Patience)
+	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
 	g := m.join(name, size)
 	select {
@@ -97,7 +97,7 @@ func (m *Meeting) Instant(ctx context.Context, group string, volumes int, stop f
 
 // awaitAll waits until so many volumes have come, without being one.
 func (m *Meeting) awaitAll(ctx context.Context, name string, volumes int) error {
-	ctx, cancel := context.WithTimeout(ctx, instantPatience)
+	ctx, cancel := context.WithTimeout(ctx, instantTimeout)
 	defer cancel()
 	for {
 		m.mu.Lock()
@@ -123,8 +123,8 @@ func (m *Meeting) awaitAll(ctx context.Context, name string, volumes int) error 
 	}
 }
 
-// instantPatience is how long volumes may take to get ready.
-const instantPatience = 30 * time.Second
+// instantTimeout is how long volumes may take to get ready.
+const instantTimeout = 30 * time.Second
 
 // leave gives up, unless the last one has come this very moment.
 func (m *Meeting) leave(name string, g *gathering, size int) error {

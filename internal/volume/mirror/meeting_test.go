@@ -10,7 +10,7 @@ import (
 
 func TestMeeting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := &Meeting{Patience: time.Second}
+		m := &Meeting{Timeout: time.Second}
 		met := make(chan error, 8)
 		come := func(ctx context.Context, name string, size int) {
 			go func() { met <- m.Meet(ctx, name, size) }()
@@ -57,7 +57,7 @@ func TestMeeting(t *testing.T) {
 // Volumes that were not ready together try again; who waits for them sees it.
 func TestInstantOfThoseWhoComeAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := &Meeting{Patience: time.Second}
+		m := &Meeting{Timeout: time.Second}
 		stopped, done := false, make(chan error, 1)
 		go func() {
 			done <- m.Instant(t.Context(), "g", 2, func(context.Context) error { stopped = true; return nil })

@@ -421,7 +421,7 @@ func (c *Core) retire() {
 			stay++
 		}
 	}
-	if goes != nil && stay >= max(1, int(c.volume.GetReplicasWanted())) {
+	if goes != nil && stay >= max(1, int(c.volume.GetDesiredReplicas())) {
 		c.leave(goes, retired)
 	}
 }

@@ -59,7 +59,7 @@ const FirstGeneration = 1
 // Take gives the volume to a holder with the next epoch. It returns whether
 // the last attachment had ended clean, which only the taker gets to know: from
 // now on the record says that it did not (rule I4, first half).
-func Take(v *argonv1.Volume, h volume.Holder, now time.Time) (wasClean bool, err error) {
+func Take(v *argonv1.Volume, h volume.Primary, now time.Time) (wasClean bool, err error) {
 	if len(inSyncMembers(v)) == 0 && !v.GetRemoving() {
 		return false, fmt.Errorf("volume %s has no replica in sync yet: wait until one is made, or see `argon volume promote`", v.GetMeta().GetName())
 	}
@@ -145,15 +145,15 @@ func applyNews(v *argonv1.Volume, p Proposal, now time.Time) {
 		applyFact(v, f)
 	}
 	v.SizeBytes = max(v.GetSizeBytes(), p.Size)
-	if v.GetWantedBytes() <= v.GetSizeBytes() {
-		v.WantedBytes = 0
+	if v.GetDesiredSizeBytes() <= v.GetSizeBytes() {
+		v.DesiredSizeBytes = 0
 	}
 	if p.RolledBack != 0 && v.GetRollbackTo() == p.RolledBack {
 		v.RollbackTo = 0
 	}
 	if s := p.Scrubbed; s != nil && v.GetScrub().GetFinished() < s.GetFinished() {
 		done := proto.CloneOf(s)
-		done.Wanted, done.FinishedAt = max(v.GetScrub().GetWanted(), s.GetFinished()), timestamppb.New(now)
+		done.Requested, done.FinishedAt = max(v.GetScrub().GetRequested(), s.GetFinished()), timestamppb.New(now)
 		v.Scrub = done
 	}
 }

@@ -26,17 +26,17 @@ func aVolume(states ...argonv1.ReplicaState) *argonv1.Volume {
 func TestTake(t *testing.T) {
 	v := aVolume(inSyncState, behindState)
 	v.Clean = true
-	clean, err := Take(v, volume.Holder{ServerID: "a", MachineID: "m"}, time.Unix(1, 0))
+	clean, err := Take(v, volume.Primary{ServerID: "a", MachineID: "m"}, time.Unix(1, 0))
 	if err != nil || !clean {
 		t.Fatalf("Take = %v, %v, want clean", clean, err)
 	}
 	if v.Epoch != 5 || v.Clean || v.GetAttachment().GetServerId() != "a" || v.GetAttachment().GetMachineId() != "m" {
 		t.Errorf("after Take: %v", v)
 	}
-	if clean, _ = Take(v, volume.Holder{ServerID: "b"}, time.Unix(2, 0)); clean {
+	if clean, _ = Take(v, volume.Primary{ServerID: "b"}, time.Unix(2, 0)); clean {
 		t.Error("a second Take, with no release in between, says that the end was clean")
 	}
-	if _, err := Take(aVolume(behindState), volume.Holder{}, time.Unix(1, 0)); err == nil {
+	if _, err := Take(aVolume(behindState), volume.Primary{}, time.Unix(1, 0)); err == nil {
 		t.Error("a volume without a replica in sync could be taken")
 	}
 }
@@ -45,7 +45,7 @@ func TestApply(t *testing.T) {
 	now := time.Unix(9, 0)
 	taken := func() *argonv1.Volume {
 		v := aVolume(inSyncState, inSyncState, behindState)
-		if _, err := Take(v, volume.Holder{ServerID: "a"}, now); err != nil {
+		if _, err := Take(v, volume.Primary{ServerID: "a"}, now); err != nil {
 			t.Fatal(err)
 		}
 		return v
@@ -101,7 +101,7 @@ func TestEqualBefore(t *testing.T) {
 	v := aVolume(inSyncState, inSyncState, inSyncState, behindState)
 	v.Generation, v.Clean, v.Replicas[3].EqualBefore = 40, true, 3
 	take := func() {
-		if _, err := Take(v, volume.Holder{ServerID: "a"}, now); err != nil {
+		if _, err := Take(v, volume.Primary{ServerID: "a"}, now); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -151,9 +151,9 @@ func TestApplyNews(t *testing.T) {
 		{Id: 1, State: ready, Generation: 7, ReplicaIds: []uint32{1, 2, 3}},
 		{Id: 2, State: creating},
 	}
-	v.WantedBytes, v.RollbackTo, v.Scrub = 3<<20, 1, &argonv1.Scrub{Wanted: 2}
+	v.DesiredSizeBytes, v.RollbackTo, v.Scrub = 3<<20, 1, &argonv1.Scrub{Requested: 2}
 	v.Replicas[2].EqualBefore, v.Replicas[2].Based = 5, true
-	if _, err := Take(v, volume.Holder{ServerID: "a"}, now); err != nil {
+	if _, err := Take(v, volume.Primary{ServerID: "a"}, now); err != nil {
 		t.Fatal(err)
 	}
 	all := []Member{{1, 1}, {2, 1}}
@@ -184,11 +184,11 @@ func TestApplyNews(t *testing.T) {
 		t.Errorf("snapshot 2 was taken, and copied: %v", s)
 	}
 	apply(Proposal{Size: 2 << 20, RolledBack: 2, Scrubbed: &argonv1.Scrub{Finished: 1, Regions: 1}})
-	if v.SizeBytes != 2<<20 || v.WantedBytes != 3<<20 || v.RollbackTo != 1 || v.Scrub.Finished != 1 || v.Scrub.Wanted != 2 {
+	if v.SizeBytes != 2<<20 || v.DesiredSizeBytes != 3<<20 || v.RollbackTo != 1 || v.Scrub.Finished != 1 || v.Scrub.Requested != 2 {
 		t.Errorf("what was done is less than what is wanted by now: %v", v)
 	}
 	apply(Proposal{Size: 3 << 20, RolledBack: 1, Scrubbed: &argonv1.Scrub{Finished: 2, Regions: 3}})
-	if v.WantedBytes != 0 || v.RollbackTo != 0 || v.Scrub.Finished != 2 || v.Scrub.Regions != 3 {
+	if v.DesiredSizeBytes != 0 || v.RollbackTo != 0 || v.Scrub.Finished != 2 || v.Scrub.Regions != 3 {
 		t.Errorf("all that was wanted is done: %v", v)
 	}
 	// Replica 3 left the set before snapshot 2 was taken: promoting it loses that.

@@ -145,7 +145,7 @@ func (r *runner) connect() bool {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, dialTimeout)
-	if rep.GetServerId() == a.opts.Holder.ServerID {
+	if rep.GetServerId() == a.opts.Primary.ServerID {
 		// Nothing is won by asking a slow disk here again: it would only have more to do.
 		cancel()
 		ctx, cancel = context.WithCancel(r.ctx)

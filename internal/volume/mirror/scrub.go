@@ -60,9 +60,9 @@ const (
 func (c *Core) tryScrub() {
 	s := &c.scrub
 	if s.number == 0 && record.ScrubPending(c.volume) {
-		*s = scrubbing{number: c.volume.GetScrub().GetWanted()}
+		*s = scrubbing{number: c.volume.GetScrub().GetRequested()}
 	}
-	if c.volume.GetWantedBytes() > uint64(c.cfg.Size) {
+	if c.volume.GetDesiredSizeBytes() > uint64(c.cfg.Size) {
 		return // until all have grown, the last region is not the same for all
 	}
 	if s.number == 0 || s.busy || s.repairing > 0 || s.flushed || c.now < s.next || !c.atEase() || c.anyRole(syncing) || c.rollback.due(c.volume) {
@@ -366,10 +366,10 @@ func (c *Core) repairRead(o *op, bad []uint32, view *argonv1.Snapshot) {
 func (c *Core) scrubRecorded(s *argonv1.Scrub) {
 	c.scrub = scrubbing{}
 	severity := argonv1.Severity_SEVERITY_INFO
-	if s.GetUnclear() > 0 {
+	if s.GetUnresolved() > 0 {
 		severity = argonv1.Severity_SEVERITY_ERROR
 	}
-	c.tell(severity, "scrub-finished", "%d regions were compared, %d repaired, %d are damaged and unclear", s.GetRegions(), s.GetRepaired(), s.GetUnclear())
+	c.tell(severity, "scrub-finished", "%d regions were compared, %d repaired, %d are damaged and unclear", s.GetRegions(), s.GetRepaired(), s.GetUnresolved())
 }
 
 // outcome is what there is to record of a scrub; nil: nothing yet.
@@ -377,5 +377,5 @@ func (s *scrubbing) outcome() *argonv1.Scrub {
 	if !s.flushed {
 		return nil
 	}
-	return &argonv1.Scrub{Finished: s.number, Regions: s.compared, Repaired: s.repaired, Unclear: s.unclear}
+	return &argonv1.Scrub{Finished: s.number, Regions: s.compared, Repaired: s.repaired, Unresolved: s.unclear}
 }

@@ -56,7 +56,7 @@ func scrubbed(t *testing.T, regions int) (compared [][2]int64, took time.Duratio
 	v.SizeBytes = 2 << 30
 	c := aCore(t, v)
 	v = proto.CloneOf(v)
-	v.Scrub = &argonv1.Scrub{Wanted: 1}
+	v.Scrub = &argonv1.Scrub{Requested: 1}
 	effects := c.RecordChanged(0, v)
 	for {
 		list, lists := sent(effects, wire.Changed)
@@ -108,7 +108,7 @@ func TestScrubOfHolesIsNotPaced(t *testing.T) {
 // are told as such.
 func TestRepairingIsThin(t *testing.T) {
 	v := aVolume(inSyncState, inSyncState)
-	v.Scrub = &argonv1.Scrub{Wanted: 1}
+	v.Scrub = &argonv1.Scrub{Requested: 1}
 	v.Attachment = &argonv1.Attachment{ServerId: "a"}
 	cfg := DefaultConfig()
 	cfg.Epoch, cfg.Size, cfg.Clean = v.GetEpoch(), int64(v.GetSizeBytes()), true

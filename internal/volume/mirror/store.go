@@ -151,7 +151,7 @@ func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.At
 	}
 	a, err := Attach(ctx, Options{
 		VolumeID:  req.VolumeID,
-		Holder:    volume.Holder{ServerID: s.ServerID, MachineID: req.MachineID},
+		Primary:   volume.Primary{ServerID: s.ServerID, MachineID: req.MachineID},
 		Epoch:     req.Epoch,
 		Catalog:   s.Catalog,
 		View:      s.View,

@@ -63,9 +63,9 @@ type wrong struct {
 
 func (e *wrong) Error() string { return "a sector is not what was written" }
 
-// TestConcurrentUpkeep writes to blocks from several sides while snapshots come
+// TestConcurrentMaintenance writes to blocks from several sides while snapshots come
 // and go, layers are compacted, and the base is copied.
-func TestConcurrentUpkeep(t *testing.T) {
+func TestConcurrentMaintenance(t *testing.T) {
 	dir := t.TempDir()
 	base := filepath.Join(dir, "image")
 	if err := os.WriteFile(base, bytes.Repeat([]byte{0xbb}, stripedSize/2), 0o600); err != nil {

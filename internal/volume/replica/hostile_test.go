@@ -59,7 +59,7 @@ func TestPrimaryCannotChangeTheBaseOfAClone(t *testing.T) {
 }
 
 // connect opens a session whose requests share a memory budget, which may be nil.
-func (d *disk) connect(memory *semaphore.Weighted) holder {
+func (d *disk) connect(memory *semaphore.Weighted) primary {
 	ours, theirs := net.Pipe()
 	var serving sync.WaitGroup
 	serving.Go(func() {
@@ -68,13 +68,13 @@ func (d *disk) connect(memory *semaphore.Weighted) holder {
 		})
 	})
 	d.t.Cleanup(func() { _ = ours.Close(); serving.Wait() })
-	h := holder{d.t, ours}
+	h := primary{d.t, ours}
 	h.must(wire.Header{Verb: wire.Hello}, wire.Greeting{ClusterID: "c", VolumeID: "v", ReplicaID: 1, Epoch: 1}.Marshal())
 	return h
 }
 
 // send writes a request's header, and does not wait for the reply.
-func (h holder) send(head wire.Header) {
+func (h primary) send(head wire.Header) {
 	h.t.Helper()
 	b := make([]byte, wire.HeaderSize)
 	head.Put(b)

@@ -19,10 +19,10 @@ type Replica struct {
 	store *Store
 	files *layer.Files
 
-	// upkeep is held by whoever changes the layers other than by a snapshot: one
+	// maintenance is held by whoever changes the layers other than by a snapshot: one
 	// at a time, for more than one operation. It is taken before ops.
-	upkeep sync.Mutex
-	closed bool // guarded by upkeep
+	maintenance sync.Mutex
+	closed      bool // guarded by upkeep
 	// Operations hold it shared, so that a new session, which takes it alone,
 	// finds none of an older session under way.
 	ops     sync.RWMutex
@@ -106,8 +106,8 @@ func (r *Replica) Seal(epoch uint64) (*Session, wire.Info, error) {
 // close ends the session, if there is one, when nothing of it is under way, and
 // closes the files.
 func (r *Replica) close() error {
-	r.upkeep.Lock()
-	defer r.upkeep.Unlock()
+	r.maintenance.Lock()
+	defer r.maintenance.Unlock()
 	r.ops.Lock()
 	defer r.ops.Unlock()
 	r.current, r.closed = nil, true
@@ -431,8 +431,8 @@ func (s *Session) BeginSync(base, generation uint64, size int64) (wire.Info, err
 	defer r.store.owed.end(r.store.owed.begin())
 	r.store.basing.Lock()
 	defer r.store.basing.Unlock()
-	r.upkeep.Lock()
-	defer r.upkeep.Unlock()
+	r.maintenance.Lock()
+	defer r.maintenance.Unlock()
 	r.ops.Lock()
 	defer r.ops.Unlock()
 	if r.current != s {

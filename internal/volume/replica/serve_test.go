@@ -12,13 +12,13 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// holder is the other end of a connection.
-type holder struct {
+// primary is the other end of a connection.
+type primary struct {
 	t  *testing.T
 	nc net.Conn
 }
 
-func (h holder) ask(head wire.Header, payload []byte) (wire.Header, []byte) {
+func (h primary) ask(head wire.Header, payload []byte) (wire.Header, []byte) {
 	h.t.Helper()
 	head.Payload = uint32(len(payload))
 	b := make([]byte, wire.HeaderSize)
@@ -37,7 +37,7 @@ func (h holder) ask(head wire.Header, payload []byte) (wire.Header, []byte) {
 	return answer, data
 }
 
-func (h holder) must(head wire.Header, payload []byte) []byte {
+func (h primary) must(head wire.Header, payload []byte) []byte {
 	h.t.Helper()
 	answer, data := h.ask(head, payload)
 	if answer.Status != wire.OK {
@@ -54,7 +54,7 @@ func TestServeSnapshots(t *testing.T) {
 	wg.Go(func() { _ = replica.Serve(t.Context(), theirs, d.store, allowAll) })
 	defer wg.Wait()
 	defer ours.Close()
-	h := holder{t, ours}
+	h := primary{t, ours}
 	h.must(wire.Header{Verb: wire.Hello}, wire.Greeting{ClusterID: "c", VolumeID: "v", ReplicaID: 1, Epoch: 1}.Marshal())
 
 	h.must(wire.Header{Verb: wire.Write, Len: 512, Generation: 1}, sector)

@@ -95,8 +95,8 @@ func (s *Session) Revert(id uint32, off, n int64, generation uint64) error {
 // large already is no error.
 func (s *Session) Resize(size int64) error {
 	r := s.r
-	r.upkeep.Lock()
-	defer r.upkeep.Unlock()
+	r.maintenance.Lock()
+	defer r.maintenance.Unlock()
 	return s.alone(func(r *Replica) error {
 		if err := checkSize(size); err != nil {
 			return err

@@ -96,8 +96,8 @@ func (s *Session) ReadSnapshotVerified(id uint32, p []byte, off int64) error {
 // volume has a clone here, p must therefore match the checksums that this replica has recorded.
 func (s *Session) Repair(id uint32, p []byte, off int64) error {
 	r := s.r
-	r.upkeep.Lock()
-	defer r.upkeep.Unlock()
+	r.maintenance.Lock()
+	defer r.maintenance.Unlock()
 	return s.do(func(r *Replica) error {
 		v, _, _, err := r.snapshotRegions(id, off, int64(len(p)))
 		if err == nil {

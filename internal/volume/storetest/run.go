@@ -20,7 +20,7 @@ const (
 
 	volumeID = "V"
 	size     = 4 << 20
-	patience = 30 * time.Second // a hang, not a measure
+	timeout  = 30 * time.Second // a hang, not a measure
 )
 
 // World is what a store is opened in. It is the same when it is opened again, as after a
@@ -38,7 +38,7 @@ func Run(t *testing.T, open func(t *testing.T, w World) volume.Store) {
 		"replicas":             (*subject).replicas,
 		"content stays":        (*subject).contentStays,
 		"requests are checked": (*subject).requestsAreChecked,
-		"one holder":           (*subject).oneHolder,
+		"one holder":           (*subject).onePrimary,
 		"a crash":              (*subject).crash,
 		"growth":               (*subject).growth,
 		"a full disk":          (*subject).fullDisk,
@@ -76,7 +76,7 @@ func (s *subject) create() {
 	made, err := s.Create(volume.ReplicaSpec{VolumeID: volumeID, ReplicaID: 1, SizeBytes: size})
 	s.must(err)
 	s.w.Records.Put(&argonv1.Volume{
-		Meta: &argonv1.Meta{Id: volumeID, Name: "v"}, SizeBytes: size, ReplicasWanted: 1, NextReplicaId: 2,
+		Meta: &argonv1.Meta{Id: volumeID, Name: "v"}, SizeBytes: size, DesiredReplicas: 1, NextReplicaId: 2,
 		Replicas: []*argonv1.Replica{{Id: 1, ServerId: ServerID, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, Incarnation: made.Incarnation}},
 	})
 }
@@ -94,7 +94,7 @@ func (s *subject) attach() volume.Attachment {
 
 func (s *subject) detach(a volume.Attachment) {
 	s.Helper()
-	ctx, cancel := context.WithTimeout(s.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.Context(), timeout)
 	defer cancel()
 	s.must(a.Detach(ctx))
 }
@@ -103,7 +103,7 @@ func (s *subject) wait(c <-chan struct{}) {
 	s.Helper()
 	select {
 	case <-c:
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		s.Fatal("it takes too long")
 	}
 }
@@ -121,7 +121,7 @@ func (s *subject) do(a volume.Attachment, r volume.Request) error {
 	select {
 	case err := <-s.start(a, r):
 		return err
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		s.Fatalf("%s at %d was never answered", r.Op, r.Off)
 		return nil
 	}
@@ -216,7 +216,7 @@ func (s *subject) requestsAreChecked() {
 
 // Who attaches takes the volume from an earlier holder, whose writes count no more; and
 // only if nobody was faster.
-func (s *subject) oneHolder() {
+func (s *subject) onePrimary() {
 	s.create()
 	first := s.attach()
 	s.must(s.do(first, write(0, text('a', 512))))
@@ -258,7 +258,7 @@ func (s *subject) growth() {
 	a := s.attach()
 	s.must(s.do(a, write(size-512, text('a', 512))))
 	_, err := s.w.Records.UpdateVolume(s.Context(), volumeID, func(v *argonv1.Volume) error {
-		v.WantedBytes = 2 * size
+		v.DesiredSizeBytes = 2 * size
 		return nil
 	})
 	s.must(err)
@@ -269,7 +269,7 @@ func (s *subject) growth() {
 		}
 		s.wait(changed)
 	}
-	if got := s.record().GetWantedBytes(); got != 0 {
+	if got := s.record().GetDesiredSizeBytes(); got != 0 {
 		s.Errorf("grown, it is still to have %d bytes", got)
 	}
 	s.detach(a)

@@ -500,7 +500,7 @@ func (x *GetRecordResponse) GetRecord() *Record {
 	return nil
 }
 
-type GetFirstBootRequest struct {
+type GetCloudInitRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	MachineId string                 `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
 	// FirstBoot.content_id of the machine, or of the checkpoint that it resumes from.
@@ -509,20 +509,20 @@ type GetFirstBootRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *GetFirstBootRequest) Reset() {
-	*x = GetFirstBootRequest{}
+func (x *GetCloudInitRequest) Reset() {
+	*x = GetCloudInitRequest{}
 	mi := &file_argon_confined_v1_confined_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *GetFirstBootRequest) String() string {
+func (x *GetCloudInitRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*GetFirstBootRequest) ProtoMessage() {}
+func (*GetCloudInitRequest) ProtoMessage() {}
 
-func (x *GetFirstBootRequest) ProtoReflect() protoreflect.Message {
+func (x *GetCloudInitRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_confined_v1_confined_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -534,47 +534,47 @@ func (x *GetFirstBootRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use GetFirstBootRequest.ProtoReflect.Descriptor instead.
-func (*GetFirstBootRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use GetCloudInitRequest.ProtoReflect.Descriptor instead.
+func (*GetCloudInitRequest) Descriptor() ([]byte, []int) {
 	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *GetFirstBootRequest) GetMachineId() string {
+func (x *GetCloudInitRequest) GetMachineId() string {
 	if x != nil {
 		return x.MachineId
 	}
 	return ""
 }
 
-func (x *GetFirstBootRequest) GetContentId() string {
+func (x *GetCloudInitRequest) GetContentId() string {
 	if x != nil {
 		return x.ContentId
 	}
 	return ""
 }
 
-type GetFirstBootResponse struct {
+type GetCloudInitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Only user_data and network_config are set.
-	FirstBoot     *v1.FirstBoot `protobuf:"bytes,1,opt,name=first_boot,json=firstBoot,proto3" json:"first_boot,omitempty"`
+	CloudInit     *v1.CloudInit `protobuf:"bytes,1,opt,name=cloud_init,json=cloudInit,proto3" json:"cloud_init,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *GetFirstBootResponse) Reset() {
-	*x = GetFirstBootResponse{}
+func (x *GetCloudInitResponse) Reset() {
+	*x = GetCloudInitResponse{}
 	mi := &file_argon_confined_v1_confined_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *GetFirstBootResponse) String() string {
+func (x *GetCloudInitResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*GetFirstBootResponse) ProtoMessage() {}
+func (*GetCloudInitResponse) ProtoMessage() {}
 
-func (x *GetFirstBootResponse) ProtoReflect() protoreflect.Message {
+func (x *GetCloudInitResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_confined_v1_confined_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -586,14 +586,14 @@ func (x *GetFirstBootResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use GetFirstBootResponse.ProtoReflect.Descriptor instead.
-func (*GetFirstBootResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use GetCloudInitResponse.ProtoReflect.Descriptor instead.
+func (*GetCloudInitResponse) Descriptor() ([]byte, []int) {
 	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *GetFirstBootResponse) GetFirstBoot() *v1.FirstBoot {
+func (x *GetCloudInitResponse) GetCloudInit() *v1.CloudInit {
 	if x != nil {
-		return x.FirstBoot
+		return x.CloudInit
 	}
 	return nil
 }
@@ -1034,26 +1034,26 @@ func (*AppendEventsResponse) Descriptor() ([]byte, []int) {
 	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{20}
 }
 
-type StartKeysRequest struct {
+type StartAppEtcdRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *StartKeysRequest) Reset() {
-	*x = StartKeysRequest{}
+func (x *StartAppEtcdRequest) Reset() {
+	*x = StartAppEtcdRequest{}
 	mi := &file_argon_confined_v1_confined_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *StartKeysRequest) String() string {
+func (x *StartAppEtcdRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*StartKeysRequest) ProtoMessage() {}
+func (*StartAppEtcdRequest) ProtoMessage() {}
 
-func (x *StartKeysRequest) ProtoReflect() protoreflect.Message {
+func (x *StartAppEtcdRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_confined_v1_confined_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1065,31 +1065,31 @@ func (x *StartKeysRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use StartKeysRequest.ProtoReflect.Descriptor instead.
-func (*StartKeysRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use StartAppEtcdRequest.ProtoReflect.Descriptor instead.
+func (*StartAppEtcdRequest) Descriptor() ([]byte, []int) {
 	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{21}
 }
 
-type StartKeysResponse struct {
+type StartAppEtcdResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *StartKeysResponse) Reset() {
-	*x = StartKeysResponse{}
+func (x *StartAppEtcdResponse) Reset() {
+	*x = StartAppEtcdResponse{}
 	mi := &file_argon_confined_v1_confined_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *StartKeysResponse) String() string {
+func (x *StartAppEtcdResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*StartKeysResponse) ProtoMessage() {}
+func (*StartAppEtcdResponse) ProtoMessage() {}
 
-func (x *StartKeysResponse) ProtoReflect() protoreflect.Message {
+func (x *StartAppEtcdResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_argon_confined_v1_confined_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1101,8 +1101,8 @@ func (x *StartKeysResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use StartKeysResponse.ProtoReflect.Descriptor instead.
-func (*StartKeysResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use StartAppEtcdResponse.ProtoReflect.Descriptor instead.
+func (*StartAppEtcdResponse) Descriptor() ([]byte, []int) {
 	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{22}
 }
 
@@ -1313,14 +1313,14 @@ const file_argon_confined_v1_confined_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\tR\x02id\"F\n" +
 	"\x11GetRecordResponse\x121\n" +
 	"\x06record\x18\x01 \x01(\v2\x19.argon.confined.v1.RecordR\x06record\"S\n" +
-	"\x13GetFirstBootRequest\x12\x1d\n" +
+	"\x13GetCloudInitRequest\x12\x1d\n" +
 	"\n" +
 	"machine_id\x18\x01 \x01(\tR\tmachineId\x12\x1d\n" +
 	"\n" +
 	"content_id\x18\x02 \x01(\tR\tcontentId\"J\n" +
-	"\x14GetFirstBootResponse\x122\n" +
+	"\x14GetCloudInitResponse\x122\n" +
 	"\n" +
-	"first_boot\x18\x01 \x01(\v2\x13.argon.v1.FirstBootR\tfirstBoot\"`\n" +
+	"cloud_init\x18\x01 \x01(\v2\x13.argon.v1.CloudInitR\tcloudInit\"`\n" +
 	"\x11ListEventsRequest\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12!\n" +
@@ -1339,9 +1339,9 @@ const file_argon_confined_v1_confined_proto_rawDesc = "" +
 	"\x1aReportVolumeStatusResponse\">\n" +
 	"\x13AppendEventsRequest\x12'\n" +
 	"\x06events\x18\x01 \x03(\v2\x0f.argon.v1.EventR\x06events\"\x16\n" +
-	"\x14AppendEventsResponse\"\x12\n" +
-	"\x10StartKeysRequest\"\x13\n" +
-	"\x11StartKeysResponse\":\n" +
+	"\x14AppendEventsResponse\"\x15\n" +
+	"\x13StartAppEtcdRequest\"\x16\n" +
+	"\x14StartAppEtcdResponse\":\n" +
 	"\x11GrantLeaseRequest\x12%\n" +
 	"\x05lease\x18\x01 \x01(\v2\x0f.argon.v1.LeaseR\x05lease\"/\n" +
 	"\x12GrantLeaseResponse\x12\x19\n" +
@@ -1350,21 +1350,21 @@ const file_argon_confined_v1_confined_proto_rawDesc = "" +
 	"\blease_id\x18\x01 \x01(\x03R\aleaseId\"5\n" +
 	"\x12RenewLeaseResponse\x12\x1f\n" +
 	"\vttl_seconds\x18\x01 \x01(\x03R\n" +
-	"ttlSeconds2\xe4\t\n" +
+	"ttlSeconds2\xed\t\n" +
 	"\x0fConfinedService\x12\\\n" +
 	"\vGetRevision\x12%.argon.confined.v1.GetRevisionRequest\x1a&.argon.confined.v1.GetRevisionResponse\x12Y\n" +
 	"\n" +
 	"GetCluster\x12$.argon.confined.v1.GetClusterRequest\x1a%.argon.confined.v1.GetClusterResponse\x12\\\n" +
 	"\vListSources\x12%.argon.confined.v1.ListSourcesRequest\x1a&.argon.confined.v1.ListSourcesResponse\x12V\n" +
 	"\tGetRecord\x12#.argon.confined.v1.GetRecordRequest\x1a$.argon.confined.v1.GetRecordResponse\x12_\n" +
-	"\fGetFirstBoot\x12&.argon.confined.v1.GetFirstBootRequest\x1a'.argon.confined.v1.GetFirstBootResponse\x12Y\n" +
+	"\fGetCloudInit\x12&.argon.confined.v1.GetCloudInitRequest\x1a'.argon.confined.v1.GetCloudInitResponse\x12Y\n" +
 	"\n" +
 	"ListEvents\x12$.argon.confined.v1.ListEventsRequest\x1a%.argon.confined.v1.ListEventsResponse\x12b\n" +
 	"\rUpdateRecords\x12'.argon.confined.v1.UpdateRecordsRequest\x1a(.argon.confined.v1.UpdateRecordsResponse\x12\\\n" +
 	"\vReportUsage\x12%.argon.confined.v1.ReportUsageRequest\x1a&.argon.confined.v1.ReportUsageResponse\x12q\n" +
 	"\x12ReportVolumeStatus\x12,.argon.confined.v1.ReportVolumeStatusRequest\x1a-.argon.confined.v1.ReportVolumeStatusResponse\x12_\n" +
-	"\fAppendEvents\x12&.argon.confined.v1.AppendEventsRequest\x1a'.argon.confined.v1.AppendEventsResponse\x12V\n" +
-	"\tStartKeys\x12#.argon.confined.v1.StartKeysRequest\x1a$.argon.confined.v1.StartKeysResponse\x12Y\n" +
+	"\fAppendEvents\x12&.argon.confined.v1.AppendEventsRequest\x1a'.argon.confined.v1.AppendEventsResponse\x12_\n" +
+	"\fStartAppEtcd\x12&.argon.confined.v1.StartAppEtcdRequest\x1a'.argon.confined.v1.StartAppEtcdResponse\x12Y\n" +
 	"\n" +
 	"GrantLease\x12$.argon.confined.v1.GrantLeaseRequest\x1a%.argon.confined.v1.GrantLeaseResponse\x12]\n" +
 	"\n" +
@@ -1393,8 +1393,8 @@ var file_argon_confined_v1_confined_proto_goTypes = []any{
 	(*ListSourcesResponse)(nil),        // 6: argon.confined.v1.ListSourcesResponse
 	(*GetRecordRequest)(nil),           // 7: argon.confined.v1.GetRecordRequest
 	(*GetRecordResponse)(nil),          // 8: argon.confined.v1.GetRecordResponse
-	(*GetFirstBootRequest)(nil),        // 9: argon.confined.v1.GetFirstBootRequest
-	(*GetFirstBootResponse)(nil),       // 10: argon.confined.v1.GetFirstBootResponse
+	(*GetCloudInitRequest)(nil),        // 9: argon.confined.v1.GetCloudInitRequest
+	(*GetCloudInitResponse)(nil),       // 10: argon.confined.v1.GetCloudInitResponse
 	(*ListEventsRequest)(nil),          // 11: argon.confined.v1.ListEventsRequest
 	(*ListEventsResponse)(nil),         // 12: argon.confined.v1.ListEventsResponse
 	(*UpdateRecordsRequest)(nil),       // 13: argon.confined.v1.UpdateRecordsRequest
@@ -1405,8 +1405,8 @@ var file_argon_confined_v1_confined_proto_goTypes = []any{
 	(*ReportVolumeStatusResponse)(nil), // 18: argon.confined.v1.ReportVolumeStatusResponse
 	(*AppendEventsRequest)(nil),        // 19: argon.confined.v1.AppendEventsRequest
 	(*AppendEventsResponse)(nil),       // 20: argon.confined.v1.AppendEventsResponse
-	(*StartKeysRequest)(nil),           // 21: argon.confined.v1.StartKeysRequest
-	(*StartKeysResponse)(nil),          // 22: argon.confined.v1.StartKeysResponse
+	(*StartAppEtcdRequest)(nil),        // 21: argon.confined.v1.StartAppEtcdRequest
+	(*StartAppEtcdResponse)(nil),       // 22: argon.confined.v1.StartAppEtcdResponse
 	(*GrantLeaseRequest)(nil),          // 23: argon.confined.v1.GrantLeaseRequest
 	(*GrantLeaseResponse)(nil),         // 24: argon.confined.v1.GrantLeaseResponse
 	(*RenewLeaseRequest)(nil),          // 25: argon.confined.v1.RenewLeaseRequest
@@ -1417,7 +1417,7 @@ var file_argon_confined_v1_confined_proto_goTypes = []any{
 	(*v1.Image)(nil),                   // 30: argon.v1.Image
 	(*v1.Checkpoint)(nil),              // 31: argon.v1.Checkpoint
 	(*v1.Cluster)(nil),                 // 32: argon.v1.Cluster
-	(*v1.FirstBoot)(nil),               // 33: argon.v1.FirstBoot
+	(*v1.CloudInit)(nil),               // 33: argon.v1.CloudInit
 	(*v1.Event)(nil),                   // 34: argon.v1.Event
 	(*v1.Usage)(nil),                   // 35: argon.v1.Usage
 	(*v1.VolumeStatus)(nil),            // 36: argon.v1.VolumeStatus
@@ -1433,7 +1433,7 @@ var file_argon_confined_v1_confined_proto_depIdxs = []int32{
 	32, // 6: argon.confined.v1.ListSourcesResponse.cluster:type_name -> argon.v1.Cluster
 	27, // 7: argon.confined.v1.ListSourcesResponse.servers:type_name -> argon.v1.Server
 	0,  // 8: argon.confined.v1.GetRecordResponse.record:type_name -> argon.confined.v1.Record
-	33, // 9: argon.confined.v1.GetFirstBootResponse.first_boot:type_name -> argon.v1.FirstBoot
+	33, // 9: argon.confined.v1.GetCloudInitResponse.cloud_init:type_name -> argon.v1.CloudInit
 	34, // 10: argon.confined.v1.ListEventsResponse.events:type_name -> argon.v1.Event
 	0,  // 11: argon.confined.v1.UpdateRecordsRequest.records:type_name -> argon.confined.v1.Record
 	35, // 12: argon.confined.v1.ReportUsageRequest.usage:type_name -> argon.v1.Usage
@@ -1444,26 +1444,26 @@ var file_argon_confined_v1_confined_proto_depIdxs = []int32{
 	3,  // 17: argon.confined.v1.ConfinedService.GetCluster:input_type -> argon.confined.v1.GetClusterRequest
 	5,  // 18: argon.confined.v1.ConfinedService.ListSources:input_type -> argon.confined.v1.ListSourcesRequest
 	7,  // 19: argon.confined.v1.ConfinedService.GetRecord:input_type -> argon.confined.v1.GetRecordRequest
-	9,  // 20: argon.confined.v1.ConfinedService.GetFirstBoot:input_type -> argon.confined.v1.GetFirstBootRequest
+	9,  // 20: argon.confined.v1.ConfinedService.GetCloudInit:input_type -> argon.confined.v1.GetCloudInitRequest
 	11, // 21: argon.confined.v1.ConfinedService.ListEvents:input_type -> argon.confined.v1.ListEventsRequest
 	13, // 22: argon.confined.v1.ConfinedService.UpdateRecords:input_type -> argon.confined.v1.UpdateRecordsRequest
 	15, // 23: argon.confined.v1.ConfinedService.ReportUsage:input_type -> argon.confined.v1.ReportUsageRequest
 	17, // 24: argon.confined.v1.ConfinedService.ReportVolumeStatus:input_type -> argon.confined.v1.ReportVolumeStatusRequest
 	19, // 25: argon.confined.v1.ConfinedService.AppendEvents:input_type -> argon.confined.v1.AppendEventsRequest
-	21, // 26: argon.confined.v1.ConfinedService.StartKeys:input_type -> argon.confined.v1.StartKeysRequest
+	21, // 26: argon.confined.v1.ConfinedService.StartAppEtcd:input_type -> argon.confined.v1.StartAppEtcdRequest
 	23, // 27: argon.confined.v1.ConfinedService.GrantLease:input_type -> argon.confined.v1.GrantLeaseRequest
 	25, // 28: argon.confined.v1.ConfinedService.RenewLease:input_type -> argon.confined.v1.RenewLeaseRequest
 	2,  // 29: argon.confined.v1.ConfinedService.GetRevision:output_type -> argon.confined.v1.GetRevisionResponse
 	4,  // 30: argon.confined.v1.ConfinedService.GetCluster:output_type -> argon.confined.v1.GetClusterResponse
 	6,  // 31: argon.confined.v1.ConfinedService.ListSources:output_type -> argon.confined.v1.ListSourcesResponse
 	8,  // 32: argon.confined.v1.ConfinedService.GetRecord:output_type -> argon.confined.v1.GetRecordResponse
-	10, // 33: argon.confined.v1.ConfinedService.GetFirstBoot:output_type -> argon.confined.v1.GetFirstBootResponse
+	10, // 33: argon.confined.v1.ConfinedService.GetCloudInit:output_type -> argon.confined.v1.GetCloudInitResponse
 	12, // 34: argon.confined.v1.ConfinedService.ListEvents:output_type -> argon.confined.v1.ListEventsResponse
 	14, // 35: argon.confined.v1.ConfinedService.UpdateRecords:output_type -> argon.confined.v1.UpdateRecordsResponse
 	16, // 36: argon.confined.v1.ConfinedService.ReportUsage:output_type -> argon.confined.v1.ReportUsageResponse
 	18, // 37: argon.confined.v1.ConfinedService.ReportVolumeStatus:output_type -> argon.confined.v1.ReportVolumeStatusResponse
 	20, // 38: argon.confined.v1.ConfinedService.AppendEvents:output_type -> argon.confined.v1.AppendEventsResponse
-	22, // 39: argon.confined.v1.ConfinedService.StartKeys:output_type -> argon.confined.v1.StartKeysResponse
+	22, // 39: argon.confined.v1.ConfinedService.StartAppEtcd:output_type -> argon.confined.v1.StartAppEtcdResponse
 	24, // 40: argon.confined.v1.ConfinedService.GrantLease:output_type -> argon.confined.v1.GrantLeaseResponse
 	26, // 41: argon.confined.v1.ConfinedService.RenewLease:output_type -> argon.confined.v1.RenewLeaseResponse
 	29, // [29:42] is the sub-list for method output_type

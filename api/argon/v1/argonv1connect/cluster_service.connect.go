@@ -45,9 +45,8 @@ const (
 	// ClusterServiceRenewCertificateProcedure is the fully-qualified name of the ClusterService's
 	// RenewCertificate RPC.
 	ClusterServiceRenewCertificateProcedure = "/argon.v1.ClusterService/RenewCertificate"
-	// ClusterServiceRotateAuthorityProcedure is the fully-qualified name of the ClusterService's
-	// RotateAuthority RPC.
-	ClusterServiceRotateAuthorityProcedure = "/argon.v1.ClusterService/RotateAuthority"
+	// ClusterServiceRotateCaProcedure is the fully-qualified name of the ClusterService's RotateCa RPC.
+	ClusterServiceRotateCaProcedure = "/argon.v1.ClusterService/RotateCa"
 	// ClusterServiceStatusProcedure is the fully-qualified name of the ClusterService's Status RPC.
 	ClusterServiceStatusProcedure = "/argon.v1.ClusterService/Status"
 	// ClusterServiceCreateTokenProcedure is the fully-qualified name of the ClusterService's
@@ -96,7 +95,7 @@ type ClusterServiceClient interface {
 	RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error)
 	// Begins to change the authority that signs certificates. Two are trusted until every
 	// server and client has a certificate of the new one.
-	RotateAuthority(context.Context, *connect.Request[v1.RotateAuthorityRequest]) (*connect.Response[v1.RotateAuthorityResponse], error)
+	RotateCa(context.Context, *connect.Request[v1.RotateCaRequest]) (*connect.Response[v1.RotateCaResponse], error)
 	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
 	CreateToken(context.Context, *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.CreateTokenResponse], error)
 	ListTokens(context.Context, *connect.Request[v1.ListTokensRequest]) (*connect.Response[v1.ListTokensResponse], error)
@@ -153,10 +152,10 @@ func NewClusterServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(clusterServiceMethods.ByName("RenewCertificate")),
 			connect.WithClientOptions(opts...),
 		),
-		rotateAuthority: connect.NewClient[v1.RotateAuthorityRequest, v1.RotateAuthorityResponse](
+		rotateCa: connect.NewClient[v1.RotateCaRequest, v1.RotateCaResponse](
 			httpClient,
-			baseURL+ClusterServiceRotateAuthorityProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("RotateAuthority")),
+			baseURL+ClusterServiceRotateCaProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("RotateCa")),
 			connect.WithClientOptions(opts...),
 		),
 		status: connect.NewClient[v1.StatusRequest, v1.StatusResponse](
@@ -234,7 +233,7 @@ type clusterServiceClient struct {
 	join                   *connect.Client[v1.JoinRequest, v1.JoinResponse]
 	admit                  *connect.Client[v1.AdmitRequest, v1.AdmitResponse]
 	renewCertificate       *connect.Client[v1.RenewCertificateRequest, v1.RenewCertificateResponse]
-	rotateAuthority        *connect.Client[v1.RotateAuthorityRequest, v1.RotateAuthorityResponse]
+	rotateCa               *connect.Client[v1.RotateCaRequest, v1.RotateCaResponse]
 	status                 *connect.Client[v1.StatusRequest, v1.StatusResponse]
 	createToken            *connect.Client[v1.CreateTokenRequest, v1.CreateTokenResponse]
 	listTokens             *connect.Client[v1.ListTokensRequest, v1.ListTokensResponse]
@@ -268,9 +267,9 @@ func (c *clusterServiceClient) RenewCertificate(ctx context.Context, req *connec
 	return c.renewCertificate.CallUnary(ctx, req)
 }
 
-// RotateAuthority calls argon.v1.ClusterService.RotateAuthority.
-func (c *clusterServiceClient) RotateAuthority(ctx context.Context, req *connect.Request[v1.RotateAuthorityRequest]) (*connect.Response[v1.RotateAuthorityResponse], error) {
-	return c.rotateAuthority.CallUnary(ctx, req)
+// RotateCa calls argon.v1.ClusterService.RotateCa.
+func (c *clusterServiceClient) RotateCa(ctx context.Context, req *connect.Request[v1.RotateCaRequest]) (*connect.Response[v1.RotateCaResponse], error) {
+	return c.rotateCa.CallUnary(ctx, req)
 }
 
 // Status calls argon.v1.ClusterService.Status.
@@ -342,7 +341,7 @@ type ClusterServiceHandler interface {
 	RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error)
 	// Begins to change the authority that signs certificates. Two are trusted until every
 	// server and client has a certificate of the new one.
-	RotateAuthority(context.Context, *connect.Request[v1.RotateAuthorityRequest]) (*connect.Response[v1.RotateAuthorityResponse], error)
+	RotateCa(context.Context, *connect.Request[v1.RotateCaRequest]) (*connect.Response[v1.RotateCaResponse], error)
 	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
 	CreateToken(context.Context, *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.CreateTokenResponse], error)
 	ListTokens(context.Context, *connect.Request[v1.ListTokensRequest]) (*connect.Response[v1.ListTokensResponse], error)
@@ -395,10 +394,10 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 		connect.WithSchema(clusterServiceMethods.ByName("RenewCertificate")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceRotateAuthorityHandler := connect.NewUnaryHandler(
-		ClusterServiceRotateAuthorityProcedure,
-		svc.RotateAuthority,
-		connect.WithSchema(clusterServiceMethods.ByName("RotateAuthority")),
+	clusterServiceRotateCaHandler := connect.NewUnaryHandler(
+		ClusterServiceRotateCaProcedure,
+		svc.RotateCa,
+		connect.WithSchema(clusterServiceMethods.ByName("RotateCa")),
 		connect.WithHandlerOptions(opts...),
 	)
 	clusterServiceStatusHandler := connect.NewUnaryHandler(
@@ -477,8 +476,8 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 			clusterServiceAdmitHandler.ServeHTTP(w, r)
 		case ClusterServiceRenewCertificateProcedure:
 			clusterServiceRenewCertificateHandler.ServeHTTP(w, r)
-		case ClusterServiceRotateAuthorityProcedure:
-			clusterServiceRotateAuthorityHandler.ServeHTTP(w, r)
+		case ClusterServiceRotateCaProcedure:
+			clusterServiceRotateCaHandler.ServeHTTP(w, r)
 		case ClusterServiceStatusProcedure:
 			clusterServiceStatusHandler.ServeHTTP(w, r)
 		case ClusterServiceCreateTokenProcedure:
@@ -526,8 +525,8 @@ func (UnimplementedClusterServiceHandler) RenewCertificate(context.Context, *con
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.RenewCertificate is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) RotateAuthority(context.Context, *connect.Request[v1.RotateAuthorityRequest]) (*connect.Response[v1.RotateAuthorityResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.RotateAuthority is not implemented"))
+func (UnimplementedClusterServiceHandler) RotateCa(context.Context, *connect.Request[v1.RotateCaRequest]) (*connect.Response[v1.RotateCaResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.RotateCa is not implemented"))
 }
 
 func (UnimplementedClusterServiceHandler) Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error) {

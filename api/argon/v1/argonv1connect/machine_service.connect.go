@@ -62,9 +62,9 @@ const (
 	// MachineServiceCancelMigrationProcedure is the fully-qualified name of the MachineService's
 	// CancelMigration RPC.
 	MachineServiceCancelMigrationProcedure = "/argon.v1.MachineService/CancelMigration"
-	// MachineServiceSetFirstBootProcedure is the fully-qualified name of the MachineService's
-	// SetFirstBoot RPC.
-	MachineServiceSetFirstBootProcedure = "/argon.v1.MachineService/SetFirstBoot"
+	// MachineServiceSetCloudInitProcedure is the fully-qualified name of the MachineService's
+	// SetCloudInit RPC.
+	MachineServiceSetCloudInitProcedure = "/argon.v1.MachineService/SetCloudInit"
 	// MachineServiceSetMachineProcedure is the fully-qualified name of the MachineService's SetMachine
 	// RPC.
 	MachineServiceSetMachineProcedure = "/argon.v1.MachineService/SetMachine"
@@ -127,7 +127,7 @@ type MachineServiceClient interface {
 	// Answers once it is recorded that the migration is to be given up.
 	CancelMigration(context.Context, *connect.Request[v1.CancelMigrationRequest]) (*connect.Response[v1.CancelMigrationResponse], error)
 	// Gives a machine another first boot, from its next start on.
-	SetFirstBoot(context.Context, *connect.Request[v1.SetFirstBootRequest]) (*connect.Response[v1.SetFirstBootResponse], error)
+	SetCloudInit(context.Context, *connect.Request[v1.SetCloudInitRequest]) (*connect.Response[v1.SetCloudInitResponse], error)
 	// Changes what a machine is made of; answers what waits for its next start.
 	SetMachine(context.Context, *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error)
 	// Presses the reset button: the guest boots anew, and nothing is asked of it.
@@ -230,10 +230,10 @@ func NewMachineServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(machineServiceMethods.ByName("CancelMigration")),
 			connect.WithClientOptions(opts...),
 		),
-		setFirstBoot: connect.NewClient[v1.SetFirstBootRequest, v1.SetFirstBootResponse](
+		setCloudInit: connect.NewClient[v1.SetCloudInitRequest, v1.SetCloudInitResponse](
 			httpClient,
-			baseURL+MachineServiceSetFirstBootProcedure,
-			connect.WithSchema(machineServiceMethods.ByName("SetFirstBoot")),
+			baseURL+MachineServiceSetCloudInitProcedure,
+			connect.WithSchema(machineServiceMethods.ByName("SetCloudInit")),
 			connect.WithClientOptions(opts...),
 		),
 		setMachine: connect.NewClient[v1.SetMachineRequest, v1.SetMachineResponse](
@@ -340,7 +340,7 @@ type machineServiceClient struct {
 	removeMachine     *connect.Client[v1.RemoveMachineRequest, v1.RemoveMachineResponse]
 	migrateMachine    *connect.Client[v1.MigrateMachineRequest, v1.MigrateMachineResponse]
 	cancelMigration   *connect.Client[v1.CancelMigrationRequest, v1.CancelMigrationResponse]
-	setFirstBoot      *connect.Client[v1.SetFirstBootRequest, v1.SetFirstBootResponse]
+	setCloudInit      *connect.Client[v1.SetCloudInitRequest, v1.SetCloudInitResponse]
 	setMachine        *connect.Client[v1.SetMachineRequest, v1.SetMachineResponse]
 	resetMachine      *connect.Client[v1.ResetMachineRequest, v1.ResetMachineResponse]
 	restartMachine    *connect.Client[v1.RestartMachineRequest, v1.RestartMachineResponse]
@@ -403,9 +403,9 @@ func (c *machineServiceClient) CancelMigration(ctx context.Context, req *connect
 	return c.cancelMigration.CallUnary(ctx, req)
 }
 
-// SetFirstBoot calls argon.v1.MachineService.SetFirstBoot.
-func (c *machineServiceClient) SetFirstBoot(ctx context.Context, req *connect.Request[v1.SetFirstBootRequest]) (*connect.Response[v1.SetFirstBootResponse], error) {
-	return c.setFirstBoot.CallUnary(ctx, req)
+// SetCloudInit calls argon.v1.MachineService.SetCloudInit.
+func (c *machineServiceClient) SetCloudInit(ctx context.Context, req *connect.Request[v1.SetCloudInitRequest]) (*connect.Response[v1.SetCloudInitResponse], error) {
+	return c.setCloudInit.CallUnary(ctx, req)
 }
 
 // SetMachine calls argon.v1.MachineService.SetMachine.
@@ -500,7 +500,7 @@ type MachineServiceHandler interface {
 	// Answers once it is recorded that the migration is to be given up.
 	CancelMigration(context.Context, *connect.Request[v1.CancelMigrationRequest]) (*connect.Response[v1.CancelMigrationResponse], error)
 	// Gives a machine another first boot, from its next start on.
-	SetFirstBoot(context.Context, *connect.Request[v1.SetFirstBootRequest]) (*connect.Response[v1.SetFirstBootResponse], error)
+	SetCloudInit(context.Context, *connect.Request[v1.SetCloudInitRequest]) (*connect.Response[v1.SetCloudInitResponse], error)
 	// Changes what a machine is made of; answers what waits for its next start.
 	SetMachine(context.Context, *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error)
 	// Presses the reset button: the guest boots anew, and nothing is asked of it.
@@ -599,10 +599,10 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 		connect.WithSchema(machineServiceMethods.ByName("CancelMigration")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceSetFirstBootHandler := connect.NewUnaryHandler(
-		MachineServiceSetFirstBootProcedure,
-		svc.SetFirstBoot,
-		connect.WithSchema(machineServiceMethods.ByName("SetFirstBoot")),
+	machineServiceSetCloudInitHandler := connect.NewUnaryHandler(
+		MachineServiceSetCloudInitProcedure,
+		svc.SetCloudInit,
+		connect.WithSchema(machineServiceMethods.ByName("SetCloudInit")),
 		connect.WithHandlerOptions(opts...),
 	)
 	machineServiceSetMachineHandler := connect.NewUnaryHandler(
@@ -715,8 +715,8 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 			machineServiceMigrateMachineHandler.ServeHTTP(w, r)
 		case MachineServiceCancelMigrationProcedure:
 			machineServiceCancelMigrationHandler.ServeHTTP(w, r)
-		case MachineServiceSetFirstBootProcedure:
-			machineServiceSetFirstBootHandler.ServeHTTP(w, r)
+		case MachineServiceSetCloudInitProcedure:
+			machineServiceSetCloudInitHandler.ServeHTTP(w, r)
 		case MachineServiceSetMachineProcedure:
 			machineServiceSetMachineHandler.ServeHTTP(w, r)
 		case MachineServiceResetMachineProcedure:
@@ -792,8 +792,8 @@ func (UnimplementedMachineServiceHandler) CancelMigration(context.Context, *conn
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.CancelMigration is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) SetFirstBoot(context.Context, *connect.Request[v1.SetFirstBootRequest]) (*connect.Response[v1.SetFirstBootResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.SetFirstBoot is not implemented"))
+func (UnimplementedMachineServiceHandler) SetCloudInit(context.Context, *connect.Request[v1.SetCloudInitRequest]) (*connect.Response[v1.SetCloudInitResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.SetCloudInit is not implemented"))
 }
 
 func (UnimplementedMachineServiceHandler) SetMachine(context.Context, *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error) {

@@ -54,9 +54,9 @@ const (
 	// ServerServiceSetServerRolesProcedure is the fully-qualified name of the ServerService's
 	// SetServerRoles RPC.
 	ServerServiceSetServerRolesProcedure = "/argon.v1.ServerService/SetServerRoles"
-	// ServerServiceMeetServersProcedure is the fully-qualified name of the ServerService's MeetServers
-	// RPC.
-	ServerServiceMeetServersProcedure = "/argon.v1.ServerService/MeetServers"
+	// ServerServiceDiscoverServersProcedure is the fully-qualified name of the ServerService's
+	// DiscoverServers RPC.
+	ServerServiceDiscoverServersProcedure = "/argon.v1.ServerService/DiscoverServers"
 	// ServerServiceIntroduceProcedure is the fully-qualified name of the ServerService's Introduce RPC.
 	ServerServiceIntroduceProcedure = "/argon.v1.ServerService/Introduce"
 	// ServerServiceReadLogProcedure is the fully-qualified name of the ServerService's ReadLog RPC.
@@ -89,7 +89,7 @@ type ServerServiceClient interface {
 	SetServerRoles(context.Context, *connect.Request[v1.SetServerRolesRequest]) (*connect.Response[v1.SetServerRolesResponse], error)
 	// Leads this server to others of its cluster that have new addresses, and
 	// them to it. Works without a majority.
-	MeetServers(context.Context, *connect.Request[v1.MeetServersRequest]) (*connect.Response[v1.MeetServersResponse], error)
+	DiscoverServers(context.Context, *connect.Request[v1.DiscoverServersRequest]) (*connect.Response[v1.DiscoverServersResponse], error)
 	// What one server tells another: where it is, proved by its certificate. It
 	// hears where others may be. For servers; works without a majority.
 	Introduce(context.Context, *connect.Request[v1.IntroduceRequest]) (*connect.Response[v1.IntroduceResponse], error)
@@ -162,10 +162,10 @@ func NewServerServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(serverServiceMethods.ByName("SetServerRoles")),
 			connect.WithClientOptions(opts...),
 		),
-		meetServers: connect.NewClient[v1.MeetServersRequest, v1.MeetServersResponse](
+		discoverServers: connect.NewClient[v1.DiscoverServersRequest, v1.DiscoverServersResponse](
 			httpClient,
-			baseURL+ServerServiceMeetServersProcedure,
-			connect.WithSchema(serverServiceMethods.ByName("MeetServers")),
+			baseURL+ServerServiceDiscoverServersProcedure,
+			connect.WithSchema(serverServiceMethods.ByName("DiscoverServers")),
 			connect.WithClientOptions(opts...),
 		),
 		introduce: connect.NewClient[v1.IntroduceRequest, v1.IntroduceResponse](
@@ -209,20 +209,20 @@ func NewServerServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 
 // serverServiceClient implements ServerServiceClient.
 type serverServiceClient struct {
-	listServers    *connect.Client[v1.ListServersRequest, v1.ListServersResponse]
-	getServer      *connect.Client[v1.GetServerRequest, v1.GetServerResponse]
-	removeServer   *connect.Client[v1.RemoveServerRequest, v1.RemoveServerResponse]
-	drainServer    *connect.Client[v1.DrainServerRequest, v1.DrainServerResponse]
-	activateServer *connect.Client[v1.ActivateServerRequest, v1.ActivateServerResponse]
-	setServer      *connect.Client[v1.SetServerRequest, v1.SetServerResponse]
-	setServerRoles *connect.Client[v1.SetServerRolesRequest, v1.SetServerRolesResponse]
-	meetServers    *connect.Client[v1.MeetServersRequest, v1.MeetServersResponse]
-	introduce      *connect.Client[v1.IntroduceRequest, v1.IntroduceResponse]
-	readLog        *connect.Client[v1.ReadLogRequest, v1.ReadLogResponse]
-	diagnose       *connect.Client[v1.DiagnoseRequest, v1.DiagnoseResponse]
-	findRoute      *connect.Client[v1.FindRouteRequest, v1.FindRouteResponse]
-	addDisk        *connect.Client[v1.AddDiskRequest, v1.AddDiskResponse]
-	setDisk        *connect.Client[v1.SetDiskRequest, v1.SetDiskResponse]
+	listServers     *connect.Client[v1.ListServersRequest, v1.ListServersResponse]
+	getServer       *connect.Client[v1.GetServerRequest, v1.GetServerResponse]
+	removeServer    *connect.Client[v1.RemoveServerRequest, v1.RemoveServerResponse]
+	drainServer     *connect.Client[v1.DrainServerRequest, v1.DrainServerResponse]
+	activateServer  *connect.Client[v1.ActivateServerRequest, v1.ActivateServerResponse]
+	setServer       *connect.Client[v1.SetServerRequest, v1.SetServerResponse]
+	setServerRoles  *connect.Client[v1.SetServerRolesRequest, v1.SetServerRolesResponse]
+	discoverServers *connect.Client[v1.DiscoverServersRequest, v1.DiscoverServersResponse]
+	introduce       *connect.Client[v1.IntroduceRequest, v1.IntroduceResponse]
+	readLog         *connect.Client[v1.ReadLogRequest, v1.ReadLogResponse]
+	diagnose        *connect.Client[v1.DiagnoseRequest, v1.DiagnoseResponse]
+	findRoute       *connect.Client[v1.FindRouteRequest, v1.FindRouteResponse]
+	addDisk         *connect.Client[v1.AddDiskRequest, v1.AddDiskResponse]
+	setDisk         *connect.Client[v1.SetDiskRequest, v1.SetDiskResponse]
 }
 
 // ListServers calls argon.v1.ServerService.ListServers.
@@ -260,9 +260,9 @@ func (c *serverServiceClient) SetServerRoles(ctx context.Context, req *connect.R
 	return c.setServerRoles.CallUnary(ctx, req)
 }
 
-// MeetServers calls argon.v1.ServerService.MeetServers.
-func (c *serverServiceClient) MeetServers(ctx context.Context, req *connect.Request[v1.MeetServersRequest]) (*connect.Response[v1.MeetServersResponse], error) {
-	return c.meetServers.CallUnary(ctx, req)
+// DiscoverServers calls argon.v1.ServerService.DiscoverServers.
+func (c *serverServiceClient) DiscoverServers(ctx context.Context, req *connect.Request[v1.DiscoverServersRequest]) (*connect.Response[v1.DiscoverServersResponse], error) {
+	return c.discoverServers.CallUnary(ctx, req)
 }
 
 // Introduce calls argon.v1.ServerService.Introduce.
@@ -313,7 +313,7 @@ type ServerServiceHandler interface {
 	SetServerRoles(context.Context, *connect.Request[v1.SetServerRolesRequest]) (*connect.Response[v1.SetServerRolesResponse], error)
 	// Leads this server to others of its cluster that have new addresses, and
 	// them to it. Works without a majority.
-	MeetServers(context.Context, *connect.Request[v1.MeetServersRequest]) (*connect.Response[v1.MeetServersResponse], error)
+	DiscoverServers(context.Context, *connect.Request[v1.DiscoverServersRequest]) (*connect.Response[v1.DiscoverServersResponse], error)
 	// What one server tells another: where it is, proved by its certificate. It
 	// hears where others may be. For servers; works without a majority.
 	Introduce(context.Context, *connect.Request[v1.IntroduceRequest]) (*connect.Response[v1.IntroduceResponse], error)
@@ -382,10 +382,10 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(serverServiceMethods.ByName("SetServerRoles")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceMeetServersHandler := connect.NewUnaryHandler(
-		ServerServiceMeetServersProcedure,
-		svc.MeetServers,
-		connect.WithSchema(serverServiceMethods.ByName("MeetServers")),
+	serverServiceDiscoverServersHandler := connect.NewUnaryHandler(
+		ServerServiceDiscoverServersProcedure,
+		svc.DiscoverServers,
+		connect.WithSchema(serverServiceMethods.ByName("DiscoverServers")),
 		connect.WithHandlerOptions(opts...),
 	)
 	serverServiceIntroduceHandler := connect.NewUnaryHandler(
@@ -440,8 +440,8 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 			serverServiceSetServerHandler.ServeHTTP(w, r)
 		case ServerServiceSetServerRolesProcedure:
 			serverServiceSetServerRolesHandler.ServeHTTP(w, r)
-		case ServerServiceMeetServersProcedure:
-			serverServiceMeetServersHandler.ServeHTTP(w, r)
+		case ServerServiceDiscoverServersProcedure:
+			serverServiceDiscoverServersHandler.ServeHTTP(w, r)
 		case ServerServiceIntroduceProcedure:
 			serverServiceIntroduceHandler.ServeHTTP(w, r)
 		case ServerServiceReadLogProcedure:
@@ -491,8 +491,8 @@ func (UnimplementedServerServiceHandler) SetServerRoles(context.Context, *connec
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.SetServerRoles is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) MeetServers(context.Context, *connect.Request[v1.MeetServersRequest]) (*connect.Response[v1.MeetServersResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.MeetServers is not implemented"))
+func (UnimplementedServerServiceHandler) DiscoverServers(context.Context, *connect.Request[v1.DiscoverServersRequest]) (*connect.Response[v1.DiscoverServersResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.DiscoverServers is not implemented"))
 }
 
 func (UnimplementedServerServiceHandler) Introduce(context.Context, *connect.Request[v1.IntroduceRequest]) (*connect.Response[v1.IntroduceResponse], error) {

@@ -96,8 +96,8 @@ func (l *linked) use(conn *os.File) error {
 }
 
 // hungUp waits for a connection's end, but not longer than so.
-func hungUp(conn *os.File, patience time.Duration) (bool, error) {
-	n, err := unix.Poll([]unix.PollFd{{Fd: int32(conn.Fd())}}, int(patience.Milliseconds()))
+func hungUp(conn *os.File, timeout time.Duration) (bool, error) {
+	n, err := unix.Poll([]unix.PollFd{{Fd: int32(conn.Fd())}}, int(timeout.Milliseconds()))
 	if err != nil && !errors.Is(err, unix.EINTR) {
 		return false, fmt.Errorf("waiting for a connection's end: %w", err)
 	}

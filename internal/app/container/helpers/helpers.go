@@ -1,4 +1,4 @@
-// Package helpers has the small programs that containers need beside them (cmd/keeper and cmd/maker),
+// Package helpers has the small programs that containers need beside them (cmd/shim and cmd/setup),
 // so that Argon stays one file.
 //
 // What lives here: the programs, if Argon was built with them (make build), and putting them where
@@ -15,12 +15,12 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// Keeper is what container.Options.Keeper is to be, and Maker its Maker: the program, put into a
+// Shim is what container.Options.Keeper is to be, and Maker its Maker: the program, put into a
 // directory that programs may be run from, or this one, which does the same with more memory.
-func Keeper(dir string) ([]string, error) { return command(dir, "keeper", keeper) }
+func Shim(dir string) ([]string, error) { return command(dir, "shim", keeper) }
 
-// Maker is as Keeper.
-func Maker(dir string) ([]string, error) { return command(dir, "maker", maker) }
+// Setup is as Keeper.
+func Setup(dir string) ([]string, error) { return command(dir, "setup", maker) }
 
 func command(dir, name string, program []byte) ([]string, error) {
 	if len(program) == 0 {

@@ -11,7 +11,7 @@ import (
 func TestCommand(t *testing.T) {
 	dir := t.TempDir()
 	for _, word := range []string{"one", "one", "two"} {
-		line, err := command(dir, "keeper", []byte("#!/bin/sh\necho "+word))
+		line, err := command(dir, "shim", []byte("#!/bin/sh\necho "+word))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -23,7 +23,7 @@ func TestCommand(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if line, err := command(dir, "maker", nil); err != nil || !slices.Equal(line, []string{self, "maker"}) {
+	if line, err := command(dir, "setup", nil); err != nil || !slices.Equal(line, []string{self, "setup"}) {
 		t.Errorf("without one it is %q, %v", line, err)
 	}
 }

@@ -5,8 +5,8 @@ package helpers
 import _ "embed"
 
 var (
-	//go:embed keeper
+	//go:embed shim
 	keeper []byte
-	//go:embed maker
+	//go:embed setup
 	maker []byte
 )

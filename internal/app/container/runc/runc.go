@@ -43,8 +43,8 @@ type Runner struct {
 	beside sync.Mutex
 }
 
-// Program is one that is run in a container.
-type Program struct {
+// App is one that is run in a container.
+type App struct {
 	Args    []string `json:"args"`
 	Env     []string `json:"env,omitempty"`
 	WorkDir string   `json:"work_dir,omitempty"`

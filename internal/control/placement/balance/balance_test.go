@@ -25,7 +25,7 @@ func newWorld() world { return world{catalog.NewState()} }
 
 func (w world) server(name, zone string) *argonv1.Server {
 	s := &argonv1.Server{
-		Meta: &argonv1.Meta{Id: name, Name: name}, Zone: zone, Programs: true,
+		Meta: &argonv1.Meta{Id: name, Name: name}, Zone: zone, Apps: true,
 		Capacity: &argonv1.Resources{Cpus: 16, MemoryBytes: 64 * gib, DiskBytes: 1000 * gib}, Used: &argonv1.Resources{},
 	}
 	w.Servers.Put(name, s)
@@ -36,7 +36,7 @@ func (w world) server(name, zone string) *argonv1.Server {
 func (w world) machine(name, on string, memory uint64, volumes ...string) *argonv1.Machine {
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: name, Name: name}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: memory, VolumeIds: volumes},
-		Run: &argonv1.MachineRun{Wanted: argonv1.Wanted_WANTED_RUNNING}, Assignment: &argonv1.Assignment{ServerId: on, Epoch: 1},
+		Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &argonv1.Assignment{ServerId: on, Epoch: 1},
 		Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: on, Epoch: 1},
 	}
 	w.Machines.Put(name, m)
@@ -52,7 +52,7 @@ func (w world) uses(m *argonv1.Machine, u *argonv1.WorkloadUsage) {
 
 // volume is one that is as large as what lies in it.
 func (w world) volume(name string, size uint64, on ...string) *argonv1.Volume {
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: size, ReplicasWanted: uint32(len(on)), Epoch: 1, Clean: true}
+	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: size, DesiredReplicas: uint32(len(on)), Epoch: 1, Clean: true}
 	for i, id := range on {
 		v.Replicas = append(v.Replicas, &argonv1.Replica{Id: uint32(i + 1), ServerId: id, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC})
 		w.Servers.Get(id).Used.DiskBytes += size
@@ -238,7 +238,7 @@ func TestBalanceEnds(t *testing.T) {
 			s := w.server(fmt.Sprintf("s%d", i), rapid.SampledFrom([]string{"", "x", "x/1", "x/2", "y"}).Draw(t, "zone"))
 			s.Capacity.MemoryBytes = rapid.Uint64Range(8, 64).Draw(t, "memory") * gib
 			role := rapid.IntRange(0, 7).Draw(t, "role")
-			s.RunsNothing, s.KeepsNothing = role == 6, role == 7
+			s.NoCompute, s.NoStore = role == 6, role == 7
 			names = append(names, s.GetMeta().GetId())
 		}
 		on := rapid.SampledFrom(names)
@@ -247,7 +247,7 @@ func TestBalanceEnds(t *testing.T) {
 			v := w.volume(fmt.Sprintf("v%d", i), rapid.Uint64Range(1, 80).Draw(t, "size")*gib, homes...)
 			switch rapid.IntRange(0, 7).Draw(t, "health") {
 			case 6:
-				v.ReplicasWanted++
+				v.DesiredReplicas++
 			case 7:
 				v.Replicas[0].State = argonv1.ReplicaState_REPLICA_STATE_REMOVING
 			}
@@ -264,11 +264,11 @@ func TestBalanceEnds(t *testing.T) {
 			m := w.machine(fmt.Sprintf("m%d", i), on.Draw(t, "on"), rapid.Uint64Range(1, 12).Draw(t, "size")*gib, disks...)
 			switch rapid.IntRange(0, 5).Draw(t, "rule") {
 			case 3:
-				m.Spec.Moves = argonv1.Moves_MOVES_NEVER
+				m.Spec.Rebalance = argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER
 			case 4:
-				m.Spec.Apart = "a"
+				m.Spec.AntiAffinity = "a"
 			case 5:
-				m.Spec.Together = "t"
+				m.Spec.Affinity = "t"
 			}
 			w.uses(m, &argonv1.WorkloadUsage{
 				MemoryBytes:           rapid.Uint64Max(m.GetSpec().GetMemoryBytes()).Draw(t, "used"),
@@ -295,7 +295,7 @@ func TestBalanceEnds(t *testing.T) {
 				w.check(t, m)
 				was, broken := w.potential(), w.broken()
 				w.apply(m)
-				if v := w.Volumes.Get(m.Volume.GetMeta().GetId()); len(record.InSyncSet(v)) < int(v.GetReplicasWanted()) {
+				if v := w.Volumes.Get(m.Volume.GetMeta().GetId()); len(record.InSyncSet(v)) < int(v.GetDesiredReplicas()) {
 					t.Fatalf("%+v leaves too few replicas", m)
 				}
 				if order := slices.Compare(w.broken(), broken); order > 0 || order == 0 && m.Mends != "" {
@@ -347,18 +347,18 @@ func (w world) checkWishes(t *rapid.T, m Move) {
 	spec, others := m.Machine.GetSpec(), map[string]int{}
 	var zones []string
 	for id, o := range w.Machines.All() {
-		if on := o.GetAssignment().GetServerId(); id != m.Machine.GetMeta().GetId() && o.GetSpec().GetApart() == spec.GetApart() && o.GetSpec().GetTogether() == spec.GetTogether() {
+		if on := o.GetAssignment().GetServerId(); id != m.Machine.GetMeta().GetId() && o.GetSpec().GetAntiAffinity() == spec.GetAntiAffinity() && o.GetSpec().GetAffinity() == spec.GetAffinity() {
 			others[on]++
 			zones = append(zones, w.Servers.Get(on).GetZone())
 		}
 	}
 	was, is := record.Crowding(w.Servers.Get(m.From).GetZone(), zones), record.Crowding(w.Servers.Get(m.To).GetZone(), zones)
 	switch {
-	case spec.GetMoves() == argonv1.Moves_MOVES_NEVER:
+	case spec.GetRebalance() == argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER:
 		t.Fatalf("%+v is pinned", m)
-	case spec.GetTogether() != "" && others[m.To] < others[m.From]:
+	case spec.GetAffinity() != "" && others[m.To] < others[m.From]:
 		t.Fatalf("%+v leaves those that it is to be with", m)
-	case spec.GetApart() != "" && (is > was || is == was && others[m.To] > others[m.From]):
+	case spec.GetAntiAffinity() != "" && (is > was || is == was && others[m.To] > others[m.From]):
 		t.Fatalf("%+v comes nearer to those that it is to be apart from", m)
 	}
 }
@@ -394,12 +394,12 @@ func (w world) broken() []uint64 {
 	for i, m := range list {
 		for _, o := range list[:i] {
 			here, there := m.GetAssignment().GetServerId(), o.GetAssignment().GetServerId()
-			if m.GetSpec().GetApart() != "" && o.GetSpec().GetApart() != "" {
+			if m.GetSpec().GetAntiAffinity() != "" && o.GetSpec().GetAntiAffinity() != "" {
 				if zones += crowding(here, there); here == there {
 					beside++
 				}
 			}
-			if m.GetSpec().GetTogether() != "" && o.GetSpec().GetTogether() != "" && here != there {
+			if m.GetSpec().GetAffinity() != "" && o.GetSpec().GetAffinity() != "" && here != there {
 				parted++
 			}
 		}

@@ -19,7 +19,7 @@ func (b *balance) machines(from string) (found []chance) {
 		b.spent += thingEffort
 		a := m.GetAssignment()
 		if a.GetServerId() != from || a.GetMigration() != nil || a.GetMove() != nil || !record.Running(m) || !record.ToRun(m) ||
-			m.GetCopyOf().GetServerId() != "" || b.begun[unitOf(m)] || slices.ContainsFunc(rulesOf(m), func(key string) bool { return b.begun[key] }) {
+			m.GetInstanceOf().GetServerId() != "" || b.begun[unitOf(m)] || slices.ContainsFunc(rulesOf(m), func(key string) bool { return b.begun[key] }) {
 			continue
 		}
 		hope := b.hope(here, b.ofMachine(m, from)) + b.away(m, from)*distance
@@ -34,7 +34,7 @@ func (b *balance) machines(from string) (found []chance) {
 
 // unitOf is what begins one move at a time: a machine, or a program, which may have only one copy to spare.
 func unitOf(m *argonv1.Machine) string {
-	return cmp.Or(m.GetCopyOf().GetProgramId(), m.GetMeta().GetId())
+	return cmp.Or(m.GetInstanceOf().GetAppId(), m.GetMeta().GetId())
 }
 
 // elsewhere is the best move of one machine. It looks at the server that the machine would be
@@ -76,7 +76,7 @@ func (b *balance) elsewhere(m *argonv1.Machine, from, rule string) (best Move, o
 func (b *balance) worthOfMachine(m *argonv1.Machine, from, to string) float64 {
 	leaves, comes := b.ofMachine(m, from), b.ofMachine(m, to)
 	g, size := gain(b.recount(from), b.recount(to), leaves, comes)
-	if m.GetCopyOf() == nil { // a copy is started anew, whatever it writes
+	if m.GetInstanceOf() == nil { // a copy is started anew, whatever it writes
 		size /= max(b.headway(m, from, to), 1e-9)
 	}
 	return (g + distance*(b.away(m, from)*leaves.sum()-b.away(m, to)*comes.sum())) / max(size, 1e-9)

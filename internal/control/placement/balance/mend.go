@@ -79,10 +79,10 @@ func (b *balance) bears(v *argonv1.Volume, r *argonv1.Replica, to string) bool {
 
 // rulesOf are the words that tie a machine's place to that of others, as MachinesAlike knows them.
 func rulesOf(m *argonv1.Machine) (keys []string) {
-	if word := m.GetSpec().GetApart(); word != "" {
+	if word := m.GetSpec().GetAntiAffinity(); word != "" {
 		keys = append(keys, "apart/"+word)
 	}
-	if word := m.GetSpec().GetTogether(); word != "" {
+	if word := m.GetSpec().GetAffinity(); word != "" {
 		keys = append(keys, "together/"+word)
 	}
 	return keys
@@ -99,7 +99,7 @@ func (b *balance) astray(m *argonv1.Machine) string {
 			if on == "" || o.GetMeta().GetId() == m.GetMeta().GetId() {
 				continue
 			}
-			if rule == "together" && on != from || rule == "apart" && record.Crowding(b.zone(from), []string{b.zone(on)}) > 0 {
+			if rule == "affinity" && on != from || rule == "anti-affinity" && record.Crowding(b.zone(from), []string{b.zone(on)}) > 0 {
 				return rule
 			}
 		}

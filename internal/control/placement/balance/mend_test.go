@@ -66,8 +66,8 @@ func pair(first, second string, rule func(*argonv1.MachineSpec)) world {
 
 func TestRulesOfMachinesAreMended(t *testing.T) {
 	for rule, broken := range map[string]func() world{
-		"apart":    func() world { return pair("a", "a", func(s *argonv1.MachineSpec) { s.Apart = "x" }) },
-		"together": func() world { return pair("a", "b", func(s *argonv1.MachineSpec) { s.Together = "x" }) },
+		"anti-affinity": func() world { return pair("a", "a", func(s *argonv1.MachineSpec) { s.AntiAffinity = "x" }) },
+		"affinity":      func() world { return pair("a", "b", func(s *argonv1.MachineSpec) { s.Affinity = "x" }) },
 	} {
 		moves := broken().rest()
 		if len(moves) != 1 || moves[0].Mends != rule {

@@ -37,14 +37,14 @@ const (
 func May(st *catalog.State) bool {
 	switch st.Cluster.GetSettings().GetBalance() {
 	case argonv1.Balance_BALANCE_OFF, argonv1.Balance_BALANCE_PROPOSE:
-		return st.Cluster.GetBalancing() != nil
+		return st.Cluster.GetRebalanceRequested() != nil
 	}
 	return true
 }
 
 // Waits says in one line why nothing is to be moved now; empty: it may be. lost has since when servers are.
 func Waits(st *catalog.State, now time.Time, lost map[string]time.Time) string {
-	if from, to, err := ParseHours(st.Cluster.GetSettings().GetBalanceHours()); err == nil && from != to && st.Cluster.GetBalancing() == nil {
+	if from, to, err := ParseHours(st.Cluster.GetSettings().GetBalanceHours()); err == nil && from != to && st.Cluster.GetRebalanceRequested() == nil {
 		if h := now.UTC().Hour(); (h-from+24)%24 >= (to-from+24)%24 {
 			return fmt.Sprintf("that begins at %d:00 UTC", from)
 		}
@@ -128,11 +128,11 @@ func Advancing(st *catalog.State, now time.Time) int {
 func Stays(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 	last := m.GetAssignment().GetLastMigration()
 	switch {
-	case m.GetSpec().GetMoves() == argonv1.Moves_MOVES_NEVER:
+	case m.GetSpec().GetRebalance() == argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER:
 		return "it is pinned"
 	case !hardware.Moves(m.GetSpec().GetModel()):
 		return "it can't move while it runs, as its disks are on NVMe"
-	case m.GetSpec().GetMoves() != argonv1.Moves_MOVES_ALWAYS && st.Cluster.GetSettings().GetBalance() != argonv1.Balance_BALANCE_AUTO && st.Cluster.GetBalancing() == nil:
+	case m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS && st.Cluster.GetSettings().GetBalance() != argonv1.Balance_BALANCE_AUTO && st.Cluster.GetRebalanceRequested() == nil:
 		return "machines that run are only proposed: see `argon cluster set --balance auto`"
 	case last.GetFailure() == "" && within(settledAfter, last.GetEnded(), now), within(settledAfter, m.GetAssignment().GetLastBalanced(), now):
 		return "it has moved less than an hour ago"
@@ -148,31 +148,31 @@ func Stays(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 type Holds struct {
 	st  *catalog.State
 	now time.Time
-	// programs has why their copies stay: one may have thousands to count.
-	programs map[string]string
+	// apps has why their copies stay: one may have thousands to count.
+	apps map[string]string
 	// Soon: a copy stays only until another one has come up that has just moved.
 	Soon bool
 }
 
 // NewHolds has been asked nothing yet.
 func NewHolds(st *catalog.State, now time.Time) *Holds {
-	return &Holds{st: st, now: now, programs: map[string]string{}}
+	return &Holds{st: st, now: now, apps: map[string]string{}}
 }
 
 // Stays is the function of that name.
 func (h *Holds) Stays(m *argonv1.Machine) string {
-	id := m.GetCopyOf().GetProgramId()
+	id := m.GetInstanceOf().GetAppId()
 	if why := Stays(h.st, m, h.now); why != "" || id == "" {
 		return why
 	}
-	if _, known := h.programs[id]; !known {
-		h.programs[id] = h.ofProgram(h.st.Programs.Get(id))
+	if _, known := h.apps[id]; !known {
+		h.apps[id] = h.ofApp(h.st.Apps.Get(id))
 	}
-	return h.programs[id]
+	return h.apps[id]
 }
 
-// ofProgram says why no copy of a program can cease to run for a moment.
-func (h *Holds) ofProgram(g *argonv1.Program) string {
+// ofApp says why no copy of a program can cease to run for a moment.
+func (h *Holds) ofApp(g *argonv1.App) string {
 	if g.GetSpec().GetJob() != nil {
 		return "it is a task of a job"
 	}

@@ -72,7 +72,7 @@ func TestHoldTimes(t *testing.T) {
 	} {
 		w := newWorld()
 		m := w.machine("m", "a", gib)
-		m.Spec.Moves, m.Assignment.LastMigration = argonv1.Moves_MOVES_ALWAYS, &argonv1.MigrationReport{Ended: ago(tt.ended), Failure: tt.failure}
+		m.Spec.Rebalance, m.Assignment.LastMigration = argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS, &argonv1.MigrationReport{Ended: ago(tt.ended), Failure: tt.failure}
 		if why := Stays(w.State, m, noon); why != "" != tt.stays {
 			t.Errorf("%+v: %q", tt, why)
 		}
@@ -82,7 +82,7 @@ func TestHoldTimes(t *testing.T) {
 func TestNVMeStays(t *testing.T) {
 	w := newWorld()
 	m := w.machine("m", "a", gib)
-	m.Spec.Moves, m.Spec.Model = argonv1.Moves_MOVES_ALWAYS, &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME}
+	m.Spec.Rebalance, m.Spec.Model = argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS, &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME}
 	if Stays(w.State, m, noon) == "" {
 		t.Error("a migration is planned that must fail")
 	}

@@ -34,7 +34,7 @@ func (b *balance) replicas(from string) (found []chance) {
 
 // healthy: all of its replicas are in sync, and none is on its way.
 func healthy(v *argonv1.Volume) bool {
-	return !v.GetRemoving() && len(v.GetReplicas()) >= int(v.GetReplicasWanted()) && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+	return !v.GetRemoving() && len(v.GetReplicas()) >= int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return !record.InSync(r) || r.GetMoving() || r.GetRetiring()
 	})
 }

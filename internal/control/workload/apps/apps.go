@@ -34,9 +34,9 @@ type Place struct {
 // Places are those of all copies that there should be, in the order of their numbers. Of a
 // program that is everywhere, a server's copy keeps its number, and gets back the one whose
 // volumes are there.
-func Places(st *catalog.State, g *argonv1.Program) []Place {
+func Places(st *catalog.State, g *argonv1.App) []Place {
 	if !g.GetSpec().GetEverywhere() {
-		list := make([]Place, max(g.GetSpec().GetCopies(), g.GetSpec().GetJob().GetTasks()))
+		list := make([]Place, max(g.GetSpec().GetInstances(), g.GetSpec().GetJob().GetTasks()))
 		for i := range list {
 			list[i].Number = uint32(i + 1)
 		}
@@ -44,7 +44,7 @@ func Places(st *catalog.State, g *argonv1.Program) []Place {
 	}
 	at, taken := map[string]uint32{}, map[uint32]bool{0: true}
 	for m := range st.CopiesOf(g.GetMeta().GetId()) {
-		at[m.GetCopyOf().GetServerId()], taken[m.GetCopyOf().GetNumber()] = m.GetCopyOf().GetNumber(), true
+		at[m.GetInstanceOf().GetServerId()], taken[m.GetInstanceOf().GetNumber()] = m.GetInstanceOf().GetNumber(), true
 	}
 	var list []Place
 	free := uint32(0)
@@ -69,8 +69,8 @@ func Places(st *catalog.State, g *argonv1.Program) []Place {
 }
 
 // ofAnother reports whether a copy of this number would need a volume that lies on another server.
-func ofAnother(st *catalog.State, g *argonv1.Program, number uint32, serverID string) bool {
-	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(v *argonv1.ProgramVolume) bool {
+func ofAnother(st *catalog.State, g *argonv1.App, number uint32, serverID string) bool {
+	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
 		home := record.Home(catalog.Named(&st.Volumes, VolumeName(v, number)))
 		return home != "" && home != serverID
 	})
@@ -78,7 +78,7 @@ func ofAnother(st *catalog.State, g *argonv1.Program, number uint32, serverID st
 
 // Suits reports whether a program's copies may run on a server, as far as its zone and labels
 // say.
-func Suits(g *argonv1.Program, s *argonv1.Server) bool {
+func Suits(g *argonv1.App, s *argonv1.Server) bool {
 	if zone := g.GetSpec().GetZone(); zone != "" && !record.InZone(s, zone) {
 		return false
 	}
@@ -92,15 +92,15 @@ func Suits(g *argonv1.Program, s *argonv1.Server) bool {
 
 // Name is what a copy is called, among machines, too: its network knows it by that. All copies
 // together are called as their program is.
-func Name(g *argonv1.Program, number uint32) string {
-	if g.GetSpec().GetOne() {
+func Name(g *argonv1.App, number uint32) string {
+	if g.GetSpec().GetSingleton() {
 		return g.GetMeta().GetName()
 	}
 	return fmt.Sprintf("%s-%d", g.GetMeta().GetName(), number)
 }
 
 // VolumeName is what a volume of a program's copy is called.
-func VolumeName(v *argonv1.ProgramVolume, number uint32) string {
+func VolumeName(v *argonv1.AppVolume, number uint32) string {
 	return own(v.GetName(), number)
 }
 
@@ -111,35 +111,35 @@ const SecretsDir = "/run/secrets"
 const NewVolumeBytes = 10 << 30
 
 // NewVolume is the volume that is made for a copy, without an id and replicas.
-func NewVolume(want *argonv1.ProgramVolume, number uint32) *argonv1.Volume {
+func NewVolume(want *argonv1.AppVolume, number uint32) *argonv1.Volume {
 	v := &argonv1.Volume{
 		Meta:      &argonv1.Meta{Name: VolumeName(want, number)},
-		SizeBytes: cmp.Or(want.GetSizeBytes(), NewVolumeBytes), ReplicasWanted: cmp.Or(want.GetReplicas(), 2), NextReplicaId: 1,
+		SizeBytes: cmp.Or(want.GetSizeBytes(), NewVolumeBytes), DesiredReplicas: cmp.Or(want.GetReplicas(), 2), NextReplicaId: 1,
 		Storage: proto.CloneOf(want.GetStorage()),
 	}
 	if want.GetLocal() {
-		v.Store, v.ReplicasWanted = argonv1.VolumeStore_VOLUME_STORE_LOCAL, 1
+		v.Store, v.DesiredReplicas = argonv1.VolumeStore_VOLUME_STORE_LOCAL, 1
 	}
 	return v
 }
 
 // own is a text of a program's, as one copy has it.
 func own(text string, number uint32) string {
-	return strings.ReplaceAll(text, "{copy}", strconv.FormatUint(uint64(number), 10))
+	return strings.ReplaceAll(text, "{instance}", strconv.FormatUint(uint64(number), 10))
 }
 
 // Become makes a copy what its program is now. It keeps its addresses in the networks that it
 // stays in. Its volumes must be there. The error says in one line what is not to be had.
-func Become(st *catalog.State, g *argonv1.Program, m *argonv1.Machine) error {
-	had, number := m.GetSpec().GetNetworks(), m.GetCopyOf().GetNumber()
-	m.Spec = proto.CloneOf(g.GetSpec().GetCopy())
+func Become(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
+	had, number := m.GetSpec().GetNetworks(), m.GetInstanceOf().GetNumber()
+	m.Spec = proto.CloneOf(g.GetSpec().GetTemplate())
 	for _, list := range [][]string{m.Spec.Container.GetCommand(), m.Spec.Container.GetArguments(), m.Spec.Container.GetEnvironment()} {
 		for i := range list {
 			list[i] = own(list[i], number)
 		}
 	}
 	m.Meta.Labels = g.GetMeta().GetLabels()
-	m.CopyOf.Revision = g.GetRevision()
+	m.InstanceOf.Revision = g.GetRevision()
 	for _, n := range m.GetSpec().GetNetworks() {
 		i := slices.IndexFunc(had, func(h *argonv1.NetworkInterface) bool { return h.GetNetworkId() == n.GetNetworkId() })
 		if i >= 0 && len(n.GetAddresses()) == 0 {
@@ -171,7 +171,7 @@ func Become(st *catalog.State, g *argonv1.Program, m *argonv1.Machine) error {
 }
 
 // MountOf is where a volume is mounted, and how.
-func MountOf(v *argonv1.ProgramVolume) *argonv1.Mount {
+func MountOf(v *argonv1.AppVolume) *argonv1.Mount {
 	return &argonv1.Mount{Path: v.GetPath(), ReadOnly: v.GetReadOnly(), FileSystem: v.GetFileSystem()}
 }
 
@@ -198,17 +198,17 @@ func join(st *catalog.State, m *argonv1.Machine, i *argonv1.NetworkInterface) er
 }
 
 // Account is whose messages a program's copies hear: its own, or those that it shares.
-func Account(program string, c *argonv1.Container) string { return cmp.Or(c.GetShare(), program) }
+func Account(app string, c *argonv1.Container) string { return cmp.Or(c.GetMessagingGroup(), app) }
 
 // Accounts are those of all programs, also of copies that become others just now.
 func Accounts(st *catalog.State) (list []string) {
-	for g := range st.Programs.Values() {
-		specs := []*argonv1.ProgramSpec{g.GetSpec()}
+	for g := range st.Apps.Values() {
+		specs := []*argonv1.AppSpec{g.GetSpec()}
 		if n := len(g.GetHistory()); g.GetUpdating() && n > 0 {
 			specs = append(specs, g.GetHistory()[n-1].GetSpec())
 		}
 		for _, s := range specs {
-			list = append(list, Account(g.GetMeta().GetName(), s.GetCopy().GetContainer()))
+			list = append(list, Account(g.GetMeta().GetName(), s.GetTemplate().GetContainer()))
 		}
 	}
 	slices.Sort(list)
@@ -219,7 +219,7 @@ func Accounts(st *catalog.State) (list []string) {
 const Settled = 3 * time.Second
 
 // Spare is how many of so many copies of a program may stand still at the same time.
-func Spare(g *argonv1.Program, copies int) int {
+func Spare(g *argonv1.App, copies int) int {
 	if least := int(g.GetSpec().GetMinAvailable()); least > 0 {
 		return max(1, copies-least)
 	}
@@ -246,16 +246,16 @@ func Hears(is, next *argonv1.MachineSpec) bool {
 // Same reports whether a copy can become another without noticing: all that differs is for the leader.
 func Same(is, next *argonv1.MachineSpec) bool {
 	is = proto.CloneOf(is)
-	is.Moves, is.Priority = next.GetMoves(), next.GetPriority()
+	is.Rebalance, is.Priority = next.GetRebalance(), next.GetPriority()
 	return proto.Equal(is, next)
 }
 
 // Alike reports whether copies of two specs are the same: then none has to be replaced by
 // another.
-func Alike(a, b *argonv1.ProgramSpec) bool {
+func Alike(a, b *argonv1.AppSpec) bool {
 	a, b = proto.CloneOf(a), proto.CloneOf(b)
-	for _, s := range []*argonv1.ProgramSpec{a, b} {
-		s.Copies, s.Everywhere, s.AllowShare = 0, false, nil
+	for _, s := range []*argonv1.AppSpec{a, b} {
+		s.Instances, s.Everywhere, s.AllowMessaging = 0, false, nil
 		s.Zone, s.ServerLabels, s.MinAvailable = "", nil, 0
 		s.UpdateDeadline, s.OnUpdateFailure = nil, argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED
 		for _, v := range s.GetVolumes() {

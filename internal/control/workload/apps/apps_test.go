@@ -28,9 +28,9 @@ func parse[T any, P interface {
 	return m
 }
 
-func program(t *testing.T, spec string) *argonv1.Program {
+func app(t *testing.T, spec string) *argonv1.App {
 	t.Helper()
-	return parse[argonv1.Program](t, `meta {id: "g" name: "web"} revision: 4 spec {`+spec+`}`)
+	return parse[argonv1.App](t, `meta {id: "g" name: "web"} revision: 4 spec {`+spec+`}`)
 }
 
 // testState has the servers a (zone east) and b (zone west, disk=fast), a network, and the volumes
@@ -54,9 +54,9 @@ func TestPlaces(t *testing.T) {
 		`everywhere: true zone: "west"`: "[{1 b}]",
 		`everywhere: true server_labels {key: "disk" value: "fast"}`: "[{1 b}]",
 		`everywhere: true server_labels {key: "disk" value: "slow"}`: "[]",
-		`everywhere: true volumes {name: "data-{copy}"}`:             "[{1 b} {2 a}]",
+		`everywhere: true volumes {name: "data-{instance}"}`:         "[{1 b} {2 a}]",
 	} {
-		if got := fmt.Sprint(Places(testState(t), program(t, spec))); got != want {
+		if got := fmt.Sprint(Places(testState(t), app(t, spec))); got != want {
 			t.Errorf("Places(%s) = %s, want %s", spec, got, want)
 		}
 	}
@@ -64,7 +64,7 @@ func TestPlaces(t *testing.T) {
 
 func TestName(t *testing.T) {
 	for spec, want := range map[string]string{`one: true`: "web", `copies: 2`: "web-2"} {
-		if got := Name(program(t, spec), 2); got != want {
+		if got := Name(app(t, spec), 2); got != want {
 			t.Errorf("Name(%s) = %s, want %s", spec, got, want)
 		}
 	}
@@ -72,12 +72,12 @@ func TestName(t *testing.T) {
 
 func TestNewVolume(t *testing.T) {
 	for spec, want := range map[string]string{
-		`name: "d-{copy}"`:                    "d-3 10737418240 2 VOLUME_STORE_UNSPECIFIED",
+		`name: "d-{instance}"`:                "d-3 10737418240 2 VOLUME_STORE_UNSPECIFIED",
 		`name: "d" size_bytes: 5 replicas: 3`: "d 5 3 VOLUME_STORE_UNSPECIFIED",
 		`name: "d" size_bytes: 5 local: true`: "d 5 1 VOLUME_STORE_LOCAL",
 	} {
-		v := NewVolume(parse[argonv1.ProgramVolume](t, spec), 3)
-		if got := fmt.Sprintf("%s %d %d %v", v.GetMeta().GetName(), v.GetSizeBytes(), v.GetReplicasWanted(), v.GetStore()); got != want {
+		v := NewVolume(parse[argonv1.AppVolume](t, spec), 3)
+		if got := fmt.Sprintf("%s %d %d %v", v.GetMeta().GetName(), v.GetSizeBytes(), v.GetDesiredReplicas(), v.GetStore()); got != want {
 			t.Errorf("NewVolume(%s) = %s, want %s", spec, got, want)
 		}
 	}
@@ -85,18 +85,18 @@ func TestNewVolume(t *testing.T) {
 
 func TestBecome(t *testing.T) {
 	st := testState(t)
-	g := program(t, `copy {networks {network_id: "n"} container {arguments: "id={copy}" environment: "N={copy}"}}
-		volumes {name: "data-{copy}" path: "/data" read_only: true}`)
+	g := app(t, `copy {networks {network_id: "n"} container {arguments: "id={instance}" environment: "N={instance}"}}
+		volumes {name: "data-{instance}" path: "/data" read_only: true}`)
 	before := proto.CloneOf(g)
 	newCopy := func(number int) *argonv1.Machine {
-		return parse[argonv1.Machine](t, fmt.Sprintf(`meta {id: "c"} copy_of {number: %d} spec {networks {network_id: "n" addresses: "10.7.0.77"}}`, number))
+		return parse[argonv1.Machine](t, fmt.Sprintf(`meta {id: "c"} instance_of {number: %d} spec {networks {network_id: "n" addresses: "10.7.0.77"}}`, number))
 	}
 	m := newCopy(1)
 	if err := Become(st, g, m); err != nil {
 		t.Fatal(err)
 	}
 	want := parse[argonv1.Container](t, `arguments: "id=1" environment: "N=1" mounts {path: "/data" read_only: true}`)
-	if !proto.Equal(m.GetSpec().GetContainer(), want) || !slices.Equal(m.GetSpec().GetVolumeIds(), []string{"v1"}) || m.GetCopyOf().GetRevision() != 4 {
+	if !proto.Equal(m.GetSpec().GetContainer(), want) || !slices.Equal(m.GetSpec().GetVolumeIds(), []string{"v1"}) || m.GetInstanceOf().GetRevision() != 4 {
 		t.Errorf("copy = %v", m)
 	}
 	if got := m.GetSpec().GetNetworks()[0].GetAddresses(); !slices.Equal(got, []string{"10.7.0.77"}) {
@@ -117,7 +117,7 @@ func TestSpare(t *testing.T) {
 		spec         string
 		copies, want int
 	}{{"", 1, 1}, {"", 19, 1}, {"", 50, 5}, {"min_available: 2", 5, 3}, {"min_available: 9", 5, 1}} {
-		if got := Spare(program(t, tt.spec), tt.copies); got != tt.want {
+		if got := Spare(app(t, tt.spec), tt.copies); got != tt.want {
 			t.Errorf("Spare(%q, %d) = %d, want %d", tt.spec, tt.copies, got, tt.want)
 		}
 	}
@@ -150,7 +150,7 @@ func TestAlike(t *testing.T) {
 		`volumes {name: "d" path: "/d" read_only: true}`:                                   false,
 		volume + `copy {memory_bytes: 1}`:                                                  false,
 	} {
-		if got := Alike(program(t, volume).GetSpec(), program(t, spec).GetSpec()); got != want {
+		if got := Alike(app(t, volume).GetSpec(), app(t, spec).GetSpec()); got != want {
 			t.Errorf("Alike(%s) = %v, want %v", spec, got, want)
 		}
 	}
@@ -169,30 +169,30 @@ func TestRollsBack(t *testing.T) {
 		{volume, volume + "on_update_failure: ON_UPDATE_FAILURE_ROLLBACK", false},
 		{"on_update_failure: ON_UPDATE_FAILURE_PAUSE", "", false},
 	} {
-		if got := RollsBack(program(t, tt.current).GetSpec(), program(t, tt.previous).GetSpec()); got != tt.want {
+		if got := RollsBack(app(t, tt.current).GetSpec(), app(t, tt.previous).GetSpec()); got != tt.want {
 			t.Errorf("RollsBack(%q, %q) = %v, want %v", tt.current, tt.previous, got, tt.want)
 		}
 	}
 }
 
 func TestRolledBack(t *testing.T) {
-	const kept = `copies: 5 allow_share: "billing" update_deadline {seconds: 600} on_update_failure: ON_UPDATE_FAILURE_PAUSE `
-	got := RolledBack(program(t, kept+`copy {cpus: 2}`).GetSpec(), program(t, `copies: 1 copy {cpus: 1}`).GetSpec())
-	if want := program(t, kept+`copy {cpus: 1}`).GetSpec(); !proto.Equal(got, want) {
+	const kept = `copies: 5 allow_messaging: "billing" update_deadline {seconds: 600} on_update_failure: ON_UPDATE_FAILURE_PAUSE `
+	got := RolledBack(app(t, kept+`copy {cpus: 2}`).GetSpec(), app(t, `copies: 1 copy {cpus: 1}`).GetSpec())
+	if want := app(t, kept+`copy {cpus: 1}`).GetSpec(); !proto.Equal(got, want) {
 		t.Errorf("RolledBack = %v, want %v", got, want)
 	}
 }
 
 func TestTaskState(t *testing.T) {
-	g := program(t, `job {retries: 1}`)
+	g := app(t, `job {retries: 1}`)
 	g.Run = 2
 	for task, want := range map[string]TaskStates{
-		`copy_of {run: 1 end {}}`:                       TaskWaits,
-		`copy_of {run: 2} run {wanted: WANTED_RUNNING}`: TaskRuns,
-		`copy_of {run: 2} run {wanted: WANTED_STOPPED}`: TaskWaits,
-		`copy_of {run: 2 tries: 1 end {}}`:              TaskDone,
-		`copy_of {run: 2 tries: 1 end {code: 1}}`:       TaskWaits,
-		`copy_of {run: 2 tries: 2 end {code: 1}}`:       TaskFailed,
+		`instance_of {run: 1 end {}}`:                       TaskWaits,
+		`instance_of {run: 2} run {wanted: WANTED_RUNNING}`: TaskRuns,
+		`instance_of {run: 2} run {wanted: WANTED_STOPPED}`: TaskWaits,
+		`instance_of {run: 2 tries: 1 end {}}`:              TaskDone,
+		`instance_of {run: 2 tries: 1 end {code: 1}}`:       TaskWaits,
+		`instance_of {run: 2 tries: 2 end {code: 1}}`:       TaskFailed,
 	} {
 		if got := TaskState(g, parse[argonv1.Machine](t, task)); got != want {
 			t.Errorf("TaskState(%s) = %d, want %d", task, got, want)
@@ -206,7 +206,7 @@ func TestSchedule(t *testing.T) {
 			t.Errorf("CheckTime(%q, %q) accepts an invalid schedule", bad[0], bad[1])
 		}
 	}
-	g := program(t, `job {at: "0 3 * * *" time_zone: "Europe/Berlin"}`)
+	g := app(t, `job {at: "0 3 * * *" time_zone: "Europe/Berlin"}`)
 	g.Meta.Created = timestamppb.New(time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC))
 	for _, tt := range []struct {
 		began *timestamppb.Timestamp
@@ -215,7 +215,7 @@ func TestSchedule(t *testing.T) {
 		{nil, time.Date(2026, 1, 2, 2, 0, 0, 0, time.UTC)},
 		{timestamppb.New(time.Date(2026, 7, 1, 1, 0, 0, 0, time.UTC)), time.Date(2026, 7, 2, 1, 0, 0, 0, time.UTC)},
 	} {
-		g.RunBegan = tt.began
+		g.RunStarted = tt.began
 		if got, err := Due(g); err != nil || !got.Equal(tt.want) {
 			t.Errorf("Due after %v = %v, %v, want %v", tt.began, got, err, tt.want)
 		}

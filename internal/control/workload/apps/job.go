@@ -25,18 +25,18 @@ const (
 )
 
 // TaskState is that of a task, whose copy is nil if there is none yet.
-func TaskState(g *argonv1.Program, m *argonv1.Machine) TaskStates {
-	c := m.GetCopyOf()
+func TaskState(g *argonv1.App, m *argonv1.Machine) TaskStates {
+	c := m.GetInstanceOf()
 	switch {
 	case m == nil || c.GetRun() != g.GetRun():
 		return TaskWaits
 	case record.ToRun(m):
 		return TaskRuns
-	case c.GetEnd() == nil:
+	case c.GetResult() == nil:
 		return TaskWaits
-	case c.GetEnd().GetCode() == 0:
+	case c.GetResult().GetCode() == 0:
 		return TaskDone
-	case c.GetTries() > g.GetSpec().GetJob().GetRetries():
+	case c.GetAttempts() > g.GetSpec().GetJob().GetRetries():
 		return TaskFailed
 	}
 	return TaskWaits
@@ -74,12 +74,12 @@ func (l located) Next(t time.Time) time.Time { return l.Schedule.Next(t.In(l.whe
 
 // Due is when a timed job is to be begun next: the first time after it was begun last, or, if it
 // never was, after it was made.
-func Due(g *argonv1.Program) (time.Time, error) {
-	s, err := schedule(g.GetSpec().GetJob().GetAt(), g.GetSpec().GetJob().GetTimeZone())
+func Due(g *argonv1.App) (time.Time, error) {
+	s, err := schedule(g.GetSpec().GetJob().GetSchedule(), g.GetSpec().GetJob().GetTimeZone())
 	if err != nil {
 		return time.Time{}, err
 	}
-	last := g.GetRunBegan()
+	last := g.GetRunStarted()
 	if last == nil {
 		last = g.GetMeta().GetCreated()
 	}

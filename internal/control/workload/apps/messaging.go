@@ -11,18 +11,18 @@ import (
 // other ID.
 func AccountOn(st *catalog.State, copyID, serverID string) string {
 	m := st.Machines.Get(copyID)
-	if m.GetCopyOf() == nil || m.GetAssignment().GetServerId() != serverID {
+	if m.GetInstanceOf() == nil || m.GetAssignment().GetServerId() != serverID {
 		return ""
 	}
-	return Account(m.GetCopyOf().GetProgram(), m.GetSpec().GetContainer())
+	return Account(m.GetInstanceOf().GetApp(), m.GetSpec().GetContainer())
 }
 
 // GroupMembers returns the sorted names of the other programs in the messaging group of owner.
 // A program is a member while any of its copies is, and while a rollback can make it one.
 func GroupMembers(st *catalog.State, owner string) (names []string) {
-	joins := func(s *argonv1.MachineSpec) bool { return s.GetContainer().GetShare() == owner }
-	for g := range st.Programs.Values() {
-		member := joins(g.GetSpec().GetCopy()) || joins(rollbackTarget(g).GetCopy())
+	joins := func(s *argonv1.MachineSpec) bool { return s.GetContainer().GetMessagingGroup() == owner }
+	for g := range st.Apps.Values() {
+		member := joins(g.GetSpec().GetTemplate()) || joins(rollbackTarget(g).GetTemplate())
 		for m := range st.CopiesOf(g.GetMeta().GetId()) {
 			member = member || joins(m.GetSpec())
 		}
@@ -35,7 +35,7 @@ func GroupMembers(st *catalog.State, owner string) (names []string) {
 }
 
 // rollbackTarget returns the spec that a failure of the update in progress restores, or nil.
-func rollbackTarget(g *argonv1.Program) *argonv1.ProgramSpec {
+func rollbackTarget(g *argonv1.App) *argonv1.AppSpec {
 	if i := LastGood(g); g.GetUpdating() && i >= 0 {
 		return g.GetHistory()[i].GetSpec()
 	}

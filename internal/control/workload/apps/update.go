@@ -15,14 +15,14 @@ import (
 const DefaultUpdateDeadline = 2 * time.Minute
 
 // UpdateDeadline returns how long each new copy may take to become healthy during an update.
-func UpdateDeadline(s *argonv1.ProgramSpec) time.Duration {
+func UpdateDeadline(s *argonv1.AppSpec) time.Duration {
 	return cmp.Or(s.GetUpdateDeadline().AsDuration(), DefaultUpdateDeadline)
 }
 
 // RollsBack reports whether a failed update from previous to current is rolled back automatically.
 // By default a program with volumes is not: the new revision may have changed the data in a way
 // that the previous revision cannot read.
-func RollsBack(current, previous *argonv1.ProgramSpec) bool {
+func RollsBack(current, previous *argonv1.AppSpec) bool {
 	if action := current.GetOnUpdateFailure(); action != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED {
 		return action == argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_ROLLBACK
 	}
@@ -32,16 +32,16 @@ func RollsBack(current, previous *argonv1.ProgramSpec) bool {
 // RolledBack returns the spec that results from rolling current back to previous. The number of
 // copies, the update policy and the consent to join the messaging group are not part of a revision,
 // and keep their current values.
-func RolledBack(current, previous *argonv1.ProgramSpec) *argonv1.ProgramSpec {
+func RolledBack(current, previous *argonv1.AppSpec) *argonv1.AppSpec {
 	s := proto.CloneOf(previous)
-	s.Copies, s.Everywhere = current.GetCopies(), current.GetEverywhere()
+	s.Instances, s.Everywhere = current.GetInstances(), current.GetEverywhere()
 	s.UpdateDeadline, s.OnUpdateFailure = proto.CloneOf(current.GetUpdateDeadline()), current.GetOnUpdateFailure()
-	s.AllowShare = slices.Clone(current.GetAllowShare())
+	s.AllowMessaging = slices.Clone(current.GetAllowMessaging())
 	return s
 }
 
 // LastGood returns the index of the latest revision in a program's history that did not fail, or -1.
-func LastGood(g *argonv1.Program) int {
+func LastGood(g *argonv1.App) int {
 	for i, r := range slices.Backward(g.GetHistory()) {
 		if r.GetFailure() == "" {
 			return i
@@ -51,6 +51,6 @@ func LastGood(g *argonv1.Program) int {
 }
 
 // SamePlacement reports whether two specs require the same zone and server labels.
-func SamePlacement(a, b *argonv1.ProgramSpec) bool {
+func SamePlacement(a, b *argonv1.AppSpec) bool {
 	return a.GetZone() == b.GetZone() && maps.Equal(a.GetServerLabels(), b.GetServerLabels())
 }

@@ -49,7 +49,7 @@ func StorageOf(st *catalog.State, m *argonv1.Machine) *argonv1.Storage {
 func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID string, now time.Time) (*argonv1.Volume, error) {
 	replicas := uint32(1)
 	for _, id := range m.GetSpec().GetVolumeIds() {
-		replicas = max(replicas, st.Volumes.Get(id).GetReplicasWanted())
+		replicas = max(replicas, st.Volumes.Get(id).GetDesiredReplicas())
 	}
 	memory := m.GetSpec().GetMemoryBytes()
 	size := (memory + checkpoint.Overhead(memory) + 1<<20 - 1) &^ (1<<20 - 1)
@@ -60,7 +60,7 @@ func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID 
 	}
 	v := &argonv1.Volume{
 		Meta:      &argonv1.Meta{Id: volumeID, Name: "memory-" + strings.ToLower(checkpointID)},
-		SizeBytes: size, ReplicasWanted: replicas, NextReplicaId: 1, CheckpointId: checkpointID, Storage: StorageOf(st, m),
+		SizeBytes: size, DesiredReplicas: replicas, NextReplicaId: 1, CheckpointId: checkpointID, Storage: StorageOf(st, m),
 	}
 	for _, id := range servers {
 		v.Replicas = append(v.Replicas, &argonv1.Replica{
@@ -90,7 +90,7 @@ func NewCheckpoint(st *catalog.State, m *argonv1.Machine, name string, purpose a
 	}
 	return &argonv1.Checkpoint{
 		Meta:      &argonv1.Meta{Id: ids.Checkpoint, Name: cmp.Or(name, nameAt(m, now)), Created: timestamppb.New(now)},
-		MachineId: m.GetMeta().GetId(), State: argonv1.CheckpointState_CHECKPOINT_STATE_WANTED, Purpose: purpose,
+		MachineId: m.GetMeta().GetId(), State: argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED, Purpose: purpose,
 		MemoryVolumeId: ids.Memory,
 	}, memory, nil
 }

@@ -59,7 +59,7 @@ func FreeAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, machineI
 		}
 		return false
 	}
-	if n.GetSpec().GetLan() == nil {
+	if n.GetSpec().GetBridged() == nil {
 		return ipam.Free(p, machineID, taken)
 	}
 	servers := map[netip.Addr]bool{} // one may have changed its address since the range was given

@@ -32,18 +32,18 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	d := placement.Demand{
 		Need: placement.NeedOf(m), KVM: m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM,
 		Networks: record.InNetwork(m), LANs: lans(st, m), Outside: outside(st, m),
-		Apart: m.GetSpec().GetApart(), Together: m.GetSpec().GetTogether(), TPM: hardware.TPM(m.GetSpec().GetModel()),
+		Apart: m.GetSpec().GetAntiAffinity(), Together: m.GetSpec().GetAffinity(), TPM: hardware.TPM(m.GetSpec().GetModel()),
 		Volumes: m.GetSpec().GetVolumeIds(), First: m.GetRun().GetStartOn(), At: at, Held: placement.NeedOf(recorded),
 		Level: level(st, m), Trusted: m.GetSpec().GetContainer().GetBus(),
 	}
-	if c := m.GetCopyOf(); c != nil {
-		g := st.Programs.Get(c.GetProgramId())
-		d.Program, d.On, d.Zone, d.Labels = c.GetProgramId(), c.GetServerId(), g.GetSpec().GetZone(), g.GetSpec().GetServerLabels()
+	if c := m.GetInstanceOf(); c != nil {
+		g := st.Apps.Get(c.GetAppId())
+		d.App, d.On, d.Zone, d.Labels = c.GetAppId(), c.GetServerId(), g.GetSpec().GetZone(), g.GetSpec().GetServerLabels()
 	}
 	if resume := m.GetRun().GetResume(); resume != nil {
 		memory := st.Checkpoints.Get(resume.GetCheckpointId())
 		d.KVM = d.KVM || memory.GetPlatform().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM
-		d.Started = memory.GetMachine().GetAssignment().GetInForce()
+		d.Started = memory.GetMachine().GetAssignment().GetActiveHardware()
 		if to := resume.GetServerId(); placement.Alive(st, to) && to != at {
 			d.On = to
 		}
@@ -53,19 +53,19 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 
 // level is that of the processors which a machine is promised if it boots now. On a server that has less its
 // guest would find less than its record says, and other processors after it has moved.
-func level(st *catalog.State, m *argonv1.Machine) argonv1.Processor {
+func level(st *catalog.State, m *argonv1.Machine) argonv1.CpuLevel {
 	p := record.ProcessorSet(st.Cluster.GetSettings())
-	if p == argonv1.Processor_PROCESSOR_HOST || m.GetCopyOf() != nil || m.GetRun().GetResume() != nil ||
+	if p == argonv1.CpuLevel_CPU_LEVEL_HOST || m.GetInstanceOf() != nil || m.GetRun().GetResume() != nil ||
 		m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG {
-		return argonv1.Processor_PROCESSOR_UNSPECIFIED
+		return argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
 	}
 	return p
 }
 
 // lans are a machine's networks outside.
-func lans(st *catalog.State, m *argonv1.Machine) (list []*argonv1.Lan) {
+func lans(st *catalog.State, m *argonv1.Machine) (list []*argonv1.Bridged) {
 	for _, i := range m.GetSpec().GetNetworks() {
-		if lan := st.Networks.Get(i.GetNetworkId()).GetSpec().GetLan(); lan != nil {
+		if lan := st.Networks.Get(i.GetNetworkId()).GetSpec().GetBridged(); lan != nil {
 			list = append(list, lan)
 		}
 	}
@@ -75,7 +75,7 @@ func lans(st *catalog.State, m *argonv1.Machine) (list []*argonv1.Lan) {
 // outside are the bridges by which addresses outside lead to a machine.
 func outside(st *catalog.State, m *argonv1.Machine) (names []string) {
 	for a := range st.AddressesTo(m.GetMeta().GetId()) {
-		names = append(names, st.Networks.Get(a.GetSpec().GetNetworkId()).GetSpec().GetLan().GetBridge())
+		names = append(names, st.Networks.Get(a.GetSpec().GetNetworkId()).GetSpec().GetBridged().GetBridge())
 	}
 	return names
 }
@@ -106,7 +106,7 @@ func ElsewhereDemand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		moved.Spec.Acceleration = as
 	}
 	d := Demand(st, moved)
-	d.Started, d.Level = m.GetAssignment().GetInForce(), argonv1.Processor_PROCESSOR_UNSPECIFIED // it has its processors
+	d.Started, d.Level = m.GetAssignment().GetActiveHardware(), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED // it has its processors
 	d.Not = []string{m.GetAssignment().GetServerId()}
 	return d
 }
@@ -117,14 +117,14 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 	away := placement.Reach(st, m.GetSpec().GetVolumeIds(), serverID) // by what its guest is about to be given, too
 	m = record.AsStarted(m)                                           // the guest there has to be the same
 	s, free, need := st.Servers.Get(serverID), placement.Free(st, serverID), placement.NeedOf(m)
-	through, processor := lans(st, m), record.ProcessorFits(m.GetAssignment().GetInForce(), s)
-	missing := slices.IndexFunc(through, func(lan *argonv1.Lan) bool { return !record.Leads(s, lan) })
+	through, processor := lans(st, m), record.ProcessorFits(m.GetAssignment().GetActiveHardware(), s)
+	missing := slices.IndexFunc(through, func(lan *argonv1.Bridged) bool { return !record.Leads(s, lan) })
 	switch {
 	case serverID == m.GetAssignment().GetServerId():
 		return errors.New("it runs there already")
 	case s.GetWitness():
 		return errors.New("it is a witness, which runs no machines")
-	case s.GetRunsNothing():
+	case s.GetNoCompute():
 		return errors.New("it runs no machines: see `argon server set --roles`")
 	case !placement.Alive(st, serverID):
 		return errors.New("it is down")

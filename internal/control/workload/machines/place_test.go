@@ -91,7 +91,7 @@ func TestNetworksAreHad(t *testing.T) {
 	refused(t, CanReceive(f.Relink(), m, "a"), "in a network")
 
 	f.Servers.Get("a").Networks = true
-	f.Networks.Put("shop", &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Lan{Lan: &argonv1.Lan{Bridge: "br0"}}}})
+	f.Networks.Put("shop", &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}})
 	_, err = Place(f.ledger(), m)
 	refused(t, err, "bridge br0")
 	f.Servers.Get("a").Bridges = []string{"br0"}
@@ -108,10 +108,10 @@ func TestOnlyWantedVolumesTie(t *testing.T) {
 	f := newFixture("a", "b")
 	f.local("scratch", "b")
 	before := f.machine("before", "b", "scratch")
-	before.Assignment.InForce = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: "disk"}}}
+	before.Assignment.ActiveHardware = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: "disk"}}}
 	refused(t, CanReceive(f.Relink(), before, "a"), "scratch is local to server b")
 	after := f.machine("after", "", "disk")
-	after.Assignment.InForce = record.HardwareOf(before)
+	after.Assignment.ActiveHardware = record.HardwareOf(before)
 	if on, err := Place(f.ledger(), after); on != "a" || err != nil {
 		t.Errorf("without the local volume it is placed on %q, %v", on, err)
 	}
@@ -154,14 +154,14 @@ func TestReserve(t *testing.T) {
 		f.machine("m"+s, s).Spec.MemoryBytes = 5 * gib
 	}
 	for _, m := range []string{"ma", "mb", "mc"} {
-		f.Machines.Get(m).Run.Wanted = argonv1.Wanted_WANTED_RUNNING
+		f.Machines.Get(m).Run.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING
 	}
-	if r := Reserve(f.ledger()); r.GetServers() != 2 || len(r.GetZonesWithout()) > 0 {
+	if r := Reserve(f.ledger()); r.GetServers() != 2 || len(r.GetCriticalZones()) > 0 {
 		t.Errorf("all fits on one: %v", r)
 	}
 	f.machine("more", "a").Spec.MemoryBytes = 5 * gib
-	f.Machines.Get("more").Run.Wanted = argonv1.Wanted_WANTED_RUNNING
-	if r := Reserve(f.ledger()); r.GetServers() != 1 || len(r.GetZonesWithout()) != 1 || r.GetZonesWithout()[0] != "y" {
+	f.Machines.Get("more").Run.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING
+	if r := Reserve(f.ledger()); r.GetServers() != 1 || len(r.GetCriticalZones()) != 1 || r.GetCriticalZones()[0] != "y" {
 		t.Errorf("there is room for the loss of one, and not of zone y: %v", r)
 	}
 }
@@ -183,13 +183,13 @@ func TestTPMTies(t *testing.T) {
 // A machine boots only where it finds the processors that the settings promise, and moves only where it finds
 // those that it has booted on.
 func TestProcessorsTie(t *testing.T) {
-	const kvm, v2, v3 = argonv1.Acceleration_ACCELERATION_KVM, argonv1.Processor_PROCESSOR_V2, argonv1.Processor_PROCESSOR_V3
-	for name, set := range map[string]*argonv1.Settings{"a level": {Processor: v3}, "a model": {ProcessorModel: "EPYC-Rome"}} {
+	const kvm, v2, v3 = argonv1.Acceleration_ACCELERATION_KVM, argonv1.CpuLevel_CPU_LEVEL_V2, argonv1.CpuLevel_CPU_LEVEL_V3
+	for name, set := range map[string]*argonv1.Settings{"a level": {CpuLevel: v3}, "a model": {CpuModel: "EPYC-Rome"}} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture("old", "new")
 			f.Cluster = &argonv1.Cluster{Settings: set}
-			for server, has := range map[string]argonv1.Processor{"old": v2, "new": v3} {
-				f.Servers.Get(server).Acceleration, f.Servers.Get(server).Processor = kvm, has
+			for server, has := range map[string]argonv1.CpuLevel{"old": v2, "new": v3} {
+				f.Servers.Get(server).Acceleration, f.Servers.Get(server).CpuLevel = kvm, has
 			}
 			runs := f.machine("runs", "new") // so that the old one has more room
 			m := f.machine("m", "")
@@ -197,11 +197,11 @@ func TestProcessorsTie(t *testing.T) {
 				t.Errorf("it is placed on %q, %v", on, err)
 			}
 
-			runs.Status.Acceleration, runs.Assignment.InForce = kvm, &argonv1.Hardware{Processor: v3}
+			runs.Status.Acceleration, runs.Assignment.ActiveHardware = kvm, &argonv1.Hardware{CpuLevel: v3}
 			refused(t, CanReceive(f.Relink(), runs, "old"), "level v3")
 			_, err := PlaceElsewhere(f.ledger(), runs)
 			refused(t, err, "processors that it was started on")
-			runs.Assignment.InForce.Processor = v2
+			runs.Assignment.ActiveHardware.CpuLevel = v2
 			if on, err := PlaceElsewhere(f.ledger(), runs); on != "old" || err != nil {
 				t.Errorf("one that has booted before it was set goes to %q, %v", on, err)
 			}
@@ -230,7 +230,7 @@ func TestBusAvoidsConfinedServers(t *testing.T) {
 		{"bus on a confined server", true, true, false},
 	} {
 		f := newFixture("a")
-		f.Servers.Get("a").NeverVotes = tt.neverVotes
+		f.Servers.Get("a").NoVote = tt.neverVotes
 		m := f.machine("m", "")
 		m.Spec.Container = &argonv1.Container{Bus: tt.bus}
 		if _, err := Place(placement.NewLedger(f.State), m); (err == nil) != tt.wantPlaced {

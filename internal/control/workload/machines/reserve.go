@@ -46,9 +46,9 @@ type reserve struct {
 
 // Reserve says for which losses there is room. What it has neither tried nor shown by a margin, it
 // says that it does not know.
-func Reserve(l *placement.Ledger) *argonv1.Reserve { return reserveWithin(l, reserveEffort) }
+func Reserve(l *placement.Ledger) *argonv1.SpareCapacity { return reserveWithin(l, reserveEffort) }
 
-func reserveWithin(l *placement.Ledger, effort int) *argonv1.Reserve {
+func reserveWithin(l *placement.Ledger, effort int) *argonv1.SpareCapacity {
 	st := l.State()
 	// A drained server may still run something.
 	loads := slices.DeleteFunc(l.Loads(), func(s placement.Load) bool { return !s.Runs && s.Memory == 0 })
@@ -71,7 +71,7 @@ func reserveWithin(l *placement.Ledger, effort int) *argonv1.Reserve {
 			}
 		}
 	}
-	r := &argonv1.Reserve{}
+	r := &argonv1.SpareCapacity{}
 	goesOn := t.oneMore(r, servers)
 	t.zones(r, zones) // they matter more than a second server
 	for goesOn && r.GetServers() < mostLost {
@@ -81,7 +81,7 @@ func reserveWithin(l *placement.Ledger, effort int) *argonv1.Reserve {
 }
 
 // oneMore counts one more server that may be lost, and reports whether it could.
-func (t *reserve) oneMore(r *argonv1.Reserve, servers [][]string) bool {
+func (t *reserve) oneMore(r *argonv1.SpareCapacity, servers [][]string) bool {
 	n := int(r.GetServers()) + 1
 	if n >= len(servers) {
 		return false
@@ -96,14 +96,14 @@ func (t *reserve) oneMore(r *argonv1.Reserve, servers [][]string) bool {
 	return true
 }
 
-func (t *reserve) zones(r *argonv1.Reserve, zones map[string][]string) {
+func (t *reserve) zones(r *argonv1.SpareCapacity, zones map[string][]string) {
 	if len(zones) < 2 || t.covers(slices.Collect(maps.Values(zones)), 1) {
 		return
 	}
 	for _, zone := range slices.Sorted(maps.Keys(zones)) {
 		switch t.try(zones[zone]) {
 		case noRoom:
-			r.ZonesWithout = append(r.ZonesWithout, cmp.Or(zone, "none"))
+			r.CriticalZones = append(r.CriticalZones, cmp.Or(zone, "none"))
 		case unknown:
 			r.ZonesUnknown++
 		case room:
@@ -171,7 +171,7 @@ func (t *reserve) try(lost []string) verdict {
 func homeless(st *catalog.State, lost []string) (list []*argonv1.Machine) {
 	for _, id := range lost {
 		for m := range st.MachinesOn(id) {
-			tied := m.GetCopyOf().GetServerId() != "" || placement.Reach(st, m.GetSpec().GetVolumeIds(), "") != nil
+			tied := m.GetInstanceOf().GetServerId() != "" || placement.Reach(st, m.GetSpec().GetVolumeIds(), "") != nil
 			if m.GetAssignment().GetServerId() == id && record.ToRun(m) && record.Priority(m) >= 0 && !tied {
 				list = append(list, m)
 			}

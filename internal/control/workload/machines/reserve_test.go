@@ -12,7 +12,7 @@ import (
 
 func (f fixture) running(name, server string, memory uint64) *argonv1.Machine {
 	m := f.machine(name, server)
-	m.Spec.MemoryBytes, m.Run.Wanted = memory, argonv1.Wanted_WANTED_RUNNING
+	m.Spec.MemoryBytes, m.Run.Desired = memory, argonv1.DesiredState_DESIRED_STATE_RUNNING
 	return m
 }
 
@@ -52,10 +52,10 @@ func TestReserveTriesEveryServer(t *testing.T) {
 }
 
 func TestReserveOfMany(t *testing.T) {
-	if r := Reserve(racks(100, 4, gib).ledger()); r.GetServers() != mostLost || r.GetMoreUnknown() || r.GetZonesUnknown() > 0 || len(r.GetZonesWithout()) > 0 {
+	if r := Reserve(racks(100, 4, gib).ledger()); r.GetServers() != mostLost || r.GetMoreUnknown() || r.GetZonesUnknown() > 0 || len(r.GetCriticalZones()) > 0 {
 		t.Errorf("there is plenty of room: %v", r)
 	}
-	if r := Reserve(racks(20, 1, 12*gib).ledger()); len(r.GetZonesWithout()) != 20 {
+	if r := Reserve(racks(20, 1, 12*gib).ledger()); len(r.GetCriticalZones()) != 20 {
 		t.Errorf("none of 20 zones may be lost: %v", r)
 	}
 	f := racks(2, 0, 0)
@@ -93,7 +93,7 @@ func TestReservePromisesWhatIsSo(t *testing.T) {
 			t.Fatalf("there is no room for the loss of %d", n)
 		}
 		for _, ids := range servers {
-			if r.GetZonesUnknown() == 0 && (all.try(ids) == noRoom) != slices.Contains(r.GetZonesWithout(), "of-"+ids[0]) {
+			if r.GetZonesUnknown() == 0 && (all.try(ids) == noRoom) != slices.Contains(r.GetCriticalZones(), "of-"+ids[0]) {
 				t.Fatalf("%v is wrong about the zone of %s", r, ids[0])
 			}
 		}

@@ -19,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 )
 
-const patience = 30 * time.Second // a hang, not a measure
+const timeout = 30 * time.Second // a hang, not a measure
 
 // dialsName is the environment variable that makes this program one that only
 // dials (TestDials).
@@ -148,7 +148,7 @@ func TestDials(t *testing.T) {
 		}
 	}
 	// The kernel takes up an IPv6 address in its own time.
-	for deadline := time.Now().Add(patience); errors.Is(try("udp", "[2001:db8::1]:9"), unix.ENETUNREACH); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(timeout); errors.Is(try("udp", "[2001:db8::1]:9"), unix.ENETUNREACH); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the address is not taken up")
 		}

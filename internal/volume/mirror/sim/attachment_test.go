@@ -117,7 +117,7 @@ type realWorld struct {
 	hooks   replica.Hooks
 	records *storetest.Records
 	hosts   []*host
-	holder  int // the number of the attachment
+	primary int // the number of the attachment
 	// every is how long a generation lasts by now; nil: always rollEvery.
 	every func() time.Duration
 
@@ -128,7 +128,7 @@ type realWorld struct {
 
 func newRealWorld(t *testing.T, seed uint64, hooks replica.Hooks) *realWorld {
 	w := &realWorld{T: t, rng: rand.New(rand.NewPCG(seed, 0)), hooks: hooks, records: storetest.NewRecords(), checker: NewChecker(realSectors)}
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: "v"}, SizeBytes: realSize, ReplicasWanted: 3, NextReplicaId: 4}
+	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: "v"}, SizeBytes: realSize, DesiredReplicas: 3, NextReplicaId: 4}
 	for n := range uint32(3) {
 		h := &host{realWorld: w, name: fmt.Sprintf("s%d", n+1), fs: simfs.New(rand.New(rand.NewPCG(seed, uint64(n+1))))}
 		w.hosts = append(w.hosts, h)
@@ -235,36 +235,36 @@ func (w *realWorld) attach(at *host) *mirror.Attachment {
 	config := mirror.DefaultConfig()
 	config.RollEvery = rollEvery
 	a, err := mirror.Attach(w.Context(), mirror.Options{
-		VolumeID: volumeID, Holder: volume.Holder{ServerID: at.name}, Epoch: w.records.Volume(volumeID).GetEpoch(),
+		VolumeID: volumeID, Primary: volume.Primary{ServerID: at.name}, Epoch: w.records.Volume(volumeID).GetEpoch(),
 		Catalog: w.records, View: w.records, Dialer: dialer{at}, Config: config, RollEvery: w.every, Log: slog.New(slog.DiscardHandler),
 	})
 	w.must(err)
 	<-a.Ready()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.holder > 0 {
-		w.checker.HolderOver(w.holder)
+	if w.primary > 0 {
+		w.checker.PrimaryOver(w.primary)
 	}
-	w.holder++
+	w.primary++
 	return a
 }
 
 // use reads and writes until the attachment is over or stop is closed.
-func (w *realWorld) use(a *mirror.Attachment, holder int, rng *rand.Rand, stop <-chan struct{}) {
+func (w *realWorld) use(a *mirror.Attachment, primary int, rng *rand.Rand, stop <-chan struct{}) {
 	for {
 		select {
 		case <-stop:
 			return
 		case <-time.After(time.Duration(rng.IntN(int(20 * time.Millisecond)))):
 		}
-		if err := w.operate(a, holder, rng); err != nil {
+		if err := w.operate(a, primary, rng); err != nil {
 			return
 		}
 	}
 }
 
 // operate does one thing with the volume, and notes what came of it.
-func (w *realWorld) operate(a *mirror.Attachment, holder int, rng *rand.Rand) error {
+func (w *realWorld) operate(a *mirror.Attachment, primary int, rng *rand.Rand) error {
 	first := rng.IntN(realSectors)
 	n := 1 + rng.IntN(together-first%together)
 	r := &volume.Request{Off: offset(first), Len: int64(n) * volume.SectorSize}
@@ -274,13 +274,13 @@ func (w *realWorld) operate(a *mirror.Attachment, holder int, rng *rand.Rand) er
 	case p < 0.5:
 		w.values++
 		r.Op, r.Data, r.FUA = volume.OpWrite, fill(w.values, n), rng.IntN(8) == 0
-		id = w.checker.Write(holder, first, n, w.values, r.FUA)
+		id = w.checker.Write(primary, first, n, w.values, r.FUA)
 	case p < 0.9:
 		r.Op, r.Data = volume.OpRead, make([]byte, r.Len)
-		id = w.checker.Read(holder, first, n)
+		id = w.checker.Read(primary, first, n)
 	default:
 		r.Op, r.Off, r.Len = volume.OpFlush, 0, 0
-		id = w.checker.Flush(holder)
+		id = w.checker.Flush(primary)
 	}
 	w.mu.Unlock()
 	done := make(chan error, 1)
@@ -312,7 +312,7 @@ func (w *realWorld) live() error {
 		var clients sync.WaitGroup
 		for range depth {
 			rng := rand.New(rand.NewPCG(w.rng.Uint64(), 0))
-			clients.Go(func() { w.use(a, w.holder, rng, stop) })
+			clients.Go(func() { w.use(a, w.primary, rng, stop) })
 		}
 		for range 3 {
 			w.fail(at)
@@ -337,12 +337,12 @@ func (w *realWorld) live() error {
 
 // fail does something to another host than the holder's. Before and after, what is
 // acknowledged is on each replica: so no two may lose it.
-func (w *realWorld) fail(holder *host) {
+func (w *realWorld) fail(primary *host) {
 	w.untilWhole()
 	time.Sleep(time.Duration(w.rng.IntN(int(200 * time.Millisecond))))
 	h := w.hosts[w.rng.IntN(3)]
 	switch {
-	case h == holder:
+	case h == primary:
 	case w.rng.IntN(2) == 0:
 		h.cut()
 	default:

@@ -35,9 +35,9 @@ type Checker struct {
 
 // entry is one line of the history.
 type entry struct {
-	kind   entryKind
-	op     *clientOp
-	holder int
+	kind    entryKind
+	op      *clientOp
+	primary int
 }
 
 type entryKind uint8
@@ -45,14 +45,14 @@ type entryKind uint8
 const (
 	called entryKind = iota + 1
 	answered
-	holderOver
+	primaryOver
 	forgotten
 	powerLost
 )
 
 type clientOp struct {
 	id           opID
-	holder       int
+	primary      int
 	write, flush bool
 	fua          bool
 	value        value
@@ -70,18 +70,18 @@ type clientOp struct {
 func NewChecker(sectors int) *Checker { return &Checker{sectors: sectors} }
 
 // Write notes the call of a write of v to sectors [first, first+count).
-func (c *Checker) Write(holder, first, count int, v value, fua bool) opID {
-	return c.call(&clientOp{holder: holder, write: true, value: v, first: first, count: count, fua: fua})
+func (c *Checker) Write(primary, first, count int, v value, fua bool) opID {
+	return c.call(&clientOp{primary: primary, write: true, value: v, first: first, count: count, fua: fua})
 }
 
 // Read notes the call of a read.
-func (c *Checker) Read(holder, first, count int) opID {
-	return c.call(&clientOp{holder: holder, first: first, count: count, ignore: true})
+func (c *Checker) Read(primary, first, count int) opID {
+	return c.call(&clientOp{primary: primary, first: first, count: count, ignore: true})
 }
 
 // Flush notes the call of a flush.
-func (c *Checker) Flush(holder int) opID {
-	return c.call(&clientOp{holder: holder, flush: true})
+func (c *Checker) Flush(primary int) opID {
+	return c.call(&clientOp{primary: primary, flush: true})
 }
 
 func (c *Checker) call(o *clientOp) opID {
@@ -99,17 +99,17 @@ func (c *Checker) Answered(id opID, got []value) {
 	c.log = append(c.log, entry{kind: answered, op: o})
 }
 
-// HolderOver notes that another holder serves: what the former left open
+// PrimaryOver notes that another holder serves: what the former left open
 // happened before this, or never will. An operation that is never answered
 // needs no note of its own.
-func (c *Checker) HolderOver(holder int) {
-	c.log = append(c.log, entry{kind: holderOver, holder: holder})
+func (c *Checker) PrimaryOver(primary int) {
+	c.log = append(c.log, entry{kind: primaryOver, primary: primary})
 }
 
 // Forget notes that the holder, which is over, will not answer anything any
 // more.
-func (c *Checker) Forget(holder int) {
-	c.log = append(c.log, entry{kind: forgotten, holder: holder})
+func (c *Checker) Forget(primary int) {
+	c.log = append(c.log, entry{kind: forgotten, primary: primary})
 }
 
 // PowerLost notes that every replica in sync lost power: each sector holds
@@ -123,7 +123,7 @@ func (c *Checker) Check() ([][]value, error) {
 	s := newSearch(c.sectors)
 	for n, e := range c.log {
 		if err := s.step(e); err != nil {
-			return nil, fmt.Errorf("line %d of the history, operation %d of holder %d: %w", n, e.op.id, e.op.holder, err)
+			return nil, fmt.Errorf("line %d of the history, operation %d of holder %d: %w", n, e.op.id, e.op.primary, err)
 		}
 	}
 	end := make([][]value, c.sectors)
@@ -157,13 +157,13 @@ func (c *search) step(e entry) error {
 		c.called(e.op)
 	case answered:
 		return c.answered(e.op)
-	case holderOver:
+	case primaryOver:
 		for i := range c.sectors {
-			c.sectors[i].holderOver(e.holder)
+			c.sectors[i].primaryOver(e.primary)
 		}
 	case forgotten:
 		for i := range c.sectors {
-			c.sectors[i].drop(e.holder)
+			c.sectors[i].drop(e.primary)
 		}
 	case powerLost:
 		c.powerLost()
@@ -195,7 +195,7 @@ func (c *search) called(o *clientOp) {
 	case o.write:
 		for i := o.first; i < o.first+o.count; i++ {
 			s := &c.sectors[i]
-			s.begin(pendingOp{id: o.id, holder: o.holder, write: true, value: o.value, since: s.pendingValues(o.value)})
+			s.begin(pendingOp{id: o.id, primary: o.primary, write: true, value: o.value, since: s.pendingValues(o.value)})
 			s.durable[o.value] = true
 			for _, f := range c.flushes {
 				f.durable[i][o.value] = true
@@ -203,7 +203,7 @@ func (c *search) called(o *clientOp) {
 		}
 	case !o.ignore:
 		for i := o.first; i < o.first+o.count; i++ {
-			c.sectors[i].begin(pendingOp{id: o.id, holder: o.holder, value: o.got[i-o.first]})
+			c.sectors[i].begin(pendingOp{id: o.id, primary: o.primary, value: o.got[i-o.first]})
 		}
 	}
 }
@@ -246,10 +246,10 @@ type sector struct {
 }
 
 type pendingOp struct {
-	id     opID
-	holder int
-	write  bool
-	value  value
+	id      opID
+	primary int
+	write   bool
+	value   value
 	// since collects what was written from its call on, for FUA.
 	since map[value]bool
 	// over: its holder ended; it happened already or never will.
@@ -339,10 +339,10 @@ func (s *sector) expand() map[config]struct{} {
 	return all
 }
 
-func (s *sector) holderOver(holder int) {
+func (s *sector) primaryOver(primary int) {
 	s.configs = s.expand()
 	for i := range s.pending {
-		if s.used&(1<<i) != 0 && s.pending[i].holder == holder {
+		if s.used&(1<<i) != 0 && s.pending[i].primary == primary {
 			s.pending[i].over = true
 		}
 	}
@@ -369,9 +369,9 @@ func (s *sector) pendingValues(v value) map[value]bool {
 }
 
 // drop forgets operations that will never be answered, to make room.
-func (s *sector) drop(holder int) {
+func (s *sector) drop(primary int) {
 	for i := range s.pending {
-		if s.used&(1<<i) == 0 || s.pending[i].holder != holder || !s.pending[i].over {
+		if s.used&(1<<i) == 0 || s.pending[i].primary != primary || !s.pending[i].over {
 			continue
 		}
 		next := map[config]struct{}{}

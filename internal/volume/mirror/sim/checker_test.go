@@ -12,19 +12,19 @@ import (
 func TestCheckerSees(t *testing.T) {
 	type step func(c *Checker)
 	var ids map[string]opID
-	write := func(name string, holder int, v value) step {
-		return func(c *Checker) { ids[name] = c.Write(holder, 0, 1, v, false) }
+	write := func(name string, primary int, v value) step {
+		return func(c *Checker) { ids[name] = c.Write(primary, 0, 1, v, false) }
 	}
 	fua := func(name string, v value) step {
 		return func(c *Checker) { ids[name] = c.Write(1, 0, 1, v, true) }
 	}
 	ok := func(name string) step { return func(c *Checker) { c.Answered(ids[name], nil) } }
-	reads := func(holder int, v value) step {
-		return func(c *Checker) { c.Answered(c.Read(holder, 0, 1), []value{v}) }
+	reads := func(primary int, v value) step {
+		return func(c *Checker) { c.Answered(c.Read(primary, 0, 1), []value{v}) }
 	}
 	flush := func(c *Checker) { c.Answered(c.Flush(1), nil) }
 	begin := func(c *Checker) { ids["f"] = c.Flush(1) }
-	over := func(c *Checker) { c.HolderOver(1) }
+	over := func(c *Checker) { c.PrimaryOver(1) }
 	power := func(c *Checker) { c.PowerLost() }
 
 	tests := []struct {

@@ -55,7 +55,7 @@ func (w *world) scrub() *argonv1.Scrub {
 		if v.Scrub == nil {
 			v.Scrub = &argonv1.Scrub{}
 		}
-		v.Scrub.Wanted++
+		v.Scrub.Requested++
 	})
 	w.run(w.now+20*time.Second, func() bool { return wished(w.catalog.volume) })
 	return w.catalog.volume.GetScrub()
@@ -116,13 +116,13 @@ func TestScrubRepairsSnapshots(t *testing.T) {
 			for seed := range uint64(10) {
 				w := withSnapshots(t, Options{Seed: seed}, 2+int(seed%2), tt.shared)
 				if tt.scrubbed {
-					if s := w.scrub(); s.GetFinished() != 1 || s.GetRegions() <= volumeSize/grain || s.GetRepaired()+s.GetUnclear() != 0 {
+					if s := w.scrub(); s.GetFinished() != 1 || s.GetRegions() <= volumeSize/grain || s.GetRepaired()+s.GetUnresolved() != 0 {
 						t.Fatalf("seed %d: the first scrub: %v", seed, s)
 					}
 				}
 				w.servers[1].rotSnapshot(t, tt.of, tt.notOf)
 				before := w.contents(t, tt.of)
-				if s := w.scrub(); s.GetRepaired() != tt.repaired || s.GetUnclear() != tt.unclear {
+				if s := w.scrub(); s.GetRepaired() != tt.repaired || s.GetUnresolved() != tt.unclear {
 					t.Errorf("seed %d: the scrub after a byte had changed: %v", seed, s)
 				}
 				if tt.unclear > 0 {
@@ -131,7 +131,7 @@ func TestScrubRepairsSnapshots(t *testing.T) {
 					}
 					continue
 				}
-				if s := w.scrub(); s.GetRepaired()+s.GetUnclear() != 0 {
+				if s := w.scrub(); s.GetRepaired()+s.GetUnresolved() != 0 {
 					t.Errorf("seed %d: the scrub after that: %v", seed, s)
 				}
 				w.rest(t)
@@ -185,7 +185,7 @@ func TestDamageDoesNotSpread(t *testing.T) {
 				w.servers[0].fs.FailSync = true
 				w.think = 100 * time.Millisecond
 				w.run(w.now+time.Second, never)
-				w.holders[len(w.holders)-1].think() // it stood still
+				w.primaries[len(w.primaries)-1].think() // it stood still
 				w.run(w.now+20*time.Second, never)
 				w.think = 24 * time.Hour
 				if w.stats.Whole == 0 {
@@ -199,7 +199,7 @@ func TestDamageDoesNotSpread(t *testing.T) {
 				if tt.replicas < 3 {
 					continue
 				}
-				if s := w.scrub(); s.GetRepaired() != 1 || s.GetUnclear() != 0 {
+				if s := w.scrub(); s.GetRepaired() != 1 || s.GetUnresolved() != 0 {
 					t.Errorf("seed %d: the scrub after that: %v", seed, s)
 				}
 				w.rest(t)

@@ -139,11 +139,11 @@ func (w *world) tend() {
 }
 
 // serves is called when a holder begins to serve.
-func (w *world) serves(h *holder) {
+func (w *world) serves(h *primary) {
 	w.trace("holder %d serves", h.number)
-	for _, other := range w.holders {
+	for _, other := range w.primaries {
 		if other.epoch < h.epoch {
-			w.checker.HolderOver(other.number)
+			w.checker.PrimaryOver(other.number)
 			if !other.alive() {
 				w.checker.Forget(other.number)
 			}
@@ -152,7 +152,7 @@ func (w *world) serves(h *holder) {
 }
 
 // ended is called when an attachment is over by itself.
-func (w *world) ended(h *holder, _ error) {
+func (w *world) ended(h *primary, _ error) {
 	clear(h.bytes)
 	if w.deposed(h) {
 		w.checker.Forget(h.number)
@@ -160,8 +160,8 @@ func (w *world) ended(h *holder, _ error) {
 }
 
 // deposed reports whether a newer holder has served.
-func (w *world) deposed(h *holder) bool {
-	for _, other := range w.holders {
+func (w *world) deposed(h *primary) bool {
+	for _, other := range w.primaries {
 		if other.served && other.epoch > h.epoch {
 			return true
 		}

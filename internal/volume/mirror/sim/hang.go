@@ -23,7 +23,7 @@ func (s *server) hangDisk() {
 			return
 		}
 		s.w.trace("%s notices that its disk hangs", s.name)
-		for _, h := range s.w.holders {
+		for _, h := range s.w.primaries {
 			if c := h.conns[uint32(s.number)]; c != nil {
 				c.close(false)
 			}
@@ -72,7 +72,7 @@ func (c *conn) near() bool { return c.h.server.name == c.server.name }
 
 // reuse is what a client does with the memory of a request that was answered: it puts
 // something else there, which must stay.
-func (h *holder) reuse(r *volume.Request) {
+func (h *primary) reuse(r *volume.Request) {
 	if r.Data == nil || r.Op == volume.OpWrite && r.Kept {
 		return
 	}

@@ -24,9 +24,9 @@ const (
 // rollEvery is short, so that every world has rolls, and rolls meet faults.
 const rollEvery = 400 * time.Millisecond
 
-// holder is an attachment and the client that uses it: the counterpart of
+// primary is an attachment and the client that uses it: the counterpart of
 // mirror.Attachment, in this world's time.
-type holder struct {
+type primary struct {
 	w      *world
 	number int
 	epoch  uint64 // 0 until taken
@@ -54,13 +54,13 @@ type request struct {
 
 // attach takes the volume and begins a holder on the server.
 func (w *world) attach(s *server) {
-	h := &holder{w: w, number: len(w.holders) + 1, server: s, run: s.run, conns: map[uint32]*conn{}, dials: map[uint32]bool{}, bytes: map[*volume.Request]*request{}}
-	w.holders = append(w.holders, h)
+	h := &primary{w: w, number: len(w.primaries) + 1, server: s, run: s.run, conns: map[uint32]*conn{}, dials: map[uint32]bool{}, bytes: map[*volume.Request]*request{}}
+	w.primaries = append(w.primaries, h)
 	w.current = h
 	w.stats.Attachments++
 	var clean bool
 	w.catalog.update(h.alive, func(v *argonv1.Volume) (err error) {
-		clean, err = mirror.Take(v, volume.Holder{ServerID: s.name}, time.Unix(0, int64(w.now)))
+		clean, err = mirror.Take(v, volume.Primary{ServerID: s.name}, time.Unix(0, int64(w.now)))
 		return err
 	}, func(v *argonv1.Volume, err error) {
 		if err != nil {
@@ -71,7 +71,7 @@ func (w *world) attach(s *server) {
 	})
 }
 
-func (h *holder) begin(v *argonv1.Volume, clean bool) {
+func (h *primary) begin(v *argonv1.Volume, clean bool) {
 	cfg := mirror.DefaultConfig()
 	h.size = int64(v.GetSizeBytes())
 	cfg.Epoch, cfg.Size, cfg.Clean, cfg.Break = v.GetEpoch(), h.size, clean, h.w.opts.Break
@@ -92,10 +92,10 @@ func (h *holder) begin(v *argonv1.Volume, clean bool) {
 	}
 }
 
-func (h *holder) alive() bool { return !h.over && h.server.run == h.run && h.server.up }
+func (h *primary) alive() bool { return !h.over && h.server.run == h.run && h.server.up }
 
 // do lets the core make a step, unless its process stands still.
-func (h *holder) do(step func(time.Duration) []mirror.Effect) {
+func (h *primary) do(step func(time.Duration) []mirror.Effect) {
 	if !h.alive() || h.core == nil {
 		return
 	}
@@ -106,7 +106,7 @@ func (h *holder) do(step func(time.Duration) []mirror.Effect) {
 	h.carryOut(step(h.w.now))
 }
 
-func (h *holder) tick() {
+func (h *primary) tick() {
 	if h.alive() {
 		if !h.core.Idle() || h.w.now%rollEvery < 100*time.Millisecond { // as seldom as an attachment
 			h.do(h.core.Tick)
@@ -115,7 +115,7 @@ func (h *holder) tick() {
 	}
 }
 
-func (h *holder) observe(v *argonv1.Volume) {
+func (h *primary) observe(v *argonv1.Volume) {
 	if h.core == nil {
 		return
 	}
@@ -130,7 +130,7 @@ func (h *holder) observe(v *argonv1.Volume) {
 
 // carryOut does what the core wants. The effects are copied, as the core may
 // be entered again on the way.
-func (h *holder) carryOut(effects []mirror.Effect) {
+func (h *primary) carryOut(effects []mirror.Effect) {
 	for _, e := range append([]mirror.Effect(nil), effects...) {
 		switch {
 		case e.Send:
@@ -171,7 +171,7 @@ func (h *holder) carryOut(effects []mirror.Effect) {
 	}
 }
 
-func (h *holder) propose(p mirror.Proposal) {
+func (h *primary) propose(p mirror.Proposal) {
 	h.w.catalog.update(h.alive, func(v *argonv1.Volume) error {
 		return mirror.Apply(v, p, time.Unix(0, int64(h.w.now)))
 	}, func(v *argonv1.Volume, err error) {
@@ -186,7 +186,7 @@ func (h *holder) propose(p mirror.Proposal) {
 }
 
 // think submits the client's next operation.
-func (h *holder) think() {
+func (h *primary) think() {
 	h.w.after(h.w.between(0, h.w.think), func() {
 		if !h.alive() || h.core.Ended() {
 			return
@@ -199,7 +199,7 @@ func (h *holder) think() {
 	})
 }
 
-func (h *holder) submit() {
+func (h *primary) submit() {
 	w := h.w
 	n := 1 + w.rng.IntN(6)
 	first := w.rng.IntN(int(h.size/volume.SectorSize) - n + 1)
@@ -230,7 +230,7 @@ func (h *holder) submit() {
 }
 
 // answered is the client's side of an answer.
-func (h *holder) answered(q *request, err error) {
+func (h *primary) answered(q *request, err error) {
 	delete(h.bytes, q.req)
 	if err != nil {
 		if !errors.Is(err, volume.ErrClosed) {

@@ -52,7 +52,7 @@ func newWorld(o Options) *world {
 
 // build makes servers and a volume of so many replicas, all in sync.
 func (w *world) build(replicas int) error {
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: volumeID}, SizeBytes: volumeSize, ReplicasWanted: uint32(replicas)}
+	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: volumeID}, SizeBytes: volumeSize, DesiredReplicas: uint32(replicas)}
 	var image []byte
 	if w.based {
 		image = w.makeImage()
@@ -90,7 +90,7 @@ func (w *world) build(replicas int) error {
 	}
 	w.catalog = &catalog{w: w, volume: v}
 	for _, s := range w.servers {
-		w.upkeep(s)
+		w.maintenance(s)
 	}
 	return nil
 }
@@ -105,7 +105,7 @@ func (w *world) heal() {
 	w.makeLate()
 	if w.fewer {
 		w.change("no replica shall leave", func(v *argonv1.Volume) {
-			v.ReplicasWanted = uint32(len(v.GetReplicas()))
+			v.DesiredReplicas = uint32(len(v.GetReplicas()))
 			for _, r := range v.GetReplicas() {
 				r.Retiring = false
 			}

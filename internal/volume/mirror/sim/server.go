@@ -99,7 +99,7 @@ func (s *server) crashDisk(power bool) {
 	s.w.trace("%s crashes, power: %v", s.name, power)
 	s.up = false
 	s.store, s.hangs, s.waiting = nil, false, nil
-	for _, h := range s.w.holders {
+	for _, h := range s.w.primaries {
 		if h.server == s && !h.over {
 			h.over = true
 			s.w.ended(h, nil)
@@ -215,7 +215,7 @@ func (w *world) lost() bool {
 // conn is one connection between a holder and a replica, and the session it
 // has there. Messages are carried out and answered in any order.
 type conn struct {
-	h       *holder
+	h       *primary
 	server  *server
 	run     int
 	peer    uint32
@@ -227,7 +227,7 @@ type conn struct {
 const dialPause = 100 * time.Millisecond
 
 // dial tries to reach a replica until it is told not to.
-func (h *holder) dial(peer uint32) {
+func (h *primary) dial(peer uint32) {
 	w := h.w
 	if !h.alive() || !h.dials[peer] {
 		return
@@ -255,7 +255,7 @@ func (h *holder) dial(peer uint32) {
 }
 
 // dialled is the holder's side of a dial.
-func (h *holder) dialled(c *conn, info wire.Info, err error, again func()) {
+func (h *primary) dialled(c *conn, info wire.Info, err error, again func()) {
 	if !h.alive() {
 		return
 	}
@@ -274,7 +274,7 @@ func (h *holder) dialled(c *conn, info wire.Info, err error, again func()) {
 }
 
 // refused asks the catalog what a higher epoch means.
-func (h *holder) refused(peer uint32, sealed uint64, again func()) {
+func (h *primary) refused(peer uint32, sealed uint64, again func()) {
 	h.w.catalog.get(h.alive, func(v *argonv1.Volume) {
 		h.do(func(now time.Duration) []mirror.Effect {
 			if v.GetEpoch() != h.epoch {
@@ -319,7 +319,7 @@ func (c *conn) through() bool {
 }
 
 // send carries a message to the replica and its answer back.
-func (h *holder) send(e mirror.Effect) {
+func (h *primary) send(e mirror.Effect) {
 	c := h.conns[e.Peer]
 	if c == nil || c.session != e.Session || !c.open {
 		return

@@ -265,7 +265,7 @@ func TestRetire(t *testing.T) {
 			{[]uint32{1}, 3, 3}, {[]uint32{1}, 2, 2}, {[]uint32{1, 2}, 1, 1}, {[]uint32{1, 2, 3}, 1, 1}, {nil, 3, 3},
 		} {
 			w.change("others are wanted", func(v *argonv1.Volume) {
-				v.ReplicasWanted = step.wanted
+				v.DesiredReplicas = step.wanted
 				for _, r := range v.GetReplicas() {
 					r.Retiring = slices.Contains(step.retire, r.GetId())
 				}
@@ -295,16 +295,16 @@ func TestScrubRepairs(t *testing.T) {
 		w.run(3*time.Second, never)
 		w.think = 24 * time.Hour
 		w.run(w.now+2*time.Second, never)
-		if s := w.scrub(); s.GetFinished() != 1 || s.GetRegions() != volumeSize/grain || s.GetRepaired()+s.GetUnclear() != 0 {
+		if s := w.scrub(); s.GetFinished() != 1 || s.GetRegions() != volumeSize/grain || s.GetRepaired()+s.GetUnresolved() != 0 {
 			t.Fatalf("seed %d: the first scrub: %v", seed, s)
 		}
 		if err := w.servers[1].rot(int64(seed) * grain); err != nil {
 			t.Fatal(err)
 		}
-		if s := w.scrub(); s.GetFinished() != 2 || s.GetRepaired() != 1 || s.GetUnclear() != 0 {
+		if s := w.scrub(); s.GetFinished() != 2 || s.GetRepaired() != 1 || s.GetUnresolved() != 0 {
 			t.Errorf("seed %d: the scrub after a byte had changed: %v", seed, s)
 		}
-		if s := w.scrub(); s.GetRepaired()+s.GetUnclear() != 0 {
+		if s := w.scrub(); s.GetRepaired()+s.GetUnresolved() != 0 {
 			t.Errorf("seed %d: the scrub after that: %v", seed, s)
 		}
 		w.detach()

@@ -46,15 +46,15 @@ func (w *world) wish() {
 	case p < 0.85 && v.GetSizeBytes() < maxSectors*volume.SectorSize:
 		w.change("the volume shall grow", func(v *argonv1.Volume) {
 			// Never less than what was wanted before: a replica may be there already.
-			v.WantedBytes = max(v.GetWantedBytes(), v.GetSizeBytes()+uint64(1+w.rng.IntN(6))*volume.SectorSize)
-			v.WantedBytes = min(v.WantedBytes, maxSectors*volume.SectorSize)
+			v.DesiredSizeBytes = max(v.GetDesiredSizeBytes(), v.GetSizeBytes()+uint64(1+w.rng.IntN(6))*volume.SectorSize)
+			v.DesiredSizeBytes = min(v.DesiredSizeBytes, maxSectors*volume.SectorSize)
 		})
 	default:
 		w.change("the volume shall be scrubbed", func(v *argonv1.Volume) {
 			if v.Scrub == nil {
 				v.Scrub = &argonv1.Scrub{}
 			}
-			v.Scrub.Wanted++
+			v.Scrub.Requested++
 		})
 	}
 	w.after(w.between(100*time.Millisecond, 4*time.Second), w.wish)
@@ -76,10 +76,10 @@ func (w *world) wishFewer() {
 	id := replicas[w.rng.IntN(len(replicas))].GetId()
 	retire := func(yes bool) func(*argonv1.Volume) {
 		return func(v *argonv1.Volume) {
-			v.ReplicasWanted = uint32(len(v.GetReplicas()))
+			v.DesiredReplicas = uint32(len(v.GetReplicas()))
 			for _, r := range v.GetReplicas() {
 				if r.Retiring = yes && r.GetId() == id; r.GetRetiring() {
-					v.ReplicasWanted = max(1, v.GetReplicasWanted()-1)
+					v.DesiredReplicas = max(1, v.GetDesiredReplicas()-1)
 				}
 			}
 		}
@@ -151,7 +151,7 @@ func (w *world) follow(before, after *argonv1.Volume) {
 	}
 	if after.GetScrub().GetFinished() > before.GetScrub().GetFinished() {
 		w.stats.Scrubs++
-		if s := after.GetScrub(); s.GetRepaired()+s.GetUnclear() > 0 && !w.rotten {
+		if s := after.GetScrub(); s.GetRepaired()+s.GetUnresolved() > 0 && !w.rotten {
 			w.fail("a scrub found a difference that nobody made: %v", s)
 		}
 	}
@@ -238,9 +238,9 @@ func (s *server) snapshot(id uint32, size uint64) ([]byte, error) {
 	return b, errors.Join(view.ReadAt(b, 0), view.Close())
 }
 
-// upkeep does what the agent of a server does for its replica: it forgets
+// maintenance does what the agent of a server does for its replica: it forgets
 // snapshots that are deleted, as far as it knows, and gives their space back.
-func (w *world) upkeep(s *server) {
+func (w *world) maintenance(s *server) {
 	w.after(w.between(20*time.Millisecond, 500*time.Millisecond), func() {
 		if s.up && s.view != nil && !w.uncompacted {
 			// A disk that failed is the holder's to find out.
@@ -248,7 +248,7 @@ func (w *world) upkeep(s *server) {
 				w.fail("%s cannot give space back: %w", s.name, err)
 			}
 		}
-		w.upkeep(s)
+		w.maintenance(s)
 	})
 }
 
@@ -272,8 +272,8 @@ func (s *server) compact() error {
 
 // wished reports whether everything that operators want is done.
 func wished(v *argonv1.Volume) bool {
-	return v.GetRollbackTo() == 0 && v.GetWantedBytes() <= v.GetSizeBytes() &&
-		v.GetScrub().GetWanted() == v.GetScrub().GetFinished() &&
+	return v.GetRollbackTo() == 0 && v.GetDesiredSizeBytes() <= v.GetSizeBytes() &&
+		v.GetScrub().GetRequested() == v.GetScrub().GetFinished() &&
 		!slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool {
 			return s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING
 		})

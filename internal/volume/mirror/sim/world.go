@@ -53,12 +53,12 @@ type world struct {
 	queue eventQueue
 	seq   int
 
-	servers []*server
-	cut     map[[2]int]bool // from, to: nothing gets through
-	catalog *catalog
-	holders []*holder
-	current *holder
-	quiet   bool // the faults are over
+	servers   []*server
+	cut       map[[2]int]bool // from, to: nothing gets through
+	catalog   *catalog
+	primaries []*primary
+	current   *primary
+	quiet     bool // the faults are over
 	// kept are the snapshots that were wanted; rollback are the writes that one
 	// under way is to the checker.
 	kept     map[uint32]*kept
@@ -241,7 +241,7 @@ func (c *catalog) commit(v *argonv1.Volume) {
 	for _, s := range c.w.servers {
 		c.w.after(c.w.between(time.Millisecond, 500*time.Millisecond), func() { s.observe(v) })
 	}
-	for _, h := range c.w.holders {
+	for _, h := range c.w.primaries {
 		c.w.after(c.w.between(time.Millisecond, 500*time.Millisecond), func() { h.observe(v) })
 	}
 }

@@ -47,9 +47,9 @@ const (
 	// ConfinedServiceGetRecordProcedure is the fully-qualified name of the ConfinedService's GetRecord
 	// RPC.
 	ConfinedServiceGetRecordProcedure = "/argon.confined.v1.ConfinedService/GetRecord"
-	// ConfinedServiceGetFirstBootProcedure is the fully-qualified name of the ConfinedService's
-	// GetFirstBoot RPC.
-	ConfinedServiceGetFirstBootProcedure = "/argon.confined.v1.ConfinedService/GetFirstBoot"
+	// ConfinedServiceGetCloudInitProcedure is the fully-qualified name of the ConfinedService's
+	// GetCloudInit RPC.
+	ConfinedServiceGetCloudInitProcedure = "/argon.confined.v1.ConfinedService/GetCloudInit"
 	// ConfinedServiceListEventsProcedure is the fully-qualified name of the ConfinedService's
 	// ListEvents RPC.
 	ConfinedServiceListEventsProcedure = "/argon.confined.v1.ConfinedService/ListEvents"
@@ -65,9 +65,9 @@ const (
 	// ConfinedServiceAppendEventsProcedure is the fully-qualified name of the ConfinedService's
 	// AppendEvents RPC.
 	ConfinedServiceAppendEventsProcedure = "/argon.confined.v1.ConfinedService/AppendEvents"
-	// ConfinedServiceStartKeysProcedure is the fully-qualified name of the ConfinedService's StartKeys
-	// RPC.
-	ConfinedServiceStartKeysProcedure = "/argon.confined.v1.ConfinedService/StartKeys"
+	// ConfinedServiceStartAppEtcdProcedure is the fully-qualified name of the ConfinedService's
+	// StartAppEtcd RPC.
+	ConfinedServiceStartAppEtcdProcedure = "/argon.confined.v1.ConfinedService/StartAppEtcd"
 	// ConfinedServiceGrantLeaseProcedure is the fully-qualified name of the ConfinedService's
 	// GrantLease RPC.
 	ConfinedServiceGrantLeaseProcedure = "/argon.confined.v1.ConfinedService/GrantLease"
@@ -88,7 +88,7 @@ type ConfinedServiceClient interface {
 	// unless the workload is assigned to the caller.
 	GetRecord(context.Context, *connect.Request[v1.GetRecordRequest]) (*connect.Response[v1.GetRecordResponse], error)
 	// GetFirstBoot returns the cloud-init data of a machine that is assigned to the caller.
-	GetFirstBoot(context.Context, *connect.Request[v1.GetFirstBootRequest]) (*connect.Response[v1.GetFirstBootResponse], error)
+	GetCloudInit(context.Context, *connect.Request[v1.GetCloudInitRequest]) (*connect.Response[v1.GetCloudInitResponse], error)
 	// ListEvents returns events that the caller reported, or that are about the caller.
 	ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error)
 	// UpdateRecords replaces existing records atomically. The voter checks every
@@ -101,7 +101,7 @@ type ConfinedServiceClient interface {
 	// AppendEvents stores events. The voter assigns their IDs and their server.
 	AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error)
 	// StartKeys has a voter start the programs' etcd, for a program that is assigned to the caller.
-	StartKeys(context.Context, *connect.Request[v1.StartKeysRequest]) (*connect.Response[v1.StartKeysResponse], error)
+	StartAppEtcd(context.Context, *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error)
 	// GrantLease creates an etcd lease and attaches the caller's lease record to it.
 	GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error)
 	// RenewLease renews the etcd lease that holds the caller's lease record.
@@ -143,10 +143,10 @@ func NewConfinedServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 			connect.WithSchema(confinedServiceMethods.ByName("GetRecord")),
 			connect.WithClientOptions(opts...),
 		),
-		getFirstBoot: connect.NewClient[v1.GetFirstBootRequest, v1.GetFirstBootResponse](
+		getCloudInit: connect.NewClient[v1.GetCloudInitRequest, v1.GetCloudInitResponse](
 			httpClient,
-			baseURL+ConfinedServiceGetFirstBootProcedure,
-			connect.WithSchema(confinedServiceMethods.ByName("GetFirstBoot")),
+			baseURL+ConfinedServiceGetCloudInitProcedure,
+			connect.WithSchema(confinedServiceMethods.ByName("GetCloudInit")),
 			connect.WithClientOptions(opts...),
 		),
 		listEvents: connect.NewClient[v1.ListEventsRequest, v1.ListEventsResponse](
@@ -179,10 +179,10 @@ func NewConfinedServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 			connect.WithSchema(confinedServiceMethods.ByName("AppendEvents")),
 			connect.WithClientOptions(opts...),
 		),
-		startKeys: connect.NewClient[v1.StartKeysRequest, v1.StartKeysResponse](
+		startAppEtcd: connect.NewClient[v1.StartAppEtcdRequest, v1.StartAppEtcdResponse](
 			httpClient,
-			baseURL+ConfinedServiceStartKeysProcedure,
-			connect.WithSchema(confinedServiceMethods.ByName("StartKeys")),
+			baseURL+ConfinedServiceStartAppEtcdProcedure,
+			connect.WithSchema(confinedServiceMethods.ByName("StartAppEtcd")),
 			connect.WithClientOptions(opts...),
 		),
 		grantLease: connect.NewClient[v1.GrantLeaseRequest, v1.GrantLeaseResponse](
@@ -206,13 +206,13 @@ type confinedServiceClient struct {
 	getCluster         *connect.Client[v1.GetClusterRequest, v1.GetClusterResponse]
 	listSources        *connect.Client[v1.ListSourcesRequest, v1.ListSourcesResponse]
 	getRecord          *connect.Client[v1.GetRecordRequest, v1.GetRecordResponse]
-	getFirstBoot       *connect.Client[v1.GetFirstBootRequest, v1.GetFirstBootResponse]
+	getCloudInit       *connect.Client[v1.GetCloudInitRequest, v1.GetCloudInitResponse]
 	listEvents         *connect.Client[v1.ListEventsRequest, v1.ListEventsResponse]
 	updateRecords      *connect.Client[v1.UpdateRecordsRequest, v1.UpdateRecordsResponse]
 	reportUsage        *connect.Client[v1.ReportUsageRequest, v1.ReportUsageResponse]
 	reportVolumeStatus *connect.Client[v1.ReportVolumeStatusRequest, v1.ReportVolumeStatusResponse]
 	appendEvents       *connect.Client[v1.AppendEventsRequest, v1.AppendEventsResponse]
-	startKeys          *connect.Client[v1.StartKeysRequest, v1.StartKeysResponse]
+	startAppEtcd       *connect.Client[v1.StartAppEtcdRequest, v1.StartAppEtcdResponse]
 	grantLease         *connect.Client[v1.GrantLeaseRequest, v1.GrantLeaseResponse]
 	renewLease         *connect.Client[v1.RenewLeaseRequest, v1.RenewLeaseResponse]
 }
@@ -237,9 +237,9 @@ func (c *confinedServiceClient) GetRecord(ctx context.Context, req *connect.Requ
 	return c.getRecord.CallUnary(ctx, req)
 }
 
-// GetFirstBoot calls argon.confined.v1.ConfinedService.GetFirstBoot.
-func (c *confinedServiceClient) GetFirstBoot(ctx context.Context, req *connect.Request[v1.GetFirstBootRequest]) (*connect.Response[v1.GetFirstBootResponse], error) {
-	return c.getFirstBoot.CallUnary(ctx, req)
+// GetCloudInit calls argon.confined.v1.ConfinedService.GetCloudInit.
+func (c *confinedServiceClient) GetCloudInit(ctx context.Context, req *connect.Request[v1.GetCloudInitRequest]) (*connect.Response[v1.GetCloudInitResponse], error) {
+	return c.getCloudInit.CallUnary(ctx, req)
 }
 
 // ListEvents calls argon.confined.v1.ConfinedService.ListEvents.
@@ -267,9 +267,9 @@ func (c *confinedServiceClient) AppendEvents(ctx context.Context, req *connect.R
 	return c.appendEvents.CallUnary(ctx, req)
 }
 
-// StartKeys calls argon.confined.v1.ConfinedService.StartKeys.
-func (c *confinedServiceClient) StartKeys(ctx context.Context, req *connect.Request[v1.StartKeysRequest]) (*connect.Response[v1.StartKeysResponse], error) {
-	return c.startKeys.CallUnary(ctx, req)
+// StartAppEtcd calls argon.confined.v1.ConfinedService.StartAppEtcd.
+func (c *confinedServiceClient) StartAppEtcd(ctx context.Context, req *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error) {
+	return c.startAppEtcd.CallUnary(ctx, req)
 }
 
 // GrantLease calls argon.confined.v1.ConfinedService.GrantLease.
@@ -294,7 +294,7 @@ type ConfinedServiceHandler interface {
 	// unless the workload is assigned to the caller.
 	GetRecord(context.Context, *connect.Request[v1.GetRecordRequest]) (*connect.Response[v1.GetRecordResponse], error)
 	// GetFirstBoot returns the cloud-init data of a machine that is assigned to the caller.
-	GetFirstBoot(context.Context, *connect.Request[v1.GetFirstBootRequest]) (*connect.Response[v1.GetFirstBootResponse], error)
+	GetCloudInit(context.Context, *connect.Request[v1.GetCloudInitRequest]) (*connect.Response[v1.GetCloudInitResponse], error)
 	// ListEvents returns events that the caller reported, or that are about the caller.
 	ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error)
 	// UpdateRecords replaces existing records atomically. The voter checks every
@@ -307,7 +307,7 @@ type ConfinedServiceHandler interface {
 	// AppendEvents stores events. The voter assigns their IDs and their server.
 	AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error)
 	// StartKeys has a voter start the programs' etcd, for a program that is assigned to the caller.
-	StartKeys(context.Context, *connect.Request[v1.StartKeysRequest]) (*connect.Response[v1.StartKeysResponse], error)
+	StartAppEtcd(context.Context, *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error)
 	// GrantLease creates an etcd lease and attaches the caller's lease record to it.
 	GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error)
 	// RenewLease renews the etcd lease that holds the caller's lease record.
@@ -345,10 +345,10 @@ func NewConfinedServiceHandler(svc ConfinedServiceHandler, opts ...connect.Handl
 		connect.WithSchema(confinedServiceMethods.ByName("GetRecord")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceGetFirstBootHandler := connect.NewUnaryHandler(
-		ConfinedServiceGetFirstBootProcedure,
-		svc.GetFirstBoot,
-		connect.WithSchema(confinedServiceMethods.ByName("GetFirstBoot")),
+	confinedServiceGetCloudInitHandler := connect.NewUnaryHandler(
+		ConfinedServiceGetCloudInitProcedure,
+		svc.GetCloudInit,
+		connect.WithSchema(confinedServiceMethods.ByName("GetCloudInit")),
 		connect.WithHandlerOptions(opts...),
 	)
 	confinedServiceListEventsHandler := connect.NewUnaryHandler(
@@ -381,10 +381,10 @@ func NewConfinedServiceHandler(svc ConfinedServiceHandler, opts ...connect.Handl
 		connect.WithSchema(confinedServiceMethods.ByName("AppendEvents")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceStartKeysHandler := connect.NewUnaryHandler(
-		ConfinedServiceStartKeysProcedure,
-		svc.StartKeys,
-		connect.WithSchema(confinedServiceMethods.ByName("StartKeys")),
+	confinedServiceStartAppEtcdHandler := connect.NewUnaryHandler(
+		ConfinedServiceStartAppEtcdProcedure,
+		svc.StartAppEtcd,
+		connect.WithSchema(confinedServiceMethods.ByName("StartAppEtcd")),
 		connect.WithHandlerOptions(opts...),
 	)
 	confinedServiceGrantLeaseHandler := connect.NewUnaryHandler(
@@ -409,8 +409,8 @@ func NewConfinedServiceHandler(svc ConfinedServiceHandler, opts ...connect.Handl
 			confinedServiceListSourcesHandler.ServeHTTP(w, r)
 		case ConfinedServiceGetRecordProcedure:
 			confinedServiceGetRecordHandler.ServeHTTP(w, r)
-		case ConfinedServiceGetFirstBootProcedure:
-			confinedServiceGetFirstBootHandler.ServeHTTP(w, r)
+		case ConfinedServiceGetCloudInitProcedure:
+			confinedServiceGetCloudInitHandler.ServeHTTP(w, r)
 		case ConfinedServiceListEventsProcedure:
 			confinedServiceListEventsHandler.ServeHTTP(w, r)
 		case ConfinedServiceUpdateRecordsProcedure:
@@ -421,8 +421,8 @@ func NewConfinedServiceHandler(svc ConfinedServiceHandler, opts ...connect.Handl
 			confinedServiceReportVolumeStatusHandler.ServeHTTP(w, r)
 		case ConfinedServiceAppendEventsProcedure:
 			confinedServiceAppendEventsHandler.ServeHTTP(w, r)
-		case ConfinedServiceStartKeysProcedure:
-			confinedServiceStartKeysHandler.ServeHTTP(w, r)
+		case ConfinedServiceStartAppEtcdProcedure:
+			confinedServiceStartAppEtcdHandler.ServeHTTP(w, r)
 		case ConfinedServiceGrantLeaseProcedure:
 			confinedServiceGrantLeaseHandler.ServeHTTP(w, r)
 		case ConfinedServiceRenewLeaseProcedure:
@@ -452,8 +452,8 @@ func (UnimplementedConfinedServiceHandler) GetRecord(context.Context, *connect.R
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.GetRecord is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) GetFirstBoot(context.Context, *connect.Request[v1.GetFirstBootRequest]) (*connect.Response[v1.GetFirstBootResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.GetFirstBoot is not implemented"))
+func (UnimplementedConfinedServiceHandler) GetCloudInit(context.Context, *connect.Request[v1.GetCloudInitRequest]) (*connect.Response[v1.GetCloudInitResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.GetCloudInit is not implemented"))
 }
 
 func (UnimplementedConfinedServiceHandler) ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error) {
@@ -476,8 +476,8 @@ func (UnimplementedConfinedServiceHandler) AppendEvents(context.Context, *connec
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.AppendEvents is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) StartKeys(context.Context, *connect.Request[v1.StartKeysRequest]) (*connect.Response[v1.StartKeysResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.StartKeys is not implemented"))
+func (UnimplementedConfinedServiceHandler) StartAppEtcd(context.Context, *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.StartAppEtcd is not implemented"))
 }
 
 func (UnimplementedConfinedServiceHandler) GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error) {

@@ -1,0 +1,164 @@
+package bench_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/sim"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// BenchmarkCopyFailover kills the server of a program's only copy, which has a volume, and of one
+// of several, and measures until they answer elsewhere.
+func BenchmarkCopyFailover(b *testing.B) {
+	harness.NeedRoot(b)
+	c := harness.Up(b, devcluster.Options{Servers: 3, Netns: true})
+	s := c.S(1)
+	c.Argon(s, "app", "run", "db", harness.Program(b), "--singleton", "--publish", "8080:80", "--memory", "64MiB", "--volume", "dbdata:/data,size=1GiB,replicas=3")
+	c.Argon(s, "app", "run", "web", harness.Program(b), "--instances", "3", "--memory", "64MiB")
+	var one, several []time.Duration
+	for range *rounds {
+		c.Healthy(s, "dbdata")
+		v, err := c.ProgramView(s, "db")
+		must(b, err)
+		home := c.ByName(v.GetInstances()[0].GetServerName())
+		other := c.Other(home.Name)
+		killed := time.Now()
+		must(b, home.Kill(b.Context()))
+		db := first(func() bool { return c.Get("http://"+other.Address+":8080/add") != "" })
+		web := first(func() bool {
+			v, err := c.ProgramView(other, "web")
+			return err == nil && v.GetHealthy() == 3 && !runsOn(v, home.Name)
+		})
+		one, several = append(one, (<-db).Sub(killed)), append(several, (<-web).Sub(killed))
+		must(b, home.Start(b.Context()))
+		s = other
+	}
+	report(b, "SIGKILL of all of a server's processes → the only copy writes to its volume elsewhere", one)
+	report(b, "… → all of three copies run", several)
+}
+
+// first tells when something is so for the first time. It asks again while earlier questions wait for
+// their answers: those to a server that is gone take long.
+func first(is func() bool) <-chan time.Time {
+	found := make(chan time.Time, 1)
+	go func() {
+		ended := make(chan struct{})
+		var once sync.Once
+		var asking sync.WaitGroup
+		defer asking.Wait()
+		for again := time.NewTicker(50 * time.Millisecond); ; {
+			select {
+			case <-ended:
+				again.Stop()
+				return
+			case <-again.C:
+			}
+			asking.Go(func() {
+				if is() {
+					once.Do(func() {
+						found <- time.Now()
+						close(ended)
+					})
+				}
+			})
+		}
+	}()
+	return found
+}
+
+func runsOn(v *argonv1.AppView, server string) bool {
+	for _, m := range v.GetInstances() {
+		if m.GetServerName() == server {
+			return true
+		}
+	}
+	return false
+}
+
+// BenchmarkCopies starts 100 copies on three servers, and measures what keeping them takes.
+func BenchmarkCopies(b *testing.B) {
+	harness.NeedRoot(b)
+	const copies = 100
+	c := harness.Up(b, devcluster.Options{Servers: 3, Netns: true})
+	s := c.S(1)
+	c.Argon(s, "app", "run", "web", harness.Program(b), "--memory", "16MiB")
+	began := time.Now()
+	c.Argon(s, "app", "scale", "web", strconv.Itoa(copies))
+	b.Logf("| 1 → %d copies on 3 servers | %.1f s |", copies, time.Since(began).Seconds())
+	keepers, bytes := 0, 0
+	all, err := filepath.Glob("/proc/[0-9]*/cmdline")
+	must(b, err)
+	for _, path := range all {
+		line, err := os.ReadFile(path)
+		if err != nil || !strings.Contains(string(line), "keeper\x00") || !strings.Contains(string(line), "/containers/") {
+			continue
+		}
+		text, err := os.ReadFile(filepath.Join(filepath.Dir(path), "smaps_rollup"))
+		if err != nil {
+			continue
+		}
+		for line := range strings.Lines(string(text)) {
+			var kib int
+			if n, _ := fmt.Sscanf(line, "Pss: %d kB", &kib); n == 1 {
+				keepers, bytes = keepers+1, bytes+kib<<10
+			}
+		}
+	}
+	b.Logf("| memory of Argon's for each of %d copies | %.1f MiB |", keepers, float64(bytes)/float64(max(1, keepers))/(1<<20))
+	b.ReportMetric(0, "ns/op")
+}
+
+// BenchmarkAppScale plans for a program with a copy on each of many servers, which exist only as
+// records: its first plan, an update, and the loss of 200 servers.
+func BenchmarkAppScale(b *testing.B) {
+	for _, n := range []int{50, 500, 5000} {
+		if n > *largest {
+			continue
+		}
+		now := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
+		st := catalog.NewState()
+		st.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{}}
+		for i := range n {
+			st.Servers.Put(sim.ID("s", i), &argonv1.Server{
+				Meta: &argonv1.Meta{Id: sim.ID("s", i), Name: sim.ID("s", i)}, Apps: true, Capacity: &argonv1.Resources{Cpus: 8, MemoryBytes: 64 << 30, DiskBytes: 1 << 40},
+			})
+			st.Leases.Put(sim.ID("s", i), &argonv1.Lease{ServerId: sim.ID("s", i)})
+		}
+		st.Images.Put("i", &argonv1.Image{Meta: &argonv1.Meta{Id: "i", Name: "i"}, SizeBytes: 1 << 20, Copies: []*argonv1.ImageCopy{{ServerId: sim.ID("s", 0), Ready: true}}})
+		g := &argonv1.App{Meta: &argonv1.Meta{Id: "g", Name: "g"}, Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1, Spec: &argonv1.AppSpec{
+			Everywhere: true, Template: &argonv1.MachineSpec{MemoryBytes: 64 << 20, Container: &argonv1.Container{ImageId: "i"}},
+		}}
+		st.Apps.Put("g", g)
+		p := sim.NewPlay(st, now)
+		settle := func(what string) {
+			took, writes := p.Planning, p.Writes
+			p.Settle(time.Minute, time.Hour)
+			b.Logf("| %d servers: %s | %.2f s | %d writes |", n, what, (p.Planning - took).Seconds(), p.Writes-writes)
+		}
+		settle("a copy on each")
+		g = proto.CloneOf(p.State.Apps.Get("g"))
+		g.Revision, g.Updating = 2, true
+		g.Spec.Template.Container.Arguments = []string{"other"}
+		p.Put(g)
+		settle("all are replaced")
+		var lost []string
+		for i := range min(200, n/5) {
+			lost = append(lost, sim.ID("s", i))
+		}
+		p.Lose(lost...)
+		settle(fmt.Sprintf("%d are lost", len(lost)))
+	}
+	b.ReportMetric(0, "ns/op")
+}

@@ -1,0 +1,21 @@
+// Command keeper runs one container: see container.Keep. Argon has it within itself, and
+// does the same as `argon keeper`; alone, it has a small part of the memory.
+package main
+
+import (
+	"fmt"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"github.com/argon-cluster/argon/internal/app/container"
+)
+
+func main() {
+	// It ends with its container. Ignored signals would be so for that, too.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGINT, syscall.SIGTERM)
+	if err := container.RunShim(os.Args[1:], os.Stderr); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}

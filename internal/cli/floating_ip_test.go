@@ -1,0 +1,73 @@
+package cli
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func address(name string, spec *argonv1.FloatingIPSpec) *argonv1.FloatingIPView {
+	return &argonv1.FloatingIPView{
+		FloatingIp: &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: "01A1", Name: name, Created: created}, Spec: spec},
+		Network:    "office", Machine: spec.GetTo().GetMachineId(), Server: "s1", UnavailableServers: []string{"s2"},
+	}
+}
+
+func (f *fakeAPI) CreateFloatingIP(_ context.Context, r *connect.Request[argonv1.CreateFloatingIPRequest]) (*connect.Response[argonv1.CreateFloatingIPResponse], error) {
+	f.note("%s in %s", r.Msg.GetSpec().GetIps(), r.Msg.GetSpec().GetNetworkId())
+	return answer(&argonv1.CreateFloatingIPResponse{FloatingIp: address(r.Msg.GetName(), r.Msg.GetSpec())})
+}
+
+func (f *fakeAPI) SetFloatingIP(_ context.Context, r *connect.Request[argonv1.SetFloatingIPRequest]) (*connect.Response[argonv1.SetFloatingIPResponse], error) {
+	return answer(&argonv1.SetFloatingIPResponse{FloatingIp: address(r.Msg.GetName(), &argonv1.FloatingIPSpec{To: r.Msg.GetTo()})})
+}
+
+func (f *fakeAPI) GetFloatingIP(_ context.Context, r *connect.Request[argonv1.GetFloatingIPRequest]) (*connect.Response[argonv1.GetFloatingIPResponse], error) {
+	v := address(r.Msg.GetName(), &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.50"}, To: &argonv1.FloatingIPTarget{MachineId: "web"}})
+	v.Server, v.Problem = "", "machine web does not run"
+	return answer(&argonv1.GetFloatingIPResponse{FloatingIp: v})
+}
+
+func (f *fakeAPI) ListFloatingIPs(context.Context, *connect.Request[argonv1.ListFloatingIPsRequest]) (*connect.Response[argonv1.ListFloatingIPsResponse], error) {
+	return answer(&argonv1.ListFloatingIPsResponse{FloatingIps: []*argonv1.FloatingIPView{address("site", &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.50"}})}})
+}
+
+func (f *fakeAPI) RemoveFloatingIP(_ context.Context, r *connect.Request[argonv1.RemoveFloatingIPRequest]) (*connect.Response[argonv1.RemoveFloatingIPResponse], error) {
+	f.note("rm %s", r.Msg.GetName())
+	return answer(&argonv1.RemoveFloatingIPResponse{})
+}
+
+// What an address leads to is shown as it was given.
+func TestAddress(t *testing.T) {
+	const create = "floating-ip create site --network office --ip 192.0.2.50 --to "
+	for command, want := range map[string]string{
+		create + "web":                      " web ",
+		create + "web:443":                  " web:443 ",
+		create + "web:443/tcp,53,53/udp":    " web:443,53,53/udp ",
+		"floating-ip set site --to db:5432": " db:5432 ",
+		"floating-ip ls":                    "192.0.2.50",
+		"floating-ip show site":             "machine web does not run",
+		"floating-ip rm site mail":          "address mail removed",
+	} {
+		if r := runArgon(serveFake(t, &fakeAPI{}), "", strings.Fields(command)...); r.code != 0 || !strings.Contains(r.out, want) {
+			t.Errorf("%s: %+v, want %q", command, r, want)
+		}
+	}
+	for command, want := range map[string]string{
+		create + "web:":                          "is no port",
+		create + "web:70000":                     "is no port",
+		create + "web:53/icmp":                   "is no port",
+		"floating-ip set site":                   "--to is missing",
+		"floating-ip create site --to web":       "--ip is missing",
+		"floating-ip create site --network shop": "--ip is missing",
+	} {
+		f := &fakeAPI{}
+		if r := runArgon(serveFake(t, f), "", strings.Fields(command)...); r.code == 0 || !strings.Contains(r.err, want) || len(f.asked) > 0 {
+			t.Errorf("%s: %+v, want %q; it asked for %q", command, r, want, f.asked)
+		}
+	}
+}

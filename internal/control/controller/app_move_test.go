@@ -1,0 +1,54 @@
+package controller
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+func TestUpdateMovesCopiesToMatchingServers(t *testing.T) {
+	fast := map[string]string{"disk": "fast"}
+	for name, tt := range map[string]struct {
+		labels      map[string]string
+		zone        string
+		wantProblem string
+	}{
+		"label":              {labels: fast},
+		"zone":               {zone: "east"},
+		"no matching server": {zone: "west", wantProblem: "cannot move"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := runs(t, webApp(), "a", "b", "c")
+			r.Servers.Get("a").Meta.Labels, r.Servers.Get("a").Zone = fast, "east"
+			r.settle()
+			r.expect("web-1@a", "web-2@b", "web-3@c")
+			epoch := catalog.Named(&r.Machines, "web-1").GetAssignment().GetEpoch()
+			r.set(func(g *argonv1.App) {
+				g.History = []*argonv1.AppRevision{{Revision: 1, Spec: proto.CloneOf(g.GetSpec())}}
+				g.Spec.ServerLabels, g.Spec.Zone, g.Revision, g.Updating = tt.labels, tt.zone, 2, true
+			})
+			r.fewest = 3
+			r.pass(time.Minute)
+
+			g := r.Apps.Get("g")
+			if stuck := tt.wantProblem != ""; g.GetUpdating() != stuck || !strings.Contains(g.GetProblem(), tt.wantProblem) {
+				t.Errorf("program: %v", g)
+			} else if stuck {
+				r.expect("web-1@a", "web-2@b", "web-3@c")
+			} else {
+				r.expect("web-1@a", "web-2@a", "web-3@a")
+			}
+			if catalog.Named(&r.Machines, "web-1").GetAssignment().GetEpoch() != epoch {
+				t.Error("a copy was restarted without moving")
+			}
+			if r.fewest < 2 {
+				t.Errorf("only %d copies ran at one time", r.fewest)
+			}
+		})
+	}
+}

@@ -1,0 +1,453 @@
+package controller
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// webApp is called web, with three copies.
+func webApp() *argonv1.App {
+	return &argonv1.App{
+		Meta: &argonv1.Meta{Id: "g", Name: "web", Revision: 7}, Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1,
+		Spec: &argonv1.AppSpec{Instances: 3, Template: &argonv1.MachineSpec{MemoryBytes: 64 << 20, Container: &argonv1.Container{ImageId: "i"}}},
+	}
+}
+
+// updated is a program that is to run another command.
+func updated(g *argonv1.App, command string) *argonv1.App {
+	g = proto.CloneOf(g)
+	g.History = append(g.History, &argonv1.AppRevision{Revision: g.GetRevision(), Spec: proto.CloneOf(g.GetSpec())})
+	g.Spec.Template.Container.Command = []string{command}
+	g.Revision, g.Updating = g.GetRevision()+1, true
+	return g
+}
+
+// operated is a cluster with a program, whose servers do what they are told.
+type operated struct {
+	*testing.T
+	fixture
+	now  time.Time
+	seen Observation
+	// bad is a command whose copies end at once.
+	bad string
+	// unhealthy is a command whose copies run but fail their health check.
+	unhealthy string
+	// fewest is how many copies were well at the same time, at the least, since it was set.
+	fewest int
+	told   []string
+	// badTask is the number of a task that fails, and most how many ran at once.
+	badTask uint32
+	most    int
+}
+
+func runs(t *testing.T, g *argonv1.App, servers ...string) *operated {
+	f := newFixture(servers...)
+	f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{}}
+	f.Images.Put("i", &argonv1.Image{Meta: meta("i"), SizeBytes: gib, Copies: []*argonv1.ImageCopy{{ServerId: servers[0], Ready: true}}})
+	f.Apps.Put("g", g)
+	f.Relink()
+	return &operated{T: t, fixture: f, now: noon, seen: f.watched(noon)}
+}
+
+// pass lets time pass, in which all do what they have to.
+func (r *operated) pass(d time.Duration) {
+	r.Helper()
+	p, changes, told := NewPlanner(), catalog.Changes{All: true}, map[string]bool{}
+	p.told = told
+	for end := r.now.Add(d); r.now.Before(end); r.now = r.now.Add(100 * time.Millisecond) {
+		r.seen = r.seen.Observe(r.State, r.now)
+		plan := p.Plan(r.State, changes, r.now, r.seen)
+		r.State, changes = r.Clone(), catalog.Changes{Refs: map[catalog.Ref]struct{}{}}
+		for _, a := range plan {
+			for _, ref := range r.carry(a) {
+				changes.Refs[ref] = struct{}{}
+			}
+			r.told = append(r.told, reasons([]Action{a})...)
+			p.Done(a)
+		}
+		well := 0
+		for id, m := range maps.Collect(r.Machines.All()) {
+			if next := r.agent(m); next != nil {
+				r.Machines.Put(id, next)
+				changes.Refs[catalog.Ref{Kind: catalog.KindMachine, ID: id}] = struct{}{}
+			}
+			if record.Well(r.Machines.Get(id)) {
+				well++
+			}
+		}
+		r.fewest, r.most = min(r.fewest, well), max(r.most, well)
+	}
+}
+
+// agent is what a copy's server makes of it: nil if nothing.
+func (r *operated) agent(m *argonv1.Machine) *argonv1.Machine {
+	on := m.GetAssignment().GetServerId()
+	if on == "" || !r.Leases.Has(on) || r.now.UnixMilli()/100%3 != 0 { // it takes some time
+		return nil
+	}
+	next := proto.CloneOf(m)
+	state, reason := argonv1.MachineState_MACHINE_STATE_RUNNING, ""
+	switch {
+	case !record.ToRunHere(m):
+		state = argonv1.MachineState_MACHINE_STATE_STOPPED
+	case r.bad != "" && slices.Contains(m.GetSpec().GetContainer().GetCommand(), r.bad):
+		state, reason = argonv1.MachineState_MACHINE_STATE_FAILED, "exit status 1"
+	}
+	if c := next.GetInstanceOf(); c.GetRun() > 0 && record.Running(m) && r.now.Sub(m.GetStatus().GetSince().AsTime()) >= time.Second {
+		c.Result, next.Run.Desired = &argonv1.TaskResult{Description: "exit status 0", Time: timestamppb.New(r.now)}, argonv1.DesiredState_DESIRED_STATE_STOPPED
+		if c.GetNumber() == r.badTask {
+			c.Result.Code = 1
+		}
+		state = argonv1.MachineState_MACHINE_STATE_STOPPED
+	}
+	next.Status = &argonv1.MachineStatus{State: state, ServerId: on, Epoch: m.GetAssignment().GetEpoch(), Reason: reason, Since: m.GetStatus().GetSince()}
+	next.Status.Unhealthy = r.unhealthy != "" && slices.Contains(m.GetSpec().GetContainer().GetCommand(), r.unhealthy)
+	if proto.Equal(next, m) {
+		return nil
+	}
+	next.Status.Since = timestamppb.New(r.now)
+	return next
+}
+
+// copies are written NAME@SERVER, those that are well first.
+func (r *operated) copies() []string {
+	var list []string
+	for m := range r.CopiesOf("g") {
+		text := m.GetMeta().GetName() + "@" + m.GetAssignment().GetServerId()
+		if !record.Well(m) {
+			text = "~" + text
+		}
+		list = append(list, text)
+	}
+	slices.Sort(list)
+	return list
+}
+
+func (r *operated) expect(want ...string) {
+	r.Helper()
+	if got := r.copies(); !slices.Equal(got, want) {
+		r.Fatalf("copies are %v, want %v; program: %v", got, want, r.Apps.Get("g"))
+	}
+}
+
+func (r *operated) set(change func(g *argonv1.App)) {
+	g := proto.CloneOf(r.Apps.Get("g"))
+	change(g)
+	r.Apps.Put("g", g)
+}
+
+func TestApp(t *testing.T) {
+	r := runs(t, webApp(), "a", "b", "c")
+	r.pass(time.Second)
+	r.expect("web-1@a", "web-2@b", "web-3@c")
+	if n := len(r.Images.Get("i").GetCopies()); n != ImageCopies {
+		t.Errorf("the image's record has %d copies: those to run it are each server's own", n)
+	}
+
+	r.set(func(g *argonv1.App) { g.Spec.Instances = 4 })
+	r.pass(time.Second)
+	r.expect("web-1@a", "web-2@b", "web-3@c", "web-4@a")
+
+	// A lost server's copies run elsewhere.
+	r.dead("a")
+	r.pass(time.Second)
+	r.expect("web-1@b", "web-2@b", "web-3@c", "web-4@c")
+	r.alive("a")
+
+	r.set(func(g *argonv1.App) { g.Spec.Instances = 1 })
+	r.pass(time.Second)
+	r.expect("web-1@b")
+
+	r.set(func(g *argonv1.App) { g.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED })
+	r.pass(time.Second)
+	r.expect("~web-1@")
+
+	r.set(func(g *argonv1.App) { g.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED })
+	r.pass(time.Second)
+	if r.expect(); r.Apps.Has("g") {
+		t.Error("the program is still there")
+	}
+}
+
+// Other labels reach the copies that there are, and nothing else becomes of them.
+func TestAppLabels(t *testing.T) {
+	r := runs(t, webApp(), "a", "b", "c")
+	r.pass(5 * time.Second)
+	r.fewest = 3
+	r.set(func(g *argonv1.App) { g.Meta.Labels = map[string]string{"role": "web"} })
+	r.pass(5 * time.Second)
+	for m := range r.CopiesOf("g") {
+		if !maps.Equal(m.GetMeta().GetLabels(), map[string]string{"role": "web"}) {
+			t.Errorf("%s has the labels %v", m.GetMeta().GetName(), m.GetMeta().GetLabels())
+		}
+	}
+	if r.fewest < 3 {
+		t.Errorf("%d copies ran meanwhile, of 3", r.fewest)
+	}
+}
+
+// TestProgramEverywhere: each server has a copy, which is its own.
+func TestAppEverywhere(t *testing.T) {
+	g := webApp()
+	g.Spec.Instances, g.Spec.Everywhere = 0, true
+	r := runs(t, g, "a", "b")
+	r.pass(time.Second)
+	r.expect("web-1@a", "web-2@b")
+
+	r.dead("a")
+	r.pass(time.Second)
+	if got := r.copies(); !slices.Contains(got, "web-2@b") || len(got) != 2 {
+		t.Errorf("with a lost server there are %v", got)
+	}
+	r.alive("a")
+	r.Servers.Put("d", &argonv1.Server{Meta: meta("d"), Apps: true, Capacity: r.Servers.Get("a").GetCapacity()})
+	r.alive("d")
+	r.pass(time.Second)
+	r.expect("web-1@a", "web-2@b", "web-3@d")
+
+	s := proto.CloneOf(r.Servers.Get("b"))
+	s.Drain = &argonv1.Drain{Since: timestamppb.New(r.now)}
+	r.Servers.Put("b", s)
+	r.pass(time.Second)
+	r.expect("web-1@a", "web-3@d")
+}
+
+// TestUpdate: copies are replaced one after the other; if one does not become well, the program
+// is what it was before.
+func TestUpdate(t *testing.T) {
+	for _, bad := range []string{"", "new"} {
+		t.Run(fmt.Sprintf("bad %q", bad), func(t *testing.T) {
+			r := runs(t, webApp(), "a", "b", "c")
+			r.pass(5 * time.Second)
+			r.Apps.Put("g", updated(r.Apps.Get("g"), "good"))
+			r.pass(time.Minute)
+			r.bad, r.fewest = bad, 3
+			r.Apps.Put("g", updated(r.Apps.Get("g"), "new"))
+			r.pass(time.Minute)
+			r.expect("web-1@a", "web-2@b", "web-3@c")
+			if r.fewest != 2 {
+				t.Errorf("%d copies were well in the meantime, of 3", r.fewest)
+			}
+			g, want := r.Apps.Get("g"), "new"
+			if bad != "" {
+				want = "good"
+				if last := g.GetHistory()[len(g.GetHistory())-1]; g.GetRevision() != 4 || !strings.Contains(last.GetFailure(), "exit status 1") || !slices.Contains(r.told, "app-rolled-back") {
+					t.Errorf("nobody is told why: %v, %v", last, r.told)
+				}
+			}
+			if g.GetUpdating() {
+				t.Error("the update does not end")
+			}
+			for m := range r.CopiesOf("g") {
+				if got := strings.Join(m.GetSpec().GetContainer().GetCommand(), " "); got != want || m.GetInstanceOf().GetRevision() != g.GetRevision() {
+					t.Errorf("%s runs %q of revision %d", m.GetMeta().GetName(), got, m.GetInstanceOf().GetRevision())
+				}
+			}
+		})
+	}
+}
+
+// TestSecrets: copies that hear a signal run on when a secret in a file is another; all else
+// replaces them.
+func TestSecrets(t *testing.T) {
+	for _, c := range []struct{ signal, variable string }{{"SIGHUP", ""}, {"SIGHUP", "KEY"}, {"", ""}} {
+		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
+			g := webApp()
+			g.Spec.Template.Container.ReloadSignal = c.signal
+			g.Spec.Template.Container.Secrets = []*argonv1.SecretRef{{Name: "key", Variable: c.variable, Version: 1}}
+			r := runs(t, g, "a", "b", "c")
+			r.pass(5 * time.Second)
+			next := proto.CloneOf(r.Apps.Get("g"))
+			next.Spec.Template.Container.Secrets[0].Version = 2
+			next.Revision, next.Updating, r.fewest = 2, true, 3
+			r.Apps.Put("g", next)
+			r.pass(time.Minute)
+			want := 2
+			if c.signal != "" && c.variable == "" {
+				want = 3
+			}
+			if r.fewest != want || r.Apps.Get("g").GetUpdating() {
+				t.Errorf("%d copies of 3 were well in the meantime; the update goes on: %v", r.fewest, r.Apps.Get("g").GetUpdating())
+			}
+			for m := range r.CopiesOf("g") {
+				if m.GetSpec().GetContainer().GetSecrets()[0].GetVersion() != 2 {
+					t.Errorf("%s has the old one", m.GetMeta().GetName())
+				}
+			}
+		})
+	}
+}
+
+// TestRestart: copies are started again, one after the other, though nothing about them changes.
+func TestRestart(t *testing.T) {
+	r := runs(t, webApp(), "a", "b", "c")
+	r.pass(5 * time.Second)
+	epochs := func() (sum uint64) {
+		for m := range r.CopiesOf("g") {
+			sum += m.GetAssignment().GetEpoch()
+		}
+		return sum
+	}
+	before := epochs()
+	r.fewest = 3
+	r.set(func(g *argonv1.App) { g.Revision, g.Restart, g.Updating = 2, 2, true })
+	r.pass(time.Minute)
+	if r.fewest != 2 || epochs() != before+3 || r.Apps.Get("g").GetUpdating() {
+		t.Errorf("%d copies were well in the meantime, and %d of 3 were started again", r.fewest, epochs()-before)
+	}
+}
+
+// TestCopyVolumes: each copy has a volume of its own, which stays its.
+func TestCopyVolumes(t *testing.T) {
+	g := webApp()
+	g.Spec.Instances = 2
+	g.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", SizeBytes: gib, Local: true}}
+	r := runs(t, g, "a", "b", "c")
+	r.pass(time.Second)
+	var homes []string
+	for _, name := range []string{"data-1", "data-2"} {
+		v := catalog.Named(&r.Volumes, name)
+		if v == nil {
+			t.Fatalf("there is no volume %s: %v", name, r.Apps.Get("g"))
+		}
+		homes = append(homes, record.Home(v))
+		next := proto.CloneOf(v)
+		next.Replicas[0].State = inSync
+		r.Volumes.Put(v.GetMeta().GetId(), next)
+	}
+	if homes[0] == homes[1] {
+		t.Errorf("both local volumes are on %s", homes[0])
+	}
+	r.pass(time.Second)
+	r.expect("web-1@"+homes[0], "web-2@"+homes[1])
+
+	// What somebody else has is not taken.
+	r.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING).Spec.VolumeIds = []string{"data-3"}
+	r.volume("data-3", 1, "a:in")
+	r.Relink()
+	r.set(func(g *argonv1.App) { g.Spec.Instances = 3 })
+	r.pass(time.Second)
+	if problem := r.Apps.Get("g").GetProblem(); !strings.Contains(problem, "volume data-3 belongs to m") {
+		t.Errorf("the problem is %q", problem)
+	}
+}
+
+// A new server's copy does not get the number whose volume lies on a server that is away; that one
+// gets it back.
+func TestLocalVolumesEverywhere(t *testing.T) {
+	g := webApp()
+	g.Spec.Instances, g.Spec.Everywhere = 0, true
+	g.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", SizeBytes: gib, Local: true}}
+	r := runs(t, g, "a", "b")
+	r.pass(time.Second)
+	for id, v := range maps.Collect(r.Volumes.All()) {
+		v = proto.CloneOf(v)
+		v.Replicas[0].State = inSync
+		r.Volumes.Put(id, v)
+	}
+	r.pass(time.Second)
+	r.expect("web-1@a", "web-2@b")
+
+	b := r.Servers.Get("b")
+	away := proto.CloneOf(b)
+	away.Drain = &argonv1.Drain{Since: timestamppb.New(r.now)}
+	r.Servers.Put("b", away)
+	r.pass(time.Second)
+	r.expect("web-1@a")
+	r.Servers.Put("d", &argonv1.Server{Meta: meta("d"), Apps: true, Capacity: b.GetCapacity()})
+	r.alive("d")
+	r.pass(time.Second)
+	if v := catalog.Named(&r.Volumes, "data-3"); record.Home(v) != "d" {
+		t.Errorf("the new server's copy has %v: %v", v, r.copies())
+	}
+	r.Servers.Put("b", b)
+	r.pass(time.Second)
+	if got := r.copies(); !slices.Contains(got, "web-2@b") {
+		t.Errorf("b is back, and there are %v", got)
+	}
+}
+
+// jobApp is a job whose tasks take a second.
+func jobApp(job *argonv1.Job) *argonv1.App {
+	g := webApp()
+	g.Meta.Created = timestamppb.New(noon)
+	g.Spec.Instances, g.Spec.Job = 0, job
+	return g
+}
+
+// TestJob: so many tasks run at once as may; one that fails is tried again, and told of.
+func TestJob(t *testing.T) {
+	r := runs(t, jobApp(&argonv1.Job{Tasks: 7, Parallel: 3, Retries: 2}), "a", "b", "c")
+	r.badTask = 4
+	r.pass(30 * time.Second)
+	g := r.Apps.Get("g")
+	if g.GetRunEnded() == nil || !slices.Contains(r.told, "app-failed") {
+		t.Fatalf("the job does not end: %v, %v", g, r.copies())
+	}
+	if r.most != 3 {
+		t.Errorf("%d tasks ran at once, of 3 that may", r.most)
+	}
+	for m := range r.CopiesOf("g") {
+		c, tries, want := m.GetInstanceOf(), uint32(1), apps.TaskDone
+		if c.GetNumber() == r.badTask {
+			tries, want = 3, apps.TaskFailed
+		}
+		if got := apps.TaskState(g, m); got != want || c.GetAttempts() != tries || m.GetAssignment().GetServerId() != "" {
+			t.Errorf("task %d: state %d after %d tries, on %q", c.GetNumber(), got, c.GetAttempts(), m.GetAssignment().GetServerId())
+		}
+	}
+}
+
+// TestTimedJob begins by the clocks of its place, in each run anew.
+func TestTimedJob(t *testing.T) {
+	r := runs(t, jobApp(&argonv1.Job{Tasks: 2, Schedule: "30 14 * * *", TimeZone: "Europe/Berlin"}), "a", "b")
+	r.pass(time.Second)
+	r.expect()
+	r.now = noon.Add(30 * time.Minute) // in May it is two hours later there
+	r.pass(10 * time.Second)
+	if g := r.Apps.Get("g"); g.GetRun() != 1 || g.GetRunEnded() == nil {
+		t.Fatalf("it has not run: %v", g)
+	}
+	r.now = noon.Add(24*time.Hour + 30*time.Minute)
+	r.pass(10 * time.Second)
+	if g := r.Apps.Get("g"); g.GetRun() != 2 || g.GetRunEnded() == nil {
+		t.Fatalf("it has not run again: %v", g)
+	}
+	// A leader that was not there begins it soon after, and not a day later.
+	r.now = noon.Add(3*24*time.Hour + 2*time.Hour)
+	r.pass(time.Second)
+	if g := r.Apps.Get("g"); g.GetRun() != 2 || !slices.Contains(r.told, "app-left-out") {
+		t.Errorf("what was missed long ago is begun: %v", g)
+	}
+}
+
+// A bus's volume holds the messages of all programs.
+func TestBusVolumeAvoidsConfinedServers(t *testing.T) {
+	g := webApp()
+	g.Spec.Instances, g.Spec.Template.Container.Bus = 1, true
+	g.Spec.Volumes = []*argonv1.AppVolume{{Name: "bus-web", Path: "/data", SizeBytes: gib}}
+	r := runs(t, g, "a", "b", "c")
+	r.Servers.Get("b").NoVote = true
+	r.pass(time.Second)
+	v := catalog.Named(&r.Volumes, "bus-web")
+	if got := record.ReplicaServers(v); len(got) != 2 || slices.Contains(got, "b") {
+		t.Fatalf("replicas are on %v, want a and c", got)
+	}
+	demoted := proto.CloneOf(r.Servers.Get(v.GetReplicas()[0].GetServerId()))
+	demoted.NoVote = true
+	if !record.Misplaced(demoted, v, v.GetReplicas()[0]) {
+		t.Error("a replica may stay on a server that has lost the vote role")
+	}
+}

@@ -1,0 +1,92 @@
+package controller
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// This file detects failed updates of programs, and rolls them back or pauses them.
+
+// handleFailedUpdate rolls back or pauses a program's update if a new copy has failed, and reports
+// whether it did either. problem is any other problem of the program.
+func (p *Planner) handleFailedUpdate(g *argonv1.App, copies []*argonv1.Machine, problem string) bool {
+	good := apps.LastGood(g)
+	if good < 0 || !g.GetUpdating() || g.GetRestart() == g.GetRevision() || g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		return false
+	}
+	deadline := apps.UpdateDeadline(g.GetSpec())
+	i := slices.IndexFunc(copies, func(m *argonv1.Machine) bool {
+		return m.GetInstanceOf().GetRevision() == g.GetRevision() && p.failed(m, deadline)
+	})
+	if i < 0 {
+		return false
+	}
+	cause := cmp.Or(copies[i].GetStatus().GetReason(), fmt.Sprintf("update deadline of %v exceeded", deadline))
+	why := fmt.Sprintf("copy %d did not become healthy: %s", copies[i].GetInstanceOf().GetNumber(), cause)
+	if apps.RollsBack(g.GetSpec(), g.GetHistory()[good].GetSpec()) {
+		p.rollBack(g, good, why)
+		return true
+	}
+	if problem != "" {
+		why += "; " + problem
+	}
+	p.pauseUpdate(g, why)
+	return true
+}
+
+// failed reports whether a copy has exited, or has been unhealthy for longer than deadline.
+func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
+	if record.Well(m) || record.Leaving(m.GetAssignment()) || m.GetAssignment().GetServerId() == "" || m.GetStatus().GetEpoch() != m.GetAssignment().GetEpoch() {
+		return false // healthy, or the status describes an earlier assignment
+	}
+	if m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {
+		return true
+	}
+	end := m.GetStatus().GetSince().AsTime().Add(deadline)
+	if p.now.Before(end) {
+		p.at(end)
+		return false
+	}
+	return true
+}
+
+// rollBack returns a program to the revision at index good of its history.
+func (p *Planner) rollBack(g *argonv1.App, good int, why string) {
+	next := proto.CloneOf(g)
+	previous := next.GetHistory()[good]
+	next.History = append(slices.Delete(next.GetHistory(), good, good+1), &argonv1.AppRevision{
+		Revision: g.GetRevision(), Spec: g.GetSpec(), Since: timestamppb.New(p.now), Failure: why,
+	})
+	next.Spec = apps.RolledBack(g.GetSpec(), previous.GetSpec())
+	next.Revision++
+	next.UpdatePaused = false
+	message := fmt.Sprintf("rolled back to revision %d: %s", previous.GetRevision(), why)
+	p.act(Action{
+		Why: fmt.Sprintf("program %s %s", g.GetMeta().GetName(), message), Put: []proto.Message{next},
+		Events: []*argonv1.Event{record.AppEvent(g, argonv1.Severity_SEVERITY_ERROR, "app-rolled-back", message)},
+	})
+}
+
+// pauseUpdate records why an update does not proceed. Planner.note clears the record when the
+// failed copy recovers.
+func (p *Planner) pauseUpdate(g *argonv1.App, why string) {
+	next := proto.CloneOf(g)
+	next.UpdatePaused, next.Problem = true, "update paused: "+why
+	if proto.Equal(g, next) {
+		return
+	}
+	a := Action{Why: fmt.Sprintf("program %s: %s", g.GetMeta().GetName(), next.GetProblem()), Put: []proto.Message{next}}
+	if !g.GetUpdatePaused() {
+		a.Events = []*argonv1.Event{record.AppEvent(g, argonv1.Severity_SEVERITY_ERROR, "app-update-paused", next.GetProblem())}
+	}
+	p.act(a)
+}

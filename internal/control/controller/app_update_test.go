@@ -1,0 +1,150 @@
+package controller
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// settle lets the planner run, completes the new replicas, and lets the copies start.
+func (r *operated) settle() {
+	r.pass(time.Second)
+	for id, v := range maps.Collect(r.Volumes.All()) {
+		v = proto.CloneOf(v)
+		for _, replica := range v.GetReplicas() {
+			replica.State = inSync
+		}
+		r.Volumes.Put(id, v)
+	}
+	r.pass(10 * time.Second)
+}
+
+func TestFailedUpdate(t *testing.T) {
+	const (
+		rollback = argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_ROLLBACK
+		pause    = argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_PAUSE
+	)
+	for _, tt := range []struct {
+		name     string
+		volume   bool
+		deadline time.Duration
+		action   argonv1.OnUpdateFailure
+		exits    bool
+		want     string // the event after 150 s; empty: none
+	}{
+		{name: "no volume", want: "app-rolled-back"},
+		{name: "no volume, longer deadline", deadline: 10 * time.Minute},
+		{name: "no volume, asked to pause", action: pause, want: "app-update-paused"},
+		{name: "volume", volume: true, want: "app-update-paused"},
+		{name: "volume, copy exits", volume: true, exits: true, want: "app-update-paused"},
+		{name: "volume, asked to roll back", volume: true, action: rollback, want: "app-rolled-back"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			g := webApp()
+			if tt.volume {
+				g.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", SizeBytes: gib}}
+			}
+			r := runs(t, g, "a", "b", "c")
+			r.settle()
+			g = updated(r.Apps.Get("g"), "new")
+			g.Spec.UpdateDeadline, g.Spec.OnUpdateFailure = durationpb.New(tt.deadline), tt.action
+			r.Apps.Put("g", g)
+			if r.unhealthy, r.told = "new", nil; tt.exits {
+				r.bad = "new"
+			}
+			r.pass(150 * time.Second)
+			events := slices.DeleteFunc(r.told, func(e string) bool { return e != "app-rolled-back" && e != "app-update-paused" })
+			g = r.Apps.Get("g")
+			if got := strings.Join(events, " "); got != tt.want || g.GetUpdatePaused() != (tt.want == "app-update-paused") {
+				t.Fatalf("events %q, want %q; program: %v", got, tt.want, g)
+			}
+			want := 1
+			if tt.want == "app-rolled-back" {
+				want = 0
+			}
+			r.expectRunning("new", want)
+
+			// An update that was not rolled back completes once the copy is healthy.
+			r.unhealthy, r.bad = "", ""
+			r.pass(time.Minute)
+			r.expectRunning("new", 3*want)
+			if g := r.Apps.Get("g"); g.GetUpdating() || g.GetUpdatePaused() || g.GetProblem() != "" {
+				t.Errorf("the update has not ended: %v", g)
+			}
+		})
+	}
+}
+
+// expectRunning checks how many copies have a command.
+func (r *operated) expectRunning(command string, want int) {
+	r.Helper()
+	got := 0
+	for m := range r.CopiesOf("g") {
+		if slices.Contains(m.GetSpec().GetContainer().GetCommand(), command) {
+			got++
+		}
+	}
+	if got != want {
+		r.Errorf("%d copies run %q, want %d", got, command, want)
+	}
+}
+
+func TestUpdateAddsVolumes(t *testing.T) {
+	for name, tt := range map[string]struct {
+		job   *argonv1.Job
+		local bool
+	}{"replicated": {}, "local": {local: true}, "job": {job: &argonv1.Job{Tasks: 1}}} {
+		t.Run(name, func(t *testing.T) {
+			g := webApp()
+			if g.Spec.Instances = 1; tt.job != nil {
+				g = jobApp(tt.job)
+			}
+			g.Spec.Volumes = []*argonv1.AppVolume{{Name: "first", Path: "/first", SizeBytes: gib, Local: tt.local}}
+			r := runs(t, g, "a", "b", "c")
+			r.settle()
+			g = updated(r.Apps.Get("g"), "new")
+			g.Spec.Volumes = append(g.Spec.Volumes, &argonv1.AppVolume{Name: "second", Path: "/second", SizeBytes: gib, Local: tt.local})
+			if tt.job != nil {
+				g.Run, g.RunEnded = g.GetRun()+1, nil
+			}
+			r.Apps.Put("g", g)
+			r.settle()
+			first, second, m := catalog.Named(&r.Volumes, "first"), catalog.Named(&r.Volumes, "second"), catalog.Named(&r.Machines, "web-1")
+			if g := r.Apps.Get("g"); second == nil || !uses(m, first) || !uses(m, second) || g.GetUpdating() || g.GetProblem() != "" {
+				t.Fatalf("program: %v\ncopy: %v", g, m)
+			}
+			if record.Home(first) != record.Home(second) {
+				t.Errorf("the local volumes of one copy are on %s and %s", record.Home(first), record.Home(second))
+			}
+		})
+	}
+}
+
+func TestAppVolumesGrow(t *testing.T) {
+	g := webApp()
+	g.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", SizeBytes: gib}}
+	r := runs(t, g, "a", "b", "c")
+	r.settle()
+	r.fewest = 3
+	for _, size := range []uint64{2 * gib, gib} { // a smaller size, as after a rollback, changes nothing
+		r.set(func(g *argonv1.App) { g.Spec.Volumes[0].SizeBytes = size })
+		r.pass(time.Second)
+		for v := range r.Volumes.Values() {
+			if v.GetDesiredSizeBytes() != 2*gib {
+				t.Errorf("size %d: volume %s is to grow to %d bytes", size, v.GetMeta().GetName(), v.GetDesiredSizeBytes())
+			}
+		}
+	}
+	if r.Volumes.Len() != 3 || r.fewest != 3 {
+		t.Errorf("%d volumes, and at least %d copies ran; want 3 and 3", r.Volumes.Len(), r.fewest)
+	}
+}

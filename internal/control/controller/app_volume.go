@@ -1,0 +1,104 @@
+package controller
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// This file creates and grows the volumes of programs' copies.
+
+// provisionVolumes returns an action that creates a copy's missing volumes. The action also rewrites
+// the existing volumes that the copy starts to use, so that it conflicts with a concurrent removal
+// or attachment. The caller adds the copy's record.
+func (p *Planner) provisionVolumes(g *argonv1.App, m *argonv1.Machine) (Action, error) {
+	var a Action
+	place := apps.Place{Number: m.GetInstanceOf().GetNumber(), ServerID: m.GetInstanceOf().GetServerId()}
+	for _, want := range g.GetSpec().GetVolumes() {
+		name := apps.VolumeName(want, place.Number)
+		if old := catalog.Named(&p.st.Volumes, name); old != nil {
+			if !uses(m, old) {
+				a.Put = append(a.Put, proto.CloneOf(old))
+			}
+			continue
+		}
+		if home := p.localHome(g, place.Number); home != "" {
+			place.ServerID = home
+		}
+		v, err := p.volumeFor(g, want, place)
+		if err != nil {
+			p.discardVolumes(a)
+			return Action{}, fmt.Errorf("create volume %s: %w", name, err)
+		}
+		a.Create = append(a.Create, v)
+	}
+	return a, nil
+}
+
+func uses(m *argonv1.Machine, v *argonv1.Volume) bool {
+	return slices.Contains(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
+}
+
+// discardVolumes takes the volumes that an abandoned action would have created out of the plan.
+func (p *Planner) discardVolumes(a Action) {
+	for _, created := range a.Create {
+		if v, ok := created.(*argonv1.Volume); ok {
+			p.ledger.DeleteVolume(v)
+		}
+	}
+}
+
+// localHome returns the server that holds a copy's local volumes, or "" if the copy has none yet.
+// All of them must be on one server, or the copy could run nowhere.
+func (p *Planner) localHome(g *argonv1.App, number uint32) string {
+	for _, v := range g.GetSpec().GetVolumes() {
+		if home := record.Home(catalog.Named(&p.st.Volumes, apps.VolumeName(v, number))); home != "" {
+			return home
+		}
+	}
+	return ""
+}
+
+// updateCopy gives m the program's current spec. It returns the action that provides m's volumes,
+// which must be committed together with m.
+func (p *Planner) updateCopy(g *argonv1.App, m *argonv1.Machine) (Action, error) {
+	a, err := p.provisionVolumes(g, m)
+	if err != nil {
+		return Action{}, err
+	}
+	if err := apps.Become(p.st, g, m); err != nil {
+		p.discardVolumes(a)
+		return Action{}, err
+	}
+	return a, nil
+}
+
+// putCopy records a changed copy in one transaction with the action that updateCopy returned.
+func (p *Planner) putCopy(a Action, m *argonv1.Machine, what string, events ...*argonv1.Event) {
+	p.ledger.PutMachine(m)
+	a.Why = fmt.Sprintf("%s %s %s", record.Noun(m), m.GetMeta().GetName(), what)
+	a.Put, a.Events = append(a.Put, m), events
+	p.act(a)
+}
+
+// growVolumes requests the growth of each volume of a copy that is smaller than the program's spec.
+func (p *Planner) growVolumes(g *argonv1.App, m *argonv1.Machine) {
+	for _, want := range g.GetSpec().GetVolumes() {
+		size := want.GetSizeBytes()
+		v := catalog.Named(&p.st.Volumes, apps.VolumeName(want, m.GetInstanceOf().GetNumber()))
+		if v == nil || !uses(m, v) || v.GetRemoving() || max(v.GetSizeBytes(), v.GetDesiredSizeBytes()) >= size {
+			continue
+		}
+		next := proto.CloneOf(v)
+		next.DesiredSizeBytes = size
+		p.ledger.PutVolume(next)
+		p.act(Action{Why: fmt.Sprintf("grow volume %s to %s", v.GetMeta().GetName(), humanize.IBytes(size)), Put: []proto.Message{next}})
+	}
+}

@@ -1,0 +1,54 @@
+package rpc
+
+import (
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// A bus needs no more than a name. What it was filled in with is taken again, and changes nothing.
+func TestBusIsFilledIn(t *testing.T) {
+	w := newWorld(t)
+	withKeys(w)
+	made, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "default", Spec: busSpec(nil)})
+	w.must(err)
+	s := made.GetApp().GetApp().GetSpec()
+	if v := s.GetVolumes(); !s.GetSingleton() || len(v) != 1 || v[0].GetName() != "bus-default" || v[0].GetSizeBytes() != 10<<30 || len(s.GetTemplate().GetNetworks()) > 0 {
+		t.Errorf("it is %v", s)
+	}
+	again, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "default", Spec: s})
+	w.must(err)
+	if n := again.GetApp().GetApp().GetRevision(); n != 1 {
+		t.Errorf("the same again is revision %d", n)
+	}
+}
+
+func busSpec(change func(*argonv1.AppSpec)) *argonv1.AppSpec {
+	s := &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}}}
+	if change != nil {
+		change(s)
+	}
+	return s
+}
+
+func TestNoBus(t *testing.T) {
+	w := newWorld(t)
+	withKeys(w)
+	for want, change := range map[string]func(*argonv1.AppSpec){
+		"bus b: it is Argon's own program": func(s *argonv1.AppSpec) { s.Template.Container.ImageId = "app" },
+		"bus b: it has one copy":           func(s *argonv1.AppSpec) { s.Instances = 2 },
+		"are fixed: leave them out":        func(s *argonv1.AppSpec) { s.Template.Container.Command = []string{"sh"} },
+		"bus b: it has one volume": func(s *argonv1.AppSpec) {
+			s.Volumes = []*argonv1.AppVolume{{Local: true}}
+		},
+		`share name "A b"`: func(s *argonv1.AppSpec) {
+			s.Template.Container = &argonv1.Container{ImageId: "app", MessagingGroup: "A b"}
+		},
+	} {
+		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "b", Spec: busSpec(change)})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v, not %s", err, want)
+		}
+	}
+}

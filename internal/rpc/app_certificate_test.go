@@ -1,0 +1,32 @@
+package rpc
+
+import (
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/credential"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+func TestConfinedServerActsOnlyForItsCopies(t *testing.T) {
+	w := confinedWorld(t)
+	for id, server := range map[string]string{"own": "B", "foreign": "A"} {
+		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
+			Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: &argonv1.Assignment{ServerId: server}, InstanceOf: &argonv1.InstanceOf{AppId: id, App: id},
+		}))
+	}
+	w.must(w.view.Sync(t.Context()))
+	w.parts.SignCertificate = func(copyID string, _ []byte) (credential.Signed, error) {
+		return credential.Signed{Certificate: []byte(copyID)}, nil
+	}
+	b := w.as(serverB)
+	for id, want := range map[string]connect.Code{"own": 0, "foreign": connect.CodePermissionDenied, "missing": connect.CodePermissionDenied, "MB": connect.CodeNotFound} {
+		_, err := call(t, b.apps.SignAppCertificate, &argonv1.SignAppCertificateRequest{MachineId: id})
+		wantError(t, err, want, "")
+		if account := apps.AccountOn(w.view.State(), id, "B"); (account != "") != (want == 0) {
+			t.Errorf("copy %s: a tunnel from server B gets NATS account %q", id, account)
+		}
+	}
+}

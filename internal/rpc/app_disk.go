@@ -1,0 +1,51 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// This file: disks that boot programs whose images the cluster has.
+
+// openApp opens the image of a program. If it is not on this server, at is one that has it.
+func (p *Parts) openApp(st *catalog.State, name string) (file *os.File, at string, err error) {
+	i, ok := byName(&st.Images, name)
+	switch {
+	case !ok:
+		return nil, "", notFound("image", name)
+	case i.GetSourceFormat() != string(image.App):
+		return nil, "", failure(reasonUnsuitable, "%s is one of a disk, and no program: see `argon machine create`", resource{"image", name})
+	}
+	file, err = p.Images.Open(i.GetMeta().GetId())
+	if !errors.Is(err, fs.ErrNotExist) {
+		return file, "", err
+	}
+	has := slices.IndexFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool {
+		return c.GetReady() && c.GetServerId() != p.ServerID && placement.Alive(st, c.GetServerId())
+	})
+	if has < 0 {
+		return nil, "", failure(reasonServerDown, "no server that has %s is alive", resource{"image", name})
+	}
+	return nil, i.GetCopies()[has].GetServerId(), nil
+}
+
+// importThere has another server import what a header says.
+func (p *Parts) importThere(ctx context.Context, stream *importStream, header *argonv1.ImportImageRequest_Header, serverID string) error {
+	if stream.RequestHeader().Get(forwarded) != "" {
+		return failure(reasonUnavailable, "%s has just gone elsewhere: try again", resource{"image", strings.TrimPrefix(header.GetUrl(), image.Kept)})
+	}
+	there, err := p.Peers.Images(serverID)
+	if err != nil {
+		return err
+	}
+	return handOn(ctx, p, stream, &argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}}, there.ImportImage)
+}

@@ -1,0 +1,40 @@
+package rpc
+
+import (
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// What can't boot a program's disk is refused before a machine is made, and so is what no disk can
+// be made of.
+func TestAppDisk(t *testing.T) {
+	w := newWorld(t)
+	for name, format := range map[string]image.Format{"app-disk": image.AppDisk, "debian": image.QCOW2, "app": image.App} {
+		w.must(w.store.Images.Create(t.Context(), &argonv1.Image{
+			Meta: &argonv1.Meta{Id: name, Name: name}, SourceFormat: string(format), SizeBytes: mib,
+			Copies: []*argonv1.ImageCopy{{ServerId: "GONE", Ready: true}},
+		}))
+	}
+	for says, spec := range map[string]*argonv1.MachineSpec{
+		"both need 128 MiB": {MemoryBytes: 64 * mib},
+		"BIOS only":         {Firmware: argonv1.Firmware_FIRMWARE_UEFI},
+	} {
+		_, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "app-disk", Spec: spec})
+		wantError(t, err, connect.CodeInvalidArgument, says)
+	}
+	for url, want := range map[string]struct {
+		code connect.Code
+		says string
+	}{
+		"image://nothing": {connect.CodeNotFound, "nothing"},
+		"image://debian":  {connect.CodeFailedPrecondition, "no program"},
+		"image://app":     {connect.CodeFailedPrecondition, "no server that has"},
+	} {
+		_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "new", Format: string(image.AppDisk), Url: url}, nil)
+		wantError(t, err, want.code, want.says)
+	}
+}

@@ -1,0 +1,88 @@
+package rpc
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/host/logfile"
+)
+
+// talking are copies that print where they are.
+type talking struct {
+	Copies
+	at string
+}
+
+func (c talking) ReadLog(ctx context.Context, _ string, q logfile.Query, send func(container.Line) error) error {
+	if err := send(container.Line{Stream: container.Stdout, Text: "on " + c.at}); err != nil || !q.Follow {
+		return err
+	}
+	<-ctx.Done()
+	return nil
+}
+
+type appPeer struct {
+	Peers
+	apps argonv1connect.AppServiceClient
+}
+
+func (p appPeer) Apps(string) (argonv1connect.AppServiceClient, error) {
+	return p.apps, nil
+}
+
+// Who follows a program hears its copies also when they have gone elsewhere, and those that are
+// made later; and no more when it is removed.
+func TestFollowCopies(t *testing.T) {
+	w := newWorld(t)
+	there := *w.parts
+	there.ServerID, there.Copies = "B", talking{at: "b"}
+	b := &world{t: t, local: &fakeLocal{parts: &there}}
+	b.serve(ForSocket(New(b.local, slog.New(slog.DiscardHandler)).Handler()))
+	w.parts.Copies, w.parts.Peers = talking{at: "a"}, appPeer{apps: b.apps}
+	g := &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 1}}
+	w.must(w.store.Apps.Create(t.Context(), g))
+	copyOn := func(id, server string, number uint32) *argonv1.Machine {
+		return &argonv1.Machine{
+			Meta: &argonv1.Meta{Id: id, Name: "web-" + id}, Spec: &argonv1.MachineSpec{},
+			InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "web", Number: number}, Assignment: &argonv1.Assignment{ServerId: server, Epoch: 1},
+		}
+	}
+	w.must(w.store.Machines.Create(t.Context(), copyOn("1", "A", 1)))
+	stream, err := w.apps.ReadAppLog(t.Context(), connect.NewRequest(&argonv1.ReadAppLogRequest{Name: "web", Follow: true}))
+	w.must(err)
+	defer stream.Close()
+	hears := func(number uint32, want string) {
+		t.Helper()
+		if !stream.Receive() || stream.Msg().GetInstance() != number || string(stream.Msg().GetLine()) != want {
+			t.Fatalf("heard %v, %v; want %q of copy %d", stream.Msg(), stream.Err(), want, number)
+		}
+	}
+	hears(1, "on a")
+	_, err = w.store.Machines.Update(t.Context(), "1", func(m *argonv1.Machine) error {
+		m.Assignment.ServerId, m.Assignment.Epoch = "B", 2
+		return nil
+	})
+	w.must(err)
+	hears(1, "on b")
+	w.must(w.store.Machines.Create(t.Context(), copyOn("2", "A", 2)))
+	hears(2, "on a")
+	for m := range w.view.State().Machines.Values() {
+		w.must(w.store.Machines.Delete(t.Context(), m))
+	}
+	_, err = w.store.Apps.Update(t.Context(), "G", func(g *argonv1.App) error {
+		g.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED
+		return nil
+	})
+	w.must(err)
+	w.must(w.view.Sync(t.Context()))
+	w.must(w.store.Apps.Delete(t.Context(), w.view.State().Apps.Get("G")))
+	if stream.Receive() || stream.Err() != nil {
+		t.Errorf("it goes on: %v, %v", stream.Msg(), stream.Err())
+	}
+}

@@ -1,0 +1,72 @@
+package rpc
+
+import (
+	"fmt"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+func specWithCommand(command string) *argonv1.AppSpec {
+	return &argonv1.AppSpec{Instances: 1, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app", Command: []string{command}}}}
+}
+
+func TestRollbackSkipsFailedRevisions(t *testing.T) {
+	w := newWorld(t)
+	withKeys(w)
+	for _, failures := range []int{2, keptRevisions + 2} {
+		name := fmt.Sprint("db", failures)
+		created, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: name, Spec: specWithCommand("good")})
+		w.must(err)
+		for i := range failures {
+			_, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: name, Spec: specWithCommand(fmt.Sprint("bad", i))})
+			w.must(err)
+			_, err = w.store.Apps.Update(t.Context(), created.GetApp().GetApp().GetMeta().GetId(), func(g *argonv1.App) error {
+				g.UpdatePaused, g.Problem = true, "update paused: exit status 1"
+				return nil
+			})
+			w.must(err)
+			w.must(w.view.Sync(t.Context()))
+		}
+		res, err := call(t, w.apps.RollBackApp, &argonv1.RollBackAppRequest{Name: name})
+		w.must(err)
+		g := res.GetApp().GetApp()
+		if got := g.GetSpec().GetTemplate().GetContainer().GetCommand()[0]; got != "good" || g.GetProblem() != "" || len(g.GetHistory()) > keptRevisions {
+			t.Errorf("after %d failed updates: command %q, problem %q, %d revisions kept", failures, got, g.GetProblem(), len(g.GetHistory()))
+		}
+	}
+}
+
+func TestPlacementChangeStartsUpdate(t *testing.T) {
+	w := newWorld(t)
+	withKeys(w)
+	labels := map[string]string{"disk": "fast"}
+	w.changeServer("A", func(s *argonv1.Server) { s.Meta.Labels, s.Zone = labels, "east" })
+	spec := specWithCommand("serve")
+	_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "web", Spec: spec})
+	w.must(err)
+	for i, change := range []func(){func() { spec.ServerLabels = labels }, func() { spec.Zone = "east" }} {
+		change()
+		res, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "web", Spec: spec})
+		w.must(err)
+		if g := res.GetApp().GetApp(); int(g.GetRevision()) != i+2 || !g.GetUpdating() {
+			t.Errorf("change %d started no update: %v", i, g)
+		}
+	}
+}
+
+func TestCopyOnLostServerIsNotCounted(t *testing.T) {
+	w := newWorld(t)
+	g := &argonv1.App{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "web"}, Spec: specWithCommand("serve"), Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}
+	w.runs("web-1", func(m *argonv1.Machine) { m.InstanceOf = &argonv1.InstanceOf{AppId: g.GetMeta().GetId(), Number: 1} })
+	w.must(w.view.Sync(t.Context()))
+	st := w.view.State().Clone()
+	if got := appView(st, g).GetHealthy(); got != 1 {
+		t.Errorf("%d healthy copies, want 1", got)
+	}
+	st.Leases.Delete("A")
+	if got := appView(st, g).GetHealthy(); got != 0 {
+		t.Errorf("%d healthy copies after the server's lease expired, want 0", got)
+	}
+}

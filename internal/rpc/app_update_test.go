@@ -1,0 +1,154 @@
+package rpc
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/dynamicpb"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+func dbSpec() *argonv1.AppSpec {
+	return &argonv1.AppSpec{
+		Singleton: true, Instances: 1, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app"}},
+		Volumes: []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: 8 * mib}},
+	}
+}
+
+// worldWithApp has the program "db", whose only copy "db" runs on server a with the volume "data".
+func worldWithApp(t *testing.T) (w *world, volumeID string) {
+	w = newWorld(t)
+	withKeys(w)
+	w.agents()
+	volume, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 8 * mib})
+	w.must(err)
+	volumeID = volume.GetVolume().GetVolume().GetMeta().GetId()
+	app, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "db", Spec: dbSpec()})
+	w.must(err)
+	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
+		Meta:       &argonv1.Meta{Id: "M", Name: "db"},
+		InstanceOf: &argonv1.InstanceOf{AppId: app.GetApp().GetApp().GetMeta().GetId(), App: "db", Number: 1, Revision: 1},
+		Spec:       &argonv1.MachineSpec{MemoryBytes: 64 * mib, VolumeIds: []string{volumeID}, Container: &argonv1.Container{ImageId: "I"}},
+		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+		Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 1},
+		Status: &argonv1.MachineStatus{
+			State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: 1,
+			DiskSizes: []*argonv1.DiskSize{{VolumeId: volumeID, SizeBytes: 8 * mib}},
+		},
+	}))
+	return w, volumeID
+}
+
+// Every method of MachineService that names a machine rejects a program's copy, unless it only
+// reads the record. New methods are found by reflection.
+func TestMachineMethodsRejectCopies(t *testing.T) {
+	w, _ := worldWithApp(t)
+	server := httptest.NewUnstartedServer(ForSocket(New(w.local, w.parts.Log).Handler()))
+	server.EnableHTTP2 = true
+	server.StartTLS()
+	defer server.Close()
+	allowed := []protoreflect.Name{"CreateMachine", "ImportMachine", "ListMachines", "GetMachine", "WatchMachine"}
+	service := argonv1.File_argon_v1_machine_service_proto.Services().ByName("MachineService")
+	for i := range service.Methods().Len() {
+		method := service.Methods().Get(i)
+		if slices.Contains(allowed, method.Name()) {
+			continue
+		}
+		req := dynamicpb.NewMessage(method.Input())
+		for name, value := range map[protoreflect.Name]string{"name": "db", "copy": "twin", "clone": "twin", "format": "qcow2"} {
+			if f := method.Input().Fields().ByName(name); f != nil {
+				req.Set(f, protoreflect.ValueOfString(value))
+			}
+		}
+		// In gRPC all kinds of methods have the same wire format.
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		url := server.URL + "/" + string(service.FullName()) + "/" + string(method.Name())
+		stream := connect.NewClient[dynamicpb.Message, emptypb.Empty](server.Client(), url, connect.WithGRPC()).CallBidiStream(ctx)
+		if err := cmp.Or(stream.Send(req), stream.CloseRequest()); err != nil && !errors.Is(err, io.EOF) {
+			t.Errorf("%s: %v", method.Name(), err)
+		}
+		if _, err := stream.Receive(); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(err.Error(), "is a copy of program db") {
+			t.Errorf("%s: %v", method.Name(), err)
+		}
+		cancel()
+		_ = stream.CloseResponse()
+	}
+	st, err := w.parts.fresh(t.Context())
+	w.must(err)
+	if v, _ := byName(&st.Volumes, "data"); st.Machines.Len() != 1 || st.Checkpoints.Len() != 0 || v.GetNextSnapshotId() > 1 {
+		t.Errorf("the rejected calls left %d machines, %d checkpoints and the volume %v", st.Machines.Len(), st.Checkpoints.Len(), v)
+	}
+}
+
+func TestStatusCountsCopiesApart(t *testing.T) {
+	w, _ := worldWithApp(t)
+	s, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
+	w.must(err)
+	a := s.GetServers()[0]
+	got := []uint32{s.GetMachinesRunning(), s.GetMachinesTotal(), a.GetMachines(), s.GetInstancesRunning(), s.GetInstancesTotal(), a.GetInstances()}
+	if want := []uint32{0, 0, 0, 1, 1, 1}; !slices.Equal(got, want) {
+		t.Errorf("counts = %v, want %v", got, want)
+	}
+}
+
+func TestSetAppRejects(t *testing.T) {
+	w, _ := worldWithApp(t)
+	w.must(w.store.Secrets.Create(t.Context(), &argonv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "key"}, Values: []*argonv1.SecretValue{{Version: 1}}}))
+	for want, change := range map[string]func(*argonv1.AppSpec){
+		"mount path \"/data:rw\" contains a colon": func(s *argonv1.AppSpec) { s.Volumes[0].Path = "/data:rw" },
+		"path \"/key:ro\" contains a colon": func(s *argonv1.AppSpec) {
+			s.Template.Container.Secrets = []*argonv1.SecretRef{{Name: "key", Path: "/key:ro"}}
+		},
+		"cannot shrink":                      func(s *argonv1.AppSpec) { s.Volumes[0].SizeBytes = 4 * mib },
+		"cannot be converted":                func(s *argonv1.AppSpec) { s.Volumes[0].Local = true },
+		"file system cannot be changed":      func(s *argonv1.AppSpec) { s.Volumes[0].FileSystem = "xfs" },
+		"with `argon volume set`":            func(s *argonv1.AppSpec) { s.Volumes[0].Storage = onlyOn("room", "1") },
+		"list volumes in spec.volumes":       func(s *argonv1.AppSpec) { s.Template.Container.Mounts = []*argonv1.Mount{{Path: "/x"}} },
+		"checkpointInterval applies only to": func(s *argonv1.AppSpec) { s.Template.CheckpointInterval = durationpb.New(time.Hour) },
+		"cannot resume from a checkpoint":    func(s *argonv1.AppSpec) { s.Template.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME },
+		"invalid update deadline":            func(s *argonv1.AppSpec) { s.UpdateDeadline = durationpb.New(time.Millisecond) },
+		"invalid update failure action":      func(s *argonv1.AppSpec) { s.OnUpdateFailure = 9 },
+	} {
+		spec := dbSpec()
+		change(spec)
+		if _, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "db", Spec: spec}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
+// ResizeVolume returns the result that the workload's agent reports for the new size.
+func TestOnlineResizeResult(t *testing.T) {
+	w, id := worldWithApp(t)
+	for i, failure := range []string{"resize2fs: Permission denied", ""} {
+		size := uint64(i+2) * 8 * mib
+		result := make(chan error, 1)
+		go func() {
+			_, err := call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "data", SizeBytes: size})
+			result <- err
+		}()
+		_, err := w.parts.await(t.Context(), func(st *catalog.State) bool { return st.Volumes.Get(id).GetSizeBytes() == size })
+		w.must(err)
+		_, err = w.store.Machines.Update(t.Context(), "M", func(m *argonv1.Machine) error {
+			m.Status.DiskSizes = []*argonv1.DiskSize{{VolumeId: id, SizeBytes: size, Error: failure}}
+			return nil
+		})
+		w.must(err)
+		if err := <-result; (err == nil) != (failure == "") || err != nil && !strings.Contains(err.Error(), "online resize in program db failed: "+failure) {
+			t.Errorf("ResizeVolume = %v, want the failure %q", err, failure)
+		}
+	}
+}

@@ -1,0 +1,41 @@
+package e2e_test
+
+import (
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// bridged waits until so many servers have made their bridge.
+func bridged(c *harness.Cluster, s *devcluster.Server, n int) {
+	c.T.Helper()
+	c.Eventually("servers have made their bridges", func() bool {
+		res, err := client.Call(c.T.Context(), c.API(s).Networks.GetNetwork, &argonv1.GetNetworkRequest{Name: "office"})
+		if problems := res.GetNetwork().GetProblems(); len(problems) > 0 {
+			c.T.Fatal(problems)
+		}
+		return err == nil && len(c.Servers())-len(res.GetNetwork().GetUnavailableServers()) == n
+	})
+}
+
+// The only network card of each server becomes a part of a bridge: the cluster goes on, and a
+// machine is in the network that the servers are in. Without that network the card is as it was,
+// and so it is after a server's daemon was killed.
+func TestNetworkNIC(t *testing.T) {
+	t.Parallel()
+	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	s := c.S(1)
+	c.Argon(s, "image", "import", "tiny", harness.TinyImage(t))
+	c.Argon(s, "network", "create", "office", "--bridge", "eth0", "--yes", "--subnet", "10.90.0.0/24", "--range", "10.90.0.100-10.90.0.150")
+	bridged(c, s, 3)
+	c.Argon(s, "machine", "create", "desk", "--image", "tiny", "--memory", "128MiB", "--network", "office,ip=10.90.0.99", "--on", c.S(2).Name)
+	home := c.ByName(c.Running(s, "desk"))
+	answers := func() bool { return c.Answers("10.90.0.99:80") }
+	c.Eventually("the machine answers in the servers' network", answers)
+	must(t, home.Kill(t.Context()))
+	c.Running(s, "desk", home.Name)
+	c.Eventually("the machine answers from another server", answers)
+}
