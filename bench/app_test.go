@@ -102,7 +102,7 @@ func BenchmarkCopies(b *testing.B) {
 	must(b, err)
 	for _, path := range all {
 		line, err := os.ReadFile(path)
-		if err != nil || !strings.Contains(string(line), "keeper\x00") || !strings.Contains(string(line), "/containers/") {
+		if err != nil || !strings.Contains(string(line), "shim\x00") || !strings.Contains(string(line), "/containers/") {
 			continue
 		}
 		text, err := os.ReadFile(filepath.Join(filepath.Dir(path), "smaps_rollup"))

@@ -143,10 +143,10 @@ func machineLinks(m *argonv1.Machine) []string {
 		links = append(links, lowPriority)
 	}
 	if word := m.GetSpec().GetAntiAffinity(); word != "" {
-		links = append(links, toAlike("apart/"+word))
+		links = append(links, toAlike("anti-affinity/"+word))
 	}
 	if word := m.GetSpec().GetAffinity(); word != "" {
-		links = append(links, toAlike("together/"+word))
+		links = append(links, toAlike("affinity/"+word))
 	}
 	if id := m.GetAssignment().GetLastServerId(); id != "" {
 		links = append(links, toLast(id))
@@ -220,8 +220,8 @@ func (st *State) CopiesOf(appID string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toApp(appID))
 }
 
-// MachinesAlike are the copies of a program, by its id, or the machines that are "apart/WORD" or
-// "together/WORD".
+// MachinesAlike are the copies of a program, by its id, or the machines that are "anti-affinity/WORD" or
+// "affinity/WORD".
 func (st *State) MachinesAlike(key string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toApp(key))
 }

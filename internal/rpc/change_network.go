@@ -18,7 +18,7 @@ import (
 
 // changeable are the fields of a network that its machines and servers can learn anew. With any
 // other it would be another network.
-var changeable = []string{"lan.range", "lan.gateway", "bridged.bgp_peer"}
+var changeable = []string{"bridged.range", "bridged.gateway", "bridged.bgp_peer"}
 
 // SetNetwork answers once the change is recorded. Servers carry it out from then on; machines
 // hear of a new gateway when they ask for their address again.

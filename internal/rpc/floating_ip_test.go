@@ -59,14 +59,14 @@ func TestAddresses(t *testing.T) {
 		says string
 	}{
 		"its name is taken":         {w.follow("site", "office", "192.0.2.60", "db"), reasonExists, "site"},
-		"the address is":            {w.follow("new", "office", "192.0.2.50", "db"), reasonInUse, "address site has 192.0.2.50"},
+		"the address is":            {w.follow("new", "office", "192.0.2.50", "db"), reasonInUse, "floating-ip site has 192.0.2.50"},
 		"it is a server's":          {w.follow("new", "office", "127.0.0.1", "db"), reasonInvalid, "no IP address"},
 		"it is a machine's":         {w.follow("new", "office", "10.1.0.9", "db"), reasonInUse, "network shop has"},
 		"it holds on a link only":   {w.follow("new", "office", "fe80::1", "db"), reasonInvalid, "no IP address"},
 		"two of a kind":             {w.follow("new", "office", "192.0.2.60,192.0.2.61", "db"), reasonInvalid, "one of IPv4 and one of IPv6"},
-		"one of both is taken":      {w.follow("new", "office", "192.0.2.50,2001:db8::50", "db"), reasonInUse, "address site has 192.0.2.50"},
+		"one of both is taken":      {w.follow("new", "office", "192.0.2.50,2001:db8::50", "db"), reasonInUse, "floating-ip site has 192.0.2.50"},
 		"it is none":                {w.follow("new", "office", "site", "db"), reasonInvalid, "no IP address"},
-		"the port leads elsewhere":  {w.follow("new", "office", "192.0.2.60", "web", 80, 443), reasonInUse, "address site"},
+		"the port leads elsewhere":  {w.follow("new", "office", "192.0.2.60", "web", 80, 443), reasonInUse, "floating-ip site"},
 		"all ports, and some do":    {w.follow("new", "office", "192.0.2.60", "web"), reasonInUse, "already: name others"},
 		"a port twice":              {w.follow("new", "office", "192.0.2.60", "db", 80, 80), reasonInvalid, "port 80"},
 		"a port that is none":       {w.follow("new", "office", "192.0.2.60", "db", 70000), reasonInvalid, "port 70000"},

@@ -31,7 +31,7 @@ func TestSetLabels(t *testing.T) {
 		meta := &argonv1.Meta{Name: "web", Labels: map[string]string{"a": "1", "b": "2"}}
 		err := setLabels("app", meta, c.set, c.remove)
 		if c.says != "" {
-			wantError(t, err, connect.CodeInvalidArgument, "program web: ")
+			wantError(t, err, connect.CodeInvalidArgument, "app web: ")
 			wantError(t, err, connect.CodeInvalidArgument, c.says)
 		} else if err != nil || !maps.Equal(meta.GetLabels(), c.want) {
 			t.Errorf("%s: %v, %v, want %v", name, meta.GetLabels(), err, c.want)

@@ -56,7 +56,7 @@ func TestApply(t *testing.T) {
 		v, err := c.ProgramView(s, "shop-web")
 		return err == nil && !slices.ContainsFunc(v.GetInstances(), func(m *argonv1.MachineView) bool { return m.GetMachine().GetMeta().GetLabels()["team"] != "shop" })
 	})
-	one := write("one.yaml", strings.Replace(text, "copies: 2", "copies: 1", 1))
+	one := write("one.yaml", strings.Replace(text, "instances: 2", "instances: 1", 1))
 	if out := c.Argon(s, "apply", "-f", one); out != "program shop-web: change spec.instances 2 → 1\n" {
 		t.Errorf("with one copy less it says\n%s", out)
 	}

@@ -32,7 +32,7 @@ func TestLostLines(t *testing.T) {
 		got = append(got, string(l.Stream)+" "+l.Text)
 		return nil
 	})
-	want := []string{"keeper 2 lines are missing here: they could not be written", "err c", "err " + strings.Repeat("x", maxText), "err x"}
+	want := []string{"shim 2 lines are missing here: they could not be written", "err c", "err " + strings.Repeat("x", maxText), "err x"}
 	if err != nil || strings.Join(got, "\n") != strings.Join(want, "\n") {
 		t.Errorf("%v, got %.200q", err, got)
 	}

@@ -8,9 +8,9 @@ import (
 
 func TestWord(t *testing.T) {
 	for word, e := range map[string]argonv1.ClusterState{
-		"":            argonv1.ClusterState_CLUSTER_STATE_UNSPECIFIED,
-		"no-majority": argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM,
-		"ready":       argonv1.ClusterState_CLUSTER_STATE_READY,
+		"":          argonv1.ClusterState_CLUSTER_STATE_UNSPECIFIED,
+		"no-quorum": argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM,
+		"ready":     argonv1.ClusterState_CLUSTER_STATE_READY,
 	} {
 		if got := Word(e); got != word {
 			t.Errorf("%v is %q, not %q", e, got, word)

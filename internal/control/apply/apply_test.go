@@ -24,18 +24,18 @@ func sizes(text string) (uint64, error) {
 // Each mistake is told with its file, its document and its field.
 func TestMistakes(t *testing.T) {
 	for _, tt := range []struct{ text, want string }{
-		{"kind: app\nname: web\nspec: {copys: 3}", `f, line 1: program web: spec.copys: there is no such field: there are copies, everywhere,`},
-		{"kind: network\nname: a\n---\n\n# the shop\nkind: prog\nname: web", `f, line 5: kind: prog: give one of network, volume, machine, program, firewall, address`},
+		{"kind: app\nname: web\nspec: {copys: 3}", `f, line 1: app web: spec.copys: there is no such field: there are instances, everywhere,`},
+		{"kind: network\nname: a\n---\n\n# the shop\nkind: prog\nname: web", `f, line 5: kind: prog: give one of network, volume, machine, app, firewall, floating-ip`},
 		{"name: web", `f, line 1: kind: <nil>: give one of`},
-		{"kind: app", "f, line 1: program: name: give one"},
-		{"kind: app\nname: web\nspec: {copies: many}", `spec.instances: "many" is no number that it can have`},
-		{"kind: app\nname: web\nspec: {copies: -1}", `spec.instances: "-1" is no number`},
-		{"kind: app\nname: web\nspec: {one: 1}", "spec.one: give true or false"},
+		{"kind: app", "f, line 1: app: name: give one"},
+		{"kind: app\nname: web\nspec: {instances: many}", `spec.instances: "many" is no number that it can have`},
+		{"kind: app\nname: web\nspec: {instances: -1}", `spec.instances: "-1" is no number`},
+		{"kind: app\nname: web\nspec: {singleton: 1}", "spec.singleton: give true or false"},
 		{"kind: app\nname: web\nspec:", "spec: it is empty: leave it out, or say something"},
-		{"kind: app\nname: web\nspec: {copy: {memoryBytes: much}}", `spec.template.memoryBytes: "much": not a size`},
-		{"kind: app\nname: web\nspec: {copy: {stopTimeout: soon}}", `spec.template.stopTimeout: "soon" is no time such as 10s or 5m`},
-		{"kind: app\nname: web\nspec: {copy: {container: {environment: {A: b}}}}", "spec.template.container.environment: give a list"},
-		{"kind: app\nname: web\nspec: {copy: {container: {environment: [1]}}}", "environment[0]: 1 is no text: write it in quotes"},
+		{"kind: app\nname: web\nspec: {template: {memoryBytes: much}}", `spec.template.memoryBytes: "much": not a size`},
+		{"kind: app\nname: web\nspec: {template: {stopTimeout: soon}}", `spec.template.stopTimeout: "soon" is no time such as 10s or 5m`},
+		{"kind: app\nname: web\nspec: {template: {container: {environment: {A: b}}}}", "spec.template.container.environment: give a list"},
+		{"kind: app\nname: web\nspec: {template: {container: {environment: [1]}}}", "environment[0]: 1 is no text: write it in quotes"},
 		{"kind: app\nname: web\nspec: {volumes: [{name: a, pth: /a}]}", "spec.volumes[0].pth: there is no such field"},
 		{"kind: app\nname: web\nlabels: [a]", "labels: give names with values"},
 		{"kind: app\nname: web\nspec: {serverLabels: {a: 1}, server_labels: {}}", "spec.serverLabels.a: 1 is no text"},
@@ -82,16 +82,16 @@ func TestCompare(t *testing.T) {
 		}},
 	}
 	for _, tt := range []struct{ said, want string }{
-		{"spec: {copies: 2}", ""},
+		{"spec: {instances: 2}", ""},
 		{"labels: {role: web}", ""},
-		{"spec: {copy: {memoryBytes: 256MiB, container: {imageId: app, environment: [A=1], secrets: [{name: key}]}}, volumes: [{name: a}]}", ""},
-		{"spec: {copies: 3, copy: {memoryBytes: 512MiB}}", "spec.instances 2 → 3 (spec.instances), spec.template.memoryBytes 256 MiB → 512 MiB (spec.template.memory_bytes)"},
-		{"spec: {one: false}", ""},
-		{"spec: {copy: {container: {environment: [A=1, B=2]}}}", "spec.template.container.environment [A=1] → [A=1, B=2] (spec.template.container.environment)"},
-		{"spec: {copy: {container: {environment: []}}}", "spec.template.container.environment [A=1] → none (spec.template.container.environment)"},
+		{"spec: {template: {memoryBytes: 256MiB, container: {imageId: app, environment: [A=1], secrets: [{name: key}]}}, volumes: [{name: a}]}", ""},
+		{"spec: {instances: 3, template: {memoryBytes: 512MiB}}", "spec.instances 2 → 3 (spec.instances), spec.template.memoryBytes 256 MiB → 512 MiB (spec.template.memory_bytes)"},
+		{"spec: {singleton: false}", ""},
+		{"spec: {template: {container: {environment: [A=1, B=2]}}}", "spec.template.container.environment [A=1] → [A=1, B=2] (spec.template.container.environment)"},
+		{"spec: {template: {container: {environment: []}}}", "spec.template.container.environment [A=1] → none (spec.template.container.environment)"},
 		{"spec: {volumes: [{name: a, path: /b}]}", "spec.volumes[0].path /a → /b (spec.volumes)"},
-		{"spec: {copy: {container: {health: {port: 81}}}}", "spec.template.container.health.port 80 → 81 (spec.template.container.health.port)"},
-		{"spec: {copy: {stopTimeout: 1m}}", "spec.template.stopTimeout none → 1m0s (spec.template.stop_timeout)"},
+		{"spec: {template: {container: {health: {port: 81}}}}", "spec.template.container.health.port 80 → 81 (spec.template.container.health.port)"},
+		{"spec: {template: {stopTimeout: 1m}}", "spec.template.stopTimeout none → 1m0s (spec.template.stop_timeout)"},
 	} {
 		d := read(t, "kind: app\nname: web\n"+tt.said)
 		var got []string

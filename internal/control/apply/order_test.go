@@ -3,7 +3,7 @@ package apply
 import "testing"
 
 func TestGroupOwnerIsAppliedFirst(t *testing.T) {
-	const file = "kind: app\nname: billing\nspec: {copy: {container: {share: shop}}}\n---\nkind: app\nname: shop\nspec: {allowMessaging: [billing]}"
+	const file = "kind: app\nname: billing\nspec: {template: {container: {messagingGroup: shop}}}\n---\nkind: app\nname: shop\nspec: {allowMessaging: [billing]}"
 	list, err := Read("f", []byte(file), sizes)
 	if err != nil {
 		t.Fatal(err)

@@ -13,8 +13,8 @@ type alike struct {
 }
 
 // What workloads are alike in is the id of their program, or a word that their machines say.
-func apart(word string) string    { return prefixed("apart/", word) }
-func together(word string) string { return prefixed("together/", word) }
+func apart(word string) string    { return prefixed("anti-affinity/", word) }
+func together(word string) string { return prefixed("affinity/", word) }
 
 func prefixed(with, word string) string {
 	if word == "" {

@@ -80,10 +80,10 @@ func (b *balance) bears(v *argonv1.Volume, r *argonv1.Replica, to string) bool {
 // rulesOf are the words that tie a machine's place to that of others, as MachinesAlike knows them.
 func rulesOf(m *argonv1.Machine) (keys []string) {
 	if word := m.GetSpec().GetAntiAffinity(); word != "" {
-		keys = append(keys, "apart/"+word)
+		keys = append(keys, "anti-affinity/"+word)
 	}
 	if word := m.GetSpec().GetAffinity(); word != "" {
-		keys = append(keys, "together/"+word)
+		keys = append(keys, "affinity/"+word)
 	}
 	return keys
 }

@@ -37,8 +37,8 @@ func app(t *testing.T, spec string) *argonv1.App {
 // data-1, which is local to b, and data-2, which the machine "other" uses.
 func testState(t *testing.T) *catalog.State {
 	st := catalog.NewState()
-	st.Servers.Put("a", parse[argonv1.Server](t, `meta {id: "a" name: "a"} zone: "east" programs: true`))
-	st.Servers.Put("b", parse[argonv1.Server](t, `meta {id: "b" name: "b" labels {key: "disk" value: "fast"}} zone: "west" programs: true`))
+	st.Servers.Put("a", parse[argonv1.Server](t, `meta {id: "a" name: "a"} zone: "east" apps: true`))
+	st.Servers.Put("b", parse[argonv1.Server](t, `meta {id: "b" name: "b" labels {key: "disk" value: "fast"}} zone: "west" apps: true`))
 	st.Networks.Put("n", parse[argonv1.Network](t, `meta {id: "n" name: "default"} spec {overlay {subnets: "10.7.0.0/24"}}`))
 	st.Volumes.Put("v1", parse[argonv1.Volume](t, `meta {id: "v1" name: "data-1"} store: VOLUME_STORE_LOCAL replicas {server_id: "b"}`))
 	st.Volumes.Put("v2", parse[argonv1.Volume](t, `meta {id: "v2" name: "data-2"}`))
@@ -48,7 +48,7 @@ func testState(t *testing.T) *catalog.State {
 
 func TestPlaces(t *testing.T) {
 	for spec, want := range map[string]string{
-		`copies: 2`:                     "[{1 } {2 }]",
+		`instances: 2`:                  "[{1 } {2 }]",
 		`job {tasks: 3}`:                "[{1 } {2 } {3 }]",
 		`everywhere: true`:              "[{1 a} {2 b}]",
 		`everywhere: true zone: "west"`: "[{1 b}]",
@@ -63,7 +63,7 @@ func TestPlaces(t *testing.T) {
 }
 
 func TestName(t *testing.T) {
-	for spec, want := range map[string]string{`one: true`: "web", `copies: 2`: "web-2"} {
+	for spec, want := range map[string]string{`singleton: true`: "web", `instances: 2`: "web-2"} {
 		if got := Name(app(t, spec), 2); got != want {
 			t.Errorf("Name(%s) = %s, want %s", spec, got, want)
 		}
@@ -85,7 +85,7 @@ func TestNewVolume(t *testing.T) {
 
 func TestBecome(t *testing.T) {
 	st := testState(t)
-	g := app(t, `copy {networks {network_id: "n"} container {arguments: "id={instance}" environment: "N={instance}"}}
+	g := app(t, `template {networks {network_id: "n"} container {arguments: "id={instance}" environment: "N={instance}"}}
 		volumes {name: "data-{instance}" path: "/data" read_only: true}`)
 	before := proto.CloneOf(g)
 	newCopy := func(number int) *argonv1.Machine {
@@ -144,11 +144,11 @@ func TestSameAndHears(t *testing.T) {
 func TestAlike(t *testing.T) {
 	const volume = `volumes {name: "d" path: "/d"} `
 	for spec, want := range map[string]bool{
-		volume + `copies: 5 zone: "east" min_available: 2`:                                 true,
+		volume + `instances: 5 zone: "east" min_available: 2`:                              true,
 		volume + `update_deadline {seconds: 9} on_update_failure: ON_UPDATE_FAILURE_PAUSE`: true,
 		`volumes {name: "d" path: "/d" size_bytes: 9}`:                                     true,
 		`volumes {name: "d" path: "/d" read_only: true}`:                                   false,
-		volume + `copy {memory_bytes: 1}`:                                                  false,
+		volume + `template {memory_bytes: 1}`:                                              false,
 	} {
 		if got := Alike(app(t, volume).GetSpec(), app(t, spec).GetSpec()); got != want {
 			t.Errorf("Alike(%s) = %v, want %v", spec, got, want)
@@ -176,9 +176,9 @@ func TestRollsBack(t *testing.T) {
 }
 
 func TestRolledBack(t *testing.T) {
-	const kept = `copies: 5 allow_messaging: "billing" update_deadline {seconds: 600} on_update_failure: ON_UPDATE_FAILURE_PAUSE `
-	got := RolledBack(app(t, kept+`copy {cpus: 2}`).GetSpec(), app(t, `copies: 1 copy {cpus: 1}`).GetSpec())
-	if want := app(t, kept+`copy {cpus: 1}`).GetSpec(); !proto.Equal(got, want) {
+	const kept = `instances: 5 allow_messaging: "billing" update_deadline {seconds: 600} on_update_failure: ON_UPDATE_FAILURE_PAUSE `
+	got := RolledBack(app(t, kept+`template {cpus: 2}`).GetSpec(), app(t, `instances: 1 template {cpus: 1}`).GetSpec())
+	if want := app(t, kept+`template {cpus: 1}`).GetSpec(); !proto.Equal(got, want) {
 		t.Errorf("RolledBack = %v, want %v", got, want)
 	}
 }
@@ -187,12 +187,12 @@ func TestTaskState(t *testing.T) {
 	g := app(t, `job {retries: 1}`)
 	g.Run = 2
 	for task, want := range map[string]TaskStates{
-		`instance_of {run: 1 end {}}`:                       TaskWaits,
-		`instance_of {run: 2} run {wanted: WANTED_RUNNING}`: TaskRuns,
-		`instance_of {run: 2} run {wanted: WANTED_STOPPED}`: TaskWaits,
-		`instance_of {run: 2 tries: 1 end {}}`:              TaskDone,
-		`instance_of {run: 2 tries: 1 end {code: 1}}`:       TaskWaits,
-		`instance_of {run: 2 tries: 2 end {code: 1}}`:       TaskFailed,
+		`instance_of {run: 1 result {}}`:                            TaskWaits,
+		`instance_of {run: 2} run {desired: DESIRED_STATE_RUNNING}`: TaskRuns,
+		`instance_of {run: 2} run {desired: DESIRED_STATE_STOPPED}`: TaskWaits,
+		`instance_of {run: 2 attempts: 1 result {}}`:                TaskDone,
+		`instance_of {run: 2 attempts: 1 result {code: 1}}`:         TaskWaits,
+		`instance_of {run: 2 attempts: 2 result {code: 1}}`:         TaskFailed,
 	} {
 		if got := TaskState(g, parse[argonv1.Machine](t, task)); got != want {
 			t.Errorf("TaskState(%s) = %d, want %d", task, got, want)
@@ -206,7 +206,7 @@ func TestSchedule(t *testing.T) {
 			t.Errorf("CheckTime(%q, %q) accepts an invalid schedule", bad[0], bad[1])
 		}
 	}
-	g := app(t, `job {at: "0 3 * * *" time_zone: "Europe/Berlin"}`)
+	g := app(t, `job {schedule: "0 3 * * *" time_zone: "Europe/Berlin"}`)
 	g.Meta.Created = timestamppb.New(time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC))
 	for _, tt := range []struct {
 		began *timestamppb.Timestamp
