@@ -38,7 +38,7 @@ func TestApply(t *testing.T) {
 		t.Errorf("a file with a mistake has made something:\n%s", out)
 	}
 	c.Argon(s, "secret", "set", "db-password", "--file", write("password", "first-word-of-all\n"))
-	if out := c.Argon(s, "apply", "-f", shop, "--dry-run"); !strings.Contains(out, "program shop-web: create\n") {
+	if out := c.Argon(s, "apply", "-f", shop, "--dry-run"); !strings.Contains(out, "app shop-web: create\n") {
 		t.Errorf("the dry run says\n%s", out)
 	}
 	c.Argon(s, "apply", "-f", shop)
@@ -49,7 +49,7 @@ func TestApply(t *testing.T) {
 		t.Errorf("once more, it says\n%s", out)
 	}
 	text = strings.Replace(text, "{role: web}", "{role: web, team: shop}", 1)
-	if out := c.Argon(s, "apply", "-f", write("shop.yaml", text)); out != "program shop-web: change labels role=web → role=web,team=shop\n" {
+	if out := c.Argon(s, "apply", "-f", write("shop.yaml", text)); out != "app shop-web: change labels role=web → role=web,team=shop\n" {
 		t.Errorf("with another label it says\n%s", out)
 	}
 	c.Eventually("the program's copies have its label", func() bool {
@@ -57,7 +57,7 @@ func TestApply(t *testing.T) {
 		return err == nil && !slices.ContainsFunc(v.GetInstances(), func(m *argonv1.MachineView) bool { return m.GetMachine().GetMeta().GetLabels()["team"] != "shop" })
 	})
 	one := write("one.yaml", strings.Replace(text, "instances: 2", "instances: 1", 1))
-	if out := c.Argon(s, "apply", "-f", one); out != "program shop-web: change spec.instances 2 → 1\n" {
+	if out := c.Argon(s, "apply", "-f", one); out != "app shop-web: change spec.instances 2 → 1\n" {
 		t.Errorf("with one copy less it says\n%s", out)
 	}
 

@@ -56,7 +56,7 @@ func TestVolumeUnderMemoryPressure(t *testing.T) {
 	limited, helpers := memoryCgroup(t, keeper), 0
 	for _, pid := range descendants(keeper) {
 		cmdline, _ := os.ReadFile("/proc/" + pid + "/cmdline")
-		isHelper := strings.Contains(string(cmdline), "\x00maker\x00")
+		isHelper := strings.Contains(string(cmdline), "\x00setup\x00")
 		if isHelper {
 			helpers++
 		}
