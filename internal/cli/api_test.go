@@ -24,6 +24,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/cli/transfer"
 )
 
 // fakeAPI answers with fixed records and remembers what it was asked.
@@ -83,7 +84,7 @@ var (
 	event1 = &argonv1.Event{Id: "01E1", Time: created, Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "machine", SubjectName: "web", Reason: "machine-lost", Message: "its server is gone"}
 )
 
-func machine(state argonv1.MachineState) *argonv1.MachineView {
+func fakeMachine(state argonv1.MachineState) *argonv1.MachineView {
 	return &argonv1.MachineView{ServerName: "s1", VolumeNames: []string{"web"}, Machine: &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "01M1", Name: "web", Created: created}, Spec: &argonv1.MachineSpec{
 			Cpus: 1, MemoryBytes: 512 << 20,
@@ -182,7 +183,7 @@ func (f *fakeAPI) ListMachines(_ context.Context, r *connect.Request[argonv1.Lis
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.listed = r.Msg
-	return answer(&argonv1.ListMachinesResponse{Machines: []*argonv1.MachineView{machine(argonv1.MachineState_MACHINE_STATE_RUNNING)}})
+	return answer(&argonv1.ListMachinesResponse{Machines: []*argonv1.MachineView{fakeMachine(argonv1.MachineState_MACHINE_STATE_RUNNING)}})
 }
 
 func (f *fakeAPI) CreateMachine(_ context.Context, r *connect.Request[argonv1.CreateMachineRequest]) (*connect.Response[argonv1.CreateMachineResponse], error) {
@@ -190,7 +191,7 @@ func (f *fakeAPI) CreateMachine(_ context.Context, r *connect.Request[argonv1.Cr
 	f.created = r.Msg
 	f.mu.Unlock()
 	return answer(&argonv1.CreateMachineResponse{
-		Machine:  machine(argonv1.MachineState_MACHINE_STATE_PENDING),
+		Machine:  fakeMachine(argonv1.MachineState_MACHINE_STATE_PENDING),
 		Warnings: []string{"only one server: one replica"},
 	})
 }
@@ -199,13 +200,13 @@ func (f *fakeAPI) GetMachine(context.Context, *connect.Request[argonv1.GetMachin
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.states) == 0 { // whoever looks whether to go on finds that it was stopped
-		v := machine(argonv1.MachineState_MACHINE_STATE_STOPPED)
+		v := fakeMachine(argonv1.MachineState_MACHINE_STATE_STOPPED)
 		v.Machine.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 		return answer(&argonv1.GetMachineResponse{Machine: v})
 	}
 	state := f.states[0]
 	f.states = f.states[min(1, len(f.states)-1):]
-	return answer(&argonv1.GetMachineResponse{Machine: machine(state)})
+	return answer(&argonv1.GetMachineResponse{Machine: fakeMachine(state)})
 }
 
 // WatchMachine shows all that GetMachine would answer, one after the other.
@@ -464,7 +465,7 @@ func TestMachineCreateWaits(t *testing.T) {
 func TestImageImport(t *testing.T) {
 	f := &fakeAPI{}
 	dir := serveFake(t, f)
-	data := strings.Repeat("0123456789abcdef", importChunk/16*2+3)
+	data := strings.Repeat("0123456789abcdef", transfer.ImportChunk/16*2+3)
 	file := filepath.Join(t.TempDir(), "disk.raw")
 	if err := os.WriteFile(file, []byte(data), 0o600); err != nil {
 		t.Fatal(err)
@@ -506,7 +507,7 @@ func TestImportEnds(t *testing.T) {
 	if got := run("bad", silent); !strings.Contains(got, "not an image") {
 		t.Errorf("refused while there is nothing to send: %s", got)
 	}
-	data := strings.Repeat("0123456789abcdef", importChunk/16)
+	data := strings.Repeat("0123456789abcdef", transfer.ImportChunk/16)
 	broken := io.MultiReader(strings.NewReader(data), readerFunc(func([]byte) (int, error) {
 		for !f.has(data) {
 			time.Sleep(time.Millisecond)

@@ -7,6 +7,10 @@ import (
 
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
+	applycmd "github.com/argon-cluster/argon/internal/cli/apply"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/workload"
 	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
@@ -27,7 +31,7 @@ type applyTester struct {
 	client *client.Client
 	// fixtures is the catalog with the fixtures only, and empty is how apply sees it.
 	fixtures *catalog.State
-	empty    *present
+	empty    *applycmd.State
 }
 
 func newApplyTester(t *testing.T) *applyTester {
@@ -39,32 +43,32 @@ func newApplyTester(t *testing.T) *applyTester {
 	a.must(err)
 	t.Cleanup(a.client.Close)
 	a.fixtures = a.state()
-	a.empty, err = readPresent(t.Context(), a.client)
+	a.empty, err = applycmd.ReadState(t.Context(), a.client)
 	a.must(err)
 	return a
 }
 
-func planText(now *present, text string) ([]*apply.Document, []step, error) {
-	documents, err := apply.Read("test", []byte(text), parseBytes)
+func planText(now *applycmd.State, text string) ([]*apply.Document, []applycmd.Step, error) {
+	documents, err := apply.Read("test", []byte(text), cliflag.ParseBytes)
 	if err != nil {
 		return nil, nil, err
 	}
-	steps, err := now.plan(documents)
+	steps, err := now.Plan(documents)
 	return documents, steps, err
 }
 
 // applyTwice applies a document to a cluster that looks like now, and fails the test unless a
 // second apply would do nothing. It returns the new view, or the error if the document is rejected.
-func (a *applyTester) applyTwice(now *present, text string) (*present, error) {
+func (a *applyTester) applyTwice(now *applycmd.State, text string) (*applycmd.State, error) {
 	documents, steps, err := planText(now, text)
 	if err != nil || len(steps) == 0 {
 		return now, err
 	}
-	cli := &session{out: io.Discard, err: io.Discard}
-	if err := cli.carryOut(a.t.Context(), a.client, documents, steps, waitFlags{noWait: true}); err != nil {
+	sess := &session.Session{Out: io.Discard, Err: io.Discard}
+	if err := applycmd.Execute(a.t.Context(), sess, a.client, documents, steps, cliflag.Wait{NoWait: true}); err != nil {
 		return now, err
 	}
-	after, err := readPresent(a.t.Context(), a.client)
+	after, err := applycmd.ReadState(a.t.Context(), a.client)
 	a.must(err)
 	if _, again, err := planText(after, text); err != nil || len(again) > 0 {
 		a.t.Errorf("%s\nfirst apply: %v\nsecond apply: %v, error %v", text, steps, again, err)
@@ -85,7 +89,9 @@ func TestApplyConverges(t *testing.T) {
 	size := func(name string) func(*catalog.State) any {
 		return func(st *catalog.State) any { return catalog.Named(&st.Volumes, name).GetSizeBytes() >> 20 }
 	}
-	ports := func(st *catalog.State) any { return formatPorts(catalog.Named(&st.Machines, "m").GetSpec().GetPorts()) }
+	ports := func(st *catalog.State) any {
+		return workload.FormatPorts(catalog.Named(&st.Machines, "m").GetSpec().GetPorts())
+	}
 	for _, tt := range []struct {
 		name      string
 		documents []string

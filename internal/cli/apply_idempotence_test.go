@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"sigs.k8s.io/yaml"
 
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
@@ -174,7 +176,7 @@ func (a *applyTester) document(kind, base string, path fieldPath, value string) 
 	at := root
 	for _, f := range path[:len(path)-1] {
 		if at[f.JSONName()] == nil {
-			at[f.JSONName()] = parse(firstOf(minimalMessages[f.Message().Name()], "{}"))
+			at[f.JSONName()] = parse(cmp.Or(minimalMessages[f.Message().Name()], "{}"))
 			if f.IsList() {
 				at[f.JSONName()] = []any{at[f.JSONName()]}
 			}
@@ -233,7 +235,7 @@ func TestApplyIsIdempotent(t *testing.T) {
 	// Kinds share messages, so a value is covered if any kind accepts it.
 	covered, rejected := map[string]bool{}, map[string][]string{}
 	for _, kind := range apply.Kinds {
-		documents, err := apply.Read("test", []byte("{name: a, kind: "+kind+"}"), parseBytes)
+		documents, err := apply.Read("test", []byte("{name: a, kind: "+kind+"}"), cliflag.ParseBytes)
 		if err != nil || len(baseDocuments[kind]) == 0 {
 			t.Fatalf("kind %s needs a base document (error: %v)", kind, err)
 		}

@@ -88,10 +88,3 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 		t.Errorf("binary output was changed: %+v", r)
 	}
 }
-
-func TestEscapedTerminalIsStillOne(t *testing.T) {
-	_, terminal := openTerminal(t)
-	if !isTerminal(escaper{terminal}) {
-		t.Error("a terminal behind the escaper is not recognised")
-	}
-}

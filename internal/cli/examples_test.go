@@ -11,6 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
 // Every command line in the help and in the docs is one that argon understands.
@@ -90,7 +92,7 @@ func understood(args []string, whole bool) error {
 	if whole {
 		return cmd.ValidateArgs(cmd.Flags().Args())
 	}
-	if cmd.Annotations[onlyGroup] != "" && len(cmd.Flags().Args()) > 0 {
+	if cmd.Annotations[command.GroupAnnotation] != "" && len(cmd.Flags().Args()) > 0 {
 		return fmt.Errorf("no command %q", cmd.Flags().Args())
 	}
 	return nil

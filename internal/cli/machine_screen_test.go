@@ -17,6 +17,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/machine"
 )
 
 // Display says who it is, then sends back what it gets, and ends at "bye".
@@ -79,7 +80,7 @@ func TestVNC(t *testing.T) {
 	for network, at := range map[string]string{"tcp": "127.0.0.1:0", "unix": socket} {
 		t.Run(network, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
-			ln, hint, err := listenForViewer(ctx, at)
+			ln, hint, err := machine.ListenForViewer(ctx, at)
 			if err != nil || !strings.HasPrefix(hint, "vncviewer ") {
 				t.Fatal(hint, err)
 			}
@@ -88,8 +89,8 @@ func TestVNC(t *testing.T) {
 			}
 			served := make(chan error, 1)
 			go func() {
-				served <- serveViewers(ctx, ln, func(ctx context.Context, conn net.Conn) {
-					if err := carryDisplay(ctx, c, "web", conn); err != nil {
+				served <- machine.ServeViewers(ctx, ln, func(ctx context.Context, conn net.Conn) {
+					if err := machine.CarryDisplay(ctx, c, "web", conn); err != nil {
 						t.Error(err)
 					}
 				})

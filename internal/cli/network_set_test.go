@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
 func (f *fakeAPI) SetNetwork(_ context.Context, r *connect.Request[argonv1.SetNetworkRequest]) (*connect.Response[argonv1.SetNetworkResponse], error) {
@@ -19,7 +20,7 @@ func (f *fakeAPI) SetNetwork(_ context.Context, r *connect.Request[argonv1.SetNe
 
 // TestNetworkSet: only what was said is changed, and none takes it away.
 func TestNetworkSet(t *testing.T) {
-	for command, want := range map[string]string{
+	for line, want := range map[string]string{
 		"set office --gateway 192.0.2.1":                        `name:"office" spec:{lan:{gateway:"192.0.2.1"}} update_mask:{paths:"lan.gateway"}`,
 		"set office --gateway none --range 192.0.2.7-192.0.2.9": `name:"office" spec:{lan:{range:"192.0.2.7-192.0.2.9"}} update_mask:{paths:"lan.gateway" paths:"lan.range"}`,
 		"set office --bgp-peer 192.0.2.1 --bgp-as 64512":        `name:"office" spec:{lan:{bgp_peer:{address:"192.0.2.1" as:64512 own_as:64512}}} update_mask:{paths:"bridged.bgp_peer.address" paths:"bridged.bgp_peer.as" paths:"bridged.bgp_peer.own_as"}`,
@@ -32,15 +33,15 @@ func TestNetworkSet(t *testing.T) {
 		"rename shop":                                           "",
 	} {
 		api := &fakeAPI{}
-		r := runArgon(serveFake(t, api), "", append([]string{"network"}, strings.Fields(command)...)...)
+		r := runArgon(serveFake(t, api), "", append([]string{"network"}, strings.Fields(line)...)...)
 		if want == "" {
-			if r.code != exitUsage || len(api.asked) > 0 {
-				t.Errorf("%s: exit code %d, asked for %q: %s", command, r.code, api.asked, r.err)
+			if r.code != command.ExitUsage || len(api.asked) > 0 {
+				t.Errorf("%s: exit code %d, asked for %q: %s", line, r.code, api.asked, r.err)
 			}
 			continue
 		}
-		if got := strings.Join(api.asked, "; "); r.code != exitOK || got != want {
-			t.Errorf("%s: exit code %d, asked for\n%s\nwant\n%s\n%s", command, r.code, got, want, r.err)
+		if got := strings.Join(api.asked, "; "); r.code != command.ExitOK || got != want {
+			t.Errorf("%s: exit code %d, asked for\n%s\nwant\n%s\n%s", line, r.code, got, want, r.err)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
 func (f *fakeAPI) TraceNetwork(_ context.Context, r *connect.Request[argonv1.TraceNetworkRequest]) (*connect.Response[argonv1.TraceNetworkResponse], error) {
@@ -23,24 +24,24 @@ func (f *fakeAPI) TraceNetwork(_ context.Context, r *connect.Request[argonv1.Tra
 // exit code.
 func TestNetworkTrace(t *testing.T) {
 	dir := serveFake(t, &fakeAPI{})
-	for command, want := range map[string]struct {
+	for line, want := range map[string]struct {
 		code int
 		out  string
 	}{
-		"web mail":             {exitOK, "web\n-> bridge\n"},
-		"web db:53 --udp":      {exitFailed, "web\n-> bridge\nstopped: it is 53\n"},
-		"web db:53 -o json":    {exitFailed, ""},
-		"web mail --udp":       {exitUsage, ""},
-		"web mail:0":           {exitUsage, ""},
-		"web mail:http":        {exitUsage, ""},
-		"web :80":              {exitUsage, ""},
-		"web fd00::7":          {exitOK, "web\n-> bridge\n"},
-		"web [fd00::7]:80":     {exitOK, "web\n-> bridge\n"},
-		"web fd00:::7 -o yaml": {exitUsage, ""},
+		"web mail":             {command.ExitOK, "web\n-> bridge\n"},
+		"web db:53 --udp":      {command.ExitFailed, "web\n-> bridge\nstopped: it is 53\n"},
+		"web db:53 -o json":    {command.ExitFailed, ""},
+		"web mail --udp":       {command.ExitUsage, ""},
+		"web mail:0":           {command.ExitUsage, ""},
+		"web mail:http":        {command.ExitUsage, ""},
+		"web :80":              {command.ExitUsage, ""},
+		"web fd00::7":          {command.ExitOK, "web\n-> bridge\n"},
+		"web [fd00::7]:80":     {command.ExitOK, "web\n-> bridge\n"},
+		"web fd00:::7 -o yaml": {command.ExitUsage, ""},
 	} {
-		r := runArgon(dir, "", append([]string{"network", "trace"}, strings.Fields(command)...)...)
+		r := runArgon(dir, "", append([]string{"network", "trace"}, strings.Fields(line)...)...)
 		if r.code != want.code || want.out != "" && r.out != want.out {
-			t.Errorf("%s: exit code %d, want %d\n%s%s", command, r.code, want.code, r.out, r.err)
+			t.Errorf("%s: exit code %d, want %d\n%s%s", line, r.code, want.code, r.out, r.err)
 		}
 	}
 }

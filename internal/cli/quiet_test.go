@@ -5,8 +5,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"path/filepath"
-	"strconv"
 	"syscall"
 	"testing"
 	"time"
@@ -14,30 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cli/clitest"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/workload"
 )
-
-// openTerminal makes a terminal: what a person holds of it, and the other end.
-func openTerminal(t *testing.T) (person, app *os.File) {
-	t.Helper()
-	person, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
-	if err != nil {
-		t.Skip("no terminals here:", err)
-	}
-	t.Cleanup(func() { _ = person.Close() })
-	if err := unix.IoctlSetPointerInt(int(person.Fd()), unix.TIOCSPTLCK, 0); err != nil {
-		t.Fatal(err)
-	}
-	n, err := unix.IoctlGetInt(int(person.Fd()), unix.TIOCGPTN)
-	if err != nil {
-		t.Fatal(err)
-	}
-	app, err = os.OpenFile(filepath.Join("/dev/pts", strconv.Itoa(n)), os.O_RDWR|unix.O_NOCTTY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = app.Close() })
-	return person, app
-}
 
 // told closes a channel when a word was written to it.
 type told struct {
@@ -61,7 +39,7 @@ func TestQuietConsoleIsLeft(t *testing.T) {
 	dir := serveFake(t, &fakeAPI{})
 	for name, leave := range map[string]func(person *os.File) error{
 		"ctrl-]": func(person *os.File) error {
-			_, err := person.Write([]byte{detachKey})
+			_, err := person.Write([]byte{workload.DetachKey})
 			return err
 		},
 		"SIGTERM": func(*os.File) error { return syscall.Kill(os.Getpid(), syscall.SIGTERM) },
@@ -72,7 +50,7 @@ func TestQuietConsoleIsLeft(t *testing.T) {
 			continue
 		}
 		for range 5 { // without the repair, some rounds end
-			person, app := openTerminal(t)
+			person, app := clitest.OpenTerminal(t)
 			before, err := unix.IoctlGetTermios(int(app.Fd()), unix.TCGETS)
 			if err != nil {
 				t.Fatal(err)
@@ -88,7 +66,7 @@ func TestQuietConsoleIsLeft(t *testing.T) {
 			}
 			select {
 			case code := <-ended:
-				if code != exitOK {
+				if code != command.ExitOK {
 					t.Errorf("%s: exit code %d", name, code)
 				}
 			case <-time.After(30 * time.Second):
@@ -117,7 +95,7 @@ func TestConsoleOfAMachineThatIsStarted(t *testing.T) {
 		}},
 	} {
 		dir := serveFake(t, &fakeAPI{states: tt.states})
-		person, app := openTerminal(t)
+		person, app := clitest.OpenTerminal(t)
 		out := &told{word: "WEB", done: make(chan struct{})}
 		errs := &told{word: "machine web does not run yet (for a reason): its console opens when it does; ctrl-] leaves\n", done: make(chan struct{})}
 		ended := make(chan int, 1)
@@ -140,7 +118,7 @@ func TestConsoleOfAMachineThatIsStarted(t *testing.T) {
 		}
 		if tt.leave == nil {
 			tt.leave = func(person *os.File) error {
-				_, err := person.Write([]byte{detachKey})
+				_, err := person.Write([]byte{workload.DetachKey})
 				return err
 			}
 		}
@@ -149,7 +127,7 @@ func TestConsoleOfAMachineThatIsStarted(t *testing.T) {
 		}
 		select {
 		case code := <-ended:
-			if code != exitOK {
+			if code != command.ExitOK {
 				t.Errorf("%s: exit code %d", name, code)
 			}
 		case <-time.After(30 * time.Second):

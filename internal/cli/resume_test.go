@@ -63,17 +63,3 @@ func TestFollowingResumes(t *testing.T) {
 		}
 	}
 }
-
-func TestReconnectingGivesUp(t *testing.T) {
-	down := connect.NewError(connect.CodeUnavailable, errors.New("down"))
-	for _, everConnected := range []bool{false, true} {
-		attempts := 0
-		err := reconnecting(t.Context(), reconnectFirst/2, func() (bool, error) {
-			attempts++
-			return everConnected && attempts == 1, down
-		})
-		if errors.Is(err, errServerWent) != everConnected || !everConnected && attempts != 1 {
-			t.Errorf("connected %v: %v after %d attempts", everConnected, err, attempts)
-		}
-	}
-}

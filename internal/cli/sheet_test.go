@@ -10,6 +10,13 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cli/cluster"
+	"github.com/argon-cluster/argon/internal/cli/events"
+	machinecmd "github.com/argon-cluster/argon/internal/cli/machine"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	servercmd "github.com/argon-cluster/argon/internal/cli/server"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	volumecmd "github.com/argon-cluster/argon/internal/cli/volume"
 )
 
 // The longest names and many addresses: every table fits a terminal, and whatever
@@ -21,7 +28,7 @@ func TestTablesFitTheScreen(t *testing.T) {
 	for i := range 12 {
 		addresses = append(addresses, fmt.Sprintf("2001:db8:1234:5678:9abc:def0:1234:%x", 0x1000+i))
 	}
-	a := &session{now: time.Now}
+	sess := &session.Session{Now: time.Now}
 	server := &argonv1.ServerView{Alive: true, Server: &argonv1.Server{
 		Meta: meta, Address: addresses[0], Zone: name, Capacity: &argonv1.Resources{Cpus: 128, MemoryBytes: 1027 << 29, DiskBytes: 1027 << 30},
 	}}
@@ -31,27 +38,37 @@ func TestTablesFitTheScreen(t *testing.T) {
 	}}
 	volume := &argonv1.VolumeView{Health: argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY, Volume: &argonv1.Volume{Meta: meta, SizeBytes: 1027 << 30}}
 	event := &argonv1.Event{Time: timestamppb.Now(), Kind: "machine", SubjectName: name, Reason: "server-lost", Message: strings.Repeat(name+" ", 4)}
-	for what, write := range map[string]func(sheet) error{
-		"status": func(s sheet) error {
-			return writeTable(s, []*argonv1.ServerView{server}, statusColumns(a.serverColumns()))
+	for what, write := range map[string]func(output.Sheet) error{
+		"status": func(s output.Sheet) error {
+			return output.WriteTable(s, []*argonv1.ServerView{server}, cluster.StatusColumns(servercmd.Columns(sess)))
 		},
-		"server ls":    func(s sheet) error { return writeTable(s, []*argonv1.ServerView{server}, a.serverColumns()) },
-		"server show":  func(s sheet) error { return writeFields(s, server, append(a.serverColumns(), serverDetails...)) },
-		"machine ls":   func(s sheet) error { return writeTable(s, []*argonv1.MachineView{machine}, a.machineColumns()) },
-		"machine show": func(s sheet) error { return writeFields(s, machine, append(a.machineColumns(), machineDetails...)) },
-		"volume ls":    func(s sheet) error { return writeTable(s, []*argonv1.VolumeView{volume}, a.volumeColumns()) },
-		"events":       func(s sheet) error { return writeTable(s, []*argonv1.Event{event}, eventColumns) },
+		"server ls": func(s output.Sheet) error {
+			return output.WriteTable(s, []*argonv1.ServerView{server}, servercmd.Columns(sess))
+		},
+		"server show": func(s output.Sheet) error {
+			return output.WriteFields(s, server, append(servercmd.Columns(sess), servercmd.Details...))
+		},
+		"machine ls": func(s output.Sheet) error {
+			return output.WriteTable(s, []*argonv1.MachineView{machine}, machinecmd.Columns(sess))
+		},
+		"machine show": func(s output.Sheet) error {
+			return output.WriteFields(s, machine, append(machinecmd.Columns(sess), machinecmd.Details...))
+		},
+		"volume ls": func(s output.Sheet) error {
+			return output.WriteTable(s, []*argonv1.VolumeView{volume}, volumecmd.Columns(sess))
+		},
+		"events": func(s output.Sheet) error { return output.WriteTable(s, []*argonv1.Event{event}, events.Columns) },
 	} {
 		var out, piped strings.Builder
-		if err := write(sheet{w: &out, width: helpWidth}); err != nil {
+		if err := write(output.Sheet{W: &out, Width: output.HelpWidth}); err != nil {
 			t.Fatal(err)
 		}
 		for line := range strings.Lines(out.String()) {
-			if n := utf8.RuneCountInString(line) - 1; n > helpWidth {
+			if n := utf8.RuneCountInString(line) - 1; n > output.HelpWidth {
 				t.Errorf("%s: %d columns: %s", what, n, line)
 			}
 		}
-		if err := write(sheet{w: &piped}); err != nil {
+		if err := write(output.Sheet{W: &piped}); err != nil {
 			t.Fatal(err)
 		}
 		if !strings.Contains(piped.String(), name) {
@@ -64,24 +81,10 @@ func TestTablesFitTheScreen(t *testing.T) {
 
 	}
 	var out strings.Builder
-	if err := writeTable(sheet{w: &out, width: 40}, []*argonv1.ServerView{server}, a.serverColumns()); err != nil {
+	if err := output.WriteTable(output.Sheet{W: &out, Width: 40}, []*argonv1.ServerView{server}, servercmd.Columns(sess)); err != nil {
 		t.Fatal(err)
 	}
 	if !strings.Contains(out.String(), "no room here for") || !strings.Contains(out.String(), "age") {
 		t.Errorf("it does not say what is left out:\n%s", &out)
-	}
-}
-
-// Nothing of a text is lost when it is folded, and marks stay where they are.
-func TestFold(t *testing.T) {
-	for text, want := range map[string]string{
-		"": "", "12345678": "12345678", "192.168.100.112": "192.168.|100.112", "100GiB/513GiB": "100GiB/|513GiB",
-		"no server has room": "no|server|has room", "a b c d e f g": "a b c d|e f g", "abcdefghijkl": "abcdefgh|ijkl",
-		"10.1.0.7,fd00::7": "10.1.0.7|,fd00::7",
-		"fd0::7,fd0::8":    "fd0::7,|fd0::8", "a,fd00::7": "a,|fd00::7", "a,b,fd00::1:2:3": "a,b,|fd00::1:|2:3",
-	} {
-		if got := strings.Join(fold(text, 8), "|"); got != want {
-			t.Errorf("%q: %q, want %q", text, got, want)
-		}
 	}
 }

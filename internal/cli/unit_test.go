@@ -8,13 +8,15 @@ import (
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/host/install"
 )
 
 // systemd starts a server again for ever, except where that can't help.
 func TestUnitKnowsWhatIsFinal(t *testing.T) {
-	for _, line := range []string{"StartLimitIntervalSec=0", "Restart=always", "Type=notify", "TimeoutStartSec=infinity", fmt.Sprintf("RestartPreventExitStatus=%d", exitFinal)} {
+	for _, line := range []string{"StartLimitIntervalSec=0", "Restart=always", "Type=notify", "TimeoutStartSec=infinity", fmt.Sprintf("RestartPreventExitStatus=%d", command.ExitFinal)} {
 		if !strings.Contains(install.Unit, "\n"+line+"\n") {
 			t.Errorf("the unit has no line %s", line)
 		}
@@ -23,15 +25,15 @@ func TestUnitKnowsWhatIsFinal(t *testing.T) {
 		err  error
 		want int
 	}{
-		{cluster.ErrRemoved, exitFinal},
-		{cluster.ErrSuperseded, exitFinal},
-		{cluster.ErrLayout, exitFinal},
-		{catalog.ErrSchema, exitFinal},
-		{cluster.ErrNotRunning, exitFailed},
-		{os.ErrPermission, exitFailed}, // a disk may be mounted read-only, and repaired
+		{cluster.ErrRemoved, command.ExitFinal},
+		{cluster.ErrSuperseded, command.ExitFinal},
+		{cluster.ErrLayout, command.ExitFinal},
+		{catalog.ErrSchema, command.ExitFinal},
+		{cluster.ErrNotRunning, command.ExitFailed},
+		{os.ErrPermission, command.ExitFailed}, // a disk may be mounted read-only, and repaired
 	} {
-		a := &session{err: new(strings.Builder), runs: true}
-		if got := a.exit(fmt.Errorf("server: %w", errors.Join(tt.err, errors.New("and more")))); got != tt.want {
+		sess := &session.Session{Err: new(strings.Builder), Started: true}
+		if got := exit(sess, fmt.Errorf("server: %w", errors.Join(tt.err, errors.New("and more")))); got != tt.want {
 			t.Errorf("%v: exit code %d, want %d", tt.err, got, tt.want)
 		}
 	}

@@ -1,28 +1,34 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"runtime"
 	"runtime/debug"
 
 	"github.com/spf13/cobra"
+
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-func (a *session) versionCommand() *cobra.Command {
+func versionCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "version",
 		Short:   "Show the version of this program",
 		Example: "  argon version\n  argon version -o json",
-		Args:    noArgs,
+		Args:    command.NoArgs,
 	}
-	f := addFormat(cmd)
+	f := cliflag.AddFormat(cmd)
 	cmd.RunE = func(*cobra.Command, []string) error {
-		if *f == formatTable {
-			_, err := fmt.Fprintf(a.out, "argon %s %s %s/%s\n", a.version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+		if *f == output.Table {
+			_, err := fmt.Fprintf(sess.Out, "argon %s %s %s/%s\n", sess.Version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 			return err
 		}
-		return writeData(a.out, *f, map[string]string{
-			"version": a.version, "go": runtime.Version(), "os": runtime.GOOS, "arch": runtime.GOARCH,
+		return output.WriteData(sess.Out, *f, map[string]string{
+			"version": sess.Version, "go": runtime.Version(), "os": runtime.GOOS, "arch": runtime.GOARCH,
 		})
 	}
 	return cmd
@@ -33,7 +39,7 @@ func (a *session) versionCommand() *cobra.Command {
 func buildVersion(linked string) string {
 	info, ok := debug.ReadBuildInfo()
 	if linked != "" || !ok {
-		return firstOf(linked, "unknown")
+		return cmp.Or(linked, "unknown")
 	}
 	if v := info.Main.Version; v != "" && v != "(devel)" {
 		return v

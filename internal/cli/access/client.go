@@ -1,0 +1,162 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// NewClientCommand returns the "argon client" command.
+func NewClientCommand(sess *session.Session) *cobra.Command {
+	return command.Group("client", "Remote administrators",
+		`  argon client create alice ./alice
+  argon --certs ./alice status
+  argon client ls
+  argon client rm alice`,
+		clientCreateCommand(sess), clientRenewCommand(sess), clientListCommand(sess), clientRemoveCommand(sess))
+}
+
+func clientListCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "ls",
+		Short:   "List the client certificates that have not expired",
+		Example: "  argon client ls",
+		Args:    command.NoArgs,
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		list, err := query.Collect(client.All(ctx, c.Cluster.ListClients, &argonv1.ListClientsRequest{}, (*argonv1.ListClientsResponse).GetClients))
+		if err != nil {
+			return err
+		}
+		type certificate = *argonv1.ClientCertificate
+		return output.PrintList(sess.Out, *f, list, []output.Column[certificate]{
+			{Name: "name", Value: func(c certificate) output.Cell { return output.Plain(c.GetClient()) }},
+			{Name: "state", Value: clientState},
+			{Name: "good for", Value: func(c certificate) output.Cell {
+				if c.GetMetricsOnly() {
+					return output.Plain("metrics")
+				}
+				return output.Plain("all")
+			}},
+			{Name: "expires", Value: func(c certificate) output.Cell { return output.Plain(output.Time(c.GetExpires())) }},
+			{Name: "made by", Value: func(c certificate) output.Cell { return output.Plain(cmp.Or(c.GetIssuedBy(), "-")) }},
+			{Name: "serial", Value: func(c certificate) output.Cell { return output.Plain(c.GetSerial()) }},
+		})
+	})
+	return cmd
+}
+
+func clientState(c *argonv1.ClientCertificate) output.Cell {
+	if c.GetRevoked() != nil {
+		return output.Plain("revoked")
+	}
+	return output.Cell{Text: "good", Color: output.Green}
+}
+
+func clientRemoveCommand(sess *session.Session) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rm NAME|SERIAL...",
+		Short: "Revoke client certificates",
+		Long: `Revokes all certificates of a client, or the one with this serial number: every
+server refuses them from then on, and ends what they have under way. They stay
+in the list until they expire. It can't be undone: make another one instead.`,
+		Example:           "  argon client rm alice\n  argon client rm 1f6e0c5b7a9d42c3b8e1d0a4c7f25e93",
+		Args:              command.TakesSome("NAME"),
+		ValidArgsFunction: completion.Each(sess, completion.ClientNames),
+		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+			return sess.ForEach(args, "client %s revoked", func(name string) error {
+				_, err := client.Call(ctx, c.Cluster.RevokeClient, &argonv1.RevokeClientRequest{Client: name})
+				return err
+			})
+		}),
+	}
+}
+
+func clientRenewCommand(sess *session.Session) *cobra.Command {
+	return &cobra.Command{
+		Use:   "renew",
+		Short: "Get another certificate for this client",
+		Long: `Replaces the client certificate that this host uses by one that is good for as
+long as it was at first, for the same key. It also brings the authorities that
+the cluster trusts now: run it when ` + "`argon status`" + ` says that they change.`,
+		Example: "  argon client renew\n  argon --certs ./alice client renew",
+		Args:    command.NoArgs,
+		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+			dir, err := sess.CredentialsDir()
+			if err != nil {
+				return err
+			}
+			old, err := client.LoadCredentials(dir)
+			if err != nil {
+				return err
+			}
+			next, err := c.RenewCredentials(ctx, old)
+			if err != nil {
+				return err
+			}
+			if err := next.Replace(dir); err != nil {
+				return err
+			}
+			fmt.Fprintf(sess.Out, "certificate in %s renewed\n", dir)
+			return nil
+		}),
+	}
+}
+
+func clientCreateCommand(sess *session.Session) *cobra.Command {
+	var ttl time.Duration
+	var onlyMetrics bool
+	cmd := &cobra.Command{
+		Use:   "create NAME DIR",
+		Short: "Make a client certificate for a remote administrator",
+		Long: `Makes a client certificate and its key in a new directory, DIR, with the list of
+servers. Whoever has it administers the cluster: copy it to the other host's
+~/.config/argon, and delete it here. Commands there talk to the first server
+that answers, and keep the list as it is now; --server or $ARGON_SERVER names
+others. One with --metrics-only is for a monitoring system: it is good for
+GET /metrics of every server and for nothing else.`,
+		Example: `  argon client create alice ./alice --ttl 720h
+  argon --certs ./alice machine ls
+  argon --server 10.0.0.1,10.0.0.2 --certs ./alice machine ls
+  argon client create prometheus ./prometheus --metrics-only`,
+		Args:              command.Takes("NAME", "DIR"),
+		ValidArgsFunction: completion.ThenFiles(sess, nil),
+	}
+	cmd.Flags().DurationVar(&ttl, "ttl", 365*24*time.Hour, "how long it is valid")
+	cmd.Flags().BoolVar(&onlyMetrics, "metrics-only", false, "good for reading metrics only")
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		if _, err := cliflag.WholeSeconds(ttl); err != nil {
+			return command.Usagef(cmd, "--ttl %v: %v", ttl, err)
+		}
+		return nil
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		request := c.RequestCredentials
+		if onlyMetrics {
+			request = c.RequestMetricsCredentials
+		}
+		credentials, err := request(ctx, args[0], ttl)
+		if err != nil {
+			return err
+		}
+		if err := credentials.Save(args[1]); err != nil {
+			return err
+		}
+		fmt.Fprintf(sess.Out, "certificate of %s written to %s\n", args[0], args[1])
+		return nil
+	})
+	return cmd
+}

@@ -1,0 +1,548 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/watch"
+	"github.com/argon-cluster/argon/internal/cli/workload"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// NewCommand returns the "argon app" command.
+func NewCommand(sess *session.Session) *cobra.Command {
+	return command.Group("app", "Software in copies, in containers on all servers",
+		`  argon app run web --image nginx:1.27 --instances 3 --publish 80:80
+  argon app ls
+  argon app logs web -f`,
+		runCommand(sess), listCommand(sess), showCommand(sess), logsCommand(sess), execCommand(sess), attachCommand(sess),
+		scaleCommand(sess), updateCommand(sess), historyCommand(sess), rollBackCommand(sess),
+		restartCommand(sess), stopCommand(sess), startCommand(sess), removeCommand(sess))
+}
+
+func listCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "ls", Short: "List the programs", Example: "  argon app ls\n  argon app ls --prefix web-", Args: command.NoArgs,
+	}
+	f := cliflag.AddFormat(cmd)
+	req := &argonv1.ListAppsRequest{}
+	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		list, err := query.Collect(client.All(ctx, c.Apps.ListApps, req, (*argonv1.ListAppsResponse).GetApps))
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *f, list, appColumns)
+	})
+	return cmd
+}
+
+func showCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "show NAME", Short: "Show one program, and where its copies run", Example: "  argon app show web",
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		res, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		if err := output.ShowOne(sess.Out, *f, res.GetApp(), appColumns, Details); err != nil || *f != output.Table || len(res.GetApp().GetInstances()) == 0 {
+			return err
+		}
+		fmt.Fprintln(sess.Out)
+		return output.PrintList(sess.Out, *f, res.GetApp().GetInstances(), instanceColumns(sess))
+	})
+	return cmd
+}
+
+func scaleCommand(sess *session.Session) *cobra.Command {
+	var wait cliflag.Wait
+	cmd := &cobra.Command{
+		Use: "scale NAME COPIES", Short: "Have more or fewer copies of a program",
+		Long: `Has so many copies run, or one on every server with "all". If there are too
+many, the last ones go.`,
+		Example: "  argon app scale web 5\n  argon app scale agent all",
+		Args:    command.Takes("NAME", "COPIES"), ValidArgsFunction: completion.Args(sess, appNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	wait.Add(cmd)
+	var copies instancesFlag
+	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
+		if err := copies.Set(args[1]); err != nil {
+			return command.Usagef(cmd, "%v", err)
+		}
+		return nil
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return changeApp(ctx, sess, c, args[0], wait, *f, copies.give)
+	})
+	return cmd
+}
+
+// changeApp reads a program, changes its spec, and waits until its copies are so.
+func changeApp(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, f output.Format, change func(*argonv1.AppSpec)) error {
+	revision, err := setApp(ctx, c, &argonv1.SetAppRequest{Name: name}, func(s *argonv1.AppSpec) error {
+		change(s)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return awaitRevision(ctx, sess, c, name, revision, wait, f)
+}
+
+// setApp reads the program that a request is about and changes its spec. It returns the revision
+// that its copies become.
+func setApp(ctx context.Context, c *client.Client, req *argonv1.SetAppRequest, change func(*argonv1.AppSpec) error) (revision uint32, err error) {
+	now, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: req.GetName()})
+	if err != nil {
+		return 0, err
+	}
+	g := now.GetApp().GetApp()
+	if err := change(g.GetSpec()); err != nil {
+		return 0, err
+	}
+	req.Spec, req.Revision = g.GetSpec(), g.GetMeta().GetRevision()
+	set, err := client.Call(ctx, c.Apps.SetApp, req)
+	return set.GetApp().GetApp().GetRevision(), err
+}
+
+func historyCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "history NAME", Short: "Show what a program was", Example: "  argon app history web",
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		res, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		images, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
+		if err != nil {
+			return err
+		}
+		names := map[string]string{}
+		for _, i := range images {
+			names[i.GetMeta().GetId()] = i.GetMeta().GetName()
+		}
+		return output.PrintList(sess.Out, *f, res.GetApp().GetApp().GetHistory(), revisionColumns(names))
+	})
+	return cmd
+}
+
+func rollBackCommand(sess *session.Session) *cobra.Command {
+	req := &argonv1.RollBackAppRequest{}
+	var wait cliflag.Wait
+	cmd := &cobra.Command{
+		Use: "rollback NAME", Short: "Make a program what it was before",
+		Long:    "Replaces its copies, one after the other, by what they were. Their number stays.",
+		Example: "  argon app rollback web\n  argon app rollback web --to 3    # as 'argon app history' says",
+		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	wait.Add(cmd)
+	cmd.Flags().Uint32Var(&req.To, "to", 0, "the `REVISION` to go back to (default: the latest that did not fail)")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		req.Name = args[0]
+		if _, err := client.Call(ctx, c.Apps.RollBackApp, req); err != nil {
+			return err
+		}
+		return awaitApp(ctx, sess, c, args[0], wait, *f)
+	})
+	return cmd
+}
+
+// appVerb is a command that wants something else of a program, and waits until it is so.
+func appVerb(sess *session.Session, verb, short, long string, call func(ctx context.Context, c *client.Client, name string) error) *cobra.Command {
+	var wait cliflag.Wait
+	cmd := &cobra.Command{
+		Use: verb + " NAME", Short: short, Long: long, Example: "  argon app " + verb + " web",
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	wait.Add(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if err := call(ctx, c, args[0]); err != nil {
+			return err
+		}
+		return awaitApp(ctx, sess, c, args[0], wait, *f)
+	})
+	return cmd
+}
+
+func startCommand(sess *session.Session) *cobra.Command {
+	return appVerb(sess, "start", "Start a program that was stopped", "", func(ctx context.Context, c *client.Client, name string) error {
+		_, err := client.Call(ctx, c.Apps.StartApp, &argonv1.StartAppRequest{Name: name})
+		return err
+	})
+}
+
+func stopCommand(sess *session.Session) *cobra.Command {
+	return appVerb(sess, "stop", "Stop all copies of a program", "Asks all copies to end, and ends them after their stop timeout.", func(ctx context.Context, c *client.Client, name string) error {
+		_, err := client.Call(ctx, c.Apps.StopApp, &argonv1.StopAppRequest{Name: name})
+		return err
+	})
+}
+
+func restartCommand(sess *session.Session) *cobra.Command {
+	return appVerb(sess, "restart", "Stop and start a program's copies, one after the other", "", func(ctx context.Context, c *client.Client, name string) error {
+		_, err := client.Call(ctx, c.Apps.RestartApp, &argonv1.RestartAppRequest{Name: name})
+		return err
+	})
+}
+
+func removeCommand(sess *session.Session) *cobra.Command {
+	var force bool
+	var yes confirm.Flag
+	cmd := &cobra.Command{
+		Use: "rm NAME...", Short: "Remove programs; their volumes stay",
+		Long: `Removes programs. Their volumes stay. If a program has stored keys or queues,
+it asks for confirmation. Without a terminal it then needs --yes.`,
+		Example: "  argon app rm web\n  argon app rm web --force    # although it runs",
+		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, appNames),
+	}
+	cmd.Flags().BoolVar(&force, "force", false, "also when it runs")
+	yes.Add(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return sess.ForEach(args, "program %s removed", func(name string) error {
+			return Remove(ctx, sess, c, name, force, yes)
+		})
+	})
+	return cmd
+}
+
+func Remove(ctx context.Context, sess *session.Session, c *client.Client, name string, force bool, yes confirm.Flag) error {
+	return confirm.Remove(ctx, sess, yes, "app", name, func(accepted []string) error {
+		res, err := session.CallWithProgress(ctx, sess, "removing program "+name, c.Apps.RemoveApp, &argonv1.RemoveAppRequest{Name: name, Force: force, AcceptedLosses: accepted})
+		if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {
+			fmt.Fprintf(sess.Err, "kept: volume %s (argon volume rm)\n", strings.Join(kept, ", "))
+		}
+		return err
+	})
+}
+
+// awaitApp shows a program once all its copies are as wanted.
+func awaitApp(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, f output.Format) error {
+	return awaitRevision(ctx, sess, c, name, 0, wait, f)
+}
+
+// awaitRevision is awaitProgram for one that is to become another, if a revision is given.
+func awaitRevision(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait, f output.Format) error {
+	v, err := Follow(ctx, sess, c, name, revision, wait)
+	if err != nil {
+		return err
+	}
+	return output.PrintOne(sess.Out, f, v, appColumns)
+}
+
+// Follow looks until a program is as wanted, or there is no use in waiting.
+func Follow(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait) (*argonv1.AppView, error) {
+	p := sess.StartProgress("program " + name)
+	w := &appWait{name: name, revision: revision, flags: wait, begun: time.Now(), changed: time.Now()}
+	var v *argonv1.AppView
+	err := watch.Until(ctx, c.Apps.WatchApp, &argonv1.WatchAppRequest{Name: name}, func(res *argonv1.WatchAppResponse) (bool, error) {
+		v = res.GetApp()
+		p.Set(howAppDoes(v))
+		return w.judge(v, time.Now())
+	})
+	p.Stop()
+	return v, err
+}
+
+// appWait is a command's wait for a program.
+type appWait struct {
+	name string
+	// revision is the one that it is to become; 0: whatever it is.
+	revision       uint32
+	flags          cliflag.Wait
+	begun, changed time.Time
+	looks          string
+	// failing is since when a copy fails, as far as was seen.
+	failing time.Time
+}
+
+// judge reports whether the wait is over, and why in vain.
+func (w *appWait) judge(v *argonv1.AppView, now time.Time) (bool, error) {
+	g := v.GetApp()
+	for _, r := range g.GetHistory() {
+		if r.GetFailure() != "" && r.GetRevision() == w.revision {
+			return false, fmt.Errorf("program %s: it goes back to what it was: %s (see `argon app logs %s`)", w.name, r.GetFailure(), w.name)
+		}
+	}
+	if w.flags.NoWait || !g.GetUpdating() && AtDesiredState(v) {
+		if v.GetFailed() > 0 && g.GetRunEnded() != nil {
+			return false, fmt.Errorf("program %s: %d of %d tasks have failed (see `argon app show %s`)", w.name, v.GetFailed(), v.GetDesired(), w.name)
+		}
+		return true, nil
+	}
+	if g.GetUpdatePaused() && (w.flags.Timeout == 0 || w.fails(v, now)) {
+		return false, fmt.Errorf("program %s: %s; it was not rolled back, and continues if the copy becomes healthy (see `argon app logs %[1]s`; to go back, run `argon app rollback %[1]s`)", w.name, g.GetProblem())
+	}
+	if looks := howAppDoes(v); looks != w.looks {
+		w.looks, w.changed = looks, now
+	}
+	why := g.GetProblem()
+	for _, m := range v.GetInstances() {
+		if s := m.GetMachine().GetStatus(); why == "" && s.GetReason() != "" && s.GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
+			why = fmt.Sprintf("copy %d is %s: %s", m.GetMachine().GetInstanceOf().GetNumber(), record.Word(s.GetState()), s.GetReason())
+		} else if why == "" && s.GetUnhealthy() {
+			why = fmt.Sprintf("copy %d does not answer --health as it should: `argon app logs %s` says how", m.GetMachine().GetInstanceOf().GetNumber(), w.name)
+		}
+	}
+	if !w.fails(v, now) {
+		stall := workload.StallTimeout
+		if g.GetUpdating() { // the controller decides when an update has failed
+			stall += apps.UpdateDeadline(g.GetSpec())
+		}
+		switch {
+		case w.flags.Timeout > 0 && now.Sub(w.begun) >= w.flags.Timeout:
+			return false, fmt.Errorf("program %s: %d of %d copies run after %v: %s", w.name, v.GetHealthy(), v.GetDesired(), w.flags.Timeout, cmp.Or(why, "see `argon app show "+w.name+"`"))
+		case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
+			return false, fmt.Errorf("program %s: %d of %d copies run, and nothing has changed for %v: %s", w.name, v.GetHealthy(), v.GetDesired(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
+		}
+		return false, nil
+	}
+	return false, fmt.Errorf("program %s: %s (see `argon app logs %s`)", w.name, why, w.name)
+}
+
+// fails reports whether a copy has failed for so long that it will go on so.
+func (w *appWait) fails(v *argonv1.AppView, now time.Time) bool {
+	for _, m := range v.GetInstances() {
+		if m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED && (!v.GetApp().GetUpdating() || v.GetApp().GetUpdatePaused()) {
+			if w.failing.IsZero() {
+				w.failing = now
+			}
+			return now.Sub(w.failing) >= workload.FailureTimeout
+		}
+	}
+	return false // one that is tried again is no failure yet, nor forgotten
+}
+
+func AtDesiredState(v *argonv1.AppView) bool {
+	g := v.GetApp()
+	if job := g.GetSpec().GetJob(); job != nil && g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		return g.GetRunEnded() != nil || job.GetSchedule() != ""
+	}
+	if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		return v.GetHealthy() == v.GetDesired() && len(v.GetInstances()) == int(v.GetDesired())
+	}
+	for _, m := range v.GetInstances() {
+		if m.GetMachine().GetAssignment().GetServerId() != "" {
+			return false
+		}
+	}
+	return true
+}
+
+func howAppDoes(v *argonv1.AppView) string {
+	line := fmt.Sprintf("program %s: %d of %d copies run", v.GetApp().GetMeta().GetName(), v.GetHealthy(), v.GetDesired())
+	if v.GetApp().GetSpec().GetJob() != nil {
+		line = fmt.Sprintf("program %s: %d of %d tasks are done, %d run, %d have failed", v.GetApp().GetMeta().GetName(), v.GetDone(), v.GetDesired(), v.GetHealthy(), v.GetFailed())
+	}
+	if v.GetApp().GetUpdating() {
+		old := 0
+		for _, m := range v.GetInstances() {
+			if m.GetMachine().GetInstanceOf().GetRevision() != v.GetApp().GetRevision() {
+				old++
+			}
+		}
+		line += fmt.Sprintf(", %d to be replaced", old)
+	}
+	if p := v.GetApp().GetProblem(); p != "" {
+		line += " (" + p + ")"
+	}
+	return line
+}
+
+func appNames(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.Collect(client.All(ctx, c.Apps.ListApps, &argonv1.ListAppsRequest{}, (*argonv1.ListAppsResponse).GetApps))
+	return completion.RecordNames(list, (*argonv1.AppView).GetApp), err
+}
+
+var appColumns = []output.Column[*argonv1.AppView]{
+	{Name: "name", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(v.GetApp().GetMeta().GetName()) }},
+	{Name: "instances", Value: func(v *argonv1.AppView) output.Cell {
+		c := output.Plain(fmt.Sprintf("%d of %d", v.GetHealthy(), v.GetDesired()))
+		switch {
+		case v.GetApp().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING:
+			c.Text = record.Word(v.GetApp().GetDesired())
+		case v.GetApp().GetSpec().GetJob() != nil:
+			c.Text = fmt.Sprintf("%d of %d done", v.GetDone(), v.GetDesired())
+			if v.GetFailed() > 0 {
+				c = output.Cell{Text: fmt.Sprintf("%s, %d failed", c.Text, v.GetFailed()), Color: output.Red}
+			}
+		case v.GetHealthy() == v.GetDesired():
+			c.Color = output.Green
+		default:
+			c.Color = output.Yellow
+		}
+		return c
+	}},
+	{Name: "image", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(v.GetImage()) }},
+	{Name: "ports", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Plain(workload.FormatPorts(v.GetApp().GetSpec().GetTemplate().GetPorts()))
+	}},
+	{Name: "revision", Value: func(v *argonv1.AppView) output.Cell { return output.Number(v.GetApp().GetRevision()) }},
+	{Name: "problem", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Cell{Text: v.GetApp().GetProblem(), Color: output.Yellow}
+	}},
+}
+
+// Details are shown of a single program only.
+var Details = []output.Column[*argonv1.AppView]{
+	{Name: "command", Value: func(v *argonv1.AppView) output.Cell {
+		c := v.GetApp().GetSpec().GetTemplate().GetContainer()
+		return output.Plain(strings.Join(append(append([]string{}, c.GetCommand()...), c.GetArguments()...), " "))
+	}},
+	{Name: "begins next", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetNextRun())) }},
+	{Name: "began last", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetApp().GetRunStarted())) }},
+	{Name: "ended", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetApp().GetRunEnded())) }},
+	{Name: "memory", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Plain(output.Bytes(v.GetApp().GetSpec().GetTemplate().GetMemoryBytes()))
+	}},
+	{Name: "writable layer", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Plain(output.Bytes(cmp.Or(v.GetApp().GetSpec().GetTemplate().GetContainer().GetWritableLayerBytes(), container.DefaultLayerBytes)))
+	}},
+	{Name: "pids limit", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Number(cmp.Or(v.GetApp().GetSpec().GetTemplate().GetContainer().GetPidsLimit(), container.DefaultPidsLimit))
+	}},
+	{Name: "on update failure", Value: func(v *argonv1.AppView) output.Cell {
+		if action := v.GetApp().GetSpec().GetOnUpdateFailure(); action != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED {
+			return output.Plain(record.Word(action))
+		}
+		return output.Plain("auto")
+	}},
+	{Name: "update deadline", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Plain(output.Duration(apps.UpdateDeadline(v.GetApp().GetSpec())))
+	}},
+	{Name: "volumes", Value: func(v *argonv1.AppView) output.Cell {
+		var list []string
+		for _, volume := range v.GetApp().GetSpec().GetVolumes() {
+			text := volume.GetName() + " at " + volume.GetPath()
+			if volume.GetReadOnly() {
+				text += " (read-only)"
+			}
+			list = append(list, text)
+		}
+		return output.Plain(strings.Join(list, ", "))
+	}},
+	{Name: "shares", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Plain(v.GetApp().GetSpec().GetTemplate().GetContainer().GetMessagingGroup())
+	}},
+	{Name: "allows sharing", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Plain(strings.Join(v.GetApp().GetSpec().GetAllowMessaging(), ", "))
+	}},
+	{Name: "secrets", Value: func(v *argonv1.AppView) output.Cell {
+		var list []string
+		for _, use := range v.GetApp().GetSpec().GetTemplate().GetContainer().GetSecrets() {
+			list = append(list, use.GetName()+" in "+cmp.Or(use.GetVariable(), use.GetPath()))
+		}
+		return output.Plain(strings.Join(list, ", "))
+	}},
+	{Name: "labels", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Plain(output.Labels(v.GetApp().GetMeta().GetLabels()))
+	}},
+	{Name: "protected", Value: func(v *argonv1.AppView) output.Cell { return output.ProtectionCell(v.GetApp().GetMeta()) }},
+	{Name: "changed", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Plain(workload.FormatChange(v.GetApp().GetMeta().GetLastChange()))
+	}},
+	{Name: "created", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Plain(output.Time(v.GetApp().GetMeta().GetCreated()))
+	}},
+	{Name: "id", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(v.GetApp().GetMeta().GetId()) }},
+}
+
+// InstanceSummary is how a copy does.
+func InstanceSummary(v *argonv1.MachineView) output.Cell {
+	if v.GetMachine().GetStatus().GetUnhealthy() {
+		return output.Cell{Text: "unhealthy", Color: output.Red}
+	}
+	return workload.MachineState(v.GetMachine())
+}
+
+// instanceColumns are of one program's copies.
+func instanceColumns(sess *session.Session) []output.Column[*argonv1.MachineView] {
+	type view = *argonv1.MachineView
+	return []output.Column[view]{
+		{Name: "instance", Value: func(v view) output.Cell { return output.Number(v.GetMachine().GetInstanceOf().GetNumber()) }},
+		{Name: "state", Value: InstanceSummary},
+		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetServerName()) }},
+		{Name: "addresses", Value: func(v view) output.Cell { return output.Plain(strings.Join(workload.Addresses(v.GetMachine()), ",")) }},
+		{Name: "revision", Value: func(v view) output.Cell { return output.Number(v.GetMachine().GetInstanceOf().GetRevision()) }},
+		{Name: "for", Value: func(v view) output.Cell {
+			return output.Plain(output.Age(sess.Now(), v.GetMachine().GetStatus().GetSince()))
+		}},
+		{Name: "reason", Value: func(v view) output.Cell { return output.Plain(instanceReason(v.GetMachine().GetStatus())) }},
+	}
+}
+
+// instanceReason returns the reason for a copy's state, or else the error of a failed online resize.
+func instanceReason(s *argonv1.MachineStatus) string {
+	for _, d := range s.GetDiskSizes() {
+		if d.GetError() != "" {
+			return cmp.Or(s.GetReason(), "online resize failed: "+d.GetError())
+		}
+	}
+	return s.GetReason()
+}
+
+// revisionColumns show what a program was. images are their names, by their ids.
+func revisionColumns(images map[string]string) []output.Column[*argonv1.AppRevision] {
+	return []output.Column[*argonv1.AppRevision]{
+		{Name: "revision", Value: func(r *argonv1.AppRevision) output.Cell { return output.Number(r.GetRevision()) }},
+		{Name: "until", Value: func(r *argonv1.AppRevision) output.Cell { return output.Plain(output.Time(r.GetSince())) }},
+		{Name: "command", Value: func(r *argonv1.AppRevision) output.Cell {
+			c := r.GetSpec().GetTemplate().GetContainer()
+			return output.Plain(strings.Join(append(append([]string{}, c.GetCommand()...), c.GetArguments()...), " "))
+		}},
+		{Name: "image", Value: func(r *argonv1.AppRevision) output.Cell {
+			id := r.GetSpec().GetTemplate().GetContainer().GetImageId()
+			return output.Plain(cmp.Or(images[id], id))
+		}},
+		{Name: "given up", Value: func(r *argonv1.AppRevision) output.Cell {
+			return output.Cell{Text: r.GetFailure(), Color: output.Yellow}
+		}},
+	}
+}
+
+// instancesFlag is how many copies there are to be, or "all": one on every server.
+type instancesFlag struct {
+	text       string
+	copies     uint32
+	everywhere bool
+}
+
+func (c *instancesFlag) String() string { return c.text }
+
+func (c *instancesFlag) Type() string { return "N|all" }
+
+func (c *instancesFlag) Set(text string) error {
+	n, err := strconv.ParseUint(text, 10, 32)
+	if err != nil && text != "all" {
+		return fmt.Errorf("%q copies: give a number, or all for one on every server", text)
+	}
+	*c = instancesFlag{text, uint32(n), text == "all"}
+	return nil
+}
+
+func (c *instancesFlag) give(s *argonv1.AppSpec) { s.Instances, s.Everywhere = c.copies, c.everywhere }

@@ -1,0 +1,238 @@
+package app
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/events"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/watch"
+	"github.com/argon-cluster/argon/internal/cli/workload"
+)
+
+// This file: what a program's copies print, and commands in them.
+
+func logsCommand(sess *session.Session) *cobra.Command {
+	req := &argonv1.ReadAppLogRequest{}
+	var since cliflag.Time
+	cmd := &cobra.Command{
+		Use: "logs NAME", Short: "Show what a program's copies print",
+		Long: `Shows what copies have printed, each line with its copy's number. A copy's
+server keeps the last 8 to 16 MiB; those of a lost server are gone.`,
+		Example: "  argon app logs web\n  argon app logs web -f --instance 2\n  argon app logs web --since 10m",
+		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.Flags().BoolVarP(&req.Follow, "follow", "f", false, "go on with new lines")
+	cmd.Flags().Uint32VarP(&req.Lines, "lines", "n", 100, "show the last so many of each copy; 0: all, as with --since")
+	cmd.Flags().Uint32Var(&req.Instance, "instance", 0, "only of this copy, `N`")
+	cmd.Flags().Var(&since, "since", "only what was printed after this `TIME`: how long ago, such as 1h, or a date with or without a time")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		req.Name, req.Since = args[0], since.At(sess.Now())
+		if req.Since != nil && !cmd.Flags().Changed("lines") {
+			req.Lines = 0 // the time says how much
+		}
+		return appLog(ctx, sess, c, req, *f)
+	})
+	return cmd
+}
+
+// appLog prints a program's log. When following, it resumes behind the last line of each copy.
+func appLog(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.ReadAppLogRequest, f output.Format) error {
+	req.Bookmark, req.InstanceSince = req.GetFollow(), map[uint32]*timestamppb.Timestamp{}
+	return watch.Resumable[argonv1.ReadAppLogRequest, argonv1.ReadAppLogResponse]{
+		Open: c.Apps.ReadAppLog, Req: req, Finite: true,
+		Show: func(l *argonv1.ReadAppLogResponse) error {
+			if proto.Size(l) == 0 { // the bookmark
+				return nil
+			}
+			return printAppLine(sess, f, l)
+		},
+		Advance: func(l *argonv1.ReadAppLogResponse) bool {
+			req.Lines = 0
+			if l.GetTime() != nil {
+				req.InstanceSince[l.GetInstance()] = timestamppb.New(l.GetTime().AsTime().Add(time.Nanosecond))
+			}
+			return proto.Size(l) == 0 // a server that sends no bookmark ignores CopySince
+		},
+	}.Run(ctx)
+}
+
+func printAppLine(sess *session.Session, f output.Format, l *argonv1.ReadAppLogResponse) error {
+	if f != output.Table {
+		return events.PrintStreamed(sess, f, map[string]any{
+			"instance": l.GetInstance(), "time": l.GetTime().AsTime(), "line": string(l.GetLine()), "error": l.GetErrorStream(), "missing": l.GetMissing(),
+		})
+	}
+	if l.GetMissing() != "" {
+		_, err := fmt.Fprintf(sess.Err, "%d | what it printed can't be shown: %s\n", l.GetInstance(), l.GetMissing())
+		return err
+	}
+	_, err := fmt.Fprintf(sess.Out, "%d | %s\n", l.GetInstance(), l.GetLine())
+	return err
+}
+
+func execCommand(sess *session.Session) *cobra.Command {
+	start := &argonv1.ExecInAppRequest_Start{}
+	cmd := &cobra.Command{
+		Use: "exec NAME -- COMMAND...", Short: "Run a command in a copy of a program",
+		Long: `Runs a command beside the program, in one of its copies, and ends as that does.
+From a terminal it has one, too.`,
+		Example: "  argon app exec web -- ls /\n  argon app exec db --instance 2 -- sh",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) < 2 {
+				return command.Usagef(cmd, "give the program's NAME, and a COMMAND after --")
+			}
+			return nil
+		},
+		ValidArgsFunction: completion.Args(sess, appNames),
+	}
+	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "in this copy, `N` (default: any that runs)")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		start.Name, start.Command = args[0], args[1:]
+		code, err := execInApp(ctx, sess, c, start, sess.In)
+		if err == nil && code != 0 {
+			return &command.ExitError{Code: int(code)}
+		}
+		return err
+	})
+	return cmd
+}
+
+func attachCommand(sess *session.Session) *cobra.Command {
+	start := &argonv1.ExecInAppRequest_Start{}
+	cmd := &cobra.Command{
+		Use: "attach NAME", Short: "Use the terminal of a program; ctrl-] leaves it",
+		Long: `Shows what a copy prints from now on, and sends it what is typed. The program
+must have a terminal (run --terminal). It goes on when you leave with ctrl-].`,
+		Example: "  argon app run game ./game --terminal\n  argon app attach game",
+		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
+	}
+	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "of this copy, `N` (default: any that runs)")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		ctx, leave := context.WithCancel(ctx)
+		defer leave()
+		start.Name = args[0]
+		typed := sess.In
+		if output.IsTerminal(sess.In) {
+			typed = &leaving{sess.In, leave}
+		}
+		_, err := execInApp(ctx, sess, c, start, typed)
+		return workload.IgnoreDetach(ctx, err)
+	})
+	return cmd
+}
+
+// leaving is a terminal that somebody types at until the key that leaves.
+type leaving struct {
+	io.Reader
+	leave func()
+}
+
+func (l *leaving) Read(p []byte) (int, error) {
+	n, err := l.Reader.Read(p)
+	if i := bytes.IndexByte(p[:n], workload.DetachKey); i >= 0 {
+		l.leave()
+		return i, io.EOF
+	}
+	return n, err
+}
+
+// execInApp runs a command with this process's own output, and what is typed.
+func execInApp(ctx context.Context, sess *session.Session, c *client.Client, start *argonv1.ExecInAppRequest_Start, typed io.Reader) (code int32, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	in, _ := sess.In.(*os.File)
+	if start.Terminal = output.IsTerminal(sess.In) && output.IsTerminal(sess.Out); start.GetTerminal() {
+		old, err := term.MakeRaw(int(in.Fd()))
+		if err != nil {
+			return 0, fmt.Errorf("app exec: setting up the terminal: %w", err)
+		}
+		defer func() { _ = term.Restore(int(in.Fd()), old) }()
+		start.Columns, start.Rows = windowOf(in)
+	}
+	stream := c.Apps.ExecInApp(ctx)
+	defer stream.CloseResponse()
+	var sending sync.Mutex
+	send := func(r *argonv1.ExecInAppRequest) error {
+		sending.Lock()
+		defer sending.Unlock()
+		return stream.Send(r)
+	}
+	if err := send(&argonv1.ExecInAppRequest{Start: start}); err != nil && !errors.Is(err, io.EOF) {
+		return 0, err
+	}
+	if start.GetTerminal() {
+		resized := make(chan os.Signal, 1)
+		signal.Notify(resized, syscall.SIGWINCH)
+		defer signal.Stop(resized)
+		go func() {
+			for {
+				select {
+				case <-resized:
+					columns, rows := windowOf(in)
+					_ = send(&argonv1.ExecInAppRequest{Columns: columns, Rows: rows}) // the call tells why
+				case <-ctx.Done():
+					return
+				}
+			}
+		}()
+	}
+	go typeCommand(typed, send) // a read of the terminal ends with the process
+	for {
+		m, err := stream.Receive()
+		if err != nil {
+			return 0, err
+		}
+		if _, err := output.Raw(sess.Out).Write(m.GetOutput()); err != nil {
+			return 0, err
+		}
+		if _, err := output.Raw(sess.Err).Write(m.GetErrorOutput()); err != nil {
+			return 0, err
+		}
+		if m.GetEnded() {
+			return m.GetCode(), nil
+		}
+	}
+}
+
+func windowOf(f *os.File) (columns, rows uint32) {
+	w, h, err := term.GetSize(int(f.Fd()))
+	if err != nil {
+		return 80, 24
+	}
+	return uint32(w), uint32(h)
+}
+
+func typeCommand(in io.Reader, send func(*argonv1.ExecInAppRequest) error) {
+	buf := make([]byte, 16<<10)
+	for {
+		n, err := in.Read(buf)
+		if n > 0 && send(&argonv1.ExecInAppRequest{Input: bytes.Clone(buf[:n])}) != nil {
+			return
+		}
+		if err != nil {
+			_ = send(&argonv1.ExecInAppRequest{InputEnds: true})
+			return
+		}
+	}
+}

@@ -1,0 +1,427 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
+	"github.com/argon-cluster/argon/internal/cli/network"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/secret"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/workload"
+)
+
+// This file: `argon app run` and `argon app update`.
+
+func runCommand(sess *session.Session) *cobra.Command {
+	var flags appFlags
+	var wait cliflag.Wait
+	req := &argonv1.CreateAppRequest{Spec: &argonv1.AppSpec{}}
+	cmd := &cobra.Command{
+		Use:   "run NAME [FILE] [-- ARGUMENT...]",
+		Short: "Run a program in one copy or several, and keep it running",
+		Long: `Runs copies of a program in containers, on servers that the cluster chooses. One
+that ends is started again, and if its server is lost, elsewhere: of each copy
+there is never more than one.
+
+` + workload.AppSources + `
+
+Copies are in the network "default" unless others are named. The program's name
+leads to all of them there, NAME-1 to the first.
+
+A volume is given as NAME:PATH[:ro|:rw], and is created if needed. After a comma
+may follow size=SIZE (10GiB), replicas=N (2), local for one that stays on its
+server, class=CLASS and only-on=KEY=VALUE for the disks and servers that may
+keep it, xfs instead of ext4, and ro for one that is only read. With {instance} in
+its name, such as data-{instance}:/data, each copy has one: it stands for the copy's
+number, also in arguments and in the values of --env.`,
+		Example: `  argon app run web --image nginx:1.27 --instances 3 --publish 80:80
+  argon app run counter ./counter --instances all
+  argon app run db --image postgres:16 --singleton \
+      --volume dbdata:/var/lib/postgresql/data \
+      --env-secret POSTGRES_PASSWORD=db-password
+  argon app run render ./render --job --tasks 500 --parallel 40 --retries 3
+  argon app run nightly ./report --schedule "0 3 * * *" --time-zone Europe/Berlin`,
+		Args:              workload.AppArgs,
+		ValidArgsFunction: completion.ThenFiles(sess, nil),
+	}
+	f := cliflag.AddFormat(cmd)
+	flags.add(sess, cmd)
+	wait.Add(cmd)
+	cliflag.AddLabels(cmd, &req.Labels)
+	cliflag.AddProtection(cmd, &req.DeletionProtection)
+	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
+		if flags.source(cmd, args) == "" {
+			return command.Usagef(cmd, "say what it runs: --image IMAGE, or a FILE")
+		}
+		return flags.read(cmd, args, req.GetSpec())
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		req.Name = args[0]
+		image, imported, err := imagecmd.ResolveApp(ctx, sess, c, flags.source(cmd, args), args[0])
+		if err != nil {
+			return err
+		}
+		req.Spec.Template.Container.ImageId = image
+		if _, err := session.CallWithProgress(ctx, sess, "making program "+req.GetName(), c.Apps.CreateApp, req); err != nil {
+			imagecmd.RemoveUnused(ctx, sess, c, imported)
+			return err
+		}
+		return awaitApp(ctx, sess, c, req.GetName(), wait, *f)
+	})
+	return cmd
+}
+
+func updateCommand(sess *session.Session) *cobra.Command {
+	var flags appFlags
+	var remove removeFlags
+	var labels cliflag.Labels
+	var wait cliflag.Wait
+	cmd := &cobra.Command{
+		Use:   "update NAME [FILE] [-- ARGUMENT...]",
+		Short: "Make a program another one, copy by copy",
+		Long: `Changes the given settings and keeps the others. --volume, --publish, --network,
+--env, --secret, --env-secret and --on-label add an entry or change the entry
+with the same name; --unpublish and the --remove-* flags remove one.
+
+Copies are replaced one at a time, each after the previous one is healthy. If a
+new copy exits or misses --update-deadline, a program without volumes is rolled
+back. A program with volumes is not: its update pauses until the copy is healthy
+or you run "argon app rollback". --on-update-failure overrides this. With
+--timeout, the command keeps waiting for a paused update.
+
+` + workload.AppSources,
+		Example: `  argon app update web --image nginx:1.28
+  argon app update counter ./counter
+  argon app update web --memory 512MiB --env MODE=fast
+  argon app update db --volume logs:/logs --remove-volume scratch
+  argon app update db --image postgres:17 --update-deadline 30m`,
+		Args:              workload.AppArgs,
+		ValidArgsFunction: completion.ThenFiles(sess, appNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	flags.add(sess, cmd)
+	remove.add(cmd)
+	labels.Add(cmd)
+	cliflag.AddProtectionChange(cmd)
+	wait.Add(cmd)
+	req := &argonv1.SetAppRequest{}
+	cmd.PreRunE = func(cmd *cobra.Command, args []string) (err error) {
+		if req.Labels, req.RemoveLabels, err = labels.Read(cmd); err != nil {
+			return err
+		}
+		// Find syntax errors before anything is imported. The program may already have a health check.
+		scratch := &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{Health: &argonv1.HealthCheck{}}}}
+		return flags.read(cmd, args, scratch)
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
+		networks, err := networkNamesByID(ctx, c)
+		if err != nil {
+			return err
+		}
+		image, imported := "", ""
+		if source := flags.source(cmd, args); source != "" {
+			if image, imported, err = imagecmd.ResolveApp(ctx, sess, c, source, args[0]); err != nil {
+				return err
+			}
+		}
+		req.Name, req.DeletionProtection = args[0], cliflag.ProtectionChange(cmd)
+		var volumes []*argonv1.AppVolume
+		revision, err := setApp(ctx, c, req, func(s *argonv1.AppSpec) error {
+			if image != "" {
+				s.Template.Container.ImageId = image
+			}
+			volumes = slices.Clone(s.GetVolumes())
+			return editApp(cmd, args, &flags, &remove, s, networks)
+		})
+		if err != nil {
+			imagecmd.RemoveUnused(ctx, sess, c, imported)
+			return err
+		}
+		v, err := Follow(ctx, sess, c, args[0], revision, wait)
+		if err == nil && !wait.NoWait {
+			err = ResizeVolumes(ctx, c, append(changedSizes(volumes, v), failedResizes(flags.volumes, v)...))
+		}
+		if err != nil {
+			return err
+		}
+		return output.PrintOne(sess.Out, *f, v, appColumns)
+	})
+	return cmd
+}
+
+// appFlags say what a program is to be.
+type appFlags struct {
+	image                   string
+	copies                  instancesFlag
+	one, readOnly, terminal bool
+	ports, networks, env    []string
+	volumes                 []string
+	memory, layer           cliflag.WholeSize
+	cpus, pidsLimit         uint32
+	cpuCap                  workload.CPUCap
+	cpuWeight, least        uint32
+	networkRate             cliflag.ByteSize
+	user, workDir, zone     string
+	serverLabels            map[string]string
+	secrets, envSecrets     []string
+	reloadSignal, share     string
+	allowShare, denyShare   []string
+	health                  string
+	job, pin, mayMove       bool
+	priority                string
+	tasks                   argonv1.Job // what needs no reading
+	taskTime                time.Duration
+	healthEvery, stopWithin time.Duration
+	updateDeadline          time.Duration
+	onUpdateFailure         string
+}
+
+func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
+	p.memory = cliflag.MemorySize(256 << 20)
+	f := cmd.Flags()
+	f.StringVar(&p.image, "image", "", "run this image, `IMAGE|FILE`")
+	f.Var(&p.copies, "instances", "how many run, or all for one on every server (default 1)")
+	f.BoolVar(&p.one, "singleton", false, "there is one copy, and never more; it is called as the program is")
+	f.StringArrayVarP(&p.ports, "publish", "p", nil, "reach the copies' `PORT` at every server's address, such as 8080:80 or 53:53/udp; repeated")
+	f.StringArrayVarP(&p.env, "env", "e", nil, "set this variable for it, `NAME=VALUE`; repeated")
+	f.StringVar(&p.reloadSignal, "reload-signal", "", "tell copies by a `SIGNAL`, such as SIGHUP, when secrets in files are set anew, instead of replacing them")
+	secret.AddFlags(cmd, &p.secrets, &p.envSecrets)
+	f.StringArrayVar(&p.volumes, "volume", nil, "mount this `VOLUME`, such as data:/var/data,size=20GiB; repeated")
+	f.StringArrayVar(&p.networks, "network", nil, "be in this network, `NAME[,ip=IP]`; repeated (default: the one called default)")
+	f.Var(&p.memory, "memory", "for each copy; one that takes more is ended")
+	p.layer = cliflag.WholeSize{Bytes: container.DefaultLayerBytes, Bare: "GiB"}
+	f.Var(&p.layer, "writable-layer", "limit the data that each copy can write outside its volumes; 0 means the default")
+	f.Uint32Var(&p.pidsLimit, "pids-limit", container.DefaultPidsLimit, "limit each copy to `N` processes and threads, at least 32; 0 means the default")
+	f.Uint32Var(&p.cpus, "cpus", 0, "set so many processors aside for each copy, `N`")
+	f.Var(&p.cpuCap, "cpu-cap", "at most so much of the processors for each copy, such as 50% of one; 0: no limit")
+	f.Uint32Var(&p.cpuWeight, "cpu-weight", 0, "against others when processors are short, 1 to 10000; usual is 100")
+	f.Var(&p.networkRate, "network-rate", "at most so many bytes per second each way, for each copy; 0: no limit")
+	f.Uint32Var(&p.least, "min-available", 0, "so many copies run while others are replaced or moved, `N` (default: all but one, or but a tenth)")
+	f.StringVar(&p.user, "user", "", "run it as this `USER[:GROUP]` (default: the image's)")
+	f.StringVar(&p.workDir, "workdir", "", "begin in this `DIR` (default: the image's)")
+	f.BoolVar(&p.terminal, "terminal", false, "give it a terminal, which app attach leads to")
+	f.BoolVar(&p.readOnly, "read-only", false, "it may write to its volumes and /tmp only")
+	f.StringVar(&p.share, "messaging-group", "", "join the messaging group of this `PROGRAM`, which must allow that with --allow-messaging")
+	f.StringSliceVar(&p.allowShare, "allow-messaging", nil, "allow this `PROGRAM` to join the messaging group with --messaging-group; repeated")
+	f.StringSliceVar(&p.denyShare, "deny-messaging", nil, "withdraw --allow-messaging from this `PROGRAM`; repeated")
+	f.StringVar(&p.zone, "zone", "", "only on servers of this `ZONE`")
+	f.StringToStringVar(&p.serverLabels, "on-label", nil, "only on servers with this label, `KEY=VALUE`; repeated")
+	f.BoolVar(&p.pin, "pin", false, "never move a copy so that servers are evenly full")
+	f.BoolVar(&p.mayMove, "may-move", false, "restart copies elsewhere for that, whatever the cluster's settings say")
+	f.StringVar(&p.priority, "priority", workload.DefaultPriority, "what runs when there is not room for all: low, ordinary, high or highest")
+	f.StringVar(&p.health, "health", "", "ask each copy how it is: http:PORT/PATH, tcp:PORT or run:COMMAND; `QUESTION`")
+	f.DurationVar(&p.healthEvery, "health-interval", 0, "ask this often (default 5s)")
+	f.DurationVar(&p.stopWithin, "stop-timeout", 0, "how long a copy may take to end before it is ended (default 10s)")
+	f.DurationVar(&p.updateDeadline, "update-deadline", 0, "time for each new copy to become healthy during an update (default 2m)")
+	f.StringVar(&p.onUpdateFailure, "on-update-failure", "", "`ACTION` after a failed update: rollback, pause or auto (default: auto, which pauses if the program has volumes)")
+	completion.Words(cmd, "on-update-failure", "auto", "rollback", "pause")
+	f.BoolVar(&p.job, "job", false, "it ends by itself: run it once, in tasks")
+	f.Uint32Var(&p.tasks.Tasks, "tasks", 1, "how many tasks a job has; each finds its number in ARGON_INSTANCE")
+	f.Uint32Var(&p.tasks.Parallel, "parallel", 0, "how many of them run at the same time; 0: all")
+	f.Uint32Var(&p.tasks.Retries, "retries", 0, "how often a task is tried again that fails")
+	f.DurationVar(&p.taskTime, "task-timeout", 0, "end a task that takes longer than this")
+	f.StringVar(&p.tasks.Schedule, "schedule", "", "begin the job at this `TIME`, as cron writes it: \"0 3 * * *\"")
+	f.StringVar(&p.tasks.TimeZone, "time-zone", "", "the time zone of that, such as Europe/Berlin (default UTC)")
+	f.BoolVar(&p.tasks.Replace, "replace", false, "if its last run still goes on then, end that; else the new one is left out")
+	completion.Flag(sess, cmd, "image", completion.ImageNames)
+	completion.Flag(sess, cmd, "network", completion.NetworkNames)
+	completion.Flag(sess, cmd, "messaging-group", appNames)
+	completion.Flag(sess, cmd, "allow-messaging", appNames)
+	completion.Flag(sess, cmd, "deny-messaging", appNames)
+	cmd.MarkFlagsMutuallyExclusive("singleton", "instances")
+	cmd.MarkFlagsMutuallyExclusive("pin", "may-move")
+	completion.Words(cmd, "priority", "low", workload.DefaultPriority, "high", "highest")
+}
+
+// source is what the program's image is made of; empty: nothing was said.
+func (p *appFlags) source(cmd *cobra.Command, args []string) string {
+	if at := cmd.ArgsLenAtDash(); at >= 0 {
+		args = args[:at]
+	}
+	if len(args) > 1 {
+		return imagecmd.FileSource(args[1])
+	}
+	return p.image
+}
+
+// read writes what was given into a spec.
+func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (err error) {
+	if s.Template == nil {
+		s.Template = &argonv1.MachineSpec{}
+	}
+	if s.Template.Container == nil {
+		s.Template.Container = &argonv1.Container{}
+	}
+	given, of, c := cmd.Flags().Changed, s.GetTemplate(), s.GetTemplate().GetContainer()
+	if at := cmd.ArgsLenAtDash(); at >= 0 {
+		c.Arguments = args[at:]
+	}
+	set := func(flag string, do func()) {
+		if given(flag) {
+			do()
+		}
+	}
+	set("instances", func() { p.copies.give(s) })
+	set("singleton", func() { s.Singleton, s.Instances = p.one, 1 })
+	set("env", func() { c.Environment = mergeEnv(c.GetEnvironment(), p.env) })
+	set("memory", func() { of.MemoryBytes = p.memory.Bytes })
+	set("writable-layer", func() { c.WritableLayerBytes = p.layer.Bytes })
+	set("pids-limit", func() { c.PidsLimit = p.pidsLimit })
+	set("cpus", func() { of.Cpus = p.cpus })
+	set("user", func() { c.User = p.user })
+	set("workdir", func() { c.WorkDir = p.workDir })
+	set("messaging-group", func() { c.MessagingGroup = p.share })
+	set("allow-messaging", func() {
+		s.AllowMessaging = slices.Compact(slices.Sorted(slices.Values(slices.Concat(s.GetAllowMessaging(), p.allowShare))))
+	})
+	set("deny-messaging", func() {
+		s.AllowMessaging = slices.DeleteFunc(s.GetAllowMessaging(), func(name string) bool { return slices.Contains(p.denyShare, name) })
+	})
+	set("terminal", func() { c.Terminal = p.terminal })
+	set("read-only", func() { c.ReadOnly = p.readOnly })
+	set("zone", func() { s.Zone = p.zone })
+	set("on-label", func() { proto.Merge(s, &argonv1.AppSpec{ServerLabels: p.serverLabels}) })
+	set("update-deadline", func() { s.UpdateDeadline = durationpb.New(p.updateDeadline) })
+	set("stop-timeout", func() { of.StopTimeout = durationpb.New(p.stopWithin) })
+	set("min-available", func() { s.MinAvailable = p.least })
+	set("pin", func() { of.Rebalance = workload.MovesIf(p.pin, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER) })
+	set("may-move", func() { of.Rebalance = workload.MovesIf(p.mayMove, argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS) })
+	if given("priority") {
+		if of.Priority, err = workload.ParsePriority(p.priority); err != nil {
+			return command.Usagef(cmd, "--priority %s: %v", p.priority, err)
+		}
+	}
+	if given("on-update-failure") {
+		if s.OnUpdateFailure, err = cliflag.ParseEnum[argonv1.OnUpdateFailure](strings.TrimSuffix(p.onUpdateFailure, "auto"), "rollback, pause or auto"); err != nil {
+			return command.Usagef(cmd, "--on-update-failure %s: %v", p.onUpdateFailure, err)
+		}
+	}
+	limits := proto.CloneOf(of.GetLimits())
+	if limits == nil {
+		limits = &argonv1.Limits{}
+	}
+	set("cpu-cap", func() { limits.CpuPercent = uint32(p.cpuCap) })
+	set("cpu-weight", func() { limits.CpuWeight = p.cpuWeight })
+	set("network-rate", func() { limits.NetworkBytesPerSecond = uint64(p.networkRate) })
+	if of.Limits = limits; proto.Equal(limits, &argonv1.Limits{}) {
+		of.Limits = nil
+	}
+	if p.job || p.tasks.GetSchedule() != "" || s.GetJob() != nil {
+		p.readJob(given, s)
+	}
+	if given("reload-signal") {
+		c.ReloadSignal = p.reloadSignal
+	}
+	if err := cmp.Or(p.addLists(s), p.readHealth(given, c)); err != nil {
+		return command.Usagef(cmd, "%v", err)
+	}
+	return nil
+}
+
+// readHealth changes the health check, its interval, or both.
+func (p *appFlags) readHealth(given func(string) bool, c *argonv1.Container) (err error) {
+	every := c.GetHealth().GetInterval().AsDuration()
+	if given("health-interval") {
+		every = p.healthEvery
+	}
+	switch {
+	case given("health"):
+		c.Health, err = parseHealth(p.health, every)
+	case !given("health-interval"):
+	case c.GetHealth() == nil:
+		return errors.New("--health-interval needs a health check: add --health")
+	default:
+		c.Health.Interval = durationpb.New(every)
+	}
+	return err
+}
+
+// readJob writes what was given of a job.
+func (p *appFlags) readJob(given func(string) bool, s *argonv1.AppSpec) {
+	if s.Job == nil {
+		s.Job = &argonv1.Job{}
+	}
+	for flag, do := range map[string]func(){
+		"tasks":        func() { s.Job.Tasks = p.tasks.GetTasks() },
+		"parallel":     func() { s.Job.Parallel = p.tasks.GetParallel() },
+		"retries":      func() { s.Job.Retries = p.tasks.GetRetries() },
+		"task-timeout": func() { s.Job.TimeLimit = durationpb.New(p.taskTime) },
+		"schedule":     func() { s.Job.Schedule = p.tasks.GetSchedule() },
+		"time-zone":    func() { s.Job.TimeZone = p.tasks.GetTimeZone() },
+		"replace":      func() { s.Job.Replace = p.tasks.GetReplace() },
+	} {
+		if given(flag) {
+			do()
+		}
+	}
+}
+
+// addLists adds the entries of the list flags to s.
+func (p *appFlags) addLists(s *argonv1.AppSpec) error {
+	ports, errPorts := workload.ParsePorts(p.ports)
+	networks, errNetworks := network.ParseInterfaces(p.networks)
+	volumes, errVolumes := workload.ParseAppVolumes(p.volumes, s.GetVolumes()...)
+	files, errFiles := secret.ParseFiles(p.secrets)
+	variables, errVariables := secret.ParseVariables(p.envSecrets)
+	if err := cmp.Or(errPorts, errNetworks, errVolumes, errFiles, errVariables); err != nil {
+		return err
+	}
+	s.Volumes = cliflag.AddEntries(s.GetVolumes(), volumes, (*argonv1.AppVolume).GetName)
+	s.Template.Ports = cliflag.AddEntries(s.Template.GetPorts(), ports, portKey)
+	s.Template.Networks = cliflag.AddEntries(s.Template.GetNetworks(), networks, (*argonv1.NetworkInterface).GetNetworkId)
+	s.Template.Container.Secrets = cliflag.AddEntries(s.Template.Container.GetSecrets(), append(files, variables...), SecretKey)
+	return nil
+}
+
+// mergeEnv sets variables among others.
+func mergeEnv(has, set []string) []string {
+	for _, e := range set {
+		name, _, _ := strings.Cut(e, "=")
+		has = slices.DeleteFunc(has, func(old string) bool { return strings.HasPrefix(old, name+"=") })
+		has = append(has, e)
+	}
+	return has
+}
+
+// parseHealth reads http:PORT/PATH, tcp:PORT or run:COMMAND; nothing is no question.
+func parseHealth(text string, every time.Duration) (*argonv1.HealthCheck, error) {
+	if text == "" {
+		return nil, nil
+	}
+	h := &argonv1.HealthCheck{}
+	if every > 0 {
+		h.Interval = durationpb.New(every)
+	}
+	way, rest, _ := strings.Cut(text, ":")
+	if way == "run" && rest != "" {
+		h.Command = []string{"/bin/sh", "-c", rest}
+		return h, nil
+	}
+	port, path, _ := strings.Cut(rest, "/")
+	n, err := strconv.ParseUint(port, 10, 16)
+	if err != nil || n == 0 || way != "http" && (way != "tcp" || path != "") {
+		return nil, fmt.Errorf("--health %q is none of http:PORT/PATH, tcp:PORT and run:COMMAND", text)
+	}
+	if h.Port = uint32(n); way == "http" {
+		h.HttpPath = "/" + path
+	}
+	return h, nil
+}

@@ -1,0 +1,160 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/workload"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// This file has the flags of `argon app update` that remove list entries, and the wait for
+// resized volumes.
+
+// removeFlags name the entries to remove from a program's lists.
+type removeFlags struct {
+	volumes, ports, networks, env, secrets, envSecrets, serverLabels []string
+}
+
+func (r *removeFlags) add(cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.StringArrayVar(&r.volumes, "remove-volume", nil, "unmount the volume with this `NAME|PATH` and keep its data; repeatable")
+	f.StringArrayVar(&r.ports, "unpublish", nil, "stop publishing this cluster `PORT[/udp]`; repeatable")
+	f.StringArrayVar(&r.networks, "remove-network", nil, "leave the network with this `NAME`; repeatable")
+	f.StringArrayVar(&r.env, "remove-env", nil, "remove the environment variable with this `NAME`; repeatable")
+	f.StringArrayVar(&r.secrets, "remove-secret", nil, "remove the secret file with this `SECRET|PATH`; repeatable")
+	f.StringArrayVar(&r.envSecrets, "remove-env-secret", nil, "remove the secret environment variable with this `NAME`; repeatable")
+	f.StringArrayVar(&r.serverLabels, "remove-on-label", nil, "stop requiring the server label with this `KEY`; repeatable")
+}
+
+// apply removes the entries from s, whose networks must be given by name. An entry that s does not
+// have is an error.
+func (r *removeFlags) apply(s *argonv1.AppSpec) error {
+	of, c := s.GetTemplate(), s.GetTemplate().GetContainer()
+	return cmp.Or(
+		cliflag.RemoveEntries(&s.Volumes, "remove-volume", r.volumes, func(v *argonv1.AppVolume) []string { return []string{v.GetName(), v.GetPath()} }),
+		cliflag.RemoveEntries(&of.Ports, "unpublish", r.ports, func(p *argonv1.PublishedPort) []string {
+			return []string{strings.TrimSuffix(portKey(p), "/tcp"), portKey(p), workload.FormatPorts([]*argonv1.PublishedPort{p})}
+		}),
+		cliflag.RemoveEntries(&of.Networks, "remove-network", r.networks, func(n *argonv1.NetworkInterface) []string { return []string{n.GetNetworkId()} }),
+		cliflag.RemoveEntries(&c.Environment, "remove-env", r.env, func(e string) []string { return []string{envKey(e)} }),
+		cliflag.RemoveEntries(&c.Secrets, "remove-secret", r.secrets, func(u *argonv1.SecretRef) []string {
+			if u.GetVariable() != "" {
+				return nil
+			}
+			return []string{u.GetName(), u.GetPath()}
+		}),
+		cliflag.RemoveEntries(&c.Secrets, "remove-env-secret", r.envSecrets, func(u *argonv1.SecretRef) []string { return []string{u.GetVariable()} }),
+		cliflag.RemoveKeys(s.GetServerLabels(), "remove-on-label", r.serverLabels),
+	)
+}
+
+func portKey(p *argonv1.PublishedPort) string {
+	if p.GetUdp() {
+		return fmt.Sprintf("%d/udp", p.GetClusterPort())
+	}
+	return fmt.Sprintf("%d/tcp", p.GetClusterPort())
+}
+
+func envKey(variable string) string {
+	name, _, _ := strings.Cut(variable, "=")
+	return name
+}
+
+// SecretKey returns the environment variable or the file in which a copy finds a secret.
+func SecretKey(u *argonv1.SecretRef) string {
+	return cmp.Or(u.GetVariable(), path.Clean(cmp.Or(u.GetPath(), apps.SecretsDir+"/"+u.GetName())))
+}
+
+// editApp applies the flags of `app update` to s. networks maps network IDs to names.
+func editApp(cmd *cobra.Command, args []string, flags *appFlags, remove *removeFlags, s *argonv1.AppSpec, networks map[string]string) error {
+	for _, n := range s.GetTemplate().GetNetworks() {
+		n.NetworkId = cmp.Or(networks[n.GetNetworkId()], n.GetNetworkId())
+	}
+	if err := remove.apply(s); err != nil {
+		return fmt.Errorf("program %s: %w", args[0], err)
+	}
+	if err := flags.read(cmd, args, s); err != nil {
+		return err
+	}
+	if len(remove.networks) > 0 && len(s.GetTemplate().GetNetworks()) == 0 {
+		return fmt.Errorf("program %s needs at least one network: add another with --network", args[0])
+	}
+	return nil
+}
+
+// networkNamesByID maps the ID of each network to its name.
+func networkNamesByID(ctx context.Context, c *client.Client) (map[string]string, error) {
+	list, err := query.Collect(client.All(ctx, c.Networks.ListNetworks, &argonv1.ListNetworksRequest{}, (*argonv1.ListNetworksResponse).GetNetworks))
+	names := map[string]string{}
+	for _, v := range list {
+		names[v.GetNetwork().GetMeta().GetId()] = v.GetNetwork().GetMeta().GetName()
+	}
+	return names, err
+}
+
+// AwaitVolumeGrowth waits for the volumes whose size has changed since the program had the volumes
+// before, and returns the error of a failed resize. The controller starts these resizes itself.
+func AwaitVolumeGrowth(ctx context.Context, c *client.Client, before []*argonv1.AppVolume, now *argonv1.AppView) error {
+	return ResizeVolumes(ctx, c, changedSizes(before, now))
+}
+
+// changedSizes returns a request for each volume whose size differs from its size in before.
+func changedSizes(before []*argonv1.AppVolume, now *argonv1.AppView) []*argonv1.ResizeVolumeRequest {
+	var resizes []*argonv1.ResizeVolumeRequest
+	for _, v := range now.GetApp().GetSpec().GetVolumes() {
+		resized := slices.ContainsFunc(before, func(old *argonv1.AppVolume) bool {
+			return old.GetName() == v.GetName() && old.GetSizeBytes() != v.GetSizeBytes()
+		})
+		if !resized || v.GetSizeBytes() == 0 {
+			continue
+		}
+		for _, m := range now.GetInstances() {
+			if name := apps.VolumeName(v, m.GetMachine().GetInstanceOf().GetNumber()); slices.Contains(m.GetVolumeNames(), name) {
+				resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: name, SizeBytes: v.GetSizeBytes()})
+			}
+		}
+	}
+	return resizes
+}
+
+// failedResizes returns a request for each volume that a --volume flag gives a size for, and whose
+// online resize to that size has failed. Repeating a failed command must not report success only
+// because the spec already has the size.
+func failedResizes(volumeFlags []string, now *argonv1.AppView) []*argonv1.ResizeVolumeRequest {
+	var resizes []*argonv1.ResizeVolumeRequest
+	volumes, _ := workload.ParseAppVolumes(volumeFlags) // the update has already parsed them
+	for _, v := range volumes {
+		for _, m := range now.GetInstances() {
+			name := apps.VolumeName(v, m.GetMachine().GetInstanceOf().GetNumber())
+			failed := slices.ContainsFunc(m.GetMachine().GetStatus().GetDiskSizes(), func(d *argonv1.DiskSize) bool {
+				i := slices.Index(m.GetMachine().GetSpec().GetVolumeIds(), d.GetVolumeId())
+				return i >= 0 && i == slices.Index(m.GetVolumeNames(), name) && d.GetError() != "" && d.GetSizeBytes() == v.GetSizeBytes()
+			})
+			if failed {
+				resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: name, SizeBytes: v.GetSizeBytes()})
+			}
+		}
+	}
+	return resizes
+}
+
+// ResizeVolumes grows volumes one after the other, and stops at the first failure.
+func ResizeVolumes(ctx context.Context, c *client.Client, resizes []*argonv1.ResizeVolumeRequest) error {
+	for _, req := range resizes {
+		if _, err := client.Call(ctx, c.Volumes.ResizeVolume, req); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,97 @@
+package app
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/secret"
+	"github.com/argon-cluster/argon/internal/cli/workload"
+)
+
+func TestParseVolumeModes(t *testing.T) {
+	for spec, want := range map[string]string{
+		"d:/data":             "/data false",
+		"d:/data:rw":          "/data false",
+		"d:/data:ro":          "/data true",
+		"d:/data,ro":          "/data true",
+		"d:/data:ro,size=1G":  "/data true",
+		"d:/data:z":           "unknown mode",
+		"d:/data:":            "unknown mode",
+		"d:/data:ro:z":        "unknown mode",
+		"d:/data:ro,z":        "unknown option",
+		"d:/data:ro,rw":       "exclude each other",
+		"d:/data,class=a:ro":  "must directly follow the path",
+		"d:/data,ro=false":    "takes no value",
+		"d:/data,local=false": "takes no value",
+		"/srv/d:/data":        "host directory",
+		"./d:/data":           "host directory",
+		"d::ro":               "want NAME:PATH",
+	} {
+		list, err := workload.ParseAppVolumes([]string{spec})
+		got := fmt.Sprint(err)
+		if err == nil {
+			got = fmt.Sprint(list[0].GetPath(), " ", list[0].GetReadOnly())
+		}
+		if !strings.Contains(got, want) {
+			t.Errorf("--volume %s: got %q, want %q", spec, got, want)
+		}
+	}
+	for spec, want := range map[string]string{"k:/etc/k:ro": "/etc/k", "k:/etc/k:rw": "", "k:/etc/k:0400": "", "k:ro": ""} {
+		uses, err := secret.ParseFiles([]string{spec})
+		if (err == nil) != (want != "") || err == nil && uses[0].GetPath() != want {
+			t.Errorf("--secret %s: got %v, %v, want path %q", spec, uses, err, want)
+		}
+	}
+}
+
+func TestWaitForSlowUpdate(t *testing.T) {
+	start := time.Now()
+	for _, tt := range []struct {
+		name                      string
+		deadline, timeout, waited time.Duration
+		paused                    bool
+		wantErr                   string
+	}{
+		{name: "within the deadline", deadline: time.Hour, waited: 50 * time.Minute},
+		{name: "paused", paused: true, wantErr: "not rolled back"},
+		{name: "paused, within the timeout", paused: true, timeout: 10 * time.Minute, waited: 5 * time.Minute},
+		{name: "paused, after the timeout", paused: true, timeout: 10 * time.Minute, waited: 11 * time.Minute, wantErr: "after 10m"},
+	} {
+		v := &argonv1.AppView{Desired: 1, App: &argonv1.App{
+			Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Updating: true, UpdatePaused: tt.paused, Spec: &argonv1.AppSpec{UpdateDeadline: durationpb.New(tt.deadline)},
+		}}
+		w := &appWait{name: "db", flags: cliflag.Wait{Timeout: tt.timeout}, begun: start, changed: start, looks: howAppDoes(v)}
+		done, err := w.judge(v, start.Add(tt.waited))
+		if done || (err != nil) != (tt.wantErr != "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%s: judge = %v, %v, want error %q", tt.name, done, err, tt.wantErr)
+		}
+	}
+}
+
+// A failed online resize stays visible, and repeating the command checks it again.
+func TestFailedResizeIsReportedAgain(t *testing.T) {
+	status := &argonv1.MachineStatus{DiskSizes: []*argonv1.DiskSize{
+		{VolumeId: "id-a", SizeBytes: 2 << 30},
+		{VolumeId: "id-b", SizeBytes: 2 << 30, Error: "no resize2fs"},
+	}}
+	view := &argonv1.AppView{Instances: []*argonv1.MachineView{{
+		VolumeNames: []string{"a", "b-1"},
+		Machine: &argonv1.Machine{
+			InstanceOf: &argonv1.InstanceOf{Number: 1}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"id-a", "id-b"}}, Status: status,
+		},
+	}}}
+	for flag, want := range map[string]int{"b-{instance}:/b,size=2GiB": 1, "b-{instance}:/b": 0, "a:/a,size=2GiB": 0} {
+		if got := failedResizes([]string{flag}, view); len(got) != want {
+			t.Errorf("--volume %s: got resizes %v, want %d", flag, got, want)
+		}
+	}
+	if got := instanceReason(status); !strings.Contains(got, "no resize2fs") {
+		t.Errorf("reason = %q, want the resize error", got)
+	}
+}

@@ -1,0 +1,88 @@
+package apply
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/apply"
+)
+
+// ignoredFields returns warnings about the creation-only fields (see onlyNew) of documents whose
+// objects exist. It must be called after plan, which resolves the documents' references.
+func (p *State) ignoredFields(documents []*apply.Document) (warnings []string) {
+	for _, d := range documents {
+		var fields creationFields
+		switch have := p.things[d.String()].(type) {
+		case *argonv1.CreateVolumeRequest:
+			fields = p.volumeCreationFields(d.Request.(*argonv1.CreateVolumeRequest))
+		case *argonv1.CreateMachineRequest:
+			fields = p.machineCreationFields(have, d.Request.(*argonv1.CreateMachineRequest))
+		}
+		if len(fields.different) > 0 {
+			warnings = append(warnings, fmt.Sprintf("%s exists, so changes to these creation-only fields are not applied: %s", d, strings.Join(fields.different, ", ")))
+		}
+		if len(fields.unknown) > 0 {
+			warnings = append(warnings, fmt.Sprintf("%s exists, so these creation-only fields are neither compared nor applied: %s", d, strings.Join(fields.unknown, ", ")))
+		}
+	}
+	return warnings
+}
+
+// creationFields names the creation-only fields of a document that differ from the object, and the
+// fields whose original value the API does not return.
+type creationFields struct{ different, unknown []string }
+
+func addIf(list *[]string, field string, condition bool) {
+	if condition && !slices.Contains(*list, field) {
+		*list = append(*list, field)
+	}
+}
+
+func (p *State) volumeCreationFields(want *argonv1.CreateVolumeRequest) (f creationFields) {
+	v := p.volumes[want.GetName()]
+	addIf(&f.different, "image", p.otherImage(v, want.GetImage()))
+	addIf(&f.different, "on", want.GetOn() != "" && want.GetOn() != p.names["server "+record.Home(v)])
+	addIf(&f.different, "trust", want.GetTrust() && !record.Trusted(v))
+	addIf(&f.unknown, "snapshotVolume", want.GetSnapshotVolume() != "")
+	addIf(&f.unknown, "snapshot", want.GetSnapshot() != "")
+	return f
+}
+
+func (p *State) machineCreationFields(have, want *argonv1.CreateMachineRequest) (f creationFields) {
+	var disk *argonv1.Volume // the disk that was created with the machine
+	for _, name := range have.GetSpec().GetVolumeIds() {
+		if v := p.volumes[name]; v.GetOwnerMachineId() != "" && !p.auxiliary[name] {
+			disk = cmp.Or(disk, v)
+		}
+	}
+	addIf(&f.different, "image", p.otherImage(disk, want.GetImage()))
+	addIf(&f.different, "storage", otherStorage(disk, want.GetStorage()))
+	for _, mount := range want.GetVolumes() {
+		v := p.volumes[mount.GetName()]
+		addIf(&f.different, "volumes.local", mount.GetLocal() && !record.Local(v))
+		addIf(&f.different, "volumes.storage", otherStorage(v, mount.GetStorage()))
+		addIf(&f.unknown, "volumes.fileSystem", mount.GetFileSystem() != "")
+	}
+	addIf(&f.unknown, "cd", want.GetCd() != "")
+	addIf(&f.unknown, "floppy", want.GetFloppy() != "")
+	addIf(&f.unknown, "on", want.GetOn() != "")
+	addIf(&f.unknown, "spec.cloudInit", want.GetSpec().GetCloudInit() != nil)
+	addIf(&f.unknown, "spec.container.imageId", want.GetSpec().GetContainer().GetImageId() != "")
+	return f
+}
+
+// otherImage reports whether image is set, and is not the image that v was created from.
+func (p *State) otherImage(v *argonv1.Volume, image string) bool {
+	return image != "" && (v.GetImageId() == "" || image != p.names["image "+v.GetImageId()])
+}
+
+// otherStorage reports whether want has constraints, and they are not those of v.
+func otherStorage(v *argonv1.Volume, want *argonv1.Storage) bool {
+	return proto.Size(want) > 0 && !proto.Equal(want, v.GetStorage())
+}

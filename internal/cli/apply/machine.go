@@ -1,0 +1,75 @@
+package apply
+
+import (
+	"context"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/control/apply"
+)
+
+// alignMachine rewrites have, the description of an existing machine, in the terms of the document
+// want. It returns the resizes that the document asks for.
+func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes []*argonv1.ResizeVolumeRequest) {
+	// A size in a machine's document is a minimum: `argon volume resize` may have exceeded it.
+	sizeOf := func(volume string, wanted uint64) uint64 {
+		v, _ := p.things["volume "+volume].(*argonv1.CreateVolumeRequest)
+		if wanted > v.GetSizeBytes() {
+			resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: volume, SizeBytes: wanted})
+		}
+		return min(wanted, v.GetSizeBytes())
+	}
+	named := want.GetSpec().GetVolumeIds()
+	disks := slices.DeleteFunc(have.GetSpec().GetVolumeIds(), func(name string) bool { return p.auxiliary[name] && !slices.Contains(named, name) })
+	have.Replicas = want.GetReplicas() // it means nothing unless a disk was created with the machine
+	if len(disks) > 0 && !slices.Contains(named, disks[0]) && (want.GetImage() != "" || want.GetDiskBytes() > 0) {
+		have.Replicas = p.replicasOf(disks[0], want.GetReplicas())
+		have.DiskBytes, disks = sizeOf(disks[0], want.GetDiskBytes()), disks[1:] // the disk that was created with the machine
+	}
+	have.Spec.VolumeIds = disks
+	for _, v := range have.GetVolumes() {
+		if i := slices.IndexFunc(want.GetVolumes(), func(w *argonv1.AppVolume) bool { return w.GetName() == v.GetName() }); i >= 0 {
+			v.SizeBytes = sizeOf(v.GetName(), want.GetVolumes()[i].GetSizeBytes())
+			v.Replicas = p.replicasOf(v.GetName(), want.GetVolumes()[i].GetReplicas())
+		}
+	}
+	// The order of published ports has no meaning, and SetMachine does not preserve it.
+	position := func(port *argonv1.PublishedPort) int {
+		return slices.IndexFunc(want.GetSpec().GetPorts(), func(w *argonv1.PublishedPort) bool { return proto.Equal(w, port) })
+	}
+	slices.SortStableFunc(have.GetSpec().GetPorts(), func(a, b *argonv1.PublishedPort) int { return position(a) - position(b) })
+	return resizes
+}
+
+// replicasOf returns the replica count of a volume, or 0 if the document leaves the count open.
+func (p *State) replicasOf(volume string, wanted uint32) uint32 {
+	if wanted == 0 {
+		return 0
+	}
+	v, _ := p.things["volume "+volume].(*argonv1.CreateVolumeRequest)
+	return v.GetReplicas()
+}
+
+// applyMachineReplicas changes the replica counts of a machine's own disks and of its mounted volumes.
+func applyMachineReplicas(ctx context.Context, c *client.Client, s Step, want *argonv1.CreateMachineRequest) error {
+	changes := func(path string) bool {
+		return slices.ContainsFunc(s.changes, func(c apply.Change) bool { return c.Path == path })
+	}
+	if changes("replicas") {
+		if _, err := client.Call(ctx, c.Machines.SetMachine, &argonv1.SetMachineRequest{Name: s.Name, Replicas: want.GetReplicas()}); err != nil {
+			return err
+		}
+	}
+	for _, v := range want.GetVolumes() {
+		if v.GetReplicas() == 0 || !changes("volumes.replicas") {
+			continue
+		}
+		if _, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: v.GetName(), Replicas: v.GetReplicas()}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,158 @@
+package checkpoint
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// NewCommand returns the "argon checkpoint" command.
+func NewCommand(sess *session.Session) *cobra.Command {
+	return command.Group("checkpoint", "Memory and disks of machines at one instant",
+		`  argon machine checkpoint web --name before-upgrade
+  argon checkpoint ls web
+  argon machine resume web --from before-upgrade`,
+		listCommand(sess), showCommand(sess), removeCommand(sess))
+}
+
+func listCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "ls [MACHINE]",
+		Short: "List the checkpoints, of all machines or of one",
+		Example: `  argon checkpoint ls
+  argon checkpoint ls web -o json | jq -r '.[].checkpoint.meta.name'`,
+		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+	}
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) > 1 {
+			return command.Usagef(cmd, "%q is one argument too many", args[1])
+		}
+		return nil
+	}
+	f := cliflag.AddFormat(cmd)
+	req := &argonv1.ListCheckpointsRequest{}
+	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
+	cliflag.AddEnum(cmd, &req.States, "state", "in this `STATE`")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if len(args) > 0 {
+			req.Machine = args[0]
+		}
+		list, err := query.Collect(client.All(ctx, c.Checkpoints.ListCheckpoints, req, (*argonv1.ListCheckpointsResponse).GetCheckpoints))
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *f, list, checkpointColumns(sess))
+	})
+	return cmd
+}
+
+func checkpointColumns(sess *session.Session) []output.Column[*argonv1.CheckpointView] {
+	type view = *argonv1.CheckpointView
+	return []output.Column[view]{
+		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetCheckpoint().GetMeta().GetName()) }},
+		{Name: "machine", Value: func(v view) output.Cell { return output.Plain(v.GetMachineName()) }},
+		{Name: "state", Value: checkpointState},
+		{Name: "for", Value: func(v view) output.Cell { return output.Plain(record.Word(v.GetCheckpoint().GetPurpose())) }},
+		{Name: "size", Value: func(v view) output.Cell { return output.Plain(output.Bytes(v.GetCheckpoint().GetStoredBytes())) }},
+		{Name: "pause", Value: func(v view) output.Cell { return output.Plain(formatPause(v.GetCheckpoint())) }},
+		{Name: "age", Value: func(v view) output.Cell {
+			return output.Plain(output.Age(sess.Now(), v.GetCheckpoint().GetMeta().GetCreated()))
+		}},
+		{Name: "reason", Value: func(v view) output.Cell {
+			return output.Plain(cmp.Or(v.GetCheckpoint().GetReason(), v.GetCheckpoint().GetPauseReason()))
+		}},
+	}
+}
+
+func formatPause(c *argonv1.Checkpoint) string {
+	if c.GetPause().AsDuration() == 0 {
+		return ""
+	}
+	return c.GetPause().AsDuration().Round(time.Millisecond / 10).String()
+}
+
+func checkpointState(v *argonv1.CheckpointView) output.Cell {
+	c := v.GetCheckpoint()
+	switch ready := c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_READY; {
+	case ready && v.GetUnusableReason() == "":
+		return output.Cell{Text: "ready", Color: output.Green}
+	case ready:
+		return output.Cell{Text: "unusable", Color: output.Red}
+	case c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_FAILED:
+		return output.Cell{Text: "failed", Color: output.Red}
+	}
+	return output.Cell{Text: record.Word(c.GetState()), Color: output.Yellow}
+}
+
+func showCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:               "show NAME",
+		Short:             "Show one checkpoint",
+		Example:           "  argon checkpoint show before-upgrade",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.CheckpointNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		res, err := client.Call(ctx, c.Checkpoints.GetCheckpoint, &argonv1.GetCheckpointRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		return Print(sess, *f, res.GetCheckpoint())
+	})
+	return cmd
+}
+
+func Print(sess *session.Session, f output.Format, v *argonv1.CheckpointView) error {
+	return output.ShowOne(sess.Out, f, v, checkpointColumns(sess), checkpointDetails)
+}
+
+// checkpointDetails are shown of a single checkpoint only.
+var checkpointDetails = []output.Column[*argonv1.CheckpointView]{
+	{Name: "unusable", Value: func(v *argonv1.CheckpointView) output.Cell { return output.Plain(v.GetUnusableReason()) }},
+	{Name: "taken", Value: func(v *argonv1.CheckpointView) output.Cell {
+		return output.Plain(output.Time(v.GetCheckpoint().GetTaken()))
+	}},
+	{Name: "on server", Value: func(v *argonv1.CheckpointView) output.Cell { return output.Plain(v.GetServerName()) }},
+	{Name: "memory", Value: func(v *argonv1.CheckpointView) output.Cell {
+		return output.Plain(output.Bytes(v.GetCheckpoint().GetMemoryBytes()))
+	}},
+	{Name: "cpus", Value: func(v *argonv1.CheckpointView) output.Cell {
+		return output.Number(v.GetCheckpoint().GetMachine().GetSpec().GetCpus())
+	}},
+	{Name: "platform", Value: func(v *argonv1.CheckpointView) output.Cell {
+		p := v.GetCheckpoint().GetPlatform()
+		return output.Plain(fmt.Sprintf("%s %s, QEMU %s", p.GetMachineType(), record.Word(p.GetAcceleration()), p.GetHypervisorVersion()))
+	}},
+	{Name: "id", Value: func(v *argonv1.CheckpointView) output.Cell { return output.Plain(v.GetCheckpoint().GetMeta().GetId()) }},
+}
+
+func removeCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:               "rm NAME...",
+		Short:             "Remove checkpoints; their space comes back",
+		Example:           "  argon checkpoint rm before-upgrade",
+		Args:              command.TakesSome("NAME"),
+		ValidArgsFunction: completion.Each(sess, completion.CheckpointNames),
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return sess.ForEach(args, "checkpoint %s removed", func(name string) error {
+			_, err := client.Call(ctx, c.Checkpoints.RemoveCheckpoint, &argonv1.RemoveCheckpointRequest{Name: name})
+			return err
+		})
+	})
+	return cmd
+}

@@ -1,0 +1,31 @@
+package cliflag
+
+import (
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/argon-cluster/argon/internal/cli/output"
+)
+
+// mostRead bounds a file that is read as a whole; the server has its own limit.
+const mostRead = 1 << 20
+
+func ReadSmallFile(flag, path string) ([]byte, error) {
+	if path == "" {
+		return nil, nil
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", flag, err)
+	}
+	defer file.Close()
+	data, err := io.ReadAll(io.LimitReader(file, mostRead+1))
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("%s: %w", flag, err)
+	case len(data) > mostRead:
+		return nil, fmt.Errorf("%s %s: more than %s: too much for a first boot", flag, path, output.Bytes(mostRead))
+	}
+	return data, nil
+}

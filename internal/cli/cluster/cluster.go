@@ -1,0 +1,353 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/balance"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/server"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// This file: what makes, shows and changes a cluster (init, join, status, cluster).
+
+// NewInitCommand returns the "argon init" command.
+func NewInitCommand(sess *session.Session) *cobra.Command {
+	req := &argonv1.InitRequest{}
+	var set settingFlags
+	cmd := &cobra.Command{
+		Use:   "init",
+		Short: "Make a cluster of this server",
+		Long: `Makes a one-server cluster of the unconfigured server on this host: a
+certificate authority, the catalog, the first voter, and (as root) a network
+that machines are in if nothing else is said. Other servers then join.`,
+		Example: `  argon init
+  argon init --name s1 --zone rack1 --cluster-name office
+  argon --dir /srv/argon init --lease 5s`,
+		Args: command.NoArgs,
+	}
+	f := cliflag.AddFormat(cmd)
+	flags := cmd.Flags()
+	flags.StringVar(&req.ClusterName, "cluster-name", "argon", "name of the cluster")
+	server.AddJoinFlags(cmd, &req.ServerName, &req.Zone, &req.Address, &req.DataAddress, &req.Witness)
+	flags.StringSliceVar(&req.Subnets, "subnet", nil, "where the addresses of the network \"default\" are from, as for network create; none: without that network (default: free ones)")
+	set.add(flags, settingFlags{
+		lease: record.DefaultLease, replicas: record.DefaultReplicaGrace, voters: record.DefaultVoterGrace,
+		scrub: record.DefaultScrubInterval, overcommit: record.DefaultCPUOvercommit, balance: balance.ReplicasFlag,
+	})
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		all, err := set.read(cmd, func(string) bool { return true })
+		req.Settings = all.GetSettings()
+		return err
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		res, err := session.CallWithProgress(ctx, sess, "making the cluster", c.Cluster.Init, req)
+		if err != nil {
+			return err
+		}
+		if *f != output.Table {
+			return output.PrintData(sess.Out, *f, res)
+		}
+		server.PrintCreated(sess, res)
+		return nil
+	})
+	return cmd
+}
+
+// NewCommand returns the "argon cluster" command.
+func NewCommand(sess *session.Session) *cobra.Command {
+	return command.Group("cluster", "Cluster-wide settings, and the cluster as a whole", "  argon cluster show\n  argon cluster set --scrub-interval 24h",
+		showCommand(sess), setCommand(sess), rotateCommand(sess), backupCommand(sess), restoreCommand(sess),
+		recoverCommand(sess), rejoinCommand(sess))
+}
+
+func showCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "show",
+		Short:   "Show the cluster-wide settings",
+		Example: "  argon cluster show",
+		Args:    command.NoArgs,
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		s, err := client.Call(ctx, c.Cluster.Status, &argonv1.StatusRequest{})
+		if err != nil {
+			return err
+		}
+		if s.GetCluster() == nil {
+			return errors.New("this server is not part of a cluster: run `argon init` or `argon join`")
+		}
+		return output.ShowOne(sess.Out, *f, s.GetCluster(), clusterFields, caFields(s.GetCaRotationBlockers()))
+	})
+	return cmd
+}
+
+// caFields say how far a change of the authority is, and what it waits for.
+func caFields(waits []string) []output.Column[*argonv1.Cluster] {
+	type cluster = *argonv1.Cluster
+	fields := []output.Column[cluster]{{Name: "authority", Value: func(c cluster) output.Cell {
+		switch change := c.GetCaRotation(); {
+		case change == nil:
+			return output.Plain("not being changed")
+		case change.GetReplaced():
+			return output.Cell{Text: "being changed since " + output.Time(change.GetStarted()) + ": servers get certificates of the new one", Color: output.Yellow}
+		default:
+			return output.Cell{Text: "being changed since " + output.Time(change.GetStarted()) + ": all get to know the next one", Color: output.Yellow}
+		}
+	}}}
+	for _, wait := range waits {
+		fields = append(fields, output.Column[cluster]{Name: "waits for", Value: func(cluster) output.Cell { return output.Plain(wait) }})
+	}
+	return fields
+}
+
+func rotateCommand(sess *session.Session) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rotate-ca",
+		Short: "Change the authority that signs certificates",
+		Long: `Begins to replace the cluster's certificate authority, such as when its key may
+be known to others. The cluster works on: both are trusted until every server
+and client has a certificate of the new one; then the old one is forgotten.
+Servers do that by themselves. Remote administrators run ` + "`argon client renew`" + `;
+those who don't come any more are given up with ` + "`argon client rm`" + `.
+` + "`argon cluster show`" + ` says how far it is.`,
+		Example: "  argon cluster rotate-ca\n  argon cluster show",
+		Args:    command.NoArgs,
+		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+			if _, err := client.Call(ctx, c.Cluster.RotateCa, &argonv1.RotateCaRequest{}); err != nil {
+				return err
+			}
+			fmt.Fprintln(sess.Out, "the authority is being changed: `argon cluster show` says how far it is")
+			return nil
+		}),
+	}
+}
+
+func setCommand(sess *session.Session) *cobra.Command {
+	var req *argonv1.SetClusterRequest
+	var set settingFlags
+	var importAllow importAllowEdit
+	cmd := &cobra.Command{
+		Use:   "set",
+		Short: "Change cluster-wide settings",
+		Long: `Changes times and limits that were set when the cluster was made. They
+count at once, on every server. A longer lease tolerates slower voters, and
+makes each failover slower by as much.`,
+		Example: `  argon cluster set --scrub-interval 24h
+  argon cluster set --cpu-overcommit 8
+  argon cluster set --import-allow registry.lan:5000,10.1.0.0/16
+  argon cluster set --replica-grace 30m --voter-grace 5m`,
+		Args: command.NoArgs,
+	}
+	f := cliflag.AddFormat(cmd)
+	flags := cmd.Flags()
+	set.add(flags, settingFlags{})
+	importAllow.addFlags(cmd)
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
+		if req, err = set.read(cmd, flags.Changed); err != nil {
+			return err
+		}
+		if len(req.GetUpdateMask().GetPaths()) == 0 && !importAllow.given() {
+			return command.Usagef(cmd, "nothing to change: give at least one flag")
+		}
+		return nil
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		if err := importAllow.complete(ctx, c, req); err != nil {
+			return err
+		}
+		res, err := client.Call(ctx, c.Cluster.SetCluster, req)
+		if err != nil {
+			return err
+		}
+		return output.ShowOne(sess.Out, *f, res.GetCluster(), clusterFields)
+	})
+	return cmd
+}
+
+// settingFlags are the cluster's settings.
+type settingFlags struct {
+	lease, replicas, voters, scrub time.Duration
+	rate, maxImage                 cliflag.ByteSize
+	overcommit, linkMoves          uint32
+	balance, hours, cpu            string
+	importAllow                    []string
+}
+
+// add gives a command the flags; usual is what holds without them, if anything.
+func (s *settingFlags) add(flags *pflag.FlagSet, usual settingFlags) {
+	flags.DurationVar(&s.lease, "lease", usual.lease, "how long a server may run machines without being heard of")
+	flags.DurationVar(&s.replicas, "replica-grace", usual.replicas, "how long a replica may be away before it is rebuilt elsewhere")
+	flags.DurationVar(&s.voters, "voter-grace", usual.voters, "how long a voter may be away before another server replaces it")
+	flags.DurationVar(&s.scrub, "scrub-interval", usual.scrub, "how long after one scrub of a volume the next one is due; 0: none is")
+	flags.Uint32Var(&s.overcommit, "cpu-overcommit", usual.overcommit, "how many virtual CPUs each CPU may be promised to")
+	flags.Var(&s.maxImage, "max-unpacked-image", "maximum size of an unpacked container image (default "+output.Bytes(record.DefaultMaxUnpackedImageBytes)+")")
+	flags.StringVar(&s.cpu, "cpu", "auto", "what machines on KVM find as `PROCESSOR`: auto (what all servers have), v1 to v4 (levels of x86-64), a model such as EPYC-Rome, or host (all of their server's: they move only to the same)")
+	flags.StringVar(&s.balance, "balance", usual.balance, "`WHAT` moves so that servers are evenly full: replicas, auto (machines, too), propose or off")
+	flags.StringVar(&s.hours, "balance-hours", "", "`HOURS` of the day in which that begins, by UTC, such as 22-6; empty: always")
+	flags.StringSliceVar(&s.importAllow, "import-allow", nil, "replace the list of non-public `HOSTS` that images may be downloaded from: addresses, CIDR prefixes or names, each with an optional port")
+	flags.Var(&s.rate, "balance-rate", "how much is moved to one server for that in a second, on average; 0: as much as it takes")
+	flags.Uint32Var(&s.linkMoves, "balance-link-moves", 0, fmt.Sprintf("how many things may be on their way into or out of a zone at once; 0: %d", record.DefaultLinkMoves))
+}
+
+// read asks for what the flags say of which has is true.
+func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*argonv1.SetClusterRequest, error) {
+	set := &argonv1.Settings{}
+	mask := &fieldmaskpb.FieldMask{}
+	if has("cpu-overcommit") {
+		set.CpuOvercommit = s.overcommit
+		mask.Paths = append(mask.Paths, "cpu_overcommit")
+	}
+	if has("max-unpacked-image") {
+		set.MaxUnpackedImageBytes = uint64(s.maxImage)
+		mask.Paths = append(mask.Paths, "max_unpacked_image_bytes")
+	}
+	if has("balance") {
+		var err error
+		if set.Balance, err = cliflag.ParseEnum[argonv1.Balance](strings.TrimSuffix(s.balance, balance.ReplicasFlag), "replicas, auto, propose or off"); err != nil {
+			return nil, command.Usagef(cmd, "--balance %s: %v", s.balance, err)
+		}
+		mask.Paths = append(mask.Paths, "balance")
+	}
+	if has("cpu") {
+		var level bool
+		if set.CpuLevel, level = record.FromWord[argonv1.CpuLevel](strings.TrimPrefix(strings.TrimSuffix(s.cpu, "auto"), "x86-64-")); !level {
+			set.CpuModel = s.cpu
+		}
+		mask.Paths = append(mask.Paths, "processor", "cpu_model")
+	}
+	if has("import-allow") {
+		set.ImportAllow = s.importAllow
+		mask.Paths = append(mask.Paths, "import_allow")
+	}
+	if has("balance-hours") {
+		set.BalanceHours = s.hours
+		mask.Paths = append(mask.Paths, "balance_hours")
+	}
+	if has("balance-rate") {
+		set.BalanceBytesPerSecond = uint64(s.rate)
+		mask.Paths = append(mask.Paths, "balance_bytes_per_second")
+	}
+	if has("balance-link-moves") {
+		set.BalanceLinkMoves = s.linkMoves
+		mask.Paths = append(mask.Paths, "balance_link_moves")
+	}
+	if has("scrub-interval") {
+		set.ScrubOff = s.scrub == 0
+		mask.Paths = append(mask.Paths, "scrub_off")
+	}
+	for _, t := range []struct {
+		flag, path string
+		value      time.Duration
+		into       **durationpb.Duration
+		whole      func(time.Duration) (*durationpb.Duration, error)
+	}{
+		{"lease", "lease", s.lease, &set.Lease, cliflag.WholeSeconds},
+		{"replica-grace", "replica_grace", s.replicas, &set.ReplicaGrace, cliflag.WholeSeconds},
+		{"voter-grace", "voter_grace", s.voters, &set.VoterGrace, cliflag.WholeSeconds},
+		{"scrub-interval", "scrub_interval", s.scrub, &set.ScrubInterval, server.WholeHours},
+	} {
+		if !has(t.flag) || set.ScrubOff && t.into == &set.ScrubInterval {
+			continue
+		}
+		d, err := t.whole(t.value)
+		if err != nil {
+			return nil, command.Usagef(cmd, "--%s %v: %v", t.flag, t.value, err)
+		}
+		*t.into = d
+		mask.Paths = append(mask.Paths, t.path)
+	}
+	return &argonv1.SetClusterRequest{Settings: set, UpdateMask: mask}, nil
+}
+
+var clusterFields = []output.Column[*argonv1.Cluster]{
+	{Name: "cluster", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(c.GetName()) }},
+	{Name: "lease", Value: func(c *argonv1.Cluster) output.Cell { return duration(c.GetSettings().GetLease(), record.DefaultLease) }},
+	{Name: "replica grace", Value: func(c *argonv1.Cluster) output.Cell {
+		return duration(c.GetSettings().GetReplicaGrace(), record.DefaultReplicaGrace)
+	}},
+	{Name: "voter grace", Value: func(c *argonv1.Cluster) output.Cell {
+		return duration(c.GetSettings().GetVoterGrace(), record.DefaultVoterGrace)
+	}},
+	{Name: "scrub interval", Value: func(c *argonv1.Cluster) output.Cell {
+		if c.GetSettings().GetScrubOff() {
+			return output.Plain("none")
+		}
+		return duration(c.GetSettings().GetScrubInterval(), record.DefaultScrubInterval)
+	}},
+	{Name: "cpu overcommit", Value: func(c *argonv1.Cluster) output.Cell {
+		return output.Number(cmp.Or(c.GetSettings().GetCpuOvercommit(), record.DefaultCPUOvercommit))
+	}},
+	{Name: "max unpacked image", Value: func(c *argonv1.Cluster) output.Cell {
+		return output.Plain(output.Bytes(record.MaxUnpackedImageBytes(c.GetSettings())))
+	}},
+	{Name: "cpu", Value: func(c *argonv1.Cluster) output.Cell {
+		return output.Plain(cmp.Or(c.GetSettings().GetCpuModel(), record.Word(c.GetSettings().GetCpuLevel()), "auto"))
+	}},
+	{Name: "balance", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(balance.Settings(c.GetSettings())) }},
+	{Name: "import allow", Value: func(c *argonv1.Cluster) output.Cell {
+		return output.Plain(strings.Join(c.GetSettings().GetImportAllow(), ","))
+	}},
+	{Name: "incarnation", Value: func(c *argonv1.Cluster) output.Cell { return output.Number(c.GetIncarnation()) }},
+	{Name: "created", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(output.Time(c.GetCreated())) }},
+	{Name: "id", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(c.GetId()) }},
+}
+
+// duration shows a setting; 0 stands for what is usual.
+func duration(d *durationpb.Duration, usual time.Duration) output.Cell {
+	return output.Plain(output.Duration(cmp.Or(d.AsDuration(), usual)))
+}
+
+// NewJoinCommand returns the "argon join" command.
+func NewJoinCommand(sess *session.Session) *cobra.Command {
+	req := &argonv1.JoinRequest{}
+	cmd := &cobra.Command{
+		Use:   "join ADDRESS TOKEN",
+		Short: "Add this server to a cluster",
+		Long: `Adds the unconfigured server on this host to a cluster. ADDRESS is a server with
+the vote role, TOKEN comes from ` + "`argon token create`" + ` there; "-" reads it from
+standard input, which keeps it out of the list of processes. On a host without
+Argon, run what ` + "`argon token create`" + ` prints.`,
+		Example: `  argon join 10.0.0.1 argon1.01J9ZK.4Tq9...
+  ssh 10.0.0.1 argon token create | argon join 10.0.0.1 - --name s2 --zone rack2
+  argon join 10.0.0.1 TOKEN --witness   # votes only: no disks, no machines
+  argon join 10.0.0.1 TOKEN --roles compute,store   # never votes`,
+		Args: command.Takes("ADDRESS", "TOKEN"),
+	}
+	f := cliflag.AddFormat(cmd)
+	server.AddJoinFlags(cmd, &req.ServerName, &req.Zone, &req.OwnAddress, &req.DataAddress, &req.Witness)
+	server.AddRoles(cmd, &req.Roles)
+	cmd.MarkFlagsMutuallyExclusive("roles", "witness")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		var err error
+		req.Address = args[0]
+		if req.Token, err = server.ReadToken(ctx, sess, args[1]); err != nil {
+			return err
+		}
+		res, err := session.CallWithProgress(ctx, sess, "joining "+req.Address, c.Cluster.Join, req)
+		if err != nil {
+			return err
+		}
+		if *f != output.Table {
+			return output.PrintData(sess.Out, *f, res)
+		}
+		server.PrintJoined(sess, res)
+		return nil
+	})
+	return cmd
+}

@@ -1,0 +1,34 @@
+package command
+
+import (
+	"testing"
+
+	"github.com/spf13/cobra"
+)
+
+// CheckHints verifies that no word has two hints and that every hint names a command below root.
+func CheckHints(t *testing.T, root *cobra.Command) {
+	for _, table := range [][]hint{verbs, nouns} {
+		seen := map[string]bool{}
+		for _, h := range table {
+			for _, w := range h.words {
+				if seen[w] {
+					t.Errorf("%q stands twice", w)
+				}
+				seen[w] = true
+			}
+			found := h.say != ""
+			for _, path := range h.commands {
+				found = found || below(root, path) != nil || below(root, "machine "+path) != nil || below(root, "volume "+path) != nil
+			}
+			if !found {
+				t.Errorf("%v lead nowhere", h.words)
+			}
+		}
+	}
+	for _, h := range flagHints {
+		if len(h.words) == 0 || len(h.flags) == 0 {
+			t.Errorf("%+v", h)
+		}
+	}
+}

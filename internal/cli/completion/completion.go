@@ -1,0 +1,187 @@
+package completion
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// completeWithin bounds how long the shell waits for names.
+const completeWithin = time.Second
+
+// Lister lists the names of one kind of record.
+type Lister func(ctx context.Context, c *client.Client) ([]string, error)
+
+// Args offers the cluster's names for each argument in turn.
+func Args(sess *session.Session, kinds ...Lister) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
+		if len(args) >= len(kinds) {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		return Lookup(sess, cmd, kinds[len(args)])
+	}
+}
+
+// Each offers names for any number of arguments, each once.
+func Each(sess *session.Session, list Lister) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
+		found, directive := Lookup(sess, cmd, list)
+		return slices.DeleteFunc(found, func(name string) bool { return slices.Contains(args, name) }), directive
+	}
+}
+
+// ThenFiles offers names for the first argument and files for those
+// after it.
+func ThenFiles(sess *session.Session, list Lister) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, args []string, typed string) ([]cobra.Completion, cobra.ShellCompDirective) {
+		switch {
+		case len(args) > 0:
+			return files(cmd, args, typed)
+		case list == nil: // the name is the caller's to choose
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		return Lookup(sess, cmd, list)
+	}
+}
+
+func Lookup(sess *session.Session, cmd *cobra.Command, list Lister) ([]cobra.Completion, cobra.ShellCompDirective) {
+	if err := sess.Prepare(cmd); err != nil {
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	}
+	c, err := sess.Dial()
+	if err != nil {
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	}
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(cmd.Context(), completeWithin)
+	defer cancel()
+	found, err := list(ctx, c)
+	if err != nil {
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	}
+	return found, cobra.ShellCompDirectiveNoFileComp
+}
+
+// Flag offers names for a flag's value.
+func Flag(sess *session.Session, cmd *cobra.Command, flag string, list Lister) {
+	_ = cmd.RegisterFlagCompletionFunc(flag,
+		func(cmd *cobra.Command, _ []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
+			return Lookup(sess, cmd, list)
+		})
+}
+
+func ServerNames(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.ListServers(ctx, c)
+	return RecordNames(list, (*argonv1.ServerView).GetServer), err
+}
+
+func ImageNames(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
+	return RecordNames(list, func(i *argonv1.Image) *argonv1.Image { return i }), err
+}
+
+func NetworkNames(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.Collect(client.All(ctx, c.Networks.ListNetworks, &argonv1.ListNetworksRequest{}, (*argonv1.ListNetworksResponse).GetNetworks))
+	return RecordNames(list, (*argonv1.NetworkView).GetNetwork), err
+}
+
+func FloatingIPNames(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.Collect(client.All(ctx, c.FloatingIPs.ListFloatingIPs, &argonv1.ListFloatingIPsRequest{}, (*argonv1.ListFloatingIPsResponse).GetFloatingIps))
+	return RecordNames(list, (*argonv1.FloatingIPView).GetFloatingIp), err
+}
+
+func VolumeNames(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.Collect(client.All(ctx, c.Volumes.ListVolumes, &argonv1.ListVolumesRequest{}, (*argonv1.ListVolumesResponse).GetVolumes))
+	return RecordNames(list, (*argonv1.VolumeView).GetVolume), err
+}
+
+// SnapshotPaths are VOLUME/NAME.
+func SnapshotPaths(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, &argonv1.ListSnapshotsRequest{}, (*argonv1.ListSnapshotsResponse).GetSnapshots))
+	var paths []string
+	for _, s := range list {
+		paths = append(paths, s.GetVolume()+"/"+s.GetSnapshot().GetName())
+	}
+	return paths, err
+}
+
+func TokenIDs(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.Collect(client.All(ctx, c.Cluster.ListTokens, &argonv1.ListTokensRequest{}, (*argonv1.ListTokensResponse).GetTokens))
+	var ids []string
+	for _, t := range list {
+		ids = append(ids, t.GetId())
+	}
+	return ids, err
+}
+
+func ClientNames(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.Collect(client.All(ctx, c.Cluster.ListClients, &argonv1.ListClientsRequest{}, (*argonv1.ListClientsResponse).GetClients))
+	var names []string
+	for _, one := range list {
+		if one.GetRevoked() == nil && !slices.Contains(names, one.GetClient()) {
+			names = append(names, one.GetClient())
+		}
+	}
+	return names, err
+}
+
+func MachineNames(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.Collect(client.All(ctx, c.Machines.ListMachines, &argonv1.ListMachinesRequest{}, (*argonv1.ListMachinesResponse).GetMachines))
+	return RecordNames(list, (*argonv1.MachineView).GetMachine), err
+}
+
+// RecordNames takes the names out of records, or of views of them.
+func RecordNames[V any, R interface{ GetMeta() *argonv1.Meta }](views []V, record func(V) R) []string {
+	list := make([]string, len(views))
+	for i, v := range views {
+		list[i] = record(v).GetMeta().GetName()
+	}
+	return list
+}
+
+// Files offers files for the values of flags.
+func Files(cmd *cobra.Command, flags ...string) {
+	for _, flag := range flags {
+		_ = cmd.RegisterFlagCompletionFunc(flag, files)
+	}
+}
+
+// Words offers words for a flag's value.
+func Words(cmd *cobra.Command, flag string, words ...string) {
+	_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp))
+}
+
+func files(*cobra.Command, []string, string) ([]cobra.Completion, cobra.ShellCompDirective) {
+	return nil, cobra.ShellCompDirectiveDefault
+}
+
+// SetUp has the shell offer files only where a command asks for it,
+// and gives cobra's own command the examples that all have.
+func SetUp(root *cobra.Command) {
+	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
+	root.InitDefaultCompletionCmd()
+	Files(root, "dir", "socket", "certs")
+	for _, cmd := range root.Commands() {
+		if cmd.Name() != "completion" {
+			continue
+		}
+		cmd.Example = "  source <(argon completion bash)"
+		cmd.Args, cmd.RunE, cmd.Annotations = command.NoArgs, command.NeedsCommand, map[string]string{command.GroupAnnotation: "yes"}
+		for _, shell := range cmd.Commands() {
+			shell.Example = "  argon completion " + shell.Name()
+		}
+	}
+}
+
+func CheckpointNames(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.Collect(client.All(ctx, c.Checkpoints.ListCheckpoints, &argonv1.ListCheckpointsRequest{}, (*argonv1.ListCheckpointsResponse).GetCheckpoints))
+	return RecordNames(list, (*argonv1.CheckpointView).GetCheckpoint), err
+}

@@ -1,0 +1,49 @@
+package confirm
+
+import (
+	"context"
+	"fmt"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// Remove calls remove. If the server refuses because other data would be lost, it lists
+// that data, has the operator confirm by typing the name, and calls remove again with exactly the
+// losses that were shown.
+func Remove(ctx context.Context, sess *session.Session, c Flag, kind, name string, remove func(accepted []string) error) error {
+	var accepted []string
+	for {
+		err := remove(accepted)
+		detail := client.DetailOf(err)
+		if detail.GetReason() == argonv1.ErrorReason_ERROR_REASON_PROTECTED {
+			keep := ""
+			if kind == "machine" && detail.GetKind() == "volume" {
+				keep = ", or pass --keep-volumes"
+			}
+			return fmt.Errorf("%s: switch it off with `%s`%s", command.DescribeError(err), unprotectCommand(detail.GetKind(), detail.GetName()), keep)
+		}
+		if accepted = detail.GetLosses(); len(accepted) == 0 {
+			return err
+		}
+		lines := []string{fmt.Sprintf("removing %s %s also destroys, permanently:", kind, name)}
+		for _, loss := range accepted {
+			lines = append(lines, "  "+loss)
+		}
+		if err := Ask(ctx, sess, c, lines, name); err != nil {
+			return fmt.Errorf("remove %s %s: %w", kind, name, err)
+		}
+	}
+}
+
+// unprotectCommand is the command that switches a record's deletion protection off.
+func unprotectCommand(kind, name string) string {
+	verb := "set"
+	if kind == "app" {
+		verb = "update"
+	}
+	return fmt.Sprintf("argon %s %s %s --%s=false", kind, verb, name, cliflag.ProtectionFlag)
+}

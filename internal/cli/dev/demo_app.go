@@ -1,0 +1,114 @@
+package dev
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/app"
+	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
+	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
+	"github.com/argon-cluster/argon/internal/cli/watch"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// This file: the demo's programs. They take part where programs can be run: as root, with runc.
+
+// The demo's programs.
+const (
+	demoWeb, demoWebCopies = "web", 3
+	demoDB, demoDBPort     = "db", 8081
+	demoCopyMemory         = 32 << 20
+)
+
+func (d *demo) runApps(ctx context.Context) (string, error) {
+	able := 0
+	for v, err := range client.All(ctx, d.api.Servers.ListServers, &argonv1.ListServersRequest{}, (*argonv1.ListServersResponse).GetServers) {
+		if err != nil {
+			return "", err
+		}
+		if v.GetServer().GetApps() {
+			able++
+		}
+	}
+	if able < d.servers {
+		return "left out: that takes root, and runc", nil
+	}
+	header := &argonv1.ImportImageRequest_Header{Name: demoWeb, Format: string(image.App)}
+	data, err := imagecmd.OpenApp(d.Session, imagecmd.FileSource(d.app), header)
+	if err != nil {
+		return "", fmt.Errorf("%w: `make demo` builds it, or name one with --program", err)
+	}
+	defer data.Close()
+	if _, err := imagecmd.Import(ctx, d.api, header, data, func(string, uint64, uint64) {}); err != nil {
+		return "", err
+	}
+	run := func(name string, s *argonv1.AppSpec, arguments ...string) error {
+		s.Template = &argonv1.MachineSpec{MemoryBytes: demoCopyMemory, Container: &argonv1.Container{ImageId: demoWeb, Arguments: arguments}}
+		if s.GetSingleton() {
+			s.Template.Ports = []*argonv1.PublishedPort{{ClusterPort: demoDBPort, GuestPort: guestPort}}
+		}
+		if _, err := client.Call(ctx, d.api.Apps.CreateApp, &argonv1.CreateAppRequest{Name: name, Spec: s}); err != nil {
+			return err
+		}
+		_, err := d.appAtDesiredState(ctx, name)
+		return err
+	}
+	err = errors.Join(
+		run(demoWeb, &argonv1.AppSpec{Instances: demoWebCopies}),
+		run(demoDB, &argonv1.AppSpec{Singleton: true, Instances: 1, Volumes: []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: 1 << 30}}}, "count"),
+	)
+	if err != nil {
+		return "", err
+	}
+	d.apps = startWatch(d.cluster, d.witness.Address, demoDBPort, "count")
+	first, err := d.apps.until(ctx, func(r counter.Report) bool { return r.Count >= demoCounts })
+	if err != nil {
+		return "", err
+	}
+	d.firstRun = first.Boot
+	where, err := d.appAtDesiredState(ctx, demoWeb)
+	return fmt.Sprintf("program %s runs on %s; program %s told %d", demoWeb, where, demoDB, first.Count), err
+}
+
+// appAtDesiredState waits until all copies run on servers that live, and says on which.
+func (d *demo) appAtDesiredState(ctx context.Context, name string) (where string, err error) {
+	err = watch.Until(ctx, d.api.Apps.WatchApp, &argonv1.WatchAppRequest{Name: name}, func(res *argonv1.WatchAppResponse) (bool, error) {
+		var on []string
+		for _, m := range res.GetApp().GetInstances() {
+			if !d.killed.IsZero() && m.GetServerName() == d.home.Name {
+				return false, nil
+			}
+			on = append(on, m.GetServerName())
+		}
+		where = strings.Join(on, ", ")
+		return app.AtDesiredState(res.GetApp()), nil
+	})
+	return where, err
+}
+
+func (d *demo) proveApps(ctx context.Context) (string, error) {
+	if d.apps == nil {
+		return "left out: there are none", nil
+	}
+	where, err := d.appAtDesiredState(ctx, demoWeb)
+	if err != nil {
+		return "", err
+	}
+	if _, err := d.appAtDesiredState(ctx, demoDB); err != nil {
+		return "", err
+	}
+	promised := d.apps.highest(d.firstRun)
+	now, err := d.apps.until(ctx, func(r counter.Report) bool { return r.Boot != d.firstRun || r.Count > promised })
+	if err != nil {
+		return "", err
+	}
+	promised = d.apps.highest(d.firstRun)
+	if now.Boot != d.firstRun && now.Found < promised {
+		return "", fmt.Errorf("LOST: program %s had told %d before the kill, and found only %d in its volume", demoDB, promised, now.Found)
+	}
+	return fmt.Sprintf("program %s runs on %s; program %s lost nothing: it counts on with %d", demoWeb, where, demoDB, now.Count), nil
+}

@@ -1,0 +1,274 @@
+package disk
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// NewCommand returns the "argon disk" command.
+func NewCommand(sess *session.Session) *cobra.Command {
+	return command.Group("disk", "The disks of servers",
+		`  argon disk add s1 /dev/nvme1n1 --class nvme
+  argon disk ls
+  argon disk replace s1 d1 /dev/nvme2n1`,
+		listCommand(sess), showCommand(sess), addCommand(sess), setCommand(sess), removeCommand(sess), replaceCommand(sess))
+}
+
+func listCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{Use: "ls", Short: "List the disks", Example: "  argon disk ls\n  argon disk ls --on s1", Args: command.NoArgs}
+	f := cliflag.AddFormat(cmd)
+	var server string
+	cliflag.AddServerFilter(sess, cmd, &server, "only those of this `SERVER`")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		disks, err := disksOf(ctx, c, server)
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *f, disks, Columns)
+	})
+	return cmd
+}
+
+// disksOf are those of a server; of all, if none is named.
+func disksOf(ctx context.Context, c *client.Client, server string) (disks []*argonv1.DiskView, err error) {
+	if server != "" {
+		res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: server})
+		return res.GetServer().GetDisks(), err
+	}
+	servers, err := query.Collect(client.All(ctx, c.Servers.ListServers, &argonv1.ListServersRequest{}, (*argonv1.ListServersResponse).GetServers))
+	for _, s := range servers {
+		disks = append(disks, s.GetDisks()...)
+	}
+	return disks, err
+}
+
+func findDisk(ctx context.Context, c *client.Client, server, name string) (*argonv1.DiskView, error) {
+	disks, err := disksOf(ctx, c, server)
+	for _, d := range disks {
+		if record.DiskName(d.GetDisk()) == name {
+			return d, nil
+		}
+	}
+	return nil, cmp.Or(err, fmt.Errorf("server %s has no disk %q: see `argon disk ls`", server, name))
+}
+
+func showCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "show SERVER DISK", Short: "Show one disk, and what its failure would leave", Example: "  argon disk show s1 d1",
+		Args: command.Takes("SERVER", "DISK"), ValidArgsFunction: completion.Args(sess, completion.ServerNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		d, err := findDisk(ctx, c, args[0], args[1])
+		if err != nil {
+			return err
+		}
+		return output.ShowOne(sess.Out, *f, d, Columns, diskDetails)
+	})
+	return cmd
+}
+
+// changingDisks completes a command that changes a server's disks, and then lists them.
+func changingDisks(sess *session.Session, cmd *cobra.Command, change func(ctx context.Context, c *client.Client, args []string) error) *cobra.Command {
+	f := cliflag.AddFormat(cmd)
+	cmd.Args, cmd.ValidArgsFunction = command.Takes(strings.Fields(cmd.Use)[1:]...), completion.Args(sess, completion.ServerNames)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if err := change(ctx, c, args); err != nil {
+			return err
+		}
+		disks, err := disksOf(ctx, c, args[0])
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *f, disks, Columns)
+	})
+	return cmd
+}
+
+func addCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "add SERVER PATH",
+		Short: "Give a server one more disk",
+		Long: `Gives a server one more disk: a whole device, or an empty directory on a file
+system of its own. A device is formatted, and the server mounts it from then on.
+One with a file system or partitions on it is refused.
+
+A disk that this cluster has used before, on any server, is never formatted: its
+replicas are adopted.`,
+		Example: "  argon disk add s1 /dev/nvme1n1 --class nvme\n  argon disk add s2 /mnt/big",
+	}
+	var sure confirm.Flag
+	sure.Add(cmd)
+	class := cmd.Flags().String("class", "", "what kind it is, such as nvme: volumes may ask for that")
+	return changingDisks(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
+		return addDisk(ctx, sess, c, sure, &argonv1.AddDiskRequest{Server: args[0], Path: args[1], Class: *class})
+	})
+}
+
+// addDisk says first what is there.
+func addDisk(ctx context.Context, sess *session.Session, c *client.Client, sure confirm.Flag, req *argonv1.AddDiskRequest) error {
+	req.DryRun = true
+	res, err := client.Call(ctx, c.Servers.AddDisk, req)
+	if err == nil && res.GetFormats() {
+		lines := []string{fmt.Sprintf("%s is %s.", req.GetPath(), res.GetFound()), "It is formatted: data that no file system marks is lost."}
+		err = confirm.Ask(ctx, sess, sure, lines, path.Base(req.GetPath()))
+	}
+	if err == nil && len(res.GetAdoptions()) > 0 {
+		lines := append([]string{fmt.Sprintf("%s is %s. If it is added:", req.GetPath(), res.GetFound())}, res.GetAdoptions()...)
+		err = confirm.Ask(ctx, sess, sure, lines, path.Base(req.GetPath()))
+	}
+	if err != nil {
+		return err
+	}
+	req.DryRun = false
+	added, err := session.CallWithProgress(ctx, sess, "adding "+req.GetPath(), c.Servers.AddDisk, req)
+	for _, line := range added.GetAdoptions() {
+		if !slices.Contains(res.GetAdoptions(), line) { // the others were shown before
+			fmt.Fprintln(sess.Err, line)
+		}
+	}
+	return err
+}
+
+func setCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{Use: "set SERVER DISK", Short: "Change a disk's class, or use it again", Example: "  argon disk set s1 main --class ssd\n  argon disk set s1 main --use"}
+	class := cmd.Flags().String("class", "", "what kind it is; replicas that ask for another leave it")
+	use := cmd.Flags().Bool("use", false, "take back its removal")
+	cmd.MarkFlagsOneRequired("class", "use")
+	return changingDisks(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
+		req := &argonv1.SetDiskRequest{Name: args[0], Disk: args[1]}
+		if cmd.Flags().Changed("class") {
+			req.Class = class
+		}
+		if *use {
+			req.Leaving = new(false)
+		}
+		_, err := client.Call(ctx, c.Servers.SetDisk, req)
+		return err
+	})
+}
+
+func removeCommand(sess *session.Session) *cobra.Command {
+	return changingDisks(sess, &cobra.Command{
+		Use:   "rm SERVER DISK",
+		Short: "Empty a disk, and give it up",
+		Long: `Has a disk's replicas move to others, while they are used. When it is no longer
+listed, it can be pulled. The disk "main" stays listed, and gets no replicas.`,
+		Example: "  argon disk rm s1 d2",
+	}, removeDisk)
+}
+
+func removeDisk(ctx context.Context, c *client.Client, args []string) error {
+	_, err := client.Call(ctx, c.Servers.SetDisk, &argonv1.SetDiskRequest{Name: args[0], Disk: args[1], Leaving: new(true)})
+	return err
+}
+
+func replaceCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "replace SERVER DISK PATH", Short: "Add a disk of the same class, and give the old one up", Example: "  argon disk replace s1 d2 /dev/sdf",
+	}
+	var sure confirm.Flag
+	sure.Add(cmd)
+	return changingDisks(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
+		old, err := findDisk(ctx, c, args[0], args[1])
+		if err != nil {
+			return err
+		}
+		if err := addDisk(ctx, sess, c, sure, &argonv1.AddDiskRequest{Server: args[0], Path: args[2], Class: old.GetDisk().GetClass()}); err != nil {
+			return err
+		}
+		return removeDisk(ctx, c, args)
+	})
+}
+
+var Columns = []output.Column[*argonv1.DiskView]{
+	{Name: "server", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetServer()) }},
+	{Name: "disk", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(record.DiskName(v.GetDisk())) }},
+	{Name: "state", Value: diskState},
+	{Name: "class", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetDisk().GetClass()) }},
+	{Name: "used", Value: func(v *argonv1.DiskView) output.Cell {
+		if u := v.GetUsage(); u != nil {
+			return output.Usage(u.GetTotalBytes()-u.GetFreeBytes(), u.GetTotalBytes())
+		}
+		return output.Plain("")
+	}},
+	{Name: "full in", Value: func(v *argonv1.DiskView) output.Cell {
+		if days, grows := record.DaysLeft(v.GetUsage()); grows && days < 1000 {
+			return output.Plain(fmt.Sprintf("%dd", days))
+		}
+		return output.Plain("")
+	}},
+	{Name: "replicas", Value: func(v *argonv1.DiskView) output.Cell { return output.Number(v.GetReplicas()) }},
+	{Name: "only here", Value: func(v *argonv1.DiskView) output.Cell { return output.Number(len(v.GetVolumesLostOnFailure())) }},
+}
+
+func diskState(v *argonv1.DiskView) output.Cell {
+	switch d := v.GetDisk(); {
+	case !record.Works(d):
+		return output.Cell{Text: "bad", Color: output.Red}
+	case d.GetLeaving() && v.GetReplicas() > 0:
+		return output.Cell{Text: "emptying", Color: output.Yellow}
+	case d.GetLeaving():
+		return output.Plain("unused")
+	}
+	return output.Cell{Text: "good", Color: output.Green}
+}
+
+var diskDetails = []output.Column[*argonv1.DiskView]{
+	{Name: "problem", Value: func(v *argonv1.DiskView) output.Cell {
+		return output.Cell{Text: v.GetDisk().GetProblem(), Color: output.Red}
+	}},
+	{Name: "path", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetDisk().GetPath()) }},
+	{Name: "hardware", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetDisk().GetHardware()) }},
+	{Name: "busy", Value: func(v *argonv1.DiskView) output.Cell {
+		return output.Plain(fmt.Sprintf("%d%%", v.GetUsage().GetBusyPercent()))
+	}},
+	{Name: "lost with it", Value: func(v *argonv1.DiskView) output.Cell {
+		return output.Cell{Text: strings.Join(v.GetVolumesLostOnFailure(), ", "), Color: output.Red}
+	}},
+	{Name: "left with one replica", Value: func(v *argonv1.DiskView) output.Cell {
+		return output.Plain(strings.Join(v.GetVolumesLeftWithOneReplica(), ", "))
+	}},
+}
+
+// StatusCell says what the failure of one disk would leave, at the worst.
+func StatusCell(s *argonv1.StatusResponse) output.Cell {
+	var disks []*argonv1.DiskView
+	for _, server := range s.GetServers() {
+		if !server.GetServer().GetWitness() && !server.GetServer().GetNoStore() {
+			disks = append(disks, server.GetDisks()...)
+		}
+	}
+	if len(disks) == 0 {
+		return output.Plain("")
+	}
+	worst := slices.MaxFunc(disks, func(a, b *argonv1.DiskView) int {
+		return cmp.Or(cmp.Compare(len(a.GetVolumesLostOnFailure()), len(b.GetVolumesLostOnFailure())), cmp.Compare(len(a.GetVolumesLeftWithOneReplica()), len(b.GetVolumesLeftWithOneReplica())))
+	})
+	lost, one := len(worst.GetVolumesLostOnFailure()), len(worst.GetVolumesLeftWithOneReplica())
+	switch {
+	case lost > 0:
+		return output.Cell{Text: fmt.Sprintf("%d; the failure of %s on %s would lose %s", len(disks), record.DiskName(worst.GetDisk()), worst.GetServer(), english.Plural(lost, "volume", "")), Color: output.Yellow}
+	case one > 0:
+		return output.Plain(fmt.Sprintf("%d; a failure loses nothing, and may leave %s one replica", len(disks), english.Plural(one, "volume", "")))
+	}
+	return output.Plain(fmt.Sprintf("%d; a failure loses nothing", len(disks)))
+}

@@ -1,0 +1,166 @@
+package events
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/watch"
+)
+
+// eventFlags select what is shown.
+type eventFlags struct {
+	follow       bool
+	limit        uint32
+	since, until cliflag.Time
+	kind, name   string
+	server       string
+}
+
+// NewCommand returns the "argon events" command.
+func NewCommand(sess *session.Session) *cobra.Command {
+	var flags eventFlags
+	cmd := &cobra.Command{
+		Use:   "events",
+		Short: "Show what happened in the cluster",
+		Long: `Shows what happened in the cluster, oldest first. With --follow it goes on until
+interrupted; -o json then prints one event a line. With --kind audit it shows
+who has asked for changes, consoles and exports.`,
+		Example: `  argon events
+  argon events -f
+  argon events --kind machine --name web --since 1h
+  argon events --on s1 --since 2026-11-26 --until 2h
+  argon events -f -o json | jq -r .reason`,
+		Aliases: []string{"event"},
+		Args:    command.NoArgs,
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.Flags().BoolVarP(&flags.follow, "follow", "f", false, "go on with new events")
+	cmd.Flags().Uint32VarP(&flags.limit, "limit", "n", 100, "show the newest so many")
+	cmd.Flags().Var(&flags.since, "since", "only what happened after this `TIME`: how long ago, such as 1h, or a date with or without a time")
+	cmd.Flags().Var(&flags.until, "until", "only what happened before this `TIME`")
+	cmd.Flags().StringVar(&flags.server, "on", "", "only what this `SERVER` saw, or what is about it")
+	completion.Flag(sess, cmd, "on", completion.ServerNames)
+	cmd.Flags().StringVar(&flags.kind, "kind", "", "only about this kind: "+strings.Join(eventKinds, ", "))
+	cmd.Flags().StringVar(&flags.name, "name", "", "only about the one of this name")
+	completion.Words(cmd, "kind", eventKinds...)
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		switch {
+		case flags.kind != "" && !slices.Contains(eventKinds, flags.kind):
+			return command.Usagef(cmd, "--kind %q is none of %s", flags.kind, strings.Join(eventKinds, ", "))
+		case flags.limit == 0 && !flags.follow:
+			return command.Usagef(cmd, "--limit 0 shows nothing without --follow")
+		}
+		return errors.Join(command.Exclusive(cmd, "follow", "since"), command.Exclusive(cmd, "follow", "until"))
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		if flags.follow {
+			return followEvents(ctx, sess, c, flags, *f)
+		}
+		req := &argonv1.ListEventsRequest{Limit: flags.limit, Kind: flags.kind, Name: flags.name, Server: flags.server}
+		req.Since, req.Until = flags.since.At(sess.Now()), flags.until.At(sess.Now())
+		res, err := client.Call(ctx, c.Events.ListEvents, req)
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *f, res.GetEvents(), Columns)
+	})
+	return cmd
+}
+
+// eventKinds are the kinds of what events are about.
+var eventKinds = []string{"server", "volume", "machine", "image", "catalog", record.AuditKind}
+
+// followEvents prints until interrupted, which is its normal end.
+func followEvents(ctx context.Context, sess *session.Session, c *client.Client, flags eventFlags, f output.Format) error {
+	req := &argonv1.WatchEventsRequest{Backlog: flags.limit, Kind: flags.kind, Name: flags.name, Server: flags.server, Bookmark: true}
+	needsHead := f == output.Table
+	return watch.Resumable[argonv1.WatchEventsRequest, argonv1.WatchEventsResponse]{
+		Open: c.Events.WatchEvents, Req: req,
+		Show: func(res *argonv1.WatchEventsResponse) error {
+			if res.GetEvent() == nil {
+				return nil
+			}
+			if needsHead {
+				needsHead = false
+				if err := printEventLine(sess, nil); err != nil {
+					return err
+				}
+			}
+			return printEvent(sess, res.GetEvent(), f)
+		},
+		Advance: func(res *argonv1.WatchEventsResponse) bool {
+			req.Backlog, req.Cursor = 0, res.GetCursor()
+			return req.GetCursor() != ""
+		},
+	}.Run(ctx)
+}
+
+func printEvent(sess *session.Session, e *argonv1.Event, f output.Format) error {
+	if f == output.Table {
+		return printEventLine(sess, e)
+	}
+	data, err := output.ToJSON(e)
+	if err != nil {
+		return err
+	}
+	return PrintStreamed(sess, f, data)
+}
+
+// PrintStreamed prints data that more follow: a document of YAML, or a line of JSON.
+func PrintStreamed(sess *session.Session, f output.Format, data any) error {
+	if f == output.YAML {
+		fmt.Fprintln(sess.Out, "---")
+		return output.WriteData(sess.Out, f, data)
+	}
+	return json.NewEncoder(sess.Out).Encode(data)
+}
+
+// eventWidths are those of columns whose later lines are not known yet.
+var eventWidths = []int{len(output.TimeLayout), len("severity"), len("machine"), 16, len("replica-out-of-sync")}
+
+// printEventLine prints one event of a table that goes on; nil: the table's head.
+func printEventLine(sess *session.Session, e *argonv1.Event) error {
+	line := make([]output.Cell, len(Columns))
+	for i, c := range Columns {
+		line[i] = output.Cell{Text: strings.ToUpper(c.Name), Color: output.Bold}
+		if e != nil {
+			line[i] = c.Value(e)
+		}
+	}
+	return output.WriteAligned(output.NewSheet(sess.Out), [][]output.Cell{line}, eventWidths...)
+}
+
+var Columns = []output.Column[*argonv1.Event]{
+	{Name: "time", Value: func(e *argonv1.Event) output.Cell { return output.Plain(output.Time(e.GetTime())) }},
+	{Name: "severity", Value: eventSeverity},
+	{Name: "kind", Value: func(e *argonv1.Event) output.Cell { return output.Plain(e.GetKind()) }},
+	{Name: "name", Value: func(e *argonv1.Event) output.Cell { return output.Plain(cmp.Or(e.GetSubjectName(), e.GetSubjectId())) }},
+	{Name: "reason", Value: func(e *argonv1.Event) output.Cell { return output.Plain(e.GetReason()) }},
+	{Name: "message", Value: func(e *argonv1.Event) output.Cell { return output.Plain(e.GetMessage()) }},
+}
+
+func eventSeverity(e *argonv1.Event) output.Cell {
+	c := output.Plain(record.Word(e.GetSeverity()))
+	switch e.GetSeverity() {
+	case argonv1.Severity_SEVERITY_WARNING:
+		c.Color = output.Yellow
+	case argonv1.Severity_SEVERITY_ERROR:
+		c.Color = output.Red
+	}
+	return c
+}

@@ -1,0 +1,128 @@
+package firewall
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+)
+
+// listEdit holds the values of the flags --add-NAME and --remove-NAME.
+type listEdit struct {
+	name        string
+	add, remove []string
+}
+
+func (e *listEdit) addFlags(cmd *cobra.Command, name, entries string) {
+	e.name = name
+	cmd.Flags().StringSliceVar(&e.add, "add-"+name, nil, "add these comma-separated "+entries+" to the rule")
+	cmd.Flags().StringSliceVar(&e.remove, "remove-"+name, nil, "remove these comma-separated "+entries+" from the rule")
+	cmd.MarkFlagsMutuallyExclusive(name, "add-"+name)
+	cmd.MarkFlagsMutuallyExclusive(name, "remove-"+name)
+}
+
+func (e *listEdit) given() bool { return len(e.add)+len(e.remove) > 0 }
+
+// apply returns the edited list. An empty list matches everything, so an edit must neither start
+// from nor end with an empty list: that would do the opposite of what the flag says.
+func (e *listEdit) apply(list []string) ([]string, error) {
+	if len(list) == 0 {
+		return nil, fmt.Errorf("the rule has no --%s list and matches everything: set one with --%[1]s", e.name)
+	}
+	if err := cliflag.RemoveEntries(&list, "remove-"+e.name, e.remove, entrySpellings); err != nil {
+		return nil, err
+	}
+	for _, entry := range e.add {
+		if !slices.ContainsFunc(list, func(has string) bool { return slices.Contains(entrySpellings(has), entry) }) {
+			list = append(list, entry)
+		}
+	}
+	if len(list) == 0 {
+		return nil, fmt.Errorf("--remove-%s would leave an empty list, which matches everything: remove the rule, or use --%[1]s ''", e.name)
+	}
+	return list, nil
+}
+
+// entrySpellings returns the ways to write an entry: a single address may omit its prefix length.
+func entrySpellings(entry string) []string {
+	if p, err := netip.ParsePrefix(entry); err == nil && p.IsSingleIP() {
+		return []string{entry, p.Addr().String()}
+	}
+	return []string{entry}
+}
+
+// ruleEdits are the flags of `firewall set` that add and remove list entries.
+type ruleEdits struct{ from, to, ports listEdit }
+
+func (r *ruleEdits) add(cmd *cobra.Command) {
+	r.from.addFlags(cmd, "from", "`SOURCES`")
+	r.to.addFlags(cmd, "to", "`DESTINATIONS`")
+	r.ports.addFlags(cmd, "port", "`PORTS`")
+}
+
+func (r *ruleEdits) given() bool { return r.from.given() || r.to.given() || r.ports.given() }
+
+// complete reads the rule and adds its edited lists to req. The request then fails if the rule
+// changes in between.
+func (r *ruleEdits) complete(ctx context.Context, c *client.Client, req *argonv1.SetFirewallRuleRequest) error {
+	if !r.given() {
+		return nil
+	}
+	res, err := client.Call(ctx, c.Firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: req.GetName()})
+	if err != nil {
+		return err
+	}
+	view := res.GetRule()
+	spec := view.GetRule().GetSpec()
+	req.Revision = cmp.Or(req.GetRevision(), view.GetRule().GetMeta().GetRevision())
+	if r.from.given() {
+		req.UpdateMask.Paths = append(req.UpdateMask.Paths, "from")
+		req.Spec.From, err = editParties(&r.from, spec.GetFrom(), view.GetFrom())
+	}
+	if r.to.given() && err == nil {
+		req.UpdateMask.Paths = append(req.UpdateMask.Paths, "to")
+		req.Spec.To, err = editParties(&r.to, spec.GetTo(), view.GetTo())
+	}
+	if r.ports.given() && err == nil {
+		req.UpdateMask.Paths = append(req.UpdateMask.Paths, "ports")
+		req.Spec.Ports, err = editPorts(&r.ports, spec.GetPorts())
+	}
+	if err != nil {
+		return fmt.Errorf("firewall rule %s: %w", req.GetName(), err)
+	}
+	return nil
+}
+
+// editParties edits parties, whose display names are names. Entries that stay are not resolved
+// again, because they may refer to removed machines.
+func editParties(e *listEdit, parties []*argonv1.FirewallPeer, names []string) ([]*argonv1.FirewallPeer, error) {
+	edited, err := e.apply(slices.Clone(names))
+	result := parseParties(edited)
+	for i, name := range edited {
+		if j := slices.Index(names, name); j >= 0 && j < len(parties) {
+			result[i] = parties[j]
+		}
+	}
+	return result, err
+}
+
+func editPorts(e *listEdit, ports []*argonv1.PortRange) ([]*argonv1.PortRange, error) {
+	edited, err := e.apply(portRangeTexts(ports))
+	if err != nil {
+		return nil, err
+	}
+	result := make([]*argonv1.PortRange, len(edited))
+	for i, text := range edited {
+		if result[i], err = parseRange(text); err != nil {
+			return nil, err
+		}
+	}
+	return result, nil
+}

@@ -1,0 +1,132 @@
+package firewall
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// This file reads and writes a rule of the firewall as people do.
+
+// ruleFlags are what a rule can be.
+type ruleFlags struct {
+	from, to, ports  []string
+	protocol         string
+	priority         uint32
+	allow, deny, out bool
+}
+
+func (r *ruleFlags) add(sess *session.Session, cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.StringSliceVar(&r.from, "from", nil, "`WHO` sends: a machine, label:KEY=VALUE, an address or a subnet; several by commas")
+	f.StringSliceVar(&r.to, "to", nil, "`WHO` is sent it, likewise")
+	f.StringSliceVar(&r.ports, "port", nil, "the receiver's `PORT`, such as 443 or 8000-8099; several by commas")
+	f.StringVar(&r.protocol, "protocol", "", "tcp, udp or icmp (default: all, and with --port TCP and UDP)")
+	f.BoolVar(&r.allow, "allow", false, "let it pass")
+	f.BoolVar(&r.deny, "deny", false, "drop it")
+	f.BoolVar(&r.out, "out", false, "it is about what the network's machines send, not about what they are sent")
+	f.Uint32Var(&r.priority, "priority", 0, "the rule with the lowest number is asked first (default: behind all others)")
+	cmd.MarkFlagsMutuallyExclusive("allow", "deny")
+	completion.Words(cmd, "protocol", "tcp", "udp", "icmp")
+	completion.Flag(sess, cmd, "from", completion.MachineNames)
+	completion.Flag(sess, cmd, "to", completion.MachineNames)
+}
+
+// read is what the flags say, and which fields they are about.
+func (r *ruleFlags) read(cmd *cobra.Command) (*argonv1.FirewallRuleSpec, *fieldmaskpb.FieldMask, error) {
+	s := &argonv1.FirewallRuleSpec{From: parseParties(r.from), To: parseParties(r.to), Egress: r.out, Priority: r.priority}
+	if r.allow {
+		s.Action = argonv1.FirewallAction_FIREWALL_ACTION_ALLOW
+	} else if r.deny {
+		s.Action = argonv1.FirewallAction_FIREWALL_ACTION_DENY
+	}
+	var ok bool
+	if s.Protocol, ok = record.FromWord[argonv1.FirewallProtocol](r.protocol); !ok {
+		return nil, nil, command.Usagef(cmd, "--protocol %q is none of tcp, udp, icmp", r.protocol)
+	}
+	for _, text := range r.ports {
+		p, err := parseRange(text)
+		if err != nil {
+			return nil, nil, command.Usagef(cmd, "%v", err)
+		}
+		s.Ports = append(s.Ports, p)
+	}
+	mask := &fieldmaskpb.FieldMask{}
+	for _, f := range []struct{ flag, path string }{
+		{"from", "from"},
+		{"to", "to"},
+		{"port", "ports"},
+		{"protocol", "protocol"},
+		{"allow", "action"},
+		{"deny", "action"},
+		{"out", "out"},
+		{"priority", "priority"},
+	} {
+		if cmd.Flags().Changed(f.flag) {
+			mask.Paths = append(mask.Paths, f.path)
+		}
+	}
+	return s, mask, nil
+}
+
+func parseParties(list []string) (parties []*argonv1.FirewallPeer) {
+	for _, text := range list {
+		p := &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_MachineId{MachineId: text}}
+		if label, ok := strings.CutPrefix(text, "label:"); ok {
+			p.Kind = &argonv1.FirewallPeer_Label{Label: label}
+		} else if strings.ContainsAny(text, ".:/") { // no machine's name has any
+			p.Kind = &argonv1.FirewallPeer_Subnet{Subnet: text}
+		}
+		parties = append(parties, p)
+	}
+	return parties
+}
+
+func parseRange(text string) (*argonv1.PortRange, error) {
+	first, last, several := strings.Cut(text, "-")
+	a, err := strconv.ParseUint(first, 10, 16)
+	var b uint64
+	if several {
+		var failed error
+		b, failed = strconv.ParseUint(last, 10, 16)
+		err = cmp.Or(err, failed)
+	}
+	if err != nil || a == 0 || several && b < a {
+		return nil, fmt.Errorf("--port %q: give one such as 443, or some in a row, such as 8000-8099", text)
+	}
+	return &argonv1.PortRange{First: uint32(a), Last: uint32(b)}, nil
+}
+
+// ruleWords are what a rule does.
+func ruleWords(s *argonv1.FirewallRuleSpec) string {
+	if s.GetEgress() {
+		return record.Word(s.GetAction()) + " out"
+	}
+	return record.Word(s.GetAction()) + " in"
+}
+
+// portRangeTexts formats port ranges as --port takes them.
+func portRangeTexts(ports []*argonv1.PortRange) (list []string) {
+	for _, p := range ports {
+		text := fmt.Sprint(p.GetFirst())
+		if p.GetLast() > p.GetFirst() {
+			text += fmt.Sprint("-", p.GetLast())
+		}
+		list = append(list, text)
+	}
+	return list
+}
+
+func portWords(s *argonv1.FirewallRuleSpec) string {
+	return cmp.Or(strings.TrimSpace(record.Word(s.GetProtocol())+" "+strings.Join(portRangeTexts(s.GetPorts()), ",")), "any")
+}

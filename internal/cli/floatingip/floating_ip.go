@@ -1,0 +1,216 @@
+package floatingip
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// NewCommand returns the "argon floating-ip" command.
+func NewCommand(sess *session.Session) *cobra.Command {
+	return command.Group("floating-ip", "Addresses outside that lead to machines, wherever those run",
+		`  argon network create office --bridge br0
+  argon floating-ip create site --network office --ip 192.0.2.50 --to web
+  argon floating-ip show site`,
+		createCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), removeCommand(sess))
+}
+
+// addTarget adds the flag that says what an address leads to.
+func addTarget(sess *session.Session, cmd *cobra.Command) *string {
+	to := cmd.Flags().String("to", "", "the machine that it leads to, `MACHINE[:PORT[/udp],...]`; without ports all lead there")
+	_ = cmd.MarkFlagRequired("to")
+	completion.Flag(sess, cmd, "to", completion.MachineNames)
+	return to
+}
+
+func createCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "create NAME",
+		Short: "Have an address outside lead to a machine",
+		Long: `Has an address of a network outside lead to a machine in a network of Argon's.
+The server that the machine runs on answers for it, and no other; so the address
+goes where the machine goes, and connections outlive a migration.
+
+Choose an address that nobody has there, and that no DHCP server gives away. The
+servers need addresses of their own in that network.`,
+		Example: `  argon floating-ip create site --network office --ip 192.0.2.50 --to web
+  argon floating-ip create site6 --network office --ip 2001:db8::50 --to web
+  argon floating-ip create names --network office --ip 192.0.2.53 --to dns:53,53/udp`,
+		Args: command.Takes("NAME"),
+	}
+	f, to := cliflag.AddFormat(cmd), addTarget(sess, cmd)
+	network := cmd.Flags().String("network", "", "the network that it is of, one that was made with --bridge")
+	ips := cmd.Flags().StringSlice("ip", nil, "the address itself, such as 192.0.2.50; or one of IPv4 and one of IPv6, separated by a comma")
+	_ = cmd.MarkFlagRequired("network")
+	_ = cmd.MarkFlagRequired("ip")
+	completion.Flag(sess, cmd, "network", completion.NetworkNames)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		target, err := parseTarget(*to)
+		if err != nil {
+			return err
+		}
+		res, err := client.Call(ctx, c.FloatingIPs.CreateFloatingIP, &argonv1.CreateFloatingIPRequest{
+			Name: args[0], Spec: &argonv1.FloatingIPSpec{NetworkId: *network, Ips: *ips, To: target},
+		})
+		if err != nil {
+			return err
+		}
+		return output.PrintOne(sess.Out, *f, res.GetFloatingIp(), columns(sess))
+	})
+	return cmd
+}
+
+func listCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "ls",
+		Short:   "List the addresses, and which server answers for each",
+		Example: "  argon floating-ip ls",
+		Args:    command.NoArgs,
+	}
+	f := cliflag.AddFormat(cmd)
+	req := &argonv1.ListFloatingIPsRequest{}
+	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		list, err := query.Collect(client.All(ctx, c.FloatingIPs.ListFloatingIPs, req, (*argonv1.ListFloatingIPsResponse).GetFloatingIps))
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *f, list, columns(sess))
+	})
+	return cmd
+}
+
+func showCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:               "show NAME",
+		Short:             "Show one address, and why nobody answers for it",
+		Example:           "  argon floating-ip show site",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.FloatingIPNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		res, err := client.Call(ctx, c.FloatingIPs.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		return output.ShowOne(sess.Out, *f, res.GetFloatingIp(), columns(sess), details)
+	})
+	return cmd
+}
+
+func setCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Have an address lead elsewhere",
+		Long: `Has an address lead to another machine, or to other ports. Connections to the
+old one end.`,
+		Example:           "  argon floating-ip set site --to web2",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.FloatingIPNames),
+	}
+	f, to := cliflag.AddFormat(cmd), addTarget(sess, cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		target, err := parseTarget(*to)
+		if err != nil {
+			return err
+		}
+		res, err := client.Call(ctx, c.FloatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: args[0], To: target})
+		if err != nil {
+			return err
+		}
+		return output.PrintOne(sess.Out, *f, res.GetFloatingIp(), columns(sess))
+	})
+	return cmd
+}
+
+func removeCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:               "rm NAME...",
+		Short:             "Remove addresses",
+		Long:              "Removes addresses: nobody answers for them from then on. The machines stay.",
+		Example:           "  argon floating-ip rm site",
+		Args:              command.TakesSome("NAME"),
+		ValidArgsFunction: completion.Each(sess, completion.FloatingIPNames),
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return sess.ForEach(args, "address %s removed", func(name string) error {
+			_, err := client.Call(ctx, c.FloatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: name})
+			return err
+		})
+	})
+	return cmd
+}
+
+func columns(sess *session.Session) []output.Column[*argonv1.FloatingIPView] {
+	type view = *argonv1.FloatingIPView
+	return []output.Column[view]{
+		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetFloatingIp().GetMeta().GetName()) }},
+		{Name: "floating-ip", Value: func(v view) output.Cell {
+			return output.Plain(strings.Join(v.GetFloatingIp().GetSpec().GetIps(), ", "))
+		}},
+		{Name: "network", Value: func(v view) output.Cell { return output.Plain(v.GetNetwork()) }},
+		{Name: "leads to", Value: func(v view) output.Cell { return output.Plain(targetText(v)) }},
+		{Name: "answered by", Value: func(v view) output.Cell { return output.Plain(cmp.Or(v.GetServer(), "nobody")) }},
+		{Name: "age", Value: func(v view) output.Cell {
+			return output.Plain(output.Age(sess.Now(), v.GetFloatingIp().GetMeta().GetCreated()))
+		}},
+	}
+}
+
+// details are shown of a single address only.
+var details = []output.Column[*argonv1.FloatingIPView]{
+	{Name: "problem", Value: func(v *argonv1.FloatingIPView) output.Cell { return output.Plain(cmp.Or(v.GetProblem(), "-")) }},
+	{Name: "not on", Value: func(v *argonv1.FloatingIPView) output.Cell {
+		return output.Plain(cmp.Or(strings.Join(v.GetUnavailableServers(), ", "), "-"))
+	}},
+	{Name: "id", Value: func(v *argonv1.FloatingIPView) output.Cell { return output.Plain(v.GetFloatingIp().GetMeta().GetId()) }},
+}
+
+// targetText is what parseTarget reads.
+func targetText(v *argonv1.FloatingIPView) string {
+	var ports []string
+	for _, p := range v.GetFloatingIp().GetSpec().GetTo().GetPorts() {
+		text := strconv.Itoa(int(p.GetPort()))
+		if p.GetUdp() {
+			text += "/udp"
+		}
+		ports = append(ports, text)
+	}
+	if len(ports) == 0 {
+		return v.GetMachine()
+	}
+	return v.GetMachine() + ":" + strings.Join(ports, ",")
+}
+
+// parseTarget reads what --to was given: MACHINE, or MACHINE:PORT[/tcp|/udp], and more ports
+// separated by commas.
+func parseTarget(text string) (*argonv1.FloatingIPTarget, error) {
+	machine, ports, named := strings.Cut(text, ":")
+	to := &argonv1.FloatingIPTarget{MachineId: machine}
+	if !named {
+		return to, nil
+	}
+	for one := range strings.SplitSeq(ports, ",") {
+		number, protocol, _ := strings.Cut(one, "/")
+		port, err := strconv.ParseUint(number, 10, 16)
+		if err != nil || protocol != "" && protocol != "tcp" && protocol != "udp" {
+			return nil, fmt.Errorf("--to %q: %q is no port: write it like 443 or 53/udp", text, one)
+		}
+		to.Ports = append(to.Ports, &argonv1.FloatingIPPort{Port: uint32(port), Udp: protocol == "udp"})
+	}
+	return to, nil
+}

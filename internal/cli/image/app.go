@@ -1,0 +1,127 @@
+package image
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/transfer"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/fetch"
+)
+
+// This file finds the images that programs run.
+
+// FileSource is a file that is given as one.
+func FileSource(path string) string {
+	if filepath.IsAbs(path) || strings.Contains(path, "://") {
+		return path
+	}
+	return "." + string(filepath.Separator) + filepath.Clean(path)
+}
+
+// ResolveApp is the name of the image that is asked for. What the cluster does not have is
+// imported first: a file of this host, or what a registry has. Then imported is its name, too.
+func ResolveApp(ctx context.Context, sess *session.Session, c *client.Client, source, app string) (name, imported string, err error) {
+	return ImportApp(ctx, sess, c, image.App, source, app)
+}
+
+// ImportApp does so for one of the formats that programs have: for containers, or for machines.
+func ImportApp(ctx context.Context, sess *session.Session, c *client.Client, format image.Format, source, app string) (name, imported string, err error) {
+	list, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
+	if err != nil {
+		return "", "", err
+	}
+	name, source = findImage(list, format, source)
+	if name != "" {
+		return name, "", nil
+	}
+	header := &argonv1.ImportImageRequest_Header{Format: string(format), Name: app}
+	data, err := OpenApp(sess, source, header)
+	if err != nil {
+		return "", "", fmt.Errorf("program: %w", err)
+	}
+	defer data.Close()
+	if header.GetUrl() != "" {
+		header.Name = imageNameOf(strings.TrimPrefix(header.GetSource(), image.Registry))
+	}
+	taken := func(i *argonv1.Image) bool { return i.GetMeta().GetName() == header.GetName() }
+	for n, name := 2, header.GetName(); slices.ContainsFunc(list, taken); n++ {
+		header.Name = fmt.Sprintf("%s-%d", name, n)
+	}
+	name, err = importNamed(ctx, sess, c, header, data)
+	return name, name, err
+}
+
+// findImage finds what is asked for among the cluster's images; or from is what it is to be made of:
+// for a machine an image for containers, if there is one, else the source itself.
+func findImage(list []*argonv1.Image, format image.Format, source string) (name, from string) {
+	from = source
+	for _, i := range list {
+		name, has, pulled := i.GetMeta().GetName(), image.Format(i.GetSourceFormat()), i.GetSource() == image.Registry+source
+		switch {
+		case has == format && (name == source || pulled), name == source && format == image.App:
+			return name, ""
+		case name == source, pulled && has == image.App:
+			from = image.Kept + name
+		}
+	}
+	for _, i := range list {
+		if from != source && i.GetSource() == from && i.GetSourceFormat() == string(format) {
+			return i.GetMeta().GetName(), ""
+		}
+	}
+	return "", from
+}
+
+// RemoveUnused removes an image that was imported for a program that is refused, so that nothing is
+// left half-made. Empty: none was.
+func RemoveUnused(ctx context.Context, sess *session.Session, c *client.Client, name string) {
+	if name == "" {
+		return
+	}
+	if _, err := client.Call(ctx, c.Images.RemoveImage, &argonv1.RemoveImageRequest{Name: name}); err == nil { // else something has it
+		fmt.Fprintf(sess.Err, "image %s removed again\n", name)
+	}
+}
+
+// OpenApp opens what an image of a program is made of, and fills in where it comes from.
+func OpenApp(sess *session.Session, source string, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
+	nothing := io.NopCloser(strings.NewReader(""))
+	if strings.HasPrefix(source, "https://") || strings.HasPrefix(source, image.Kept) {
+		header.Url, header.Source = source, fetch.Redact(source)
+		return nothing, nil
+	}
+	isPath := strings.HasPrefix(source, "./") || strings.HasPrefix(source, "../") || filepath.IsAbs(source)
+	about, err := os.Stat(source)
+	switch {
+	case err == nil && about.IsDir():
+		return nil, fmt.Errorf("%s is a directory: make a tarball of it, such as with `tar -C %s -czf files.tar.gz .`", source, source)
+	case err == nil && isPath:
+		data, err := transfer.OpenSource(sess, source)
+		if err != nil {
+			return nil, err
+		}
+		header.Source, header.SizeBytes = data.Name, data.Size
+		return data, nil
+	case isPath && errors.Is(err, fs.ErrNotExist):
+		return nil, fmt.Errorf("there is no file %s", source)
+	case isPath:
+		return nil, err
+	}
+	if strings.Contains(source, "://") {
+		return nil, fmt.Errorf("%s: give an https URL, a file, or an image reference without a scheme", fetch.Redact(source))
+	}
+	header.Url, header.Source = image.Registry+source, fetch.Redact(image.Registry+source)
+	return nothing, nil
+}

@@ -1,0 +1,257 @@
+package image
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/url"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/transfer"
+	"github.com/argon-cluster/argon/internal/cli/watch"
+	"github.com/argon-cluster/argon/internal/image/fetch"
+)
+
+// NewCommand returns the "argon image" command.
+func NewCommand(sess *session.Session) *cobra.Command {
+	return command.Group("image", "What machines' disks are made from",
+		`  argon image import debian ./debian-12.qcow2
+  argon image ls`,
+		importCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), removeCommand(sess))
+}
+
+func importCommand(sess *session.Session) *cobra.Command {
+	header := &argonv1.ImportImageRequest_Header{}
+	cmd := &cobra.Command{
+		Use:   "import NAME FILE|URL|-",
+		Short: "Import a disk image from a file, a URL or standard input",
+		Long: `Imports a disk image: qcow2, raw, vmdk, vdi, vhdx, or an OVA with one disk,
+each as it is or compressed with gzip, xz, zstd or bzip2. It comes from a file
+on this host ("-" is standard input) or from a URL, which the server downloads:
+https, or http if its --sha256 is given. What an OVA says of its machine's
+memory and processors is the default for machines that are made from it.`,
+		Example: `  argon image import debian ./debian-12.qcow2
+  argon image import debian https://example.org/debian-12.qcow2 --sha256 9f86d0...
+  argon image import appliance ./appliance.ova
+  ssh old cat /dev/sda | argon image import old - --format raw`,
+		Args:              command.Takes("NAME", "FILE|URL|-"),
+		ValidArgsFunction: completion.ThenFiles(sess, nil),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.Flags().StringVar(&header.Format, "format", "", strings.Join(transfer.ImageFormats, ", ")+" (default: found by looking)")
+	completion.Words(cmd, "format", transfer.ImageFormats...)
+	cmd.Flags().StringVar(&header.Sha256, "sha256", "", "refuse the image unless the file has this checksum")
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		return transfer.CheckImageFormat(cmd, header.Format)
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		header.Name = args[0]
+		data, err := Open(sess, args[1], header)
+		if err != nil {
+			return fmt.Errorf("image import: %w", err)
+		}
+		defer data.Close()
+		bar := &transfer.PhaseBar{Sess: sess}
+		image, err := Import(ctx, c, header, data, bar.Show)
+		bar.Finish()
+		if err != nil {
+			return err
+		}
+		return output.PrintOne(sess.Out, *f, image, imageColumns(sess))
+	})
+	return cmd
+}
+
+// Open opens what an image is made of, and fills in where it comes from. A
+// URL has no data here: the server downloads it.
+func Open(sess *session.Session, path string, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
+	if strings.Contains(path, "://") {
+		redacted := fetch.Redact(path)
+		switch u, err := url.Parse(path); {
+		case err != nil:
+			return nil, fmt.Errorf("%s: invalid URL: percent-encode special characters", redacted)
+		case u.Scheme == "http" && header.GetSha256() == "":
+			return nil, fmt.Errorf("%s: anybody on the way could change what comes over http: give --sha256, or an https URL", redacted)
+		case u.Scheme != "https" && u.Scheme != "http":
+			return nil, fmt.Errorf("%s: only https and http URLs and files can be imported", redacted)
+		}
+		header.Url, header.Source = path, redacted
+		return io.NopCloser(strings.NewReader("")), nil
+	}
+	data, err := transfer.OpenSource(sess, path)
+	if err != nil {
+		return nil, err
+	}
+	header.Source, header.SizeBytes = data.Name, data.Size
+	return data, nil
+}
+
+// Import sends the data while it shows what the server says of it.
+func Import(ctx context.Context, c *client.Client, header *argonv1.ImportImageRequest_Header, data io.Reader, show transfer.ShowPhase) (*argonv1.Image, error) {
+	send := func(stream transfer.ImportStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]) error {
+		if err := stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}}); err != nil {
+			return err
+		}
+		return transfer.SendData(data, func(piece []byte) error {
+			return stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Data{Data: piece}})
+		})
+	}
+	res, err := transfer.Upload(ctx, "image import", c.Images.ImportImage, send, func(res *argonv1.ImportImageResponse) bool {
+		if res.GetImage() != nil {
+			return true
+		}
+		show(res.GetPhase(), res.GetDoneBytes(), res.GetTotalBytes())
+		return false
+	})
+	return res.GetImage(), err
+}
+
+func listCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "ls",
+		Short:   "List the images",
+		Example: "  argon image ls\n  argon image ls --prefix debian-",
+		Args:    command.NoArgs,
+	}
+	f := cliflag.AddFormat(cmd)
+	req := &argonv1.ListImagesRequest{}
+	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
+	cliflag.AddServerFilter(sess, cmd, &req.Server, "only those that this `SERVER` has a copy of, or fetches")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		list, err := query.Collect(client.All(ctx, c.Images.ListImages, req, (*argonv1.ListImagesResponse).GetImages))
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *f, list, imageColumns(sess))
+	})
+	return cmd
+}
+
+func showCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:               "show NAME",
+		Short:             "Show one image, and where it is kept",
+		Example:           "  argon image show debian",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.ImageNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		res, err := client.Call(ctx, c.Images.GetImage, &argonv1.GetImageRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		servers, err := query.ServersByID(ctx, c)
+		if err != nil {
+			return err
+		}
+		return output.ShowOne(sess.Out, *f, res.GetImage(), imageColumns(sess), imageDetails(servers))
+	})
+	return cmd
+}
+
+// imageDetails are shown of a single image only.
+func imageDetails(servers map[string]string) []output.Column[*argonv1.Image] {
+	type image = *argonv1.Image
+	return []output.Column[image]{
+		{Name: "on servers", Value: func(i image) output.Cell {
+			var on []string
+			for _, c := range i.GetCopies() {
+				name := cmp.Or(servers[c.GetServerId()], c.GetServerId())
+				if !c.GetReady() {
+					name += " (on its way)"
+				}
+				on = append(on, name)
+			}
+			return output.Plain(strings.Join(on, ", "))
+		}},
+		{Name: "machine", Value: func(i image) output.Cell { return output.Plain(formatHints(i.GetHints())) }},
+		{Name: "sha256 of the disk", Value: func(i image) output.Cell { return output.Plain(i.GetSha256()) }},
+		{Name: "created", Value: func(i image) output.Cell { return output.Plain(output.Time(i.GetMeta().GetCreated())) }},
+		{Name: "id", Value: func(i image) output.Cell { return output.Plain(i.GetMeta().GetId()) }},
+	}
+}
+
+// formatHints says what machines of an image get unless told otherwise.
+func formatHints(h *argonv1.MachineHints) string {
+	var words []string
+	if n := h.GetCpus(); n > 0 {
+		words = append(words, english.Plural(int(n), "cpu", ""))
+	}
+	if n := h.GetMemoryBytes(); n > 0 {
+		words = append(words, output.Bytes(n)+" of memory")
+	}
+	if h.GetFirmware() != argonv1.Firmware_FIRMWARE_UNSPECIFIED {
+		words = append(words, record.Word(h.GetFirmware()))
+	}
+	if n := h.GetNetworks(); n > 1 {
+		words = append(words, fmt.Sprintf("%d networks", n))
+	}
+	return strings.Join(words, ", ")
+}
+
+func imageColumns(sess *session.Session) []output.Column[*argonv1.Image] {
+	type image = *argonv1.Image
+	return []output.Column[image]{
+		{Name: "name", Value: func(i image) output.Cell { return output.Plain(i.GetMeta().GetName()) }},
+		{Name: "size", Value: func(i image) output.Cell { return output.Plain(output.Bytes(i.GetSizeBytes())) }},
+		{Name: "format", Value: func(i image) output.Cell { return output.Plain(i.GetSourceFormat()) }},
+		{Name: "copies", Value: func(i image) output.Cell {
+			ready := 0
+			for _, c := range i.GetCopies() {
+				if c.GetReady() {
+					ready++
+				}
+			}
+			return output.Number(ready)
+		}},
+		{Name: "sha256", Value: func(i image) output.Cell { return output.Plain(i.GetSha256()[:min(len(i.GetSha256()), 12)]) }},
+		{Name: "source", Value: func(i image) output.Cell { return output.Plain(i.GetSource()) }},
+		{Name: "age", Value: func(i image) output.Cell { return output.Plain(output.Age(sess.Now(), i.GetMeta().GetCreated())) }},
+	}
+}
+
+func removeCommand(sess *session.Session) *cobra.Command {
+	var flatten, noWait bool
+	cmd := &cobra.Command{
+		Use:   "rm NAME...",
+		Short: "Remove images",
+		Long: `Removes images. Refused while volumes are based on one, unless --flatten has
+them copy what they need of it first: that goes on in the background if this
+command is interrupted.`,
+		Example:           "  argon image rm debian\n  argon image rm debian --flatten",
+		Args:              command.TakesSome("NAME"),
+		ValidArgsFunction: completion.Each(sess, completion.ImageNames),
+	}
+	cmd.Flags().BoolVar(&flatten, "flatten", false, "first have volumes that are based on it copy what they need of it")
+	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait for them")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		for _, name := range args {
+			err := watch.RemoveBase(ctx, sess, c, "image "+name, noWait, func() ([]string, error) {
+				res, err := client.Call(ctx, c.Images.RemoveImage, &argonv1.RemoveImageRequest{Name: name, Flatten: flatten})
+				return res.GetWaitsFor(), err
+			}, func() (bool, error) {
+				_, err := client.Call(ctx, c.Images.GetImage, &argonv1.GetImageRequest{Name: name})
+				return watch.IsNotFound(err)
+			})
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return cmd
+}

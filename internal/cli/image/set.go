@@ -1,0 +1,42 @@
+package image
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+func setCommand(sess *session.Session) *cobra.Command {
+	req := &argonv1.SetImageRequest{}
+	cmd := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Change an image's replica count",
+		Long: `Changes how many servers keep an image; the default is 2. Copies are added and
+removed in the background. A server whose volumes read from the image keeps its
+copy in any case.`,
+		Example:           "  argon image set debian --replicas 3",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.ImageNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 0, "number of servers that keep the image: 1, 2 or 3")
+	cmd.MarkFlagsOneRequired("replicas")
+	cmd.PreRunE = cliflag.CheckChangedReplicas(&req.Replicas)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		req.Name = args[0]
+		res, err := client.Call(ctx, c.Images.SetImage, req)
+		if err != nil {
+			return err
+		}
+		return output.PrintOne(sess.Out, *f, res.GetImage(), imageColumns(sess))
+	})
+	return cmd
+}

@@ -1,0 +1,151 @@
+package machine
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/image"
+	"github.com/argon-cluster/argon/internal/cli/network"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/workload"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+)
+
+// This file: `argon machine create`.
+
+func createCommand(sess *session.Session) *cobra.Command {
+	var flags createFlags
+	var wait cliflag.Wait
+	cmd := &cobra.Command{
+		Use:   "create NAME",
+		Short: "Make a machine and start it",
+		Long: `Makes a machine and starts it on a server that the cluster chooses. Its first
+disk is made from an image, or it takes volumes that exist; the first one boots.
+If its server is lost, it starts again on another.
+
+An image with cloud-init finds the machine's name, and the user, keys and data
+that are given. What an OVA said of processors, memory and firmware is the
+default for its image.
+
+It is in the network "default", if there is one, with an address and a name by
+which other machines there reach it. It reaches hosts outside with its server's
+address, and they reach it by its published ports, at any server's address. With
+--network it is in others (see "argon network"), with --network user in none.`,
+		Example: `  argon machine create web --image debian --disk 10GiB --publish 8080:80
+  argon machine create web --image https://example.org/debian-12.qcow2
+  argon machine create web --image debian --user alice --ssh-key ~/.ssh/id_ed25519.pub
+  argon machine create db --volume db-root --volume db-data --cpus 4 --memory 8GiB
+  argon machine create spare --image debian --replicas 3 --stopped
+  argon machine create shop1 --image debian --network shop
+  argon machine create near --image debian --on s2
+  argon machine create old --hardware legacy --cdrom install --disk 20GiB`,
+		Args: command.Takes("NAME"),
+	}
+	f := cliflag.AddFormat(cmd)
+	flags.add(sess, cmd)
+	wait.Add(cmd)
+	var req *argonv1.CreateMachineRequest
+	cmd.PreRunE = func(cmd *cobra.Command, args []string) (err error) {
+		req, err = flags.request(cmd, args[0])
+		return err
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		var err error
+		if req.Image, err = image.Resolve(ctx, sess, c, req.GetImage()); err != nil {
+			return err
+		}
+		res, err := session.CallWithProgress(ctx, sess, "making machine "+req.GetName(), c.Machines.CreateMachine, req)
+		if err != nil {
+			return err
+		}
+		sess.Warn(res.GetWarnings())
+		return showNew(ctx, sess, c, res.GetMachine(), req.GetStopped(), wait, *f)
+	})
+	return cmd
+}
+
+// showNew shows a machine that was just made: as soon as it runs, unless it is to stay stopped.
+func showNew(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.MachineView, stopped bool, wait cliflag.Wait, f output.Format) error {
+	if stopped {
+		return printMachine(sess, f, v)
+	}
+	return waitAndPrint(ctx, sess, c, v.GetMachine().GetMeta().GetName(), wait, UntilRunning(), f)
+}
+
+// createFlags say what a new machine is to be.
+type createFlags struct {
+	req            argonv1.CreateMachineRequest // what needs no reading
+	spec           specFlags
+	disk           cliflag.WholeSize
+	volumes, ports []string
+	networks       []string
+	boot           bootFlags
+}
+
+func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
+	c.disk = cliflag.DiskSize()
+	c.addAny(sess, cmd)
+	flags := cmd.Flags()
+	flags.StringVar(&c.req.Image, "image", "", "make the boot disk from this image; `NAME|FILE|URL`: with a slash in it, it is imported first")
+	flags.Var(&c.disk, "disk", "size of that disk, such as 20GiB; a number alone is GiB (default: the image's)")
+	flags.StringArrayVar(&c.volumes, "volume", nil, "use this volume; repeated, the first one boots")
+	flags.StringVar(&c.req.Cd, "cdrom", "", "have this `IMAGE` of an ISO file in its drive; with --disk and no --image, the disk is empty, and the CD boots")
+	flags.StringVar(&c.req.Floppy, "floppy", "", "the same for the `IMAGE` of a floppy")
+	completion.Flag(sess, cmd, "floppy", completion.ImageNames)
+	c.boot.add(cmd)
+	completion.Flag(sess, cmd, "image", completion.ImageNames)
+	completion.Flag(sess, cmd, "cdrom", completion.ImageNames)
+	completion.Flag(sess, cmd, "volume", completion.VolumeNames)
+}
+
+// addAny adds the flags that are the same whatever the machine boots from.
+func (c *createFlags) addAny(sess *session.Session, cmd *cobra.Command) {
+	c.spec = usualSpec()
+	c.spec.add(cmd)
+	flags := cmd.Flags()
+	flags.Uint32Var(&c.req.Replicas, "replicas", 2, "how many servers keep a copy of that disk: 1, 2 or 3")
+	workload.AddPublish(cmd, &c.ports)
+	cliflag.AddStorage(cmd, &c.req.Storage)
+	addNetworks(sess, cmd, &c.networks)
+	cliflag.AddLabels(cmd, &c.req.Labels)
+	cliflag.AddProtection(cmd, &c.req.DeletionProtection)
+	flags.StringVar(&c.req.On, "on", "", "start it on this server first (default: the cluster chooses)")
+	completion.Flag(sess, cmd, "on", completion.ServerNames)
+	flags.BoolVar(&c.req.Stopped, "stopped", false, "do not start it")
+}
+
+// request reads the flags. An image's hints count where the user said nothing.
+func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateMachineRequest, error) {
+	req := &c.req
+	req.Name, req.DiskBytes = name, c.disk.Bytes
+	var err error
+	if req.Spec, _, err = c.spec.read(cmd); err != nil {
+		return nil, err
+	}
+	req.Spec.VolumeIds = c.volumes
+	if req.Spec.Ports, err = workload.ParsePorts(c.ports); err != nil {
+		return nil, command.Usagef(cmd, "%v", err)
+	}
+	if len(c.networks) > 0 {
+		if req.Spec.Networks, err = network.ParseInterfaces(c.networks); err != nil {
+			return nil, command.Usagef(cmd, "%v", err)
+		}
+	}
+	if req.Spec.CloudInit, err = c.boot.firstBoot(); err != nil {
+		return nil, command.Usagef(cmd, "%v", err)
+	}
+	switch {
+	case req.GetImage() == "" && len(c.volumes) == 0 && req.GetCd()+req.GetFloppy() == "" && !hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0):
+		return nil, command.Usagef(cmd, "nothing to boot from: give --image, --volume or --cdrom")
+	case c.spec.cpus == 0 || c.spec.memory.Bytes == 0:
+		return nil, command.Usagef(cmd, "a machine needs at least one of --cpus and some --memory")
+	}
+	return req, cliflag.CheckReplicas(cmd, req.GetReplicas())
+}

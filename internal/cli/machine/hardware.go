@@ -1,0 +1,146 @@
+package machine
+
+import (
+	"errors"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+)
+
+// This file: the hardware that guests find.
+
+// modelFlags say what it is, by a profile and singly.
+type modelFlags struct {
+	profile string
+	singly  []modelFlag
+}
+
+// modelFlag is one for a field of a model.
+type modelFlag struct {
+	flag, path, usage string
+	known             []string
+	value             string
+	put               func(m *argonv1.Model, word string) error
+}
+
+func newModelFlag[E protoreflect.Enum](flag, field, usage string, put func(*argonv1.Model, E)) modelFlag {
+	known := cliflag.Enum[E]{}.Known()
+	return modelFlag{flag: flag, path: "model." + field, usage: usage, known: known, put: func(m *argonv1.Model, word string) error {
+		e, err := cliflag.ParseEnum[E](word, english.WordSeries(known, "or"))
+		put(m, e)
+		return err
+	}}
+}
+
+func (h *modelFlags) add(cmd *cobra.Command) {
+	h.singly = []modelFlag{
+		newModelFlag("chipset", "chipset", "its board", func(m *argonv1.Model, e argonv1.Chipset) { m.Chipset = e }),
+		newModelFlag("disk-bus", "disk_bus", "what its disks are on", func(m *argonv1.Model, e argonv1.DiskBus) { m.DiskBus = e }),
+		newModelFlag("iothreads", "iothreads", "a thread for each virtio disk", func(m *argonv1.Model, e argonv1.Iothreads) { m.Iothreads = e }),
+		newModelFlag("nic", "nic", "its network cards", func(m *argonv1.Model, e argonv1.NicModel) { m.Nic = e }),
+		newModelFlag("pointer", "pointer", "its mouse", func(m *argonv1.Model, e argonv1.Pointer) { m.Pointer = e }),
+		newModelFlag("keyboard", "keyboard", "its keyboard", func(m *argonv1.Model, e argonv1.Keyboard) { m.Keyboard = e }),
+		newModelFlag("screen", "screen", "what its screen is on", func(m *argonv1.Model, e argonv1.VideoModel) { m.Screen = e }),
+		newModelFlag("tpm", "tpm", "a TPM 2.0", func(m *argonv1.Model, e argonv1.Tpm) { m.Tpm = e }),
+		newModelFlag("secure-boot", "secure_boot", "UEFI that starts only what is signed", func(m *argonv1.Model, e argonv1.SecureBoot) { m.SecureBoot = e }),
+		newModelFlag("clock", "clock", "what its clock shows", func(m *argonv1.Model, e argonv1.Clock) { m.Clock = e }),
+		newModelFlag("boot-from", "boot", "what it tries first", func(m *argonv1.Model, e argonv1.BootFrom) { m.Boot = e }),
+	}
+	flags := cmd.Flags()
+	flags.StringVar(&h.profile, "hardware", "", "what the guest finds, for what it is: `PROFILE`; see `argon machine profile ls` (default: virtio)")
+	for i := range h.singly {
+		one := &h.singly[i]
+		flags.StringVar(&one.value, one.flag, "", one.usage+": "+strings.Join(one.known, ", ")+" (default: the profile's)")
+		completion.Words(cmd, one.flag, one.known...)
+	}
+	var names []string
+	for _, p := range hardware.Profiles() {
+		names = append(names, p.Name)
+	}
+	completion.Words(cmd, "hardware", names...)
+}
+
+func (h *modelFlags) fields() []specField {
+	fields := []specField{{"hardware", "model.profile", func(m *argonv1.MachineSpec) error { m.Model.Profile = h.profile; return nil }}}
+	for _, one := range h.singly {
+		fields = append(fields, specField{one.flag, one.path, func(m *argonv1.MachineSpec) error { return one.put(m.GetModel(), one.value) }})
+	}
+	return fields
+}
+
+// formatModel says a machine's hardware in a line.
+func formatModel(m *argonv1.Model) string {
+	whole := hardware.Of(m)
+	parts := []string{record.Word(whole.GetChipset()), "disks on " + record.Word(whole.GetDiskBus()), "card " + record.Word(whole.GetNic())}
+	if hardware.Iothreads(m) {
+		parts = append(parts, "iothreads")
+	}
+	if hardware.TPM(m) {
+		parts = append(parts, "TPM")
+	}
+	if hardware.SecureBoot(m) {
+		parts = append(parts, "Secure Boot")
+	}
+	if whole.GetBoot() != argonv1.BootFrom_BOOT_FROM_DISK {
+		parts = append(parts, "boots from "+record.Word(whole.GetBoot()))
+	}
+	return whole.GetProfile() + ": " + strings.Join(parts, ", ")
+}
+
+func profileCommand(sess *session.Session) *cobra.Command {
+	return command.Group("profile", "Hardware for what people bring", "  argon machine profile ls\n  argon machine profile show legacy", profileListCommand(sess), profileShowCommand(sess))
+}
+
+func profileListCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{Use: "ls", Short: "List the profiles", Args: command.NoArgs, Example: "  argon machine profile ls"}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = func(*cobra.Command, []string) error {
+		if *f == output.Table {
+			return output.WriteTable(output.NewSheet(sess.Out), hardware.Profiles(), profileColumns)
+		}
+		var models []*argonv1.Model
+		for _, p := range hardware.Profiles() {
+			models = append(models, hardware.Of(&argonv1.Model{Profile: p.Name}))
+		}
+		return output.PrintList(sess.Out, *f, models, nil)
+	}
+	return cmd
+}
+
+var profileColumns = []output.Column[hardware.Profile]{
+	{Name: "name", Value: func(p hardware.Profile) output.Cell { return output.Plain(p.Name) }},
+	{Name: "for", Value: func(p hardware.Profile) output.Cell { return output.Plain(p.For) }},
+}
+
+func profileShowCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{Use: "show NAME", Short: "Show what is in a profile, and why", Args: command.Takes("NAME"), Example: "  argon machine profile show legacy"}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		p, ok := hardware.Named(args[0])
+		if !ok {
+			return errors.New("there is no profile " + args[0] + ": see `argon machine profile ls`")
+		}
+		if *f == output.Table {
+			return output.WriteTable(output.NewSheet(sess.Out), p.Lines, lineColumns)
+		}
+		return output.PrintData(sess.Out, *f, hardware.Of(&argonv1.Model{Profile: p.Name}))
+	}
+	return cmd
+}
+
+var lineColumns = []output.Column[hardware.Line]{
+	{Name: "what", Value: func(l hardware.Line) output.Cell { return output.Plain(strings.ReplaceAll(l.Field(), "_", " ")) }},
+	{Name: "is", Value: func(l hardware.Line) output.Cell { return output.Plain(l.Word()) }},
+	{Name: "why", Value: func(l hardware.Line) output.Cell { return output.Plain(l.Why) }},
+}

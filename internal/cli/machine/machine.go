@@ -1,0 +1,309 @@
+package machine
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/snapshot"
+	"github.com/argon-cluster/argon/internal/cli/workload"
+)
+
+// NewCommand returns the "argon machine" command.
+func NewCommand(sess *session.Session) *cobra.Command {
+	return command.Group("machine", "Virtual machines",
+		`  argon machine create web --image debian --disk 10GiB --memory 1GiB --publish 8080:80
+  argon machine ls
+  argon machine console web`,
+		createCommand(sess), runCommand(sess), listCommand(sess), showCommand(sess),
+		startCommand(sess), stopCommand(sess), snapshot.NewMachineCommand(sess), removeCommand(sess), migrateCommand(sess), consoleCommand(sess),
+		checkpointCommand(sess), suspendCommand(sess), resumeCommand(sess), cloneCommand(sess),
+		cloudInitCommand(sess), networkCommand(sess), vncCommand(sess), screenshotCommand(sess), setCommand(sess),
+		resetCommand(sess), restartCommand(sess), renameCommand(sess), copyCommand(sess),
+		importCommand(sess), exportCommand(sess), profileCommand(sess), cdCommand(sess), floppyCommand(sess), diskCommand(sess))
+}
+
+func listCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "ls",
+		Short: "List the machines",
+		Example: `  argon machine ls
+  argon machine ls --on s2 --state running --label team=shop
+  argon machine ls -o json | jq -r '.[] | [.machine.meta.name, .serverName] | @tsv'`,
+		Args: command.NoArgs,
+	}
+	f := cliflag.AddFormat(cmd)
+	req := &argonv1.ListMachinesRequest{}
+	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
+	cliflag.AddServerFilter(sess, cmd, &req.Server, "only those that are placed on this `SERVER`")
+	cliflag.AddEnum(cmd, &req.States, "state", "in this `STATE`")
+	cliflag.AddLabelFilter(cmd, &req.Labels)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		list, err := query.Collect(client.All(ctx, c.Machines.ListMachines, req, (*argonv1.ListMachinesResponse).GetMachines))
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *f, list, Columns(sess))
+	})
+	return cmd
+}
+
+func showCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:               "show NAME",
+		Short:             "Show one machine",
+		Example:           "  argon machine show web",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		res, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		return output.ShowOne(sess.Out, *f, res.GetMachine(), Columns(sess), Details)
+	})
+	return cmd
+}
+
+func Columns(sess *session.Session) []output.Column[*argonv1.MachineView] {
+	type view = *argonv1.MachineView
+	return []output.Column[view]{
+		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetMachine().GetMeta().GetName()) }},
+		{Name: "state", Value: func(v view) output.Cell { return workload.MachineState(v.GetMachine()) }},
+		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetServerName()) }},
+		{Name: "cpus", Value: func(v view) output.Cell {
+			return inForce(v, (*argonv1.Hardware).GetCpus, v.GetMachine().GetSpec().GetCpus(), formatNumber)
+		}},
+		{Name: "memory", Value: func(v view) output.Cell {
+			return inForce(v, (*argonv1.Hardware).GetMemoryBytes, v.GetMachine().GetSpec().GetMemoryBytes(), output.Bytes)
+		}},
+		{Name: "ports", Value: func(v view) output.Cell {
+			return output.Plain(workload.FormatPorts(v.GetMachine().GetSpec().GetPorts()))
+		}},
+		{Name: "addresses", Value: func(v view) output.Cell {
+			return output.Plain(strings.Join(workload.Addresses(v.GetMachine()), ","))
+		}},
+		{Name: "for", Value: func(v view) output.Cell {
+			return output.Plain(output.Age(sess.Now(), v.GetMachine().GetStatus().GetSince()))
+		}},
+		{Name: "reason", Value: func(v view) output.Cell { return output.Plain(v.GetMachine().GetStatus().GetReason()) }},
+	}
+}
+
+// activeHardware shows what a machine has, and what it gets when it starts next if that is
+// something else.
+func inForce[T comparable](v *argonv1.MachineView, of func(*argonv1.Hardware) T, wanted T, show func(T) string) output.Cell {
+	has := v.GetMachine().GetAssignment().GetActiveHardware()
+	if len(v.GetPendingRestart()) == 0 || has == nil || of(has) == wanted {
+		return output.Plain(show(wanted))
+	}
+	return output.Cell{Text: show(of(has)) + ", then " + show(wanted), Color: output.Yellow}
+}
+
+func formatNumber(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
+
+// Details are shown of a single machine only.
+var Details = []output.Column[*argonv1.MachineView]{
+	{Name: "wanted", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(record.Word(v.GetMachine().GetRun().GetDesired()))
+	}},
+	{Name: "busy", Value: func(v *argonv1.MachineView) output.Cell {
+		if v.CpuPercent == nil {
+			return output.Plain("")
+		}
+		return output.Plain(fmt.Sprintf("%d %% of a CPU lately", v.GetCpuPercent()))
+	}},
+	{Name: "at next start", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Cell{Text: strings.Join(v.GetPendingRestart(), "; "), Color: output.Yellow}
+	}},
+	{Name: "changing", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Cell{Text: strings.Join(v.GetPendingHotplug(), "; "), Color: output.Yellow}
+	}},
+	{Name: "not changed", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Cell{Text: v.GetMachine().GetStatus().GetDevicesDetail(), Color: output.Yellow}
+	}},
+	{Name: "closed ports", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Cell{Text: strings.Join(v.GetClosedPorts(), "; "), Color: output.Yellow}
+	}},
+	{Name: "labels", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(output.Labels(v.GetMachine().GetMeta().GetLabels()))
+	}},
+	{Name: "protected", Value: func(v *argonv1.MachineView) output.Cell { return output.ProtectionCell(v.GetMachine().GetMeta()) }},
+	{Name: "volumes", Value: func(v *argonv1.MachineView) output.Cell { return output.Plain(strings.Join(v.GetVolumeNames(), ", ")) }},
+	{Name: "acceleration", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(record.Word(v.GetMachine().GetStatus().GetAcceleration()))
+	}},
+	{Name: "firmware", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(record.Word(v.GetMachine().GetSpec().GetFirmware()))
+	}},
+	{Name: "hardware", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(formatModel(v.GetMachine().GetSpec().GetModel()))
+	}},
+	{Name: "networks", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(formatNetworks(v))
+	}},
+	{Name: "first boot", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(formatCloudInit(v.GetMachine().GetSpec().GetCloudInit()))
+	}},
+	{Name: "hostname", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(v.GetMachine().GetStatus().GetGuest().GetHostname())
+	}},
+	{Name: "os", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(v.GetMachine().GetStatus().GetGuest().GetOs())
+	}},
+	{Name: "limits", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(formatLimits(v.GetMachine().GetSpec().GetLimits()))
+	}},
+	{Name: "not as wanted", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(v.GetMachine().GetStatus().GetLimitsDetail())
+	}},
+	{Name: "on loss", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(record.Word(v.GetMachine().GetSpec().GetOnLoss()))
+	}},
+	{Name: "checkpoints", Value: func(v *argonv1.MachineView) output.Cell {
+		m := v.GetMachine()
+		every := m.GetSpec().GetCheckpointInterval().AsDuration()
+		if every == 0 {
+			return output.Plain("")
+		}
+		return output.Plain(fmt.Sprintf("every %s, %d kept", output.Duration(every), m.GetSpec().GetCheckpointsKept()))
+	}},
+	{Name: "migration", Value: func(v *argonv1.MachineView) output.Cell { return output.Plain(lastMigration(v.GetMachine())) }},
+	{Name: "starts", Value: func(v *argonv1.MachineView) output.Cell { return output.Number(v.GetMachine().GetStatus().GetStarts()) }},
+	{Name: "changed", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(workload.FormatChange(v.GetMachine().GetMeta().GetLastChange()))
+	}},
+	{Name: "revision", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(strconv.FormatInt(v.GetMachine().GetMeta().GetRevision(), 10))
+	}},
+	{Name: "created", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(output.Time(v.GetMachine().GetMeta().GetCreated()))
+	}},
+	{Name: "id", Value: func(v *argonv1.MachineView) output.Cell { return output.Plain(v.GetMachine().GetMeta().GetId()) }},
+}
+
+func formatNetworks(v *argonv1.MachineView) string {
+	var list []string
+	for i, n := range v.GetMachine().GetSpec().GetNetworks() {
+		words := []string{n.GetMac()}
+		if names := v.GetNetworkNames(); i < len(names) && names[i] != "" {
+			words = append([]string{names[i]}, append(n.GetAddresses(), n.GetMac())...)
+		}
+		list = append(list, strings.Join(words, " "))
+	}
+	return strings.Join(list, ", ")
+}
+
+func formatCloudInit(b *argonv1.CloudInit) string {
+	if b == nil {
+		return ""
+	}
+	return fmt.Sprintf("user %s, %d SSH keys, revision %d", cmp.Or(b.GetUser(), "of the image"), len(b.GetSshKeys()), b.GetRevision())
+}
+
+func startCommand(sess *session.Session) *cobra.Command {
+	var wait cliflag.Wait
+	cmd := &cobra.Command{
+		Use:               "start NAME",
+		Short:             "Start a machine and wait until it runs",
+		Example:           "  argon machine start web\n  argon machine start web --no-wait\n  argon machine start web --boot once=cd",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	wait.Add(cmd)
+	boot := cmd.Flags().String("boot", "", "`once=WHAT`: boot from cd, floppy, network or disk until it resets")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		word, said := strings.CutPrefix(*boot, "once=")
+		once, known := record.FromWord[argonv1.BootFrom](word)
+		if !known || said != (word != "") {
+			return command.Usagef(cmd, "--boot %s: give once=cd, once=floppy, once=network or once=disk", *boot)
+		}
+		if _, err := client.Call(ctx, c.Machines.StartMachine, &argonv1.StartMachineRequest{Name: args[0], BootOnce: once}); err != nil {
+			return err
+		}
+		return waitAndPrint(ctx, sess, c, args[0], wait, UntilRunning(), *f)
+	})
+	return cmd
+}
+
+func stopCommand(sess *session.Session) *cobra.Command {
+	var wait cliflag.Wait
+	var force bool
+	cmd := &cobra.Command{
+		Use:   "stop NAME",
+		Short: "Stop a machine and wait until it stands",
+		Long: `Presses the machine's power button and waits until it has shut down; after its
+stop timeout, or at once with --force, it is ended without asking.`,
+		Example:           "  argon machine stop web\n  argon machine stop web --force",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	wait.Add(cmd)
+	cmd.Flags().BoolVar(&force, "force", false, "end it at once, as a power cut would")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if _, err := client.Call(ctx, c.Machines.StopMachine, &argonv1.StopMachineRequest{Name: args[0], Force: force}); err != nil {
+			return err
+		}
+		return waitAndPrint(ctx, sess, c, args[0], wait, toStand(), *f)
+	})
+	return cmd
+}
+
+func removeCommand(sess *session.Session) *cobra.Command {
+	req := argonv1.RemoveMachineRequest{}
+	var yes confirm.Flag
+	cmd := &cobra.Command{
+		Use:   "rm NAME...",
+		Short: "Remove machines with the disks that were made with them",
+		Long: `Removes machines, with the disks that were made with them: from an image, by
+an import, a clone or a copy. Volumes that were made apart and given with
+--volume or attached later stay, and are named.
+
+If snapshots or checkpoints would be lost, it lists them and asks for
+confirmation. Without a terminal it needs --yes.`,
+		Example: `  argon machine rm web
+  argon machine rm web --force          # although it runs
+  argon machine rm web --keep-volumes   # its disks stay`,
+		Args:              command.TakesSome("NAME"),
+		ValidArgsFunction: completion.Each(sess, completion.MachineNames),
+	}
+	cmd.Flags().BoolVar(&req.Force, "force", false, "also when it runs: end it at once")
+	cmd.Flags().BoolVar(&req.KeepVolumes, "keep-volumes", false, "keep its disks")
+	yes.Add(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return sess.ForEach(args, "machine %s removed", func(name string) error {
+			return confirm.Remove(ctx, sess, yes, "machine", name, func(accepted []string) error {
+				res, err := session.CallWithProgress(ctx, sess, "removing machine "+name, c.Machines.RemoveMachine, &argonv1.RemoveMachineRequest{
+					Name: name, Force: req.GetForce(), KeepVolumes: req.GetKeepVolumes(), AcceptedLosses: accepted,
+				})
+				if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {
+					fmt.Fprintf(sess.Err, "made apart, and kept: volume %s (argon volume rm)\n", strings.Join(kept, ", "))
+				}
+				return err
+			})
+		})
+	})
+	return cmd
+}
+
+func printMachine(sess *session.Session, f output.Format, v *argonv1.MachineView) error {
+	return output.PrintOne(sess.Out, f, v, Columns(sess))
+}

@@ -1,0 +1,128 @@
+package machine
+
+import (
+	"context"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/workload"
+)
+
+// partFlags are what `machine set` changes beside sizes and limits.
+type partFlags struct {
+	ports, unpublish []string
+	labels           cliflag.Labels
+}
+
+// partFlagNames are the flags of partFlags.
+var partFlagNames = []string{"publish", "unpublish", "attach", "detach", "boot", "label", cliflag.ProtectionFlag}
+
+func (p *partFlags) add(sess *session.Session, cmd *cobra.Command, req *argonv1.SetMachineRequest) {
+	flags := cmd.Flags()
+	workload.AddPublish(cmd, &p.ports)
+	flags.StringSliceVar(&p.unpublish, "unpublish", nil, "publish this `PORT[/udp]` of the cluster no more; repeated")
+	flags.StringArrayVar(&req.Attach, "attach", nil, "make this volume a disk of it, also while it runs; repeated")
+	flags.StringArrayVar(&req.Detach, "detach", nil, "let go of the disk with this volume, which stays; repeated")
+	flags.StringVar(&req.Boot, "boot", "", "boot from the disk with this volume; stopped only")
+	p.labels.Add(cmd)
+	cliflag.AddProtectionChange(cmd)
+	for _, name := range []string{"attach", "detach", "boot"} {
+		completion.Flag(sess, cmd, name, completion.VolumeNames)
+	}
+}
+
+// read puts what needs reading into the request.
+func (p *partFlags) read(cmd *cobra.Command, req *argonv1.SetMachineRequest) (err error) {
+	if req.Publish, err = workload.ParsePorts(p.ports); err != nil {
+		return command.Usagef(cmd, "%v", err)
+	}
+	for _, port := range p.unpublish {
+		ports, err := workload.ParsePorts([]string{port})
+		switch {
+		case err != nil || strings.Contains(port, ":"):
+			return command.Usagef(cmd, "--unpublish %q is no port such as 8080 or 53/udp", port)
+		case ports[0].GetUdp():
+			req.UnpublishUdp = append(req.UnpublishUdp, ports[0].GetClusterPort())
+		default:
+			req.Unpublish = append(req.Unpublish, ports[0].GetClusterPort())
+		}
+	}
+	req.DeletionProtection = cliflag.ProtectionChange(cmd)
+	req.Labels, req.RemoveLabels, err = p.labels.Read(cmd)
+	return err
+}
+
+func renameCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "rename NAME NEWNAME",
+		Short: "Give a machine another name",
+		Long: `Gives a machine another name, also while it runs. Its volumes keep theirs, and
+what it calls itself inside stays as it is.`,
+		Example:           "  argon machine rename web web-old",
+		Args:              command.Takes("NAME", "NEWNAME"),
+		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		res, err := client.Call(ctx, c.Machines.SetMachine, &argonv1.SetMachineRequest{Name: args[0], NewName: args[1]})
+		if err != nil {
+			return err
+		}
+		return printMachine(sess, *f, res.GetMachine())
+	})
+	return cmd
+}
+
+func resetCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "reset NAME",
+		Short: "Press a machine's reset button",
+		Long: `Presses the reset button of a machine that runs: it boots anew at once, and what
+it did not write to its disks is lost. To let it shut down first, use "restart".`,
+		Example:           "  argon machine reset web",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		res, err := client.Call(ctx, c.Machines.ResetMachine, &argonv1.ResetMachineRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		return printMachine(sess, *f, res.GetMachine())
+	})
+	return cmd
+}
+
+func restartCommand(sess *session.Session) *cobra.Command {
+	var wait cliflag.Wait
+	var force bool
+	cmd := &cobra.Command{
+		Use:   "restart NAME",
+		Short: "Stop a machine and start it again",
+		Long: `Presses the machine's power button, waits until it has shut down, and starts
+it again, with what has waited for its next start. After its stop timeout, or at
+once with --force, it is ended without asking.`,
+		Example:           "  argon machine restart web\n  argon machine restart web --force",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	wait.Add(cmd)
+	cmd.Flags().BoolVar(&force, "force", false, "end it at once, as a power cut would")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		res, err := client.Call(ctx, c.Machines.RestartMachine, &argonv1.RestartMachineRequest{Name: args[0], Force: force})
+		if err != nil {
+			return err
+		}
+		return waitAndPrint(ctx, sess, c, args[0], wait, toRunAfter(res.GetMachine().GetMachine().GetAssignment().GetEpoch()), *f)
+	})
+	return cmd
+}

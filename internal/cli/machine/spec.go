@@ -1,0 +1,184 @@
+package machine
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/workload"
+)
+
+// specFlags say what a machine is. The commands that make a machine and the one
+// that changes it have the same.
+type specFlags struct {
+	cpus                   uint32
+	networks               uint8
+	memory                 cliflag.WholeSize
+	acceleration, firmware string
+	stopTimeout            time.Duration
+	cap                    workload.CPUCap
+	weight                 uint32
+	iops                   uint64
+	diskRate, networkRate  cliflag.ByteSize
+	onLoss                 string
+	every                  time.Duration
+	kept                   uint32
+	pin, mayMove           bool
+	priority               string
+	apart, together        string
+	model                  modelFlags
+	maxCPUs                uint32
+	maxMemory              cliflag.WholeSize
+	bootURL                string
+}
+
+// usualSpec is what a new machine has that nobody said anything about; the server
+// sees to it.
+func usualSpec() specFlags {
+	return specFlags{
+		cpus: 1, networks: 1, memory: cliflag.MemorySize(512 << 20), acceleration: "auto", firmware: "bios",
+		stopTimeout: time.Minute, onLoss: "restart", kept: 6, priority: workload.DefaultPriority,
+	}
+}
+
+// add gives a command the flags; what s has is what holds without them.
+func (s *specFlags) add(cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.Uint32Var(&s.cpus, "cpus", s.cpus, "virtual processors")
+	f.Var(&s.memory, "memory", "such as 1GiB; a number alone is MiB")
+	f.StringVar(&s.acceleration, "acceleration", s.acceleration, "auto, kvm or tcg")
+	f.StringVar(&s.firmware, "firmware", s.firmware, "bios or uefi")
+	f.Uint8Var(&s.networks, "networks", s.networks, "how many network interfaces, none of them in a network; ports are published from the first")
+	f.DurationVar(&s.stopTimeout, "stop-timeout", s.stopTimeout, "how long a stop may take before it is forced")
+	f.Var(&s.cap, "cpu-cap", "at most so much of the processors, such as 50% of one or 150%; 0: no limit")
+	f.Uint32Var(&s.weight, "cpu-weight", 0, "against other machines when processors are short, 1 to 10000; usual is 100")
+	f.Uint64Var(&s.iops, "disk-iops", 0, "at most so many operations per second, of all its disks together; 0: no limit")
+	f.Var(&s.diskRate, "disk-rate", "at most so many bytes per second, of all its disks together, such as 50MiB; 0: no limit")
+	f.Var(&s.networkRate, "network-rate", "at most so many bytes per second each way, of each interface in a network, and of its published ports together; 0: no limit")
+	f.StringVar(&s.onLoss, "on-loss", s.onLoss, "`POLICY` for the loss of its server: restart it, or resume it from its last checkpoint")
+	f.DurationVar(&s.every, "checkpoint-interval", s.every, "take a checkpoint this often; 0: never")
+	f.Uint32Var(&s.kept, "keep", s.kept, "how many of those are kept")
+	f.BoolVar(&s.pin, "pin", false, "never move it so that servers are evenly full")
+	f.BoolVar(&s.mayMove, "may-move", false, "move it for that while it runs, whatever the cluster's settings say")
+	f.StringVar(&s.priority, "priority", s.priority, "what runs when there is not room for all: low, ordinary, high or highest")
+	f.StringVar(&s.apart, "anti-affinity", "", "machines with the same `WORD` here run on different servers, as far as there are others")
+	f.StringVar(&s.together, "affinity", "", "machines with the same `WORD` here run on the same server, as far as it has room")
+	s.maxMemory = cliflag.MemorySize(0)
+	f.Uint32Var(&s.maxCPUs, "max-cpus", 0, "up to how many processors it can be given while it runs")
+	f.Var(&s.maxMemory, "max-memory", "up to how much memory it can be given while it runs")
+	f.StringVar(&s.bootURL, "boot-url", "", "the `URL` that it loads when it boots from a network of Argon's")
+	s.model.add(cmd)
+	cmd.MarkFlagsMutuallyExclusive("pin", "may-move")
+	completion.Words(cmd, "priority", "low", workload.DefaultPriority, "high", "highest")
+	completion.Words(cmd, "firmware", "bios", "uefi")
+	completion.Words(cmd, "acceleration", "auto", "kvm", "tcg")
+	completion.Words(cmd, "on-loss", "restart", "resume")
+}
+
+// specField is what a flag changes: a field of a spec, as a field mask names it.
+type specField struct {
+	flag, path string
+	put        func(*argonv1.MachineSpec) error
+}
+
+func (s *specFlags) fields() []specField {
+	put := func(to func(*argonv1.MachineSpec)) func(*argonv1.MachineSpec) error {
+		return func(m *argonv1.MachineSpec) error { to(m); return nil }
+	}
+	return append(s.model.fields(), []specField{
+		{"cpus", "cpus", put(func(m *argonv1.MachineSpec) { m.Cpus = s.cpus })},
+		{"memory", "memory_bytes", put(func(m *argonv1.MachineSpec) { m.MemoryBytes = s.memory.Bytes })},
+		{"max-cpus", "max_cpus", put(func(m *argonv1.MachineSpec) { m.MaxCpus = s.maxCPUs })},
+		{"max-memory", "max_memory_bytes", put(func(m *argonv1.MachineSpec) { m.MaxMemoryBytes = s.maxMemory.Bytes })},
+		{"boot-url", "boot_url", put(func(m *argonv1.MachineSpec) { m.BootUrl = s.bootURL })},
+		{"acceleration", "acceleration", func(m *argonv1.MachineSpec) (err error) {
+			m.Acceleration, err = cliflag.ParseEnum[argonv1.Acceleration](strings.TrimSuffix(s.acceleration, "auto"), "auto, kvm or tcg")
+			return err
+		}},
+		{"firmware", "firmware", func(m *argonv1.MachineSpec) (err error) {
+			m.Firmware, err = cliflag.ParseEnum[argonv1.Firmware](s.firmware, "bios or uefi")
+			return err
+		}},
+		{"networks", "networks", put(func(m *argonv1.MachineSpec) {
+			for range s.networks {
+				m.Networks = append(m.Networks, &argonv1.NetworkInterface{})
+			}
+		})},
+		{"stop-timeout", "stop_timeout", func(m *argonv1.MachineSpec) (err error) {
+			m.StopTimeout, err = cliflag.WholeSeconds(s.stopTimeout)
+			return err
+		}},
+		{"cpu-cap", "limits.cpu_percent", put(func(m *argonv1.MachineSpec) { m.Limits.CpuPercent = uint32(s.cap) })},
+		{"cpu-weight", "limits.cpu_weight", put(func(m *argonv1.MachineSpec) { m.Limits.CpuWeight = s.weight })},
+		{"disk-iops", "limits.disk_iops", put(func(m *argonv1.MachineSpec) { m.Limits.DiskIops = s.iops })},
+		{"disk-rate", "limits.disk_bytes_per_second", put(func(m *argonv1.MachineSpec) { m.Limits.DiskBytesPerSecond = uint64(s.diskRate) })},
+		{"network-rate", "limits.network_bytes_per_second", put(func(m *argonv1.MachineSpec) { m.Limits.NetworkBytesPerSecond = uint64(s.networkRate) })},
+		{"on-loss", "on_loss", func(m *argonv1.MachineSpec) (err error) {
+			m.OnLoss, err = cliflag.ParseEnum[argonv1.FailoverPolicy](s.onLoss, "restart or resume")
+			return err
+		}},
+		{"checkpoint-interval", "checkpoint_interval", func(m *argonv1.MachineSpec) (err error) {
+			if s.every != 0 {
+				m.CheckpointInterval, err = cliflag.WholeSeconds(s.every)
+			}
+			return err
+		}},
+		{"pin", "moves", put(func(m *argonv1.MachineSpec) {
+			m.Rebalance = workload.MovesIf(s.pin, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER)
+		})},
+		{"may-move", "moves", put(func(m *argonv1.MachineSpec) {
+			m.Rebalance = workload.MovesIf(s.mayMove, argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS)
+		})},
+		{"priority", "priority", func(m *argonv1.MachineSpec) (err error) {
+			m.Priority, err = workload.ParsePriority(s.priority)
+			return err
+		}},
+		{"anti-affinity", "anti-affinity", put(func(m *argonv1.MachineSpec) { m.AntiAffinity = s.apart })},
+		{"affinity", "affinity", put(func(m *argonv1.MachineSpec) { m.Affinity = s.together })},
+		{"keep", "checkpoints_kept", put(func(m *argonv1.MachineSpec) { m.CheckpointsKept = s.kept })},
+	}...)
+}
+
+// read is what was given, and which fields that is.
+func (s *specFlags) read(cmd *cobra.Command) (*argonv1.MachineSpec, *fieldmaskpb.FieldMask, error) {
+	spec, given := &argonv1.MachineSpec{Limits: &argonv1.Limits{}, Model: &argonv1.Model{}}, &fieldmaskpb.FieldMask{}
+	for _, f := range s.fields() {
+		flag := cmd.Flags().Lookup(f.flag)
+		if !flag.Changed {
+			continue
+		}
+		if err := f.put(spec); err != nil {
+			return nil, nil, command.Usagef(cmd, "--%s %s: %v", f.flag, flag.Value, err)
+		}
+		given.Paths = append(given.Paths, f.path)
+	}
+	return spec, given, nil
+}
+
+// formatLimits says in words what limits a machine has.
+func formatLimits(s *argonv1.Limits) string {
+	var words []string
+	for _, w := range []struct {
+		has  bool
+		text string
+	}{
+		{s.GetCpuPercent() > 0, fmt.Sprintf("processors at most %d%%", s.GetCpuPercent())},
+		{s.GetCpuWeight() > 0, fmt.Sprintf("weight %d", s.GetCpuWeight())},
+		{s.GetDiskIops() > 0, fmt.Sprintf("disks at most %d operations/s", s.GetDiskIops())},
+		{s.GetDiskBytesPerSecond() > 0, fmt.Sprintf("disks at most %s/s", output.Bytes(s.GetDiskBytesPerSecond()))},
+		{s.GetNetworkBytesPerSecond() > 0, fmt.Sprintf("network at most %s/s each way", output.Bytes(s.GetNetworkBytesPerSecond()))},
+	} {
+		if w.has {
+			words = append(words, w.text)
+		}
+	}
+	return strings.Join(words, ", ")
+}

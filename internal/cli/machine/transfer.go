@@ -1,0 +1,233 @@
+package machine
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"connectrpc.com/connect"
+	"github.com/google/renameio/v2"
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/network"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/transfer"
+	"github.com/argon-cluster/argon/internal/cli/workload"
+	"github.com/argon-cluster/argon/internal/image/vmimport"
+)
+
+func importCommand(sess *session.Session) *cobra.Command {
+	req := &argonv1.CreateMachineRequest{}
+	spec := usualSpec()
+	var format string
+	var ports, networks []string
+	var running absorbFlags
+	cmd := &cobra.Command{
+		Use:   "import NAME FILE...",
+		Short: "Make a machine of the disks of another, or of a host",
+		Long: `Makes a machine of the disks of one that ran elsewhere, and leaves it stopped.
+The files are its disks, the first one boots; or an OVA, a backup of Proxmox VE
+or an export of Incus; or libvirt's XML or an OVF, with its disks. What they say
+of processors, memory, firmware, hardware and network cards is the default.
+
+A disk may be in any format that images may be (see "argon image import"), or a
+VHD. Give its backing files, parents and pieces, too: no other file is read.
+
+With --ssh the disks are those of a host that runs. It needs sh, dd and a
+program for checksums, and nothing is installed there. Copy as often as you
+like: each time only what has changed is sent. The last copy is made while
+nothing writes there any more; then the machine takes the host's place.`,
+		Example: `  argon machine import web web.ova
+  argon machine import db root.vmdk data.vdi --memory 8GiB --cpus 4
+  argon machine import web web.xml web.qcow2 base.qcow2 --publish 2222:22
+  argon machine import shop vzdump-qemu-100.vma.zst --network office
+  argon machine start web
+  argon machine import old --ssh root@old --disk /dev/sda
+  argon machine import old --ssh root@old --last --stop /root/quiet.sh`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if running.host != "" && len(args) == 1 {
+				return nil
+			}
+			if len(args) < 2 || running.host != "" {
+				return command.Usagef(cmd, "NAME and at least one FILE are needed")
+			}
+			return nil
+		},
+		ValidArgsFunction: completion.ThenFiles(sess, nil),
+	}
+	f := cliflag.AddFormat(cmd)
+	flags := cmd.Flags()
+	flags.StringVar(&format, "format", "", strings.Join(transfer.ImageFormats, ", ")+" (default: found by looking)")
+	flags.Uint32Var(&req.Replicas, "replicas", 2, "how many servers keep a copy of each disk: 1, 2 or 3")
+	spec.add(cmd)
+	workload.AddPublish(cmd, &ports)
+	addNetworks(sess, cmd, &networks)
+	cliflag.AddStorage(cmd, &req.Storage)
+	running.add(cmd)
+	completion.Words(cmd, "format", transfer.ImageFormats...)
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
+		if req.Spec, _, err = spec.read(cmd); err != nil {
+			return err
+		}
+		if req.Spec.Ports, err = workload.ParsePorts(ports); err != nil {
+			return command.Usagef(cmd, "%v", err)
+		}
+		if len(networks) > 0 {
+			if req.Spec.Networks, err = network.ParseInterfaces(networks); err != nil {
+				return command.Usagef(cmd, "%v", err)
+			}
+		}
+		return cmp.Or(transfer.CheckImageFormat(cmd, format), cliflag.CheckReplicas(cmd, req.GetReplicas()))
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		req.Name, req.Stopped = args[0], true
+		if running.host != "" {
+			made, err := absorb(ctx, sess, c, req, &running)
+			if err != nil || made == nil {
+				return err
+			}
+			return printMachine(sess, *f, made)
+		}
+		res, err := importFiles(ctx, sess, c, req, format, args[1:])
+		if err != nil {
+			return err
+		}
+		sess.Warn(res.GetWarnings())
+		return printMachine(sess, *f, res.GetMachine())
+	})
+	return cmd
+}
+
+type machineImport = transfer.ImportStream[argonv1.ImportMachineRequest, argonv1.ImportMachineResponse]
+
+func importMachine(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, disks []vmimport.Upload) (*argonv1.ImportMachineResponse, error) {
+	bar := &transfer.PhaseBar{Sess: sess}
+	defer bar.Finish()
+	send := func(stream machineImport) error {
+		if err := stream.Send(&argonv1.ImportMachineRequest{Part: &argonv1.ImportMachineRequest_Machine{Machine: req}}); err != nil {
+			return err
+		}
+		for _, disk := range disks {
+			if err := sendFile(stream, disk); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	return transfer.Upload(ctx, "machine import", c.Machines.ImportMachine, send, func(res *argonv1.ImportMachineResponse) bool {
+		if res.GetMachine() != nil {
+			return true
+		}
+		bar.Show(res.GetPhase(), res.GetDoneBytes(), res.GetTotalBytes())
+		return false
+	})
+}
+
+func sendFile(stream machineImport, file vmimport.Upload) error {
+	err := stream.Send(&argonv1.ImportMachineRequest{Part: &argonv1.ImportMachineRequest_File_{File: &argonv1.ImportMachineRequest_File{
+		Format: string(file.Format), SizeBytes: uint64(file.Size), Name: file.Name,
+	}}})
+	if err != nil {
+		return err
+	}
+	out := bufio.NewWriterSize(importWriter{stream}, transfer.ImportChunk)
+	if err := file.Write(out); err != nil {
+		return err
+	}
+	return out.Flush()
+}
+
+// importWriter sends what is written as a file's data.
+type importWriter struct{ stream machineImport }
+
+func (w importWriter) Write(p []byte) (n int, err error) {
+	for piece := range slices.Chunk(p, transfer.ImportChunk) {
+		if err := w.stream.Send(&argonv1.ImportMachineRequest{Part: &argonv1.ImportMachineRequest_Data{Data: piece}}); err != nil {
+			return n, err
+		}
+		n += len(piece)
+	}
+	return n, nil
+}
+
+func exportCommand(sess *session.Session) *cobra.Command {
+	req := &argonv1.ExportMachineRequest{}
+	var force bool
+	cmd := &cobra.Command{
+		Use:   "export NAME FILE.qcow2|FILE.ova",
+		Short: "Save a stopped machine's disks",
+		Long: `Saves a stopped machine as one file: an OVA with all its disks, which other
+products import, or the qcow2 image of one disk. The file is whole or not there.`,
+		Example: `  argon machine export web web.ova
+  argon machine export db data.qcow2 --disk 2`,
+		Args:              command.Takes("NAME", "FILE.qcow2|FILE.ova"),
+		ValidArgsFunction: completion.ThenFiles(sess, completion.MachineNames),
+	}
+	cmd.Flags().Uint32Var(&req.Disk, "disk", 0, "only this disk, from 1")
+	cmd.Flags().BoolVar(&force, "force", false, "overwrite the file")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		req.Name = args[0]
+		switch ext := strings.ToLower(filepath.Ext(args[1])); ext {
+		case ".qcow2", ".ova":
+			req.Format = ext[1:]
+		default:
+			return fmt.Errorf("machine export: %s: name a file that ends with .qcow2 or .ova", args[1])
+		}
+		if err := transfer.CheckOverwrite(args[1], force); err != nil {
+			return fmt.Errorf("machine export: %w", err)
+		}
+		n, err := exportMachine(ctx, sess, c, req, args[1])
+		if err != nil {
+			return err
+		}
+		transfer.PrintWritten(sess, args[1], n)
+		return nil
+	})
+	return cmd
+}
+
+func exportMachine(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.ExportMachineRequest, path string) (uint64, error) {
+	out, err := renameio.NewPendingFile(path, renameio.WithPermissions(0o600))
+	if err != nil {
+		return 0, fmt.Errorf("machine export: %w", err)
+	}
+	defer out.Cleanup()
+	stream, err := c.Machines.ExportMachine(ctx, connect.NewRequest(req))
+	if err != nil {
+		return 0, err
+	}
+	defer stream.Close()
+	bar := &transfer.PhaseBar{Sess: sess}
+	defer bar.Finish()
+	var n, total uint64
+	for stream.Receive() {
+		m := stream.Msg()
+		bar.Show(m.GetPhase(), m.GetDoneBytes(), m.GetTotalBytes())
+		if len(m.GetData()) == 0 {
+			continue
+		}
+		if _, err := out.Write(m.GetData()); err != nil {
+			return 0, fmt.Errorf("machine export: %w", err)
+		}
+		n, total = n+uint64(len(m.GetData())), m.GetTotalBytes()
+	}
+	if err := stream.Err(); err != nil {
+		return 0, err
+	}
+	if n == 0 || n != total {
+		return 0, fmt.Errorf("machine export: %d of %d bytes came: try again", n, total)
+	}
+	if err := out.CloseAtomicallyReplace(); err != nil {
+		return 0, fmt.Errorf("machine export: %w", err)
+	}
+	return n, nil
+}

@@ -1,0 +1,146 @@
+package machine
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/transfer"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/p2v"
+	"github.com/argon-cluster/argon/internal/image/vmimport"
+)
+
+// This file gives an imported machine what it had elsewhere, as far as nobody has said otherwise.
+
+// importFiles makes a machine of files, whatever product they are of.
+func importFiles(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
+	if format != "" || slices.ContainsFunc(paths, onlyStreams) {
+		return importStreams(ctx, sess, c, req, format, paths)
+	}
+	m, err := vmimport.Open(ctx, paths, cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"), func(step string) { fmt.Fprintln(sess.Err, step) })
+	if err != nil {
+		return nil, fmt.Errorf("machine import: %w", err)
+	}
+	defer m.Close()
+	sess.Warn(m.Notes)
+	s, had := req.GetSpec(), m.Spec
+	s.Cpus, s.MemoryBytes = cmp.Or(s.GetCpus(), had.GetCpus()), cmp.Or(s.GetMemoryBytes(), had.GetMemoryBytes())
+	s.Firmware, s.Model = cmp.Or(s.GetFirmware(), had.GetFirmware()), hardware.Keep(had.GetModel(), s.GetModel())
+	var nics []p2v.NIC
+	for _, n := range had.GetNetworks() {
+		nics = append(nics, p2v.NIC{MAC: n.GetMac()})
+	}
+	if err := keepNICs(ctx, sess, c, s, nics); err != nil {
+		return nil, err
+	}
+	return importMachine(ctx, sess, c, req, m.Uploads)
+}
+
+// onlyStreams reports whether a path is neither a file nor a block device.
+func onlyStreams(path string) bool {
+	about, err := os.Stat(path)
+	return path == "-" || err != nil || about.Mode().Type()&^os.ModeDevice != 0
+}
+
+// importStreams sends each as it comes.
+func importStreams(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
+	sources, err := transfer.OpenSources(sess, paths)
+	if err != nil {
+		return nil, fmt.Errorf("machine import: %w", err)
+	}
+	defer transfer.CloseSources(sources)
+	var disks []vmimport.Upload
+	for _, s := range sources {
+		write := func(w io.Writer) error { _, err := io.Copy(w, s); return err }
+		disks = append(disks, vmimport.Upload{Name: s.Name, Format: image.Format(format), Size: int64(s.Size), Write: write})
+	}
+	return importMachine(ctx, sess, c, req, disks)
+}
+
+// subnet is one of a network; not valid if that has none.
+type subnet struct {
+	network string
+	netip.Prefix
+}
+
+// keepNICs is placeCards with the cluster's networks.
+func keepNICs(ctx context.Context, sess *session.Session, c *client.Client, s *argonv1.MachineSpec, had []p2v.NIC) error {
+	if len(had) == 0 {
+		return nil
+	}
+	networks, err := query.Collect(client.All(ctx, c.Networks.ListNetworks, &argonv1.ListNetworksRequest{}, (*argonv1.ListNetworksResponse).GetNetworks))
+	if err != nil {
+		return err
+	}
+	var subnets []subnet
+	for _, n := range networks {
+		for _, p := range append(record.Subnets(n.GetNetwork()), netip.Prefix{}) {
+			subnets = append(subnets, subnet{n.GetNetwork().GetMeta().GetName(), p})
+		}
+	}
+	for _, n := range s.GetNetworks() { // before a host is stopped for it
+		if name := n.GetNetworkId(); name != "" && name != "user" && !slices.ContainsFunc(subnets, func(s subnet) bool { return s.network == name }) {
+			return fmt.Errorf("machine import: there is no network %q: see `argon network ls`", name)
+		}
+	}
+	sess.Warn(placeNICs(s, had, subnets))
+	return nil
+}
+
+// placeNICs gives a machine's interfaces the addresses of the cards that it had, in their order. If it has
+// none yet, each card goes into the network that has its address; the first one else into the default one.
+func placeNICs(s *argonv1.MachineSpec, had []p2v.NIC, subnets []subnet) (notes []string) {
+	if len(s.GetNetworks()) == 0 {
+		s.Networks = interfacesFor(had, subnets)
+	}
+	if len(had) > len(s.GetNetworks()) {
+		notes = append(notes, fmt.Sprintf("it had %d network cards, and gets the first %d", len(had), len(s.GetNetworks())))
+	}
+	for i, n := range s.GetNetworks()[:min(len(had), len(s.GetNetworks()))] {
+		if n.Mac = cmp.Or(n.GetMac(), had[i].MAC); len(n.GetAddresses()) > 0 {
+			continue
+		}
+		left, ownAffair := slices.Clone(had[i].Addresses), n.GetNetworkId() != ""
+		for _, sub := range subnets {
+			if sub.network != n.GetNetworkId() || !sub.IsValid() {
+				continue
+			}
+			ownAffair = false
+			if j := slices.IndexFunc(left, sub.Contains); j >= 0 {
+				n.Addresses = append(n.Addresses, left[j].String())
+				left = slices.Delete(left, j, j+1)
+			}
+		}
+		if len(left) > 0 && !ownAffair {
+			notes = append(notes, fmt.Sprintf("its card %d is in no network that gives it %v: name one with --network", i+1, left))
+		}
+	}
+	return notes
+}
+
+func interfacesFor(had []p2v.NIC, subnets []subnet) (list []*argonv1.NetworkInterface) {
+	taken := map[string]bool{}
+	join := func(n *argonv1.NetworkInterface, fits func(subnet) bool) {
+		if i := slices.IndexFunc(subnets, func(s subnet) bool { return !taken[s.network] && fits(s) }); i >= 0 && n.GetNetworkId() == "" {
+			n.NetworkId, taken[subnets[i].network] = subnets[i].network, true
+		}
+	}
+	for i, nic := range had[:min(len(had), hypervisor.MaxNetworks)] {
+		list = append(list, &argonv1.NetworkInterface{})
+		join(list[i], func(s subnet) bool { return slices.ContainsFunc(nic.Addresses, s.Contains) })
+	}
+	join(list[0], func(s subnet) bool { return s.network == record.DefaultNetwork })
+	return list
+}

@@ -1,0 +1,137 @@
+package machine
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/watch"
+	"github.com/argon-cluster/argon/internal/cli/workload"
+)
+
+// This file waits for machines to be as they were asked to be.
+
+// aim is what a command waits for. Once something else is wanted of the machine
+// nobody works at it any more.
+type aim struct {
+	Reached func(*argonv1.Machine) bool
+	wanted  argonv1.DesiredState
+}
+
+func UntilRunning() aim { return aim{record.Running, argonv1.DesiredState_DESIRED_STATE_RUNNING} }
+
+// toRunAfter is toRun for one that is to be started again.
+func toRunAfter(placement uint64) aim {
+	return aim{func(m *argonv1.Machine) bool { return m.GetAssignment().GetEpoch() > placement && record.Running(m) }, argonv1.DesiredState_DESIRED_STATE_RUNNING}
+}
+
+func toStand() aim { return aim{isStopped, argonv1.DesiredState_DESIRED_STATE_STOPPED} }
+
+func isStopped(m *argonv1.Machine) bool {
+	return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED
+}
+
+// waitAndPrint shows the machine once it is as wanted.
+func waitAndPrint(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, want aim, f output.Format) error {
+	p := sess.StartProgress("machine " + name)
+	v, err := Follow(ctx, c, name, wait, want, p.Set)
+	p.Stop()
+	if err != nil {
+		return err
+	}
+	return printMachine(sess, f, v)
+}
+
+// Follow looks until the machine is as wanted, or there is no use in waiting.
+func Follow(ctx context.Context, c *client.Client, name string, wait cliflag.Wait, want aim, say func(string)) (v *argonv1.MachineView, err error) {
+	w := newMachineWait(name, wait, want, time.Now())
+	err = watch.Until(ctx, c.Machines.WatchMachine, &argonv1.WatchMachineRequest{Name: name}, func(res *argonv1.WatchMachineResponse) (bool, error) {
+		v = res.GetMachine()
+		say(howItDoes(v))
+		return w.judge(v, time.Now())
+	})
+	return v, err
+}
+
+// howItDoes is a line about a machine.
+func howItDoes(v *argonv1.MachineView) string {
+	m := v.GetMachine()
+	details := v.GetActivity()
+	if reason := m.GetStatus().GetReason(); reason != "" {
+		details = append([]string{reason}, details...)
+	}
+	line := fmt.Sprintf("machine %s: %s", m.GetMeta().GetName(), workload.MachineState(m).Text)
+	if len(details) > 0 {
+		line += " (" + strings.Join(details, "; ") + ")"
+	}
+	return line
+}
+
+// machineWait is a command's wait for a machine: what it has seen, and since when.
+type machineWait struct {
+	name  string
+	flags cliflag.Wait
+	aim   aim
+	begun time.Time
+	// looks is what was seen last, and changed when that was new.
+	looks   string
+	changed time.Time
+	// failures counts those in a row. failing is when the last one was seen first,
+	// and failedAt what its record says of that.
+	failures          int
+	failing, failedAt time.Time
+}
+
+func newMachineWait(name string, flags cliflag.Wait, want aim, now time.Time) *machineWait {
+	return &machineWait{name: name, flags: flags, aim: want, begun: now, changed: now}
+}
+
+// judge reports whether the wait is over, and why in vain.
+func (w *machineWait) judge(v *argonv1.MachineView, now time.Time) (done bool, err error) {
+	m := v.GetMachine()
+	if w.flags.NoWait || w.aim.Reached(m) {
+		return true, nil
+	}
+	reason := cmp.Or(m.GetStatus().GetReason(), "see `argon events --kind machine --name "+w.name+"`")
+	if m.GetRun().GetDesired() != w.aim.wanted {
+		return false, fmt.Errorf("machine %s: it is to be %s now: %s", w.name, record.Word(m.GetRun().GetDesired()), reason)
+	}
+	if w.fails(m.GetStatus(), now) {
+		return false, fmt.Errorf("machine %s: failed: %s", w.name, reason)
+	}
+	if looks := fmt.Sprint(howItDoes(v), m.GetAssignment().GetEpoch(), m.GetRun().GetResume().GetVerified()); looks != w.looks {
+		w.looks, w.changed = looks, now
+	}
+	stall := workload.StallTimeout
+	if w.aim.wanted == argonv1.DesiredState_DESIRED_STATE_STOPPED {
+		stall += m.GetSpec().GetStopTimeout().AsDuration()
+	}
+	state := workload.MachineState(m).Text
+	switch {
+	case w.flags.Timeout > 0 && now.Sub(w.begun) >= w.flags.Timeout:
+		return false, fmt.Errorf("machine %s: still %s after %v: %s", w.name, state, w.flags.Timeout, reason)
+	case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
+		return false, fmt.Errorf("machine %s: still %s, and nothing has changed for %v: %s", w.name, state, stall, reason)
+	}
+	return false, nil
+}
+
+// fails reports whether it has failed often enough, or for long enough.
+func (w *machineWait) fails(s *argonv1.MachineStatus, now time.Time) bool {
+	if s.GetState() != argonv1.MachineState_MACHINE_STATE_FAILED {
+		return false
+	}
+	if at := s.GetSince().AsTime(); w.failures == 0 || !at.Equal(w.failedAt) {
+		w.failures++
+		w.failing, w.failedAt = now, at
+	}
+	return w.failures >= workload.MaxFailures || now.Sub(w.failing) >= workload.FailureTimeout
+}

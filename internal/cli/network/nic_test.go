@@ -1,0 +1,34 @@
+package network
+
+import (
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// TestWhatMoves: who is about to move servers' own addresses is told of which servers.
+func TestWhatMoves(t *testing.T) {
+	server := func(name string, own bool, bridges ...string) *argonv1.ServerView {
+		return &argonv1.ServerView{Server: &argonv1.Server{
+			Meta: &argonv1.Meta{Name: name}, Bridges: bridges, Nics: []*argonv1.HostNic{{Name: "eth0", Own: own}, {Name: "eth1"}},
+		}}
+	}
+	servers := []*argonv1.ServerView{server("a", true, "br0"), server("b", false), server("c", true, "br0", "eth0")}
+	for name, want := range map[string][]string{
+		"eth0": {"its addresses: a, b, c.", "themselves: a, c."},
+		"eth1": {"its addresses: a, b, c."},
+		"br0":  nil,
+		"eth7": nil,
+	} {
+		text := strings.Join(whatMoves(servers, name), "\n")
+		for _, part := range want {
+			if !strings.Contains(text, part) {
+				t.Errorf("%s: %q does not say %q", name, text, part)
+			}
+		}
+		if (text == "") != (want == nil) || strings.Contains(text, "themselves") != (len(want) > 1) {
+			t.Errorf("%s: %q", name, text)
+		}
+	}
+}

@@ -1,0 +1,94 @@
+package network
+
+import (
+	"context"
+	"maps"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// notAny takes away what a network may do without.
+const notAny = "none"
+
+func setCommand(sess *session.Session) *cobra.Command {
+	lan, mask := &argonv1.Bridged{}, &fieldmaskpb.FieldMask{}
+	cmd := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Change a network that is there without Argon",
+		Long: `Changes what Argon knows of a network that was made with --bridge. Machines in
+it stay as they are, and hear of another gateway when they ask for their address
+again, or start anew.`,
+		Example: `  argon network set office --range 192.0.2.100-192.0.2.200
+  argon network set office --gateway none
+  argon network set office --bgp-peer 192.0.2.1 --bgp-as 64512:64513
+  argon network set office --bgp-peer none`,
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.NetworkNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.Flags().StringVar(&lan.Range, "range", "", "the addresses that machines get unless given others, such as 192.0.2.100-192.0.2.150")
+	cmd.Flags().StringVar(&lan.Gateway, "gateway", "", "the `ADDRESS` of the router that leads out; none: there is none")
+	peer := addPeer(cmd)
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
+		if lan.GetGateway() == notAny {
+			lan.Gateway = ""
+		}
+		if lan.BgpPeer, err = peer.parse(); err != nil {
+			return command.Usagef(cmd, "%v", err)
+		}
+		fields := maps.Clone(peerFields)
+		fields["range"], fields["gateway"] = []string{"lan.range"}, []string{"lan.gateway"}
+		if lan.GetBgpPeer() == nil {
+			fields["bgp-peer"] = []string{"bridged.bgp_peer"}
+		}
+		cmd.Flags().Visit(func(f *pflag.Flag) { mask.Paths = append(mask.Paths, fields[f.Name]...) })
+		if len(mask.GetPaths()) == 0 {
+			return command.Usagef(cmd, "nothing to change: give at least one flag")
+		}
+		return nil
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return setNetwork(ctx, sess, c, *f, &argonv1.SetNetworkRequest{
+			Name: args[0], Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lan}}, UpdateMask: mask,
+		})
+	})
+	return cmd
+}
+
+func renameCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "rename NAME NEWNAME",
+		Short: "Give a network another name",
+		Long: `Gives a network another name, also while machines in it run. What they are
+called there changes with it: web.shop.argon becomes web.NEWNAME.argon.
+
+Machines that are made without a word about it are in the network that is called
+default then, or in none.`,
+		Example:           "  argon network rename shop store",
+		Args:              command.Takes("NAME", "NEWNAME"),
+		ValidArgsFunction: completion.Args(sess, completion.NetworkNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return setNetwork(ctx, sess, c, *f, &argonv1.SetNetworkRequest{Name: args[0], NewName: args[1]})
+	})
+	return cmd
+}
+
+func setNetwork(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, req *argonv1.SetNetworkRequest) error {
+	res, err := client.Call(ctx, c.Networks.SetNetwork, req)
+	if err != nil {
+		return err
+	}
+	return output.PrintOne(sess.Out, f, res.GetNetwork(), networkColumns(sess))
+}

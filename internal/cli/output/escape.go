@@ -1,0 +1,56 @@
+package output
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Escaper writes control characters as visible text. Every command's output and error output pass
+// through one, because logs, events and errors quote images, guests and containers, which could
+// otherwise send escape sequences to the operator's terminal. Pipes are filtered too: they often
+// end at a terminal.
+type Escaper struct{ W io.Writer }
+
+// Write implements io.Writer. It keeps no state, so a character that is split between two writes
+// is escaped byte by byte.
+func (e Escaper) Write(p []byte) (int, error) {
+	if _, err := io.WriteString(e.W, escape(string(p), "\n\t")); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// Raw bypasses the escaper. It is for binary data, for interactive sessions, and for code that
+// sends its own escape sequences and has passed all other text through escapeLine.
+func Raw(w io.Writer) io.Writer {
+	if e, ok := w.(Escaper); ok {
+		return e.W
+	}
+	return w
+}
+
+// EscapeLine escapes all control characters, so that the text cannot forge another line.
+func EscapeLine(text string) string { return escape(text, "") }
+
+// escape writes the C0 and C1 control characters that are not in allowed as \u001b, which means the
+// same in JSON, and bytes that are not UTF-8 as \x9b.
+func escape(text, allowed string) string {
+	var b strings.Builder
+	b.Grow(len(text))
+	for len(text) > 0 {
+		r, size := utf8.DecodeRuneInString(text)
+		switch {
+		case r == utf8.RuneError && size == 1:
+			fmt.Fprintf(&b, `\x%02x`, text[0])
+		case unicode.IsControl(r) && !strings.ContainsRune(allowed, r):
+			fmt.Fprintf(&b, `\u%04x`, r)
+		default:
+			b.WriteString(text[:size])
+		}
+		text = text[size:]
+	}
+	return b.String()
+}

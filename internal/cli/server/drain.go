@@ -1,0 +1,131 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/watch"
+)
+
+// drainWord is what a person types to have machines moved.
+const drainWord = "move them"
+
+func drainCommand(sess *session.Session) *cobra.Command {
+	req := &argonv1.DrainServerRequest{}
+	var wait cliflag.Wait
+	var sure confirm.Flag
+	cmd := &cobra.Command{
+		Use:   "drain NAME",
+		Short: "Move machines off a server, and place none on it",
+		Long: `Records that a server is drained: nothing is placed on it, and its machines are
+moved away while they run, a few at a time. One that can't be moved so is shut
+down there and started elsewhere. A machine that fits nowhere else stays and
+runs. With --evacuate replicas and copies of images leave as well: each goes
+when enough others are in sync, never the last one. The server stays drained
+until it is activated.
+
+When the command succeeds, the server can be switched off: the drain waits until
+every volume on it has an in-sync replica elsewhere and quorum no longer depends
+on it. If waiting cannot achieve that, the drain is refused.`,
+		Example: `  argon server drain s2 --yes             # before maintenance
+  argon server drain s2 --evacuate        # before it is removed
+  argon server activate s2`,
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.ServerNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.Flags().BoolVar(&req.Evacuate, "evacuate", false, "move replicas and copies of images, too")
+	cmd.Flags().Uint32Var(&req.Parallel, "parallel", 2, "how many machines, and how many replicas, are moved at once")
+	cmd.Flags().BoolVar(&req.AllowDowntime, "allow-downtime", false, "drain even if switching the server off will cost quorum or make data unavailable")
+	wait.AddBounded(cmd, time.Hour)
+	sure.Add(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		req.Name = args[0]
+		before, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: req.GetName()})
+		if err != nil {
+			return err
+		}
+		if machines, copies := before.GetServer().GetMachines(), before.GetServer().GetInstances(); machines+copies > 0 {
+			what := fmt.Sprintf("what runs on server %s (machines: %d, program copies: %d) is moved while it runs; what can't be is shut down there and started elsewhere", req.GetName(), machines, copies)
+			if err := confirm.Ask(ctx, sess, sure, []string{what}, drainWord); err != nil {
+				return fmt.Errorf("draining server %s: %w", req.GetName(), err)
+			}
+		}
+		res, err := client.Call(ctx, c.Servers.DrainServer, req)
+		if err != nil {
+			return err
+		}
+		v, err := waitDrained(ctx, sess, c, res.GetServer(), wait)
+		if err != nil {
+			return err
+		}
+		for _, risk := range v.GetShutdownRisks() {
+			sess.Warn([]string{fmt.Sprintf("server %s: %s", req.GetName(), risk)})
+		}
+		return output.PrintOne(sess.Out, *f, v, Columns(sess))
+	})
+	return cmd
+}
+
+// waitDrained waits until nothing is to leave the server any more, and shows what
+// is.
+func waitDrained(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.ServerView, wait cliflag.Wait) (*argonv1.ServerView, error) {
+	name := v.GetServer().GetMeta().GetName()
+	p := sess.StartProgress("draining server " + name)
+	defer p.Stop()
+	limit := time.NewTimer(wait.Timeout)
+	defer limit.Stop()
+	for !wait.NoWait && len(v.GetDraining()) > 0 {
+		left := v.GetDraining()
+		if v.GetServer().GetDrain() == nil {
+			return nil, fmt.Errorf("server %s: somebody has activated it", name)
+		}
+		p.Set(fmt.Sprintf("server %s: %d to go: %s", name, len(left), left[0]))
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-limit.C:
+			return nil, fmt.Errorf("server %s is not drained after %v: %s", name, wait.Timeout, strings.Join(left, "; "))
+		case <-time.After(watch.PollInterval):
+		}
+		res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: name})
+		if err != nil && !watch.IsTransient(err) {
+			return nil, err
+		}
+		if err == nil {
+			v = res.GetServer()
+		}
+	}
+	return v, nil
+}
+
+func activateCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:               "activate NAME",
+		Short:             "Let a drained server take machines and replicas again",
+		Example:           "  argon server activate s2",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.ServerNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		res, err := client.Call(ctx, c.Servers.ActivateServer, &argonv1.ActivateServerRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		return output.PrintOne(sess.Out, *f, res.GetServer(), Columns(sess))
+	})
+	return cmd
+}

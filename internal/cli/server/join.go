@@ -1,0 +1,80 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+func PrintCreated(sess *session.Session, res *argonv1.InitResponse) {
+	fmt.Fprintf(sess.Out, "cluster %s made, its first server is %s\n", res.GetCluster().GetName(), res.GetServer().GetMeta().GetName())
+	fmt.Fprintln(sess.Out, "to add others: `argon token create` prints what to run there")
+}
+
+func WholeHours(d time.Duration) (*durationpb.Duration, error) {
+	if d < 0 || d%time.Hour != 0 {
+		return nil, errors.New("not a whole number of hours")
+	}
+	return durationpb.New(d), nil
+}
+
+func PrintJoined(sess *session.Session, res *argonv1.JoinResponse) {
+	fmt.Fprintf(sess.Out, "server %s joined cluster %s\n", res.GetServer().GetMeta().GetName(), res.GetCluster().GetName())
+}
+
+// ReadToken is the token that was given; "-" stands for standard input.
+func ReadToken(ctx context.Context, sess *session.Session, given string) (string, error) {
+	if given != "-" {
+		return given, nil
+	}
+	if output.IsTerminal(sess.In) {
+		fmt.Fprint(sess.Err, "token: ")
+	}
+	token, err := confirm.ReadLine(ctx, sess.In)
+	if err != nil {
+		return "", fmt.Errorf("join: reading the token from standard input: %w", err)
+	}
+	if token == "" {
+		return "", errors.New("join: standard input holds no token: it comes from `argon token create`")
+	}
+	return token, nil
+}
+
+// AddJoinFlags are what init and join say of this server.
+func AddJoinFlags(cmd *cobra.Command, name, zone, address, data *string, witness *bool) {
+	cmd.Flags().StringVar(address, "address", "", "IP address or name that other servers reach this one at (default: found by looking)")
+	cmd.Flags().StringVar(data, "data-address", "", "IP address of this server's link for volume data, if that has one of its own")
+	cmd.Flags().StringVar(name, "name", HostName(), "name of this server")
+	cmd.Flags().StringVar(zone, "zone", "", "failure domain: replicas of a volume are spread over zones")
+	cmd.Flags().BoolVar(witness, "witness", false, "only vote: keep no data and run no machines")
+}
+
+// HostName is this host's name in the form that records' names have.
+func HostName() string {
+	host, err := os.Hostname()
+	if err != nil {
+		return "s1"
+	}
+	host, _, _ = strings.Cut(strings.ToLower(host), ".")
+	host = strings.Map(func(r rune) rune {
+		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '-' {
+			return r
+		}
+		return '-'
+	}, host)
+	if host = strings.Trim(host[:min(len(host), 63)], "-"); host == "" {
+		return "s1"
+	}
+	return host
+}

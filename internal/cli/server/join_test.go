@@ -1,0 +1,13 @@
+package server
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestHostNameIsAName(t *testing.T) {
+	name := HostName()
+	if name == "" || len(name) > 63 || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
+		t.Errorf("%q can't be a server's name", name)
+	}
+}

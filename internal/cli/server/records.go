@@ -1,0 +1,253 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/disk"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// This file: `argon server ls|show|rm`. The daemon itself is in server.go.
+
+func listCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "ls",
+		Short: "List the servers of the cluster",
+		Example: `  argon server ls
+  argon server ls --zone cellar
+  argon server ls -o json | jq -r '.[] | select(.alive | not) | .server.meta.name'`,
+		Args: command.NoArgs,
+	}
+	f := cliflag.AddFormat(cmd)
+	req := &argonv1.ListServersRequest{}
+	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
+	cmd.Flags().StringVar(&req.Zone, "zone", "", "only those of this failure domain")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		list, err := query.Collect(client.All(ctx, c.Servers.ListServers, req, (*argonv1.ListServersResponse).GetServers))
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *f, list, Columns(sess))
+	})
+	return cmd
+}
+
+func showCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:               "show NAME",
+		Short:             "Show one server",
+		Example:           "  argon server show s1",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.ServerNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		disks := res.GetServer().GetDisks()
+		if err := output.ShowOne(sess.Out, *f, res.GetServer(), Columns(sess), Details); err != nil || *f != output.Table || len(disks) == 0 {
+			return err
+		}
+		fmt.Fprintln(sess.Out)
+		return output.PrintList(sess.Out, *f, disks, disk.Columns[1:])
+	})
+	return cmd
+}
+
+func removeCommand(sess *session.Session) *cobra.Command {
+	var force bool
+	var sure confirm.Flag
+	cmd := &cobra.Command{
+		Use:   "rm NAME...",
+		Short: "Remove servers from the cluster",
+		Long: `Removes servers from the cluster. Refused while one that is alive has machines
+or replicas: drain it first. One that is lost is removed if nothing is lost with
+it; --force says what would be, and removes it all the same.
+
+--force also removes a running server without the vote role, such as a
+compromised server. Its certificate is revoked at once, and the command waits
+until its lease has expired.`,
+		Example: `  argon server drain s4 --evacuate && argon server rm s4
+  argon server rm s4 --force   # it burned down`,
+		Args:              command.TakesSome("NAME"),
+		ValidArgsFunction: completion.Each(sess, completion.ServerNames),
+	}
+	cmd.Flags().BoolVar(&force, "force", false, "remove a lost or non-voting server, even if data is lost")
+	sure.Add(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return sess.ForEach(args, "server %s removed", func(name string) error {
+			if force {
+				if err := confirmRemoval(ctx, sess, c, sure, name); err != nil {
+					return err
+				}
+			}
+			_, err := client.Call(ctx, c.Servers.RemoveServer, &argonv1.RemoveServerRequest{Name: name, Force: force})
+			return err
+		})
+	})
+	return cmd
+}
+
+// confirmRemoval says what the removal by force costs, if anything.
+func confirmRemoval(ctx context.Context, sess *session.Session, c *client.Client, sure confirm.Flag, name string) error {
+	res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: name})
+	if err != nil {
+		return err
+	}
+	costs := res.GetServer().GetRemovalRisks()
+	alive, confined := res.GetServer().GetAlive(), record.Confined(res.GetServer().GetServer())
+	if alive && confined {
+		costs = append(costs, "the server is running: its certificate is revoked, and its workloads are stopped")
+	}
+	if len(costs) == 0 || alive && !confined {
+		return nil // nothing to ask, or it will be refused
+	}
+	if err := confirm.Ask(ctx, sess, sure, append([]string{"with server " + name + " goes what it has:"}, costs...), name); err != nil {
+		return fmt.Errorf("removing server %s: %w", name, err)
+	}
+	return nil
+}
+
+func Columns(sess *session.Session) []output.Column[*argonv1.ServerView] {
+	type view = *argonv1.ServerView
+	return []output.Column[view]{
+		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetServer().GetMeta().GetName()) }},
+		{Name: "state", Value: func(v view) output.Cell {
+			switch {
+			case !v.GetAlive():
+				return output.Cell{Text: "lost", Color: output.Red}
+			case len(v.GetDraining()) > 0:
+				return output.Cell{Text: "draining", Color: output.Yellow}
+			case v.GetServer().GetDrain() != nil:
+				return output.Cell{Text: "drained", Color: output.Yellow}
+			case badDisk(v.GetServer()) != "":
+				return output.Cell{Text: "bad disk", Color: output.Red}
+			}
+			return output.Cell{Text: "alive", Color: output.Green}
+		}},
+		{Name: "address", Value: func(v view) output.Cell { return output.Plain(v.GetServer().GetAddress()) }},
+		{Name: "zone", Value: func(v view) output.Cell { return output.Plain(v.GetServer().GetZone()) }},
+		{Name: "role", Value: func(v view) output.Cell { return output.Plain(serverRole(v)) }},
+		{Name: "machines", Value: func(v view) output.Cell { return output.Number(v.GetMachines()) }},
+		{Name: "copies", Value: func(v view) output.Cell { return output.Number(v.GetInstances()) }},
+		{Name: "replicas", Value: func(v view) output.Cell { return output.Number(v.GetReplicas()) }},
+		{Name: "cpus", Value: func(v view) output.Cell {
+			return output.Plain(fmt.Sprintf("%d/%d", v.GetAllocated().GetCpus(), v.GetServer().GetCapacity().GetCpus()))
+		}},
+		{Name: "memory", Value: func(v view) output.Cell {
+			return output.Usage(v.GetAllocated().GetMemoryBytes(), v.GetServer().GetCapacity().GetMemoryBytes())
+		}},
+		{Name: "disk", Value: func(v view) output.Cell {
+			return output.Usage(v.GetServer().GetUsed().GetDiskBytes(), v.GetServer().GetCapacity().GetDiskBytes())
+		}},
+		{Name: "age", Value: func(v view) output.Cell {
+			return output.Plain(output.Age(sess.Now(), v.GetServer().GetMeta().GetCreated()))
+		}},
+	}
+}
+
+// Details are shown of a single server only.
+var Details = []output.Column[*argonv1.ServerView]{
+	{Name: "bad disk", Value: func(v *argonv1.ServerView) output.Cell {
+		return output.Cell{Text: badDisk(v.GetServer()), Color: output.Red}
+	}},
+	{Name: "volumes", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(volumesOn(v.GetUsage())) }},
+	{Name: "images", Value: func(v *argonv1.ServerView) output.Cell {
+		if v.GetUsage() == nil {
+			return output.Plain("")
+		}
+		return output.Plain(output.Bytes(v.GetUsage().GetImagesBytes()))
+	}},
+	{Name: "promised", Value: func(v *argonv1.ServerView) output.Cell {
+		return output.Plain(output.Bytes(v.GetAllocated().GetDiskBytes()) + ", if all volumes and images here were full")
+	}},
+	{Name: "acceleration", Value: func(v *argonv1.ServerView) output.Cell {
+		if why := v.GetServer().GetAccelerationDetail(); why != "" {
+			return output.Cell{Text: record.Word(v.GetServer().GetAcceleration()) + ": " + why, Color: output.Yellow}
+		}
+		return output.Plain(record.Word(v.GetServer().GetAcceleration()))
+	}},
+	{Name: "allowed roles", Value: func(v *argonv1.ServerView) output.Cell {
+		return output.Plain(record.RoleList(record.Roles(v.GetServer())))
+	}},
+	{Name: "still to leave", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(strings.Join(v.GetDraining(), "; ")) }},
+	{Name: "shutdown risks", Value: func(v *argonv1.ServerView) output.Cell {
+		return output.Cell{Text: strings.Join(v.GetShutdownRisks(), "; "), Color: output.Yellow}
+	}},
+	{Name: "containment", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetContainment()) }},
+	{Name: "confinement", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetConfinement()) }},
+	{Name: "guests' network", Value: func(v *argonv1.ServerView) output.Cell {
+		if why := v.GetServer().GetNoOutboundReason(); why != "" {
+			return output.Cell{Text: "published ports only, no connections of their own: " + why, Color: output.Yellow}
+		}
+		return output.Plain("leads outside, not to this host's loopback")
+	}},
+	{Name: "version", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetVersion()) }},
+	{Name: "labels", Value: func(v *argonv1.ServerView) output.Cell {
+		return output.Plain(output.Labels(v.GetServer().GetMeta().GetLabels()))
+	}},
+	{Name: "data address", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetDataAddress()) }},
+	{Name: "ports", Value: func(v *argonv1.ServerView) output.Cell {
+		s := v.GetServer()
+		return output.Plain(fmt.Sprintf("api %d, data %d, etcd peers %d, etcd clients %d",
+			s.GetApiPort(), s.GetDataPort(), s.GetPeerPort(), s.GetEtcdPort()))
+	}},
+	{Name: "id", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetMeta().GetId()) }},
+}
+
+// badDisk says which disk of a server is not used, and why; empty: none.
+func badDisk(s *argonv1.Server) string {
+	if d := record.BadDisk(s); d != nil {
+		return d.GetPath() + ": " + d.GetProblem()
+	}
+	return ""
+}
+
+// volumesOn sums up what the replicas on a server take.
+func volumesOn(u *argonv1.Usage) string {
+	if u == nil {
+		return ""
+	}
+	var used, snapshots uint64
+	for _, r := range u.GetReplicas() {
+		used += r.GetUsedBytes()
+		snapshots += r.GetSnapshotBytes()
+	}
+	if snapshots == 0 {
+		return output.Bytes(used)
+	}
+	return output.Bytes(used) + ", of that " + output.Bytes(snapshots) + " for snapshots only"
+}
+
+func serverRole(v *argonv1.ServerView) string {
+	s := v.GetServer()
+	role := record.Word(s.GetVoterRole())
+	if v.GetRelay() {
+		role = "relay"
+	}
+	if s.GetWitness() {
+		return role + ", witness"
+	}
+	switch {
+	case s.GetNoCompute():
+		return role + ", store only"
+	case s.GetNoStore():
+		return role + ", compute only"
+	}
+	return role
+}

@@ -1,0 +1,63 @@
+package session
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/output"
+)
+
+// PrintError prints an error: in one line for programs, and in as many as it needs for a person.
+func (s *Session) PrintError(err error) {
+	text := "argon: " + command.DescribeError(err)
+	if output.IsTerminal(s.Err) {
+		text = strings.Join(output.WrapWords(phrases(text), output.Width(s.Err)), "\n")
+	}
+	fmt.Fprintln(s.Err, text)
+}
+
+// phrases are the words of a text, but for what is in `quotes`: people copy that as a whole.
+func phrases(text string) (list []string) {
+	open := false
+	for _, word := range strings.Fields(text) {
+		if open {
+			list[len(list)-1] += " " + word
+		} else {
+			list = append(list, word)
+		}
+		open = open != (strings.Count(word, "`")%2 == 1)
+	}
+	return list
+}
+
+// StartProgress shows text with a spinner on standard error until Stop is called.
+func (s *Session) StartProgress(text string) *output.Progress { return output.NewProgress(s.Err, text) }
+
+// ForEach does the same to each name, and says so, also to those behind one that fails. It
+// returns the last error, and has told of the others.
+func (s *Session) ForEach(names []string, done string, do func(name string) error) (last error) {
+	for _, name := range names {
+		err := do(name)
+		switch {
+		case errors.Is(err, context.Canceled):
+			return err
+		case err == nil:
+			fmt.Fprintf(s.Out, done+"\n", name)
+			continue
+		case last != nil:
+			s.PrintError(last)
+		}
+		last = err
+	}
+	return last
+}
+
+// Warn shows what the server noticed while it did what was asked.
+func (s *Session) Warn(warnings []string) {
+	for _, w := range warnings {
+		fmt.Fprintln(s.Err, "warning: "+w)
+	}
+}

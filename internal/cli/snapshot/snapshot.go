@@ -1,0 +1,376 @@
+package snapshot
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/watch"
+)
+
+// NewCommand returns the "argon snapshot" command.
+func NewCommand(sess *session.Session) *cobra.Command {
+	return command.Group("snapshot", "What volumes held at one instant",
+		`  argon snapshot create db monday
+  argon snapshot create --machine web before-upgrade
+  argon snapshot ls db
+  argon volume create test --snapshot db/monday`,
+		createCommand(sess), listCommand(sess), showCommand(sess),
+		removeCommand(sess), rollbackCommand(sess))
+}
+
+// MachineFlag is the flag of commands that take a volume, or with the flag none:
+// then they are about all volumes of a machine.
+type MachineFlag struct{ name string }
+
+func (m *MachineFlag) add(sess *session.Session, cmd *cobra.Command) {
+	cmd.Flags().StringVar(&m.name, "machine", "", "of all volumes of this machine, instead of VOLUME")
+	completion.Flag(sess, cmd, "machine", completion.MachineNames)
+}
+
+// takes demands VOLUME NAME, or VOLUME/NAME, or NAME where a machine is given.
+// With several there may be more names.
+func (m *MachineFlag) takes(several bool) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		names := []string{"VOLUME", "NAME"}
+		switch {
+		case m.name != "":
+			names = []string{"NAME"}
+		case len(args) > 0 && strings.Contains(args[0], "/"):
+			names = []string{"VOLUME/NAME"}
+		}
+		for several && len(args) > len(names) {
+			names = append(names, names[len(names)-1])
+		}
+		if err := command.Takes(names...)(cmd, args); err != nil || names[0] != "VOLUME/NAME" {
+			return err
+		}
+		for _, arg := range args {
+			if _, _, ok := SplitPath(arg); !ok {
+				return command.Usagef(cmd, "%q is not VOLUME/NAME", arg)
+			}
+		}
+		return nil
+	}
+}
+
+// snapshotPath names a snapshot of a volume; the volume is empty where it is one
+// of all volumes of a machine.
+type snapshotPath struct{ volume, name string }
+
+// paths reads arguments that were found to be right.
+func (m *MachineFlag) paths(args []string) []snapshotPath {
+	volume, inPath := "", m.name == "" && strings.Contains(args[0], "/")
+	if m.name == "" && !inPath {
+		volume, args = args[0], args[1:]
+	}
+	paths := make([]snapshotPath, len(args))
+	for i, arg := range args {
+		paths[i] = snapshotPath{volume, arg}
+		if inPath {
+			paths[i].volume, paths[i].name, _ = SplitPath(arg)
+		}
+	}
+	return paths
+}
+
+// title names what a command is about.
+func (m *MachineFlag) title(p snapshotPath) string {
+	if m.name != "" {
+		return "snapshot " + p.name + " of machine " + m.name
+	}
+	return "snapshot " + p.volume + "/" + p.name
+}
+
+func createCommand(sess *session.Session) *cobra.Command {
+	var m MachineFlag
+	var labels map[string]string
+	cmd := &cobra.Command{
+		Use:   "create VOLUME NAME",
+		Short: "Take a snapshot of a volume, or of all of a machine's at once",
+		Long: `Takes a snapshot: what the volume holds at this instant, whatever uses it. That
+takes no longer for a large volume, and no space until something is written.
+With --machine all of its volumes are taken at the same instant.`,
+		Example: `  argon snapshot create db monday
+  argon snapshot create --machine web before-upgrade`,
+		Args:              m.takes(false),
+		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	m.add(sess, cmd)
+	cmd.Flags().StringToStringVar(&labels, "label", nil, "KEY=VALUE, kept with it; repeated")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		p := m.paths(args)[0]
+		return takeSnapshot(ctx, sess, c, *f, &argonv1.CreateSnapshotRequest{Volume: p.volume, Machine: m.name, Name: p.name, Labels: labels})
+	})
+	return cmd
+}
+
+func takeSnapshot(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, req *argonv1.CreateSnapshotRequest) error {
+	res, err := session.CallWithProgress(ctx, sess, "taking snapshot "+req.GetName(), c.Snapshots.CreateSnapshot, req)
+	if err != nil {
+		return err
+	}
+	sess.Warn(res.GetWarnings())
+	return output.PrintList(sess.Out, f, res.GetSnapshots(), Columns(sess))
+}
+
+// NewMachineCommand is the way to it that starts at the machine.
+func NewMachineCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "snapshot NAME SNAPSHOT",
+		Short: "Take a snapshot of all volumes of a machine, at the same instant",
+		Long: `Takes a snapshot of all volumes of a machine at the same instant, also while it
+runs. If the guest agent keeps the file systems frozen until then, the snapshot
+is recorded as quiesced; otherwise it is crash-consistent. List, remove and roll
+back to it with argon snapshot ls|rm|rollback --machine NAME.`,
+		Example:           "  argon machine snapshot web before-upgrade",
+		Args:              command.Takes("NAME", "SNAPSHOT"),
+		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return takeSnapshot(ctx, sess, c, *f, &argonv1.CreateSnapshotRequest{Machine: args[0], Name: args[1]})
+	})
+	return cmd
+}
+
+func listCommand(sess *session.Session) *cobra.Command {
+	var m MachineFlag
+	cmd := &cobra.Command{
+		Use:   "ls [VOLUME]",
+		Short: "List the snapshots, of all volumes or of some",
+		Example: `  argon snapshot ls
+  argon snapshot ls db -o json | jq -r '.[].snapshot.name'
+  argon snapshot ls --machine web`,
+		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+	}
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) > 1 || len(args) == 1 && m.name != "" {
+			return command.Usagef(cmd, "%q is one argument too many", args[len(args)-1])
+		}
+		return nil
+	}
+	f := cliflag.AddFormat(cmd)
+	m.add(sess, cmd)
+	req := &argonv1.ListSnapshotsRequest{}
+	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
+	cliflag.AddLabelFilter(cmd, &req.Labels)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		req.Machine = m.name
+		if len(args) > 0 {
+			req.Volume = args[0]
+		}
+		list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, req, (*argonv1.ListSnapshotsResponse).GetSnapshots))
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *f, list, Columns(sess))
+	})
+	return cmd
+}
+
+func Columns(sess *session.Session) []output.Column[*argonv1.SnapshotView] {
+	type view = *argonv1.SnapshotView
+	return []output.Column[view]{
+		{Name: "volume", Value: func(v view) output.Cell { return output.Plain(v.GetVolume()) }},
+		{Name: "snapshot", Value: func(v view) output.Cell { return output.Plain(v.GetSnapshot().GetName()) }},
+		{Name: "state", Value: func(v view) output.Cell { return snapshotState(v.GetSnapshot()) }},
+		{Name: "size", Value: func(v view) output.Cell { return output.Plain(output.Bytes(v.GetSnapshot().GetSizeBytes())) }},
+		{Name: "servers", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetServers(), ",")) }},
+		{Name: "clones", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetClones(), ",")) }},
+		{Name: "age", Value: func(v view) output.Cell { return output.Plain(output.Age(sess.Now(), v.GetSnapshot().GetCreated())) }},
+		{Name: "consistency", Value: func(v view) output.Cell { return output.Plain(record.Word(v.GetSnapshot().GetConsistency())) }},
+	}
+}
+
+func snapshotState(s *argonv1.Snapshot) output.Cell {
+	switch {
+	case s.GetRemoving():
+		return output.Cell{Text: "removing", Color: output.Yellow}
+	case record.Taken(s):
+		return output.Cell{Text: "ready", Color: output.Green}
+	}
+	return output.Cell{Text: record.Word(s.GetState()), Color: output.Yellow}
+}
+
+func showCommand(sess *session.Session) *cobra.Command {
+	var m MachineFlag // none
+	cmd := &cobra.Command{
+		Use:               "show VOLUME NAME",
+		Short:             "Show one snapshot",
+		Example:           "  argon snapshot show db monday",
+		Args:              m.takes(false),
+		ValidArgsFunction: Complete(sess, &m),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		p := m.paths(args)[0]
+		res, err := client.Call(ctx, c.Snapshots.GetSnapshot, &argonv1.GetSnapshotRequest{Volume: p.volume, Name: p.name})
+		if err != nil {
+			return err
+		}
+		return output.ShowOne(sess.Out, *f, res.GetSnapshot(), Columns(sess), snapshotDetails)
+	})
+	return cmd
+}
+
+// snapshotDetails are shown of a single snapshot only.
+var snapshotDetails = []output.Column[*argonv1.SnapshotView]{
+	{Name: "taken", Value: func(v *argonv1.SnapshotView) output.Cell {
+		return output.Plain(output.Time(v.GetSnapshot().GetCreated()))
+	}},
+	{Name: "group of", Value: func(v *argonv1.SnapshotView) output.Cell {
+		if v.GetSnapshot().GetGroup() == "" {
+			return output.Plain("")
+		}
+		return output.Plain(fmt.Sprintf("%s (%s)", english.Plural(int(v.GetSnapshot().GetGroupSize()), "volume", ""), v.GetSnapshot().GetGroup()))
+	}},
+	{Name: "labels", Value: func(v *argonv1.SnapshotView) output.Cell {
+		var labels []string
+		for _, k := range slices.Sorted(maps.Keys(v.GetSnapshot().GetLabels())) {
+			labels = append(labels, k+"="+v.GetSnapshot().GetLabels()[k])
+		}
+		return output.Plain(strings.Join(labels, ", "))
+	}},
+	{Name: "generation", Value: func(v *argonv1.SnapshotView) output.Cell { return output.Number(v.GetSnapshot().GetGeneration()) }},
+}
+
+func removeCommand(sess *session.Session) *cobra.Command {
+	var m MachineFlag
+	var flatten, noWait bool
+	var yes confirm.Flag
+	cmd := &cobra.Command{
+		Use:   "rm VOLUME NAME...",
+		Short: "Remove snapshots; their space comes back",
+		Long: `Removes snapshots. What only they need is given back in the background. Refused
+while volumes are based on one, unless --flatten has them copy what they need of
+it first: that goes on in the background if this command is interrupted.
+
+Removing a snapshot of a checkpoint destroys the checkpoint, and needs
+confirmation or --yes.`,
+		Example: `  argon snapshot rm db monday tuesday
+  argon snapshot rm db/monday --flatten
+  argon snapshot rm --machine web before-upgrade`,
+		Args:              m.takes(true),
+		ValidArgsFunction: Complete(sess, &m),
+	}
+	m.add(sess, cmd)
+	cmd.Flags().BoolVar(&flatten, "flatten", false, "first have its clones copy what they need of it")
+	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait for the clones")
+	yes.Add(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		for _, p := range m.paths(args) {
+			err := watch.RemoveBase(ctx, sess, c, m.title(p), noWait, func() ([]string, error) {
+				var res *argonv1.RemoveSnapshotResponse
+				err := confirm.Remove(ctx, sess, yes, "snapshot", p.name, func(accepted []string) (err error) {
+					res, err = client.Call(ctx, c.Snapshots.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{
+						Volume: p.volume, Machine: m.name, Name: p.name, Flatten: flatten, AcceptedLosses: accepted,
+					})
+					return err
+				})
+				return res.GetWaitsFor(), err
+			}, func() (bool, error) { return snapshotGone(ctx, c, m.name, p) })
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return cmd
+}
+
+func snapshotGone(ctx context.Context, c *client.Client, machine string, p snapshotPath) (bool, error) {
+	if machine == "" {
+		_, err := client.Call(ctx, c.Snapshots.GetSnapshot, &argonv1.GetSnapshotRequest{Volume: p.volume, Name: p.name})
+		return watch.IsNotFound(err)
+	}
+	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, &argonv1.ListSnapshotsRequest{Machine: machine}, (*argonv1.ListSnapshotsResponse).GetSnapshots))
+	left := slices.ContainsFunc(list, func(s *argonv1.SnapshotView) bool { return s.GetSnapshot().GetName() == p.name })
+	return !left, err
+}
+
+func rollbackCommand(sess *session.Session) *cobra.Command {
+	var m MachineFlag
+	var noWait bool
+	cmd := &cobra.Command{
+		Use:   "rollback VOLUME NAME",
+		Short: "Make a volume equal to one of its snapshots again",
+		Long: `Makes a volume equal to one of its snapshots again. What was written since is
+gone, unless a later snapshot has it: those stay. Refused while a machine runs
+on the volume or somebody has it connected.`,
+		Example: `  argon snapshot rollback db monday
+  argon snapshot rollback --machine web before-upgrade`,
+		Args:              m.takes(false),
+		ValidArgsFunction: Complete(sess, &m),
+	}
+	m.add(sess, cmd)
+	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return at once; whoever uses the volume waits")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		p := m.paths(args)[0]
+		res, err := client.Call(ctx, c.Snapshots.RollBack, &argonv1.RollBackRequest{Volume: p.volume, Machine: m.name, Name: p.name})
+		if err != nil {
+			return err
+		}
+		for _, v := range res.GetVolumes() {
+			name := v.GetVolume().GetMeta().GetName()
+			if noWait {
+				fmt.Fprintf(sess.Out, "volume %s is being rolled back to snapshot %s\n", name, p.name)
+				continue
+			}
+			if _, err := watch.Volume(ctx, sess, c, name, func(v *argonv1.Volume) bool { return v.GetRollbackTo() == 0 }); err != nil {
+				return err
+			}
+			fmt.Fprintf(sess.Out, "volume %s is as in snapshot %s again\n", name, p.name)
+		}
+		return nil
+	})
+	return cmd
+}
+
+// SplitPath reads VOLUME/NAME.
+func SplitPath(path string) (volume, name string, ok bool) {
+	volume, name, ok = strings.Cut(path, "/")
+	return volume, name, ok && volume != "" && name != "" && !strings.Contains(name, "/")
+}
+
+// Complete offers volumes and then the snapshots of the one that was
+// chosen, or those of the machine that m names.
+func Complete(sess *session.Session, m *MachineFlag) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
+		req := &argonv1.ListSnapshotsRequest{}
+		switch {
+		case m != nil && m.name != "":
+			req.Machine = m.name
+		case len(args) == 0:
+			return completion.Lookup(sess, cmd, completion.VolumeNames)
+		default:
+			req.Volume = args[0]
+		}
+		return completion.Lookup(sess, cmd, func(ctx context.Context, c *client.Client) ([]string, error) {
+			list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, req, (*argonv1.ListSnapshotsResponse).GetSnapshots))
+			var found []string
+			for _, s := range list {
+				if !slices.Contains(found, s.GetSnapshot().GetName()) {
+					found = append(found, s.GetSnapshot().GetName())
+				}
+			}
+			return found, err
+		})
+	}
+}

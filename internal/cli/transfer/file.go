@@ -1,0 +1,37 @@
+package transfer
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// ImageFormats are those that can be imported.
+var ImageFormats = []string{"qcow2", "raw", "vmdk", "vdi", "vhdx", "ova"}
+
+func CheckImageFormat(cmd *cobra.Command, format string) error {
+	if format != "" && !slices.Contains(ImageFormats, format) {
+		return command.Usagef(cmd, "--format %q is not one of %s", format, strings.Join(ImageFormats, ", "))
+	}
+	return nil
+}
+
+// CheckOverwrite refuses to overwrite a file unless that is forced.
+func CheckOverwrite(name string, force bool) error {
+	if _, err := os.Stat(name); err == nil && !force {
+		return fmt.Errorf("%s exists already: choose another name, or overwrite it with --force", name)
+	}
+	return nil
+}
+
+// PrintWritten tells of a file that is whole now.
+func PrintWritten(sess *session.Session, name string, size uint64) {
+	fmt.Fprintf(sess.Err, "%s: %s\n", name, output.Bytes(size))
+}

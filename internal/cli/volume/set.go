@@ -1,0 +1,71 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+func setCommand(sess *session.Session) *cobra.Command {
+	var said *argonv1.Storage
+	var removeOnlyOn []string
+	var replicas uint32
+	cmd := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Change a volume's replica count or placement",
+		Long: `Changes the number of replicas, also while the volume is in use. Replicas are
+added and removed in the background; one is removed only while enough others
+are in sync.
+
+--class and --only-on say on which class of disks, and on which servers, the
+replicas may be placed. Replicas elsewhere move: the new one is created before
+the old one is removed. An empty value removes the constraint. Clones and
+checkpoints inherit the labels, and keep them when the volume loses them.
+--only-on adds a label to those that are required; --remove-only-on removes one.`,
+		Example:           "  argon volume set db --replicas 3\n  argon volume set db --class nvme\n  argon volume set db --only-on country=ch",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cliflag.AddStorage(cmd, &said)
+	cmd.Flags().StringArrayVar(&removeOnlyOn, "remove-only-on", nil, "stop requiring the server label with this `KEY`; repeatable")
+	cliflag.AddProtectionChange(cmd)
+	cmd.Flags().Uint32Var(&replicas, "replicas", 0, "number of replicas: 1, 2 or 3")
+	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", "replicas", cliflag.ProtectionFlag)
+	cmd.PreRunE = cliflag.CheckChangedReplicas(&replicas)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		now, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		v := now.GetVolume().GetVolume()
+		want := cmp.Or(v.GetStorage(), &argonv1.Storage{})
+		if cmd.Flags().Changed("class") {
+			want.Class = said.GetClass()
+		}
+		if err := cliflag.RemoveKeys(want.GetServerLabels(), "remove-only-on", removeOnlyOn); err != nil {
+			return fmt.Errorf("volume %s: %w", args[0], err)
+		}
+		if cmd.Flags().Changed("only-on") && len(said.GetServerLabels()) == 0 {
+			want.ServerLabels = nil
+		}
+		proto.Merge(want, &argonv1.Storage{ServerLabels: said.GetServerLabels()})
+		res, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: args[0], Storage: want, Replicas: replicas, DeletionProtection: cliflag.ProtectionChange(cmd), Revision: v.GetMeta().GetRevision()})
+		if err != nil {
+			return err
+		}
+		sess.Warn(res.GetWarnings())
+		return printVolume(sess, *f, res.GetVolume())
+	})
+	return cmd
+}

@@ -1,0 +1,179 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/snapshot"
+)
+
+// This file: `argon volume show`.
+
+func showCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:               "show NAME",
+		Short:             "Show one volume with its replicas",
+		Example:           "  argon volume show db",
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		if *f != output.Table {
+			return output.PrintData(sess.Out, *f, res.GetVolume())
+		}
+		return showVolume(ctx, sess, c, res.GetVolume())
+	})
+	return cmd
+}
+
+func showVolume(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.VolumeView) error {
+	byID, err := query.ServersByID(ctx, c)
+	if err != nil {
+		return err
+	}
+	sheet := output.NewSheet(sess.Out)
+	if err := output.WriteFields(sheet, v, append(Columns(sess), volumeDetails(sess, byID)...)); err != nil {
+		return err
+	}
+	for _, line := range v.GetActivity() {
+		fmt.Fprintln(sess.Out, "now: "+line)
+	}
+	fmt.Fprintln(sess.Out)
+	if err := output.WriteTable(sheet, v.GetVolume().GetReplicas(), replicaColumns(sess, v, byID)); err != nil {
+		return err
+	}
+	if len(v.GetVolume().GetSnapshots()) == 0 {
+		return nil
+	}
+	fmt.Fprintln(sess.Out)
+	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, &argonv1.ListSnapshotsRequest{Volume: v.GetVolume().GetMeta().GetName()}, (*argonv1.ListSnapshotsResponse).GetSnapshots))
+	if err != nil {
+		return err
+	}
+	return output.WriteTable(sheet, list, snapshot.Columns(sess))
+}
+
+func replicaColumns(sess *session.Session, v *argonv1.VolumeView, byID map[string]string) []output.Column[*argonv1.Replica] {
+	type replica = *argonv1.Replica
+	usage := func(r replica) *argonv1.ReplicaUsage {
+		for _, u := range v.GetUsage() {
+			if u.GetReplicaId() == r.GetId() {
+				return u
+			}
+		}
+		return nil
+	}
+	bytes := func(u *argonv1.ReplicaUsage, n uint64) output.Cell {
+		if u == nil {
+			return output.Plain("")
+		}
+		return output.Plain(output.Bytes(n))
+	}
+	return []output.Column[replica]{
+		{Name: "replica", Value: func(r replica) output.Cell { return output.Number(r.GetId()) }},
+		{Name: "server", Value: func(r replica) output.Cell {
+			return output.Plain(path.Join(cmp.Or(byID[r.GetServerId()], r.GetServerId()), r.GetDisk()))
+		}},
+		{Name: "state", Value: func(r replica) output.Cell {
+			c := output.Cell{Text: record.Word(r.GetState()), Color: output.Yellow}
+			if record.InSync(r) {
+				c.Color = output.Green
+			}
+			return c
+		}},
+		{Name: "for", Value: func(r replica) output.Cell { return output.Plain(output.Age(sess.Now(), r.GetSince())) }},
+		{Name: "used", Value: func(r replica) output.Cell { return bytes(usage(r), usage(r).GetUsedBytes()) }},
+		{Name: "snapshots", Value: func(r replica) output.Cell { return bytes(usage(r), usage(r).GetSnapshotBytes()) }},
+		{Name: "reason", Value: func(r replica) output.Cell { return output.Plain(r.GetReason()) }},
+	}
+}
+
+// volumeDetails are shown of a single volume only.
+func volumeDetails(sess *session.Session, servers map[string]string) []output.Column[*argonv1.VolumeView] {
+	type view = *argonv1.VolumeView
+	return []output.Column[view]{
+		{Name: "store", Value: func(v view) output.Cell {
+			if record.Local(v.GetVolume()) {
+				return output.Plain("local: no snapshots; what uses it can't leave its server, and is lost with it")
+			}
+			return output.Plain("mirror")
+		}},
+		{Name: "class", Value: func(v view) output.Cell { return output.Plain(v.GetVolume().GetStorage().GetClass()) }},
+		{Name: "only on", Value: func(v view) output.Cell {
+			return output.Plain(output.Labels(v.GetVolume().GetStorage().GetServerLabels()))
+		}},
+		{Name: "trusted", Value: trustCell},
+		{Name: "labels", Value: func(v view) output.Cell { return output.Plain(output.Labels(v.GetVolume().GetMeta().GetLabels())) }},
+		{Name: "holder", Value: func(v view) output.Cell {
+			id := v.GetVolume().GetAttachment().GetServerId()
+			return output.Plain(cmp.Or(servers[id], id))
+		}},
+		{Name: "epoch", Value: func(v view) output.Cell { return output.Number(v.GetVolume().GetEpoch()) }},
+		{Name: "condition", Value: func(v view) output.Cell {
+			return output.Plain(strings.TrimSpace(record.Word(v.GetStatus().GetCondition()) + " " + v.GetStatus().GetDetail()))
+		}},
+		{Name: "used", Value: func(v view) output.Cell { return output.Plain(usedBytes(v)) }},
+		{Name: "base", Value: func(v view) output.Cell { return output.Plain(v.GetBase()) }},
+		{Name: "clones", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetClones(), ", ")) }},
+		{Name: "scrub", Value: func(v view) output.Cell { return scrubState(sess, v.GetVolume().GetScrub()) }},
+		{Name: "protected", Value: func(v view) output.Cell { return output.ProtectionCell(v.GetVolume().GetMeta()) }},
+		{Name: "advice", Value: func(v view) output.Cell { return output.Plain(v.GetAdvice()) }},
+		{Name: "id", Value: func(v view) output.Cell { return output.Plain(v.GetVolume().GetMeta().GetId()) }},
+	}
+}
+
+// usedBytes sums up what the volume takes on all servers.
+func usedBytes(v *argonv1.VolumeView) string {
+	if len(v.GetUsage()) == 0 {
+		return ""
+	}
+	var used, snapshots uint64
+	for _, u := range v.GetUsage() {
+		used += u.GetUsedBytes()
+		snapshots += u.GetSnapshotBytes()
+	}
+	text := output.Bytes(used) + " on all servers"
+	if snapshots > 0 {
+		text += ", of that " + output.Bytes(snapshots) + " for snapshots only"
+	}
+	return text
+}
+
+func scrubState(sess *session.Session, s *argonv1.Scrub) output.Cell {
+	switch {
+	case s.GetFinishedAt() == nil:
+		return output.Plain("never")
+	case s.GetUnresolved() > 0:
+		return output.Cell{Text: fmt.Sprintf("%s ago: %s, nothing tells which copy is right", output.Age(sess.Now(), s.GetFinishedAt()), regionsDiffer(s.GetUnresolved())), Color: output.Red}
+	case s.GetRepaired() > 0:
+		return output.Cell{Text: fmt.Sprintf("%s ago: %s repaired", output.Age(sess.Now(), s.GetFinishedAt()), english.Plural(int(s.GetRepaired()), "region", "")), Color: output.Yellow}
+	}
+	return output.Cell{Text: output.Age(sess.Now(), s.GetFinishedAt()) + " ago: all equal", Color: output.Green}
+}
+
+func regionsDiffer(n uint64) string {
+	if n == 1 {
+		return "1 region differs"
+	}
+	return fmt.Sprintf("%d regions differ", n)
+}

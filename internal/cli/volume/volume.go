@@ -1,0 +1,259 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"connectrpc.com/connect"
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	snapshotcmd "github.com/argon-cluster/argon/internal/cli/snapshot"
+)
+
+// NewCommand returns the "argon volume" command.
+func NewCommand(sess *session.Session) *cobra.Command {
+	return command.Group("volume", "Replicated virtual disks",
+		`  argon volume create db --size 20GiB --replicas 2
+  argon volume create test --snapshot db/monday
+  argon volume ls
+  argon volume connect db`,
+		createCommand(sess), listCommand(sess), showCommand(sess), removeCommand(sess),
+		connectCommand(sess), promoteCommand(sess),
+		setCommand(sess), resizeCommand(sess), flattenCommand(sess), scrubCommand(sess),
+		exportCommand(sess), importCommand(sess), trustCommand(sess))
+}
+
+func createCommand(sess *session.Session) *cobra.Command {
+	req := &argonv1.CreateVolumeRequest{}
+	size := cliflag.DiskSize()
+	cmd := &cobra.Command{
+		Use:   "create NAME",
+		Short: "Make a volume: empty, or a clone of an image or a snapshot",
+		Long: `Makes a volume: empty, or a clone of an image or of another volume's snapshot.
+A clone has the content at once, whatever its size: it reads there what was not
+written to it. The image or snapshot can't be removed before the clone, unless
+the clone is flattened (argon volume flatten).
+
+With --store local it is a file on one server, for scratch data and for programs
+that replicate their data themselves. It is lost with that server, has no
+snapshots, and ties the machine that has it to the server.`,
+		Example: `  argon volume create db --size 20GiB
+  argon volume create scratch --size 50GiB --store local --on s2
+  argon volume create boot --image debian --replicas 3
+  argon volume create test --snapshot db/monday`,
+		Args: command.Takes("NAME"),
+	}
+	var snapshot, store string
+	f := cliflag.AddFormat(cmd)
+	cmd.Flags().Var(&size, "size", "such as 20GiB; a number alone is GiB (default: the image's or the snapshot's size)")
+	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 2, "how many servers keep a copy: 1, 2 or 3")
+	cmd.Flags().StringVar(&req.Image, "image", "", "a clone of this image")
+	cmd.Flags().StringVar(&snapshot, "snapshot", "", "a clone of this snapshot, `VOLUME/NAME`")
+	cmd.Flags().BoolVar(&req.Trust, "trust", false, "allow containers to mount the file system of the image or snapshot; see argon volume trust")
+	cmd.Flags().StringVar(&store, "store", "mirror", "what keeps it: mirror (replicas on several servers) or local")
+	cmd.Flags().StringVar(&req.On, "on", "", "the `SERVER` that keeps a local volume (default: the cluster chooses)")
+	cliflag.AddStorage(cmd, &req.Storage)
+	cliflag.AddProtection(cmd, &req.DeletionProtection)
+	completion.Flag(sess, cmd, "image", completion.ImageNames)
+	completion.Flag(sess, cmd, "snapshot", completion.SnapshotPaths)
+	completion.Flag(sess, cmd, "on", completion.ServerNames)
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		if size.Bytes == 0 && req.GetImage() == "" && snapshot == "" {
+			return command.Usagef(cmd, "--size is missing (only a clone of an --image or a --snapshot has a size of its own)")
+		}
+		if snapshot != "" {
+			var ok bool
+			if req.SnapshotVolume, req.Snapshot, ok = snapshotcmd.SplitPath(snapshot); !ok {
+				return command.Usagef(cmd, "--snapshot %q is not VOLUME/NAME", snapshot)
+			}
+		}
+		var known bool
+		if req.Store, known = record.FromWord[argonv1.VolumeStore](store); !known || store == "" {
+			return command.Usagef(cmd, "--store %q: mirror and local are possible", store)
+		}
+		if req.GetStore() == argonv1.VolumeStore_VOLUME_STORE_LOCAL && !cmd.Flags().Changed("replicas") {
+			req.Replicas = 1
+		}
+		return cmp.Or(command.Exclusive(cmd, "image", "snapshot"), cliflag.CheckReplicas(cmd, req.GetReplicas()))
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		req.Name, req.SizeBytes = args[0], size.Bytes
+		res, err := session.CallWithProgress(ctx, sess, "making volume "+req.GetName(), c.Volumes.CreateVolume, req)
+		if err != nil {
+			return err
+		}
+		sess.Warn(res.GetWarnings())
+		return output.PrintOne(sess.Out, *f, res.GetVolume(), Columns(sess))
+	})
+	return cmd
+}
+
+func listCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "ls",
+		Short: "List the volumes",
+		Example: `  argon volume ls
+  argon volume ls --health degraded,unavailable
+  argon volume ls -o json | jq '.[] | select(.health|endswith("HEALTHY")|not)'`,
+		Args: command.NoArgs,
+	}
+	f := cliflag.AddFormat(cmd)
+	req := &argonv1.ListVolumesRequest{}
+	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
+	cliflag.AddServerFilter(sess, cmd, &req.Server, "only those that this `SERVER` has a replica of, or has attached")
+	cliflag.AddEnum(cmd, &req.Healths, "health", "in this `HEALTH`")
+	cmd.Flags().StringVar(&req.Machine, "machine", "", "only the disks of this machine")
+	completion.Flag(sess, cmd, "machine", completion.MachineNames)
+	cmd.Flags().BoolVar(&req.All, "all", false, "also those that hold the memory of checkpoints")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		list, err := query.Collect(client.All(ctx, c.Volumes.ListVolumes, req, (*argonv1.ListVolumesResponse).GetVolumes))
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *f, list, Columns(sess))
+	})
+	return cmd
+}
+
+func Columns(sess *session.Session) []output.Column[*argonv1.VolumeView] {
+	type view = *argonv1.VolumeView
+	return []output.Column[view]{
+		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetVolume().GetMeta().GetName()) }},
+		{Name: "size", Value: func(v view) output.Cell { return output.Plain(output.Bytes(v.GetVolume().GetSizeBytes())) }},
+		{Name: "health", Value: volumeHealth},
+		{Name: "in-sync", Value: func(v view) output.Cell {
+			return output.Plain(fmt.Sprintf("%d/%d", len(record.InSyncSet(v.GetVolume())), v.GetVolume().GetDesiredReplicas()))
+		}},
+		{Name: "attached", Value: func(v view) output.Cell {
+			switch at := v.GetVolume().GetAttachment(); {
+			case at == nil:
+				return output.Plain("no")
+			case at.GetMachineId() != "":
+				return output.Plain("machine")
+			case at.GetConnected():
+				return output.Plain("connected")
+			}
+			return output.Plain("upkeep")
+		}},
+		{Name: "age", Value: func(v view) output.Cell {
+			return output.Plain(output.Age(sess.Now(), v.GetVolume().GetMeta().GetCreated()))
+		}},
+	}
+}
+
+func volumeHealth(v *argonv1.VolumeView) output.Cell {
+	c := output.Cell{Text: record.Word(v.GetHealth()), Color: output.Yellow}
+	switch v.GetHealth() {
+	case argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY:
+		c.Color = output.Green
+	case argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE:
+		c.Color = output.Red
+	}
+	for _, r := range v.GetStatus().GetResyncs() {
+		if r.GetTotalBytes() > 0 {
+			c.Text += fmt.Sprintf(" (resync %d%%)", r.GetDoneBytes()*100/r.GetTotalBytes())
+			break
+		}
+	}
+	return c
+}
+
+func removeCommand(sess *session.Session) *cobra.Command {
+	var yes confirm.Flag
+	cmd := &cobra.Command{
+		Use:   "rm NAME...",
+		Short: "Remove volumes with all their data",
+		Long: `Removes volumes with all their data. If snapshots or checkpoints would be lost,
+it lists them and asks for confirmation. Without a terminal it needs --yes.`,
+		Example:           "  argon volume rm db\n  argon volume rm db --yes    # with its snapshots, without asking",
+		Args:              command.TakesSome("NAME"),
+		ValidArgsFunction: completion.Each(sess, completion.VolumeNames),
+	}
+	yes.Add(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return sess.ForEach(args, "volume %s removed", func(name string) error {
+			return confirm.Remove(ctx, sess, yes, "volume", name, func(accepted []string) error {
+				_, err := session.CallWithProgress(ctx, sess, "removing volume "+name, c.Volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: name, AcceptedLosses: accepted})
+				return err
+			})
+		})
+	})
+	return cmd
+}
+
+func connectCommand(sess *session.Session) *cobra.Command {
+	return &cobra.Command{
+		Use:   "connect NAME",
+		Short: "Attach a volume on this server and print an NBD URI",
+		Long: `Attaches a volume on the server that is asked and prints the NBD URI of a unix
+socket there, until interrupted. Any NBD client can then use the volume.`,
+		Example: `  argon volume connect db
+  qemu-img info "$URI"                  # in another shell, with what it printed
+  nbd-client -unix SOCKET -N db /dev/nbd0`,
+		Args:              command.Takes("NAME"),
+		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+			stream, err := c.Volumes.ConnectVolume(ctx, connect.NewRequest(&argonv1.ConnectVolumeRequest{Name: args[0]}))
+			if err != nil {
+				return err
+			}
+			defer stream.Close()
+			p := sess.StartProgress("attaching volume " + args[0])
+			attached := stream.Receive()
+			p.Stop()
+			for ; attached; attached = stream.Receive() {
+				if uri := stream.Msg().GetUri(); uri != "" {
+					fmt.Fprintln(sess.Out, uri)
+				}
+			}
+			switch err := stream.Err(); {
+			case ctx.Err() != nil:
+				return nil
+			case err != nil:
+				return err
+			}
+			return errors.New("volume " + args[0] + ": the server ended the connection: see `argon events --kind volume`")
+		}),
+	}
+}
+
+func promoteCommand(sess *session.Session) *cobra.Command {
+	req := &argonv1.PromoteReplicaRequest{}
+	cmd := &cobra.Command{
+		Use:   "promote NAME SERVER",
+		Short: "Trust a stale replica after every in-sync one was lost for good",
+		Long: `Makes the replica on SERVER the only in-sync one, although it may lack
+acknowledged writes. The last resort after every in-sync replica was lost for
+good; it says what is lost.`,
+		Example:           "  argon volume promote db s2 --accept-loss",
+		Args:              command.Takes("NAME", "SERVER"),
+		ValidArgsFunction: completion.Args(sess, completion.VolumeNames, completion.ServerNames),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.Flags().BoolVar(&req.AcceptLoss, "accept-loss", false, "yes, acknowledged writes may be lost")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		req.Volume, req.Server = args[0], args[1]
+		res, err := session.CallWithProgress(ctx, sess, "asking the replica on "+req.GetServer(), c.Volumes.PromoteReplica, req)
+		if err != nil {
+			return err
+		}
+		if *f != output.Table {
+			return output.PrintData(sess.Out, *f, res)
+		}
+		fmt.Fprintf(sess.Out, "volume %s: the replica on %s is trusted now; lost: %s\n", req.GetVolume(), req.GetServer(), res.GetLost())
+		return nil
+	})
+	return cmd
+}

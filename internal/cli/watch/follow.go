@@ -1,0 +1,72 @@
+package watch
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+)
+
+// Until looks at what a watch sends, and at the last of it again and again, until look
+// says that it is done. When the server goes away that is asked, the next one is.
+func Until[Req, Res any](
+	ctx context.Context, watch func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req,
+	look func(*Res) (done bool, err error),
+) error {
+	return reconnecting(ctx, watchOutage, func() (heard bool, err error) {
+		err = followOne(ctx, watch, req, func(res *Res) (bool, error) {
+			heard = true
+			return look(res)
+		})
+		return heard, err
+	})
+}
+
+// watchOutage is how long a command that waits for a change tries to reconnect.
+const watchOutage = 15 * time.Second
+
+func followOne[Req, Res any](
+	ctx context.Context, watch func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req,
+	look func(*Res) (done bool, err error),
+) error {
+	ctx, cancel := context.WithCancel(ctx)
+	var receiving sync.WaitGroup
+	defer receiving.Wait()
+	defer cancel()
+	stream, err := watch(ctx, connect.NewRequest(req))
+	if err != nil {
+		return streamError(ctx, err)
+	}
+	news, ended := make(chan *Res), make(chan error, 1)
+	receiving.Go(func() {
+		defer stream.Close()
+		for stream.Receive() {
+			select {
+			case news <- stream.Msg():
+			case <-ctx.Done():
+				ended <- ctx.Err()
+				return
+			}
+		}
+		ended <- cmp.Or(streamError(ctx, stream.Err()), errServerWent)
+	})
+	again := time.NewTicker(PollInterval) // it may take too long
+	defer again.Stop()
+	var last *Res
+	for {
+		select {
+		case last = <-news:
+		case err := <-ended:
+			return err
+		case <-again.C:
+			if last == nil {
+				continue
+			}
+		}
+		if done, err := look(last); done || err != nil {
+			return err
+		}
+	}
+}

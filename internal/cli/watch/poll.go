@@ -1,0 +1,96 @@
+package watch
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// PollInterval is how often a waiting command looks.
+const PollInterval = 200 * time.Millisecond
+
+// Volume looks until the volume is as wanted, and shows what is going on
+// with it.
+func Volume(ctx context.Context, sess *session.Session, c *client.Client, name string, want func(*argonv1.Volume) bool) (v *argonv1.VolumeView, err error) {
+	p := sess.StartProgress("volume " + name)
+	defer p.Stop()
+	err = Until(ctx, c.Volumes.WatchVolume, &argonv1.WatchVolumeRequest{Name: name}, func(res *argonv1.WatchVolumeResponse) (bool, error) {
+		v = res.GetVolume()
+		p.Set(strings.TrimSuffix("volume "+name+": "+strings.Join(v.GetActivity(), "; "), ": "))
+		return want(v.GetVolume()), nil
+	})
+	return v, err
+}
+
+// poll asks until it is done.
+func poll(ctx context.Context, done func() (bool, error)) error {
+	tick := time.NewTicker(PollInterval)
+	defer tick.Stop()
+	for {
+		if ok, err := done(); ok || err != nil {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-tick.C:
+		}
+	}
+}
+
+// RemoveBase removes an image or a snapshot, and waits until the clones that it
+// first has to be without are.
+func RemoveBase(
+	ctx context.Context, sess *session.Session, c *client.Client, title string, noWait bool,
+	remove func() (waitsFor []string, err error), gone func() (bool, error),
+) error {
+	waitsFor, err := remove()
+	switch {
+	case err != nil:
+		return err
+	case len(waitsFor) > 0 && noWait:
+		fmt.Fprintf(sess.Out, "%s is removed once volume %s is flattened\n", title, strings.Join(waitsFor, ", "))
+		return nil
+	case len(waitsFor) > 0:
+		if err := pollGone(ctx, sess, c, "removing "+title, waitsFor, gone); err != nil {
+			return err
+		}
+	}
+	fmt.Fprintf(sess.Out, "%s removed\n", title)
+	return nil
+}
+
+// pollGone waits until something does not exist any more, while the volumes
+// that it waits for are flattened.
+func pollGone(ctx context.Context, sess *session.Session, c *client.Client, what string, waitsFor []string, gone func() (bool, error)) error {
+	p := sess.StartProgress(what)
+	defer p.Stop()
+	return poll(ctx, func() (bool, error) {
+		if ok, err := gone(); ok || err != nil {
+			return ok, err
+		}
+		for _, name := range waitsFor {
+			res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: name})
+			if err == nil && len(res.GetVolume().GetActivity()) > 0 {
+				p.Set(what + ": volume " + name + ": " + strings.Join(res.GetVolume().GetActivity(), "; "))
+				break
+			}
+		}
+		return false, nil
+	})
+}
+
+// IsNotFound makes of an answer about something whether it does not exist.
+func IsNotFound(err error) (bool, error) {
+	if connect.CodeOf(err) == connect.CodeNotFound {
+		return true, nil
+	}
+	return false, err
+}

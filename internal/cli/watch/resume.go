@@ -1,0 +1,102 @@
+package watch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+)
+
+// This file keeps following streams going across daemon reloads and server failures.
+
+const (
+	// followOutage is how long `events -f` and `logs -f` try to reconnect.
+	followOutage = 10 * time.Minute
+	// reconnectFirst and reconnectLongest bound the pause between two attempts.
+	reconnectFirst, reconnectLongest = 100 * time.Millisecond, 2 * time.Second
+)
+
+// errServerWent reports a stream that broke without an explanation from the server.
+var errServerWent = errors.New("lost the connection to the server")
+
+// streamError classifies the error with which a stream ended.
+func streamError(ctx context.Context, err error) error {
+	if err != nil && ctx.Err() == nil && !IsTransient(err) && command.CertificateError(err) == "" &&
+		(!connect.IsWireError(err) || connect.CodeOf(err) == connect.CodeCanceled) {
+		return fmt.Errorf("%w: %w", errServerWent, err)
+	}
+	return err
+}
+
+// reconnecting calls attempt again whenever a stream breaks, until no attempt has connected for
+// the length of outage. If the first attempt does not connect, its error is final.
+func reconnecting(ctx context.Context, outage time.Duration, attempt func() (connected bool, err error)) error {
+	var broke time.Time
+	for failures := 1; ; failures++ {
+		connected, err := attempt()
+		if connected {
+			broke, failures = time.Now(), 1
+		}
+		switch {
+		case broke.IsZero(), ctx.Err() != nil, !errors.Is(err, errServerWent) && !IsTransient(err):
+			return err
+		case time.Since(broke) > outage:
+			return fmt.Errorf("%w, and could not reconnect for %v: %s", errServerWent, outage, command.DescribeError(err))
+		}
+		if err := (backoff.Pauses{First: reconnectFirst, Longest: reconnectLongest}).Wait(ctx, failures); err != nil {
+			return err
+		}
+	}
+}
+
+// Resumable is a following stream that can continue where it broke.
+type Resumable[Req, Res any] struct {
+	Open func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error)
+	Req  *Req
+	// Show prints a response.
+	Show func(*Res) error
+	// Advance changes req to continue behind a response. It reports false if it cannot, because
+	// the server is too old or the stream does not follow.
+	Advance func(*Res) bool
+	// Finite is set if the server ends the stream normally. Otherwise a normal end means that the
+	// daemon is stopping.
+	Finite bool
+}
+
+// Run prints the stream until it ends or the operator interrupts; an interrupt returns nil.
+func (s Resumable[Req, Res]) Run(ctx context.Context) error {
+	err := reconnecting(ctx, followOutage, func() (connected bool, err error) {
+		stream, err := s.Open(ctx, connect.NewRequest(s.Req))
+		if err != nil {
+			return false, streamError(ctx, err)
+		}
+		defer stream.Close()
+		for stream.Receive() {
+			if err := s.Show(stream.Msg()); err != nil {
+				return connected, err
+			}
+			connected = s.Advance(stream.Msg()) || connected
+		}
+		if stream.Err() == nil && connected && !s.Finite {
+			return true, errServerWent
+		}
+		return connected, streamError(ctx, stream.Err())
+	})
+	if ctx.Err() != nil {
+		return nil
+	}
+	return err
+}
+
+// IsTransient reports whether a call may work in a moment.
+func IsTransient(err error) bool {
+	var unreachable *client.UnreachableError
+	code := connect.CodeOf(err)
+	return errors.As(err, &unreachable) || code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded
+}

@@ -1,0 +1,171 @@
+package workload
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+)
+
+const AppSources = `What it runs is an image: one that the cluster has, one of a registry, such as
+nginx:1.27, or a file on this host: an archive of "docker save", a tarball of
+files, or a program that needs nothing else. What is not in the cluster yet is
+imported first.`
+
+// AppArgs takes a name, perhaps a file, and what follows "--".
+func AppArgs(cmd *cobra.Command, args []string) error {
+	own := args
+	if at := cmd.ArgsLenAtDash(); at >= 0 {
+		own = args[:at]
+	}
+	if len(own) == 0 || len(own) > 2 {
+		return command.Usagef(cmd, "give a NAME, perhaps a FILE, and what the program is to be told after --")
+	}
+	return nil
+}
+
+// ParseAppVolumes parses NAME:PATH[:ro|:rw][,OPTION...]. A volume that is among the existing
+// ones keeps the options that are not given.
+func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*argonv1.AppVolume, err error) {
+	for _, spec := range specs {
+		name, path, options, err := splitVolumeSpec(spec)
+		if err != nil {
+			return nil, fmt.Errorf("--volume %q: %w", spec, err)
+		}
+		v := &argonv1.AppVolume{Name: name}
+		if i := slices.IndexFunc(existing, func(old *argonv1.AppVolume) bool { return old.GetName() == name }); i >= 0 {
+			v = proto.CloneOf(existing[i])
+		}
+		v.Path = path
+		for _, part := range options {
+			key, value, hasValue := strings.Cut(part, "=")
+			if hasValue && slices.Contains([]string{"ro", "rw", "local", "ext4", "xfs"}, key) {
+				return nil, fmt.Errorf("--volume %q: option %s takes no value", spec, key)
+			}
+			switch key {
+			case "ro", "rw":
+				v.ReadOnly = key == "ro"
+			case "local":
+				v.Local = true
+			case "ext4", "xfs":
+				v.FileSystem = key
+			case "class":
+				v.Storage = &argonv1.Storage{Class: value, ServerLabels: v.GetStorage().GetServerLabels()}
+			case "only-on":
+				label, is, _ := strings.Cut(value, "=")
+				if label == "" || is == "" {
+					return nil, fmt.Errorf("--volume %q: write it only-on=KEY=VALUE", spec)
+				}
+				v.Storage = cmp.Or(v.GetStorage(), &argonv1.Storage{})
+				proto.Merge(v.Storage, &argonv1.Storage{ServerLabels: map[string]string{label: is}})
+			case "size":
+				size := cliflag.DiskSize()
+				if err := size.Set(value); err != nil {
+					return nil, fmt.Errorf("--volume %q: %w", spec, err)
+				}
+				v.SizeBytes = size.Bytes
+			case "replicas":
+				n, err := strconv.ParseUint(value, 10, 8)
+				if err != nil || n == 0 {
+					return nil, fmt.Errorf("--volume %q: replicas=%q: give 1, 2 or 3", spec, value)
+				}
+				v.Replicas = uint32(n)
+			default:
+				return nil, fmt.Errorf("--volume %q: unknown option %q (want ro, rw, size=, replicas=, class=, only-on=, local, ext4 or xfs)", spec, part)
+			}
+		}
+		list = append(list, v)
+	}
+	return list, nil
+}
+
+// splitVolumeSpec splits a --volume value. Docker's mode suffix is returned as the first option.
+func splitVolumeSpec(spec string) (name, path string, options []string, err error) {
+	parts := strings.Split(spec, ",")
+	name, rest, _ := strings.Cut(parts[0], ":")
+	path, mode, hasMode := strings.Cut(rest, ":")
+	if options = parts[1:]; hasMode {
+		options = append([]string{mode}, options...)
+	}
+	switch {
+	case name == "" || path == "":
+		err = errors.New("want NAME:PATH, such as dbdata:/var/lib/data")
+	case strings.ContainsAny(name[:1], "/.~"):
+		err = errors.New("a host directory cannot be mounted, because a copy may run on any server; give a volume name, such as dbdata:/var/lib/data")
+	case hasMode && mode != "ro" && mode != "rw":
+		err = fmt.Errorf("unknown mode %q (want ro or rw; other options follow a comma)", mode)
+	case slices.ContainsFunc(options, func(o string) bool { return strings.Contains(o, ":") && !strings.HasPrefix(o, "only-on=") }):
+		err = errors.New("the mode :ro or :rw must directly follow the path")
+	case slices.Contains(options, "ro") && slices.Contains(options, "rw"):
+		err = errors.New("ro and rw exclude each other")
+	}
+	return name, path, options, err
+}
+
+// AddPublish gives a command the flag that publishes ports.
+func AddPublish(cmd *cobra.Command, ports *[]string) {
+	cmd.Flags().StringArrayVarP(ports, "publish", "p", nil, "reach the machine's port at every server's address, `CLUSTER:GUEST[/udp]`; repeated")
+}
+
+// ParsePorts reads CLUSTER:GUEST pairs, or one number for both.
+func ParsePorts(specs []string) ([]*argonv1.PublishedPort, error) {
+	var ports []*argonv1.PublishedPort
+	for _, spec := range specs {
+		numbers, protocol, _ := strings.Cut(spec, "/")
+		cluster, guest, pair := strings.Cut(numbers, ":")
+		if !pair {
+			guest = cluster
+		}
+		from, errFrom := strconv.ParseUint(cluster, 10, 16)
+		to, errTo := strconv.ParseUint(guest, 10, 16)
+		if errFrom != nil || errTo != nil || from == 0 || to == 0 || protocol != "" && protocol != "udp" && protocol != "tcp" {
+			return nil, fmt.Errorf("--publish %q is not CLUSTER:GUEST, two ports such as 8080:80 or 53:53/udp", spec)
+		}
+		ports = append(ports, &argonv1.PublishedPort{ClusterPort: uint32(from), GuestPort: uint32(to), Udp: protocol == "udp"})
+	}
+	return ports, nil
+}
+
+// DefaultPriority is the priority of machines that say nothing.
+const DefaultPriority = "ordinary"
+
+func ParsePriority(word string) (argonv1.Priority, error) {
+	return cliflag.ParseEnum[argonv1.Priority](strings.TrimSuffix(word, DefaultPriority), "low, ordinary, high or highest")
+}
+
+func MovesIf(said bool, m argonv1.RebalancePolicy) argonv1.RebalancePolicy {
+	if said {
+		return m
+	}
+	return argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED
+}
+
+// CPUCap is a flag's value: hundredths of a processor, written as 50%.
+type CPUCap uint32
+
+func (c *CPUCap) Type() string { return "PERCENT" }
+
+func (c *CPUCap) String() string {
+	if *c == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d%%", uint32(*c))
+}
+
+func (c *CPUCap) Set(text string) error {
+	n, err := strconv.ParseUint(strings.TrimSuffix(text, "%"), 10, 31)
+	if err != nil {
+		return fmt.Errorf("%q: write it like 50%%", text)
+	}
+	*c = CPUCap(n)
+	return nil
+}

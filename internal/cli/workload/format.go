@@ -1,0 +1,55 @@
+package workload
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/output"
+)
+
+// FormatChange says who changed a record last, and when.
+func FormatChange(c *argonv1.Change) string {
+	if c == nil {
+		return ""
+	}
+	return output.Time(c.GetTime()) + " by " + c.GetBy()
+}
+
+// Addresses are a machine's own in its networks, then others that its guest speaks of.
+func Addresses(m *argonv1.Machine) []string {
+	var list []string
+	for _, n := range m.GetSpec().GetNetworks() {
+		list = append(list, n.GetAddresses()...)
+	}
+	for _, a := range m.GetStatus().GetGuest().GetAddresses() {
+		if !slices.Contains(list, a) {
+			list = append(list, a)
+		}
+	}
+	return list
+}
+
+func MachineState(m *argonv1.Machine) output.Cell {
+	state := m.GetStatus().GetState()
+	c := output.Plain(record.Word(state))
+	switch state {
+	case argonv1.MachineState_MACHINE_STATE_RUNNING:
+		c.Color = output.Green
+	case argonv1.MachineState_MACHINE_STATE_FAILED:
+		c.Color = output.Red
+	case argonv1.MachineState_MACHINE_STATE_PENDING, argonv1.MachineState_MACHINE_STATE_PAUSED:
+		c.Color = output.Yellow
+	}
+	return c
+}
+
+func FormatPorts(ports []*argonv1.PublishedPort) string {
+	list := make([]string, len(ports))
+	for i, p := range ports {
+		list[i] = fmt.Sprintf("%d:%s", p.GetClusterPort(), record.PortWord(p.GetGuestPort(), p.GetUdp()))
+	}
+	return strings.Join(list, ",")
+}
