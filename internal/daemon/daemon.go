@@ -24,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/rpc"
+	hostdisks "github.com/argon-cluster/argon/internal/volume/disks"
 )
 
 // Options are what a server is started with.
@@ -150,7 +151,7 @@ type server struct {
 	// What the host has, and how it does.
 	resources host.Resources
 	busy      host.Busy
-	disks     *host.Disks
+	disks     *hostdisks.Disks
 	ballast   *host.Ballast
 	metrics   *metrics.Server
 	nics      *hostnic.NICs

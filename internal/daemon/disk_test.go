@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host"
+	hostdisks "github.com/argon-cluster/argon/internal/volume/disks"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/replica"
@@ -58,7 +59,7 @@ func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d, err := host.OpenDisks(t.Context(), p.volumes(), slog.New(slog.DiscardHandler))
+	d, err := hostdisks.OpenDisks(t.Context(), p.volumes(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,7 +103,7 @@ func TestReplicaBlamesItsDisk(t *testing.T) {
 	for list, only := range map[string]bool{`{}`: true, `{"disks": [{"name": "d1", "root": "/nowhere"}]}`: false} {
 		dir, log, fails := t.TempDir(), slog.New(slog.DiscardHandler), false
 		must(os.CopyFS(dir, fstest.MapFS{"volumes": {Mode: os.ModeDir}, "disks/list.json": {Data: []byte(list)}}))
-		all, err := host.OpenDisks(t.Context(), filepath.Join(dir, "volumes"), log)
+		all, err := hostdisks.OpenDisks(t.Context(), filepath.Join(dir, "volumes"), log)
 		must(err)
 		d := &disks{host: all, options: replica.Options{FS: failingFS{fails: &fails}, ClusterID: "c", BootID: "b", Log: log}}
 		must(d.open(all.All()[0]))

@@ -7,13 +7,14 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/image"
+	hostdisks "github.com/argon-cluster/argon/internal/volume/disks"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
 // disks are this server's, each with a store of replicas.
 type disks struct {
-	host     *host.Disks
+	host     *hostdisks.Disks
 	replicas replica.Disks
 	options  replica.Options
 	// found is told of the replicas on a disk that is added, before the disk becomes visible.
@@ -30,7 +31,7 @@ func (s *server) openDisks(ctx context.Context, clusterID string, own *argonv1.S
 		FS: layer.OS{}, Other: localDir, ClusterID: clusterID, BootID: boot,
 		ReserveBytes: host.KeepFree, Images: images.Path, Number: anyIncarnation, Log: s.Log,
 	}}
-	s.disks.Claim(ctx, host.Owner{ClusterID: clusterID, ServerID: own.GetMeta().GetId()}, own.GetDisks())
+	s.disks.Claim(ctx, hostdisks.Owner{ClusterID: clusterID, ServerID: own.GetMeta().GetId()}, own.GetDisks())
 	all := s.disks.All()
 	if err := d.open(all[0]); err != nil {
 		return nil, err
@@ -41,7 +42,7 @@ func (s *server) openDisks(ctx context.Context, clusterID string, own *argonv1.S
 	return d, nil
 }
 
-func (d *disks) open(disk *host.Disk) error {
+func (d *disks) open(disk *hostdisks.Disk) error {
 	options := d.options
 	options.Dir = disk.Path()
 	options.Failed = func() {
@@ -63,7 +64,7 @@ func (d *disks) open(disk *host.Disk) error {
 	return nil
 }
 
-func (d *disks) openOrLose(disk *host.Disk) {
+func (d *disks) openOrLose(disk *hostdisks.Disk) {
 	if disk.Missing() {
 		return
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/host"
+	hostdisks "github.com/argon-cluster/argon/internal/volume/disks"
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
@@ -18,7 +18,7 @@ func TestReplicasMadeAnewDiffer(t *testing.T) {
 	s.Log = slog.New(slog.DiscardHandler)
 	must(t, os.Mkdir(s.paths.volumes(), 0o700))
 	var err error
-	s.disks, err = host.OpenDisks(t.Context(), s.paths.volumes(), s.Log)
+	s.disks, err = hostdisks.OpenDisks(t.Context(), s.paths.volumes(), s.Log)
 	must(t, err)
 	seen := map[uint64]bool{}
 	for range 3 {

@@ -6,7 +6,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/host"
+	hostdisks "github.com/argon-cluster/argon/internal/volume/disks"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/replica"
@@ -58,7 +58,7 @@ func TestSnapshotsAreStreamed(t *testing.T) {
 		}
 		must(t, view.Close())
 	}
-	disk, err := host.OpenDisks(t.Context(), dir, slog.New(slog.DiscardHandler))
+	disk, err := hostdisks.OpenDisks(t.Context(), dir, slog.New(slog.DiscardHandler))
 	must(t, err)
 	u, err := space{&disks{host: disk}, volumes.mirror, dir, nil}.Measure()
 	must(t, err)

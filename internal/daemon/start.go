@@ -14,6 +14,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/host"
+	hostdisks "github.com/argon-cluster/argon/internal/volume/disks"
 )
 
 // This file: what a server has before it serves, and how it waits for what it lacks.
@@ -23,7 +24,7 @@ type ground struct {
 	paths     paths
 	lock      *os.File
 	resources host.Resources
-	disks     *host.Disks
+	disks     *hostdisks.Disks
 	ballast   *host.Ballast
 	member    *cluster.Member
 	// started is the address that the server was started with; empty if it was
@@ -42,7 +43,7 @@ func stand(ctx context.Context, o *Options) (*ground, error) {
 		g.paths.make,
 		func() (err error) { g.lock, err = g.paths.lock(); return err },
 		func() (err error) { g.resources, err = host.FindResources(g.paths.volumes()); return err },
-		func() (err error) { g.disks, err = host.OpenDisks(ctx, g.paths.volumes(), o.Log); return err },
+		func() (err error) { g.disks, err = hostdisks.OpenDisks(ctx, g.paths.volumes(), o.Log); return err },
 		func() (err error) { g.ballast, err = host.OpenBallast(o.Dir, o.Log); return err },
 		func() error { return hasRoom(o.Dir, g.ballast) },
 		func() (err error) { g.member, err = o.open(g); return err },

@@ -1,6 +1,6 @@
-// Package host is what a server finds in the host that it runs on.
+// Package host measures the host that a server runs on: memory, CPUs and file system capacity. It
+// also manages the ballast file that reserves disk space for etcd.
 //
-// What lives here: its memory, processors and disk space, the room that is kept for
-// the catalog, and whether the disk of its volumes works. What must not: what all that
-// is used for, and the cluster's records.
+// Its subpackages wrap Linux primitives such as processes and cgroups. Nothing under host reads the
+// catalog or knows what a resource is used for.
 package host

@@ -45,13 +45,13 @@ func (r Resources) Measure() (capacity, used *argonv1.Resources, err error) {
 	if err := unix.Statfs(r.dir, &st); err != nil {
 		return nil, nil, fmt.Errorf("finding out the size of the disk of %s: %w", r.dir, err)
 	}
-	capacity = &argonv1.Resources{Cpus: uint32(runtime.NumCPU()), MemoryBytes: total, DiskBytes: usableBytes(&st), LargestFileBytes: r.largestFile}
+	capacity = &argonv1.Resources{Cpus: uint32(runtime.NumCPU()), MemoryBytes: total, DiskBytes: UsableBytes(&st), LargestFileBytes: r.largestFile}
 	used = &argonv1.Resources{MemoryBytes: total - min(total, available), DiskBytes: (st.Blocks - st.Bfree) * uint64(st.Bsize)}
 	return capacity, used, nil
 }
 
-// usableBytes is the size of a file system. Space that it reserves for root counts for nobody.
-func usableBytes(st *unix.Statfs_t) uint64 {
+// UsableBytes is the size of a file system. Space that it reserves for root counts for nobody.
+func UsableBytes(st *unix.Statfs_t) uint64 {
 	return (st.Blocks - st.Bfree + st.Bavail) * uint64(st.Bsize)
 }
 

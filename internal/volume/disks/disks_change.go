@@ -1,4 +1,4 @@
-package host
+package disks
 
 import (
 	"cmp"
@@ -20,6 +20,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
@@ -95,7 +96,7 @@ func (d *Disks) inspectDirectory(_ context.Context, path string, found *argonv1.
 			return 0, fmt.Errorf("it has %.40q in it: give an empty directory, or the root of an Argon disk", e.Name())
 		}
 	}
-	_, total, errRoom := RoomIn(path)
+	_, total, errRoom := host.RoomIn(path)
 	return int64(total), cmp.Or(err, errRoom)
 }
 

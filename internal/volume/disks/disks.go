@@ -1,4 +1,4 @@
-package host
+package disks
 
 import (
 	"cmp"
@@ -18,6 +18,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host"
 )
 
 // Disks are all of a server: the main one, and those that were added. The list of those is a file in the server's
@@ -189,7 +190,7 @@ func (d *Disks) Measure() (list []*argonv1.DiskUsage) {
 		if i > 0 && !record.Works(disk.State()) || unix.Statfs(disk.path, &st) != nil {
 			continue
 		}
-		u := &argonv1.DiskUsage{Name: disk.Name(), FreeBytes: st.Bavail * uint64(st.Bsize), TotalBytes: usableBytes(&st)}
+		u := &argonv1.DiskUsage{Name: disk.Name(), FreeBytes: st.Bavail * uint64(st.Bsize), TotalBytes: host.UsableBytes(&st)}
 		disk.mu.Lock()
 		u.BusyPercent = uint32(disk.pace.busy*10) * 10 // in steps, so that a quiet server has nothing to tell
 		u.DailyBytes = disk.growth.daily(reading{time.Now(), u.GetTotalBytes() - u.GetFreeBytes()})

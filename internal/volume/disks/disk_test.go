@@ -1,4 +1,4 @@
-package host
+package disks
 
 import (
 	"errors"
@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host"
 )
 
 // mounted is the directory of a server's volumes, on a file system of its own, of 64
@@ -47,7 +49,7 @@ func open(t *testing.T, volumes string) *Disk {
 // What a host has is what lies where its volumes do.
 func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
 	volumes := mounted(t)
-	has, err := FindResources(volumes)
+	has, err := host.FindResources(volumes)
 	if err != nil {
 		t.Fatal(err)
 	}
