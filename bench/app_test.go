@@ -15,8 +15,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
-	"github.com/argon-cluster/argon/internal/sim"
+	"github.com/argon-cluster/argon/internal/control/whatif"
 	"github.com/argon-cluster/argon/test/harness"
+	"github.com/argon-cluster/argon/test/sim"
 )
 
 // BenchmarkCopyFailover kills the server of a program's only copy, which has a volume, and of one
@@ -141,7 +142,7 @@ func BenchmarkAppScale(b *testing.B) {
 			Everywhere: true, Template: &argonv1.MachineSpec{MemoryBytes: 64 << 20, Container: &argonv1.Container{ImageId: "i"}},
 		}}
 		st.Apps.Put("g", g)
-		p := sim.NewPlay(st, now)
+		p := whatif.NewPlay(st, now)
 		settle := func(what string) {
 			took, writes := p.Planning, p.Writes
 			p.Settle(time.Minute, time.Hour)

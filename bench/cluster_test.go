@@ -24,11 +24,11 @@ import (
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
-	"github.com/argon-cluster/argon/internal/sim"
 	"github.com/argon-cluster/argon/test/harness"
+	"github.com/argon-cluster/argon/test/sim"
 )
 
-// BenchmarkCluster runs whole clusters of made-up servers (internal/sim) and prints what they cost,
+// BenchmarkCluster runs whole clusters of made-up servers (test/sim) and prints what they cost,
 // and how soon they are again what they should be.
 func BenchmarkCluster(b *testing.B) {
 	for _, n := range []int{50, 500, 5000} {

@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/network/layout"
-	"github.com/argon-cluster/argon/internal/sim"
+	"github.com/argon-cluster/argon/test/sim"
 )
 
 var (

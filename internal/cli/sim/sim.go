@@ -24,7 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cluster"
-	"github.com/argon-cluster/argon/internal/sim"
+	"github.com/argon-cluster/argon/internal/control/whatif"
 )
 
 // trial is a change of servers that is played through.
@@ -122,7 +122,7 @@ func play(sess *session.Session, file string, t trial, f output.Format) error {
 func playThrough(sess *session.Session, st *catalog.State, at time.Time, lost []string, like *argonv1.Server, add int) *trialResult {
 	line := sess.StartProgress("playing it through")
 	defer line.Stop()
-	p := sim.NewPlay(st, at)
+	p := whatif.NewPlay(st, at)
 	now := p.Outcome()
 	p.Lose(lost...)
 	for i := range add {
@@ -192,7 +192,7 @@ type trialIssue struct {
 	Why  string `json:"why"`
 }
 
-func resultOf(now, then sim.Outcome, copied uint64) *trialResult {
+func resultOf(now, then whatif.Outcome, copied uint64) *trialResult {
 	r := &trialResult{Now: stateOf(now), Then: stateOf(then), CopiedBytes: copied, Moves: len(then.Moves), ScoreAfter: then.Even, Waiting: []trialIssue{}, Volumes: []trialIssue{}}
 	for _, m := range then.Waiting {
 		r.Waiting = append(r.Waiting, trialIssue{m.GetMeta().GetName(), m.GetStatus().GetReason()})
@@ -209,7 +209,7 @@ func resultOf(now, then sim.Outcome, copied uint64) *trialResult {
 	return r
 }
 
-func stateOf(o sim.Outcome) trialState {
+func stateOf(o whatif.Outcome) trialState {
 	return trialState{
 		Servers: o.Servers, Running: o.Running, Waiting: len(o.Waiting), VolumesWhole: o.Whole, VolumesThin: len(o.Thin), VolumesGone: len(o.Gone),
 		MemoryPercent: 100 * o.Memory, DiskPercent: 100 * o.Disk, Score: o.Score,

@@ -10,7 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/placement/balance"
-	"github.com/argon-cluster/argon/internal/sim"
+	"github.com/argon-cluster/argon/test/sim"
 )
 
 // BenchmarkStep is for how long the leader of 5,000 servers plans nothing else: at rest, with a new

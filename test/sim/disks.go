@@ -3,11 +3,11 @@ package sim
 import (
 	"context"
 	"slices"
-	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/whatif"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
@@ -24,32 +24,11 @@ func (s *server) attach(ctx context.Context, volumeID, machineID string) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error { return settle(v, s.w.reaches, false, s.w.Now()) })
+	_, err = s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error { return whatif.Resync(v, s.w.reaches, false, s.w.Now()) })
 	if err != nil {
 		return err
 	}
 	return s.store.PutVolumeStatus(ctx, serving(volumeID))
-}
-
-// settle has a volume's in-sync set be those replicas that are reached; catalog.ErrUnchanged if it is.
-// release ends the attachment with that.
-func settle(v *argonv1.Volume, reaches func(serverID string) bool, release bool, now time.Time) error {
-	p := mirror.Proposal{Epoch: v.GetEpoch(), Reasons: map[uint32]string{}, Release: release, Clean: release}
-	same, whole := !release, false
-	for _, r := range v.GetReplicas() {
-		switch reached := reaches(r.GetServerId()); {
-		case reached && !record.BeingRemoved(r) && !r.GetRetiring():
-			p.InSync = append(p.InSync, mirror.Member{ID: r.GetId(), Incarnation: 1})
-			same, whole = same && record.InSync(r), whole || record.InSync(r)
-		case record.InSync(r):
-			p.Reasons[r.GetId()] = "its server does not answer"
-			same = false
-		}
-	}
-	if same || !whole { // there is nothing to copy from
-		return catalog.ErrUnchanged
-	}
-	return mirror.Apply(v, p, now)
 }
 
 // heals reports whether this server has something to do about a volume's replicas: as its holder, or,
@@ -67,16 +46,7 @@ func (s *server) heals(v *argonv1.Volume) bool {
 	if primary != s.id || v.GetRemoving() {
 		return false
 	}
-	return unsettled(v, s.w.reaches)
-}
-
-// unsettled reports whether settle has something to do.
-func unsettled(v *argonv1.Volume, reaches func(serverID string) bool) bool {
-	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
-		reached := reaches(r.GetServerId())
-		behind := !record.InSync(r) && !record.BeingRemoved(r) && !r.GetRetiring()
-		return reached && (behind || record.InSync(r) && r.GetRetiring()) || !reached && record.InSync(r) && v.GetAttachment() != nil
-	})
+	return whatif.NeedsResync(v, s.w.reaches)
 }
 
 // heal drops replicas that can't be reached, and copies to those that are behind: that takes no
@@ -99,7 +69,7 @@ func (s *server) heal(ctx context.Context, v *argonv1.Volume) error {
 		if v.GetAttachment().GetServerId() != s.id {
 			return catalog.ErrUnchanged
 		}
-		return settle(v, s.w.reaches, maintenance, s.w.Now())
+		return whatif.Resync(v, s.w.reaches, maintenance, s.w.Now())
 	})
 	return err
 }

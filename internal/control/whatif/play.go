@@ -1,4 +1,4 @@
-package sim
+package whatif
 
 import (
 	"slices"
@@ -190,7 +190,7 @@ func (p *Play) heal(v *argonv1.Volume) {
 	}
 	was := record.InSyncSet(v)
 	near := slices.IndexFunc(was, func(r *argonv1.Replica) bool { return p.lives(r.GetServerId()) })
-	if v.GetRemoving() || near < 0 || !unsettled(v, p.lives) {
+	if v.GetRemoving() || near < 0 || !NeedsResync(v, p.lives) {
 		return
 	}
 	gone := !p.lives(v.GetAttachment().GetServerId())
@@ -203,7 +203,7 @@ func (p *Play) heal(v *argonv1.Volume) {
 	for _, r := range was {
 		had[r.GetId()] = true
 	}
-	if settle(v, p.lives, gone, p.now) != nil {
+	if Resync(v, p.lives, gone, p.now) != nil {
 		return
 	}
 	for _, r := range record.InSyncSet(v) {

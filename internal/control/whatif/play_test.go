@@ -1,20 +1,22 @@
-package sim
+package whatif_test
 
 import (
 	"testing"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/whatif"
+	"github.com/argon-cluster/argon/test/sim"
 )
 
 // TestPlay: a lost rack's machines run elsewhere, and its replicas are made anew. With too little
 // memory left, some wait, and say why.
 func TestPlay(t *testing.T) {
 	const servers = 20 // in five racks
-	st := MadeUp(servers, MachinesEach)
-	whole, all := servers*VolumesEach, servers*MachinesEach
-	rack := []string{ID("s", 0), ID("s", 1), ID("s", 2), ID("s", 3)}
-	p := NewPlay(st, time.Now())
+	st := sim.MadeUp(servers, sim.MachinesEach)
+	whole, all := servers*sim.VolumesEach, servers*sim.MachinesEach
+	rack := []string{sim.ID("s", 0), sim.ID("s", 1), sim.ID("s", 2), sim.ID("s", 3)}
+	p := whatif.NewPlay(st, time.Now())
 	p.Settle(time.Minute, time.Hour)
 	if p.Writes != 0 {
 		t.Errorf("%d changes of a cluster at rest", p.Writes)
@@ -23,7 +25,7 @@ func TestPlay(t *testing.T) {
 		t.Errorf("before: %+v", o)
 	}
 	p.Lose(rack...)
-	if o := p.Outcome(); o.Servers != servers-len(rack) || len(o.Waiting) != len(rack)*MachinesEach || len(o.Thin) == 0 {
+	if o := p.Outcome(); o.Servers != servers-len(rack) || len(o.Waiting) != len(rack)*sim.MachinesEach || len(o.Thin) == 0 {
 		t.Errorf("just lost: %d servers, %d wait, %d volumes have too few replicas", o.Servers, len(o.Waiting), len(o.Thin))
 	}
 	p.Settle(15*time.Minute, time.Hour)
@@ -32,19 +34,19 @@ func TestPlay(t *testing.T) {
 		t.Errorf("after: %d of %d run, %d of %d volumes are whole, %d bytes copied", o.Running, all, o.Whole, whole, p.Copied)
 	}
 
-	few := MadeUp(servers, MachinesEach)
+	few := sim.MadeUp(servers, sim.MachinesEach)
 	for id, s := range few.Servers.All() {
 		s.Capacity = &argonv1.Resources{Cpus: 64, MemoryBytes: 90 << 30, DiskBytes: 16 << 40} // 20 machines take 80
 		few.Servers.Put(id, s)
 	}
-	p = NewPlay(few, time.Now())
+	p = whatif.NewPlay(few, time.Now())
 	p.Lose(rack...)
 	p.Settle(15*time.Minute, time.Hour)
 	o = p.Outcome()
 	if len(o.Waiting) == 0 || o.Running+len(o.Waiting) != all || o.Waiting[0].GetStatus().GetReason() == "" {
 		t.Errorf("without room: %d run, %d wait", o.Running, len(o.Waiting))
 	}
-	p.Add(few.Servers.Get(ID("s", 5)), "new")
+	p.Add(few.Servers.Get(sim.ID("s", 5)), "new")
 	p.Settle(15*time.Minute, time.Hour)
 	if more := p.Outcome(); more.Running <= o.Running {
 		t.Errorf("with another server %d run, %d before", more.Running, o.Running)

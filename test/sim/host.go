@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/control/whatif"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
@@ -185,7 +186,7 @@ func (a *attachment) follow(ctx context.Context, v *argonv1.Volume) error {
 	switch {
 	case v.GetEpoch() > a.epoch:
 		a.end(volume.ErrDeposed)
-	case unsettled(v, a.on.w.reaches):
+	case whatif.NeedsResync(v, a.on.w.reaches):
 		return a.settle(ctx, false)
 	}
 	return nil
@@ -196,7 +197,7 @@ func (a *attachment) settle(ctx context.Context, release bool) error {
 		if v.GetEpoch() != a.epoch || v.GetAttachment() == nil {
 			return catalog.ErrUnchanged
 		}
-		return settle(v, a.on.w.reaches, release, a.on.w.Now())
+		return whatif.Resync(v, a.on.w.reaches, release, a.on.w.Now())
 	})
 	return err
 }

@@ -1,0 +1,41 @@
+package whatif
+
+import (
+	"slices"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+)
+
+// Resync has a volume's in-sync set be those replicas that are reached; catalog.ErrUnchanged if it is.
+// release ends the attachment with that.
+func Resync(v *argonv1.Volume, reaches func(serverID string) bool, release bool, now time.Time) error {
+	p := mirror.Proposal{Epoch: v.GetEpoch(), Reasons: map[uint32]string{}, Release: release, Clean: release}
+	same, whole := !release, false
+	for _, r := range v.GetReplicas() {
+		switch reached := reaches(r.GetServerId()); {
+		case reached && !record.BeingRemoved(r) && !r.GetRetiring():
+			p.InSync = append(p.InSync, mirror.Member{ID: r.GetId(), Incarnation: 1})
+			same, whole = same && record.InSync(r), whole || record.InSync(r)
+		case record.InSync(r):
+			p.Reasons[r.GetId()] = "its server does not answer"
+			same = false
+		}
+	}
+	if same || !whole { // there is nothing to copy from
+		return catalog.ErrUnchanged
+	}
+	return mirror.Apply(v, p, now)
+}
+
+// NeedsResync reports whether Resync has something to do.
+func NeedsResync(v *argonv1.Volume, reaches func(serverID string) bool) bool {
+	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+		reached := reaches(r.GetServerId())
+		behind := !record.InSync(r) && !record.BeingRemoved(r) && !r.GetRetiring()
+		return reached && (behind || record.InSync(r) && r.GetRetiring()) || !reached && record.InSync(r) && v.GetAttachment() != nil
+	})
+}
