@@ -12,6 +12,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
 // fdStore keeps files by their names, for daemons to come. Safe for concurrent
@@ -135,40 +137,15 @@ type fileReader struct {
 const maxBeside = 16
 
 func (r *fileReader) Read(p []byte) (int, error) {
-	oob := make([]byte, unix.CmsgSpace(4*maxBeside))
-	n, oobn, _, _, err := r.conn.ReadMsgUnix(p, oob)
-	// With an error both may be -1, which no reader may say (io.Reader).
-	n = max(n, 0)
-	if oobn > 0 {
-		if perr := r.unpack(oob[:oobn]); perr != nil {
-			return n, perr
-		}
-	}
-	if errors.Is(err, io.EOF) {
+	m, err := fdpass.Receive(r.conn, p, maxBeside)
+	r.files = append(r.files, m.Files...)
+	switch {
+	case len(m.Files) > 0 && len(r.files) > maxBeside:
+		err = fmt.Errorf("%d descriptors that no request asks to keep", len(r.files))
+	case errors.Is(err, io.EOF):
 		err = io.EOF // unwrapped, as readers want it
 	}
-	return n, err
-}
-
-func (r *fileReader) unpack(oob []byte) error {
-	messages, err := unix.ParseSocketControlMessage(oob)
-	if err != nil {
-		return fmt.Errorf("reading descriptors: %w", err)
-	}
-	for _, m := range messages {
-		fds, err := unix.ParseUnixRights(&m)
-		if err != nil {
-			continue // of another kind
-		}
-		for _, fd := range fds {
-			unix.CloseOnExec(fd)
-			r.files = append(r.files, os.NewFile(uintptr(fd), "kept"))
-		}
-	}
-	if len(r.files) > maxBeside {
-		return fmt.Errorf("%d descriptors that no request asks to keep", len(r.files))
-	}
-	return nil
+	return m.N, err
 }
 
 // next is the descriptor that came first.
@@ -193,7 +170,7 @@ func writeMessage(nc *net.UnixConn, b []byte, beside *os.File) error {
 	n := 0
 	if beside != nil {
 		err := withFD(beside, func(fd int) (err error) {
-			n, _, err = nc.WriteMsgUnix(b, unix.UnixRights(fd), nil)
+			n, err = fdpass.Send(nc, b, fd)
 			return err
 		})
 		if err != nil {

@@ -12,8 +12,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/argon-cluster/argon/internal/host/fdpass"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 )
 
@@ -107,18 +106,16 @@ func (k *keeper) withVolume(do func(device) error) error {
 // control hands on what the hypervisor says. When that passes the socket for the guest's commands
 // (CMD_SET_DATAFD of swtpm_ioctls(3)), swtpm gets one of the keeper's in its place.
 func (k *keeper) control(from, to *os.File) error {
-	data, beside := make([]byte, maxMessage), make([]byte, unix.CmsgSpace(4))
+	data := make([]byte, maxMessage)
 	for {
-		n, besideBytes, _, _, err := unix.Recvmsg(int(from.Fd()), data, beside, unix.MSG_CMSG_CLOEXEC)
+		m, err := fdpass.ReceiveBlocking(from, data, 1)
 		switch {
-		case errors.Is(err, unix.EINTR):
-			continue
-		case err != nil || n == 0:
+		case err != nil || m.N == 0:
 			return err
-		case besideBytes == 0:
-			_, err = to.Write(data[:n])
+		case len(m.Files) == 0:
+			_, err = to.Write(data[:m.N])
 		default:
-			err = k.interpose(to, data[:n], beside[:besideBytes])
+			err = k.interpose(to, data[:m.N], m.Files[0])
 		}
 		if err != nil {
 			return err
@@ -126,25 +123,16 @@ func (k *keeper) control(from, to *os.File) error {
 	}
 }
 
-func (k *keeper) interpose(to *os.File, message, beside []byte) error {
-	parts, err := unix.ParseSocketControlMessage(beside)
-	if err != nil || len(parts) == 0 {
-		return errors.Join(errNoChannel, err)
-	}
-	fds, err := unix.ParseUnixRights(&parts[0])
-	if err != nil || len(fds) == 0 {
-		return errors.Join(errNoChannel, err)
-	}
+func (k *keeper) interpose(to *os.File, message []byte, commands *os.File) error {
 	ours, theirs, err := socketPair()
 	if err != nil {
 		return err
 	}
 	defer theirs.Close()
-	go func() { k.ended <- relay(os.NewFile(uintptr(fds[0]), "commands"), ours, k.save) }()
-	return unix.Sendmsg(int(to.Fd()), message, unix.UnixRights(int(theirs.Fd())), nil, 0)
+	go func() { k.ended <- relay(commands, ours, k.save) }()
+	_, err = fdpass.SendBlocking(to, message, int(theirs.Fd()))
+	return err
 }
-
-var errNoChannel = errors.New("the hypervisor has passed no channel for the TPM's commands")
 
 // relay hands commands on, and each answer after save.
 func relay(guest, tpm io.ReadWriter, save func() error) error {

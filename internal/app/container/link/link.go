@@ -14,6 +14,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
 const (
@@ -82,19 +84,15 @@ func (l Conn) Send(v any, files ...*os.File) error {
 	if len(data) > maxMessage {
 		return fmt.Errorf("%d bytes are too many: arguments and environment may have %d", len(data), maxMessage)
 	}
-	var rights []byte
-	if len(files) > 0 {
-		fds := make([]int, len(files))
-		for i, f := range files {
-			fds[i] = int(f.Fd())
-			// Programs expect to wait when they read and write.
-			if err := unix.SetNonblock(fds[i], false); err != nil {
-				return err
-			}
+	fds := make([]int, len(files))
+	for i, f := range files {
+		fds[i] = int(f.Fd())
+		// Programs expect to wait when they read and write.
+		if err := unix.SetNonblock(fds[i], false); err != nil {
+			return err
 		}
-		rights = unix.UnixRights(fds...)
 	}
-	_, _, err = l.WriteMsgUnix(data, rights, nil)
+	_, err = fdpass.Send(l.UnixConn, data, fds...)
 	return err
 }
 
@@ -105,24 +103,20 @@ func (l Conn) Receive(v any) ([]*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	data, rights := make([]byte, min(size, maxMessage)), make([]byte, unix.CmsgSpace(4*MaxFiles))
-	n, nr, flags, _, err := l.ReadMsgUnix(data, rights)
-	if err != nil {
-		return nil, err
-	}
-	files, err := FilesOf(rights[:nr])
+	data := make([]byte, min(size, maxMessage))
+	m, err := fdpass.Receive(l.UnixConn, data, MaxFiles)
 	switch {
 	case err != nil:
-	case flags&(unix.MSG_TRUNC|unix.MSG_CTRUNC) != 0:
+	case m.Truncated:
 		err = errors.New("a message is too long")
 	default:
-		err = json.Unmarshal(data[:n], v)
+		err = json.Unmarshal(data[:m.N], v)
 	}
 	if err != nil {
-		CloseAll(files)
+		CloseAll(m.Files)
 		return nil, err
 	}
-	return files, nil
+	return m.Files, nil
 }
 
 // next waits for a message and returns how long it is. Most have a few bytes, and a keeper whose
@@ -140,30 +134,6 @@ func (l Conn) next() (bytes int, err error) {
 		err = io.EOF
 	}
 	return bytes, err
-}
-
-// FilesOf takes up the files that came beside a message.
-func FilesOf(rights []byte) ([]*os.File, error) {
-	if len(rights) == 0 {
-		return nil, nil
-	}
-	messages, err := unix.ParseSocketControlMessage(rights)
-	if err != nil {
-		return nil, err
-	}
-	var files []*os.File
-	for _, m := range messages {
-		fds, err := unix.ParseUnixRights(&m)
-		if err != nil {
-			CloseAll(files)
-			return nil, err
-		}
-		for _, fd := range fds {
-			unix.CloseOnExec(fd)
-			files = append(files, os.NewFile(uintptr(fd), "received"))
-		}
-	}
-	return files, nil
 }
 
 // CloseAll closes files that were received, or given.

@@ -23,6 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container/link"
+	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
 // Place is a directory that every host has and that anybody may go through. A keeper has it hidden
@@ -128,20 +129,16 @@ func (r *Runner) runTerminal(args ...string) (_ *os.Process, terminal *os.File, 
 }
 
 func receiveTerminal(conn *net.UnixConn) (*os.File, error) {
-	name, rights := make([]byte, 4096), make([]byte, 64)
-	_, n, _, _, err := conn.ReadMsgUnix(name, rights)
+	name := make([]byte, 4096)
+	m, err := fdpass.Receive(conn, name, 2) // one more than expected, to notice a surplus
 	if err != nil {
 		return nil, err
 	}
-	files, err := link.FilesOf(rights[:n])
-	if err == nil && len(files) != 1 {
-		link.CloseAll(files)
-		err = fmt.Errorf("%d files came", len(files))
+	if len(m.Files) != 1 {
+		link.CloseAll(m.Files)
+		return nil, fmt.Errorf("%d files came", len(m.Files))
 	}
-	if err != nil {
-		return nil, err
-	}
-	return files[0], nil
+	return m.Files[0], nil
 }
 
 // write writes what runc reads.

@@ -17,7 +17,7 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
 // ErrClosed: the connection is over; QEMU has most likely ended.
@@ -189,7 +189,7 @@ func (c *Client) send(line []byte, f *os.File) (err error) {
 		if !ok {
 			return errors.New("files go through unix sockets only")
 		}
-		n, _, err := socket.WriteMsgUnix(line, unix.UnixRights(int(f.Fd())), nil)
+		n, err := fdpass.Send(socket, line, int(f.Fd()))
 		if err != nil {
 			return err
 		}
