@@ -14,6 +14,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/control/whatif"
 	"github.com/argon-cluster/argon/test/harness"
@@ -133,7 +134,7 @@ func BenchmarkAppScale(b *testing.B) {
 		st.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{}}
 		for i := range n {
 			st.Servers.Put(sim.ID("s", i), &argonv1.Server{
-				Meta: &argonv1.Meta{Id: sim.ID("s", i), Name: sim.ID("s", i)}, Apps: true, Capacity: &argonv1.Resources{Cpus: 8, MemoryBytes: 64 << 30, DiskBytes: 1 << 40},
+				Meta: &argonv1.Meta{Id: sim.ID("s", i), Name: sim.ID("s", i)}, Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapContainers}, Capacity: &argonv1.Resources{Cpus: 8, MemoryBytes: 64 << 30, DiskBytes: 1 << 40},
 			})
 			st.Leases.Put(sim.ID("s", i), &argonv1.Lease{ServerId: sim.ID("s", i)})
 		}

@@ -16,7 +16,7 @@ import (
 // containerOf is what a copy of a program runs; nil for a machine.
 func containerOf(m *argonv1.Machine) *hypervisor.Container {
 	c := m.GetSpec().GetContainer()
-	if m.GetInstanceOf() == nil {
+	if !record.IsContainer(m) {
 		return nil
 	}
 	is := &hypervisor.Container{

@@ -300,7 +300,7 @@ func limitsOf(m *argonv1.Machine) hypervisor.Limits {
 // changes reports whether there is something to do about a guest's devices. What
 // another one is being made after stays as it is.
 func changes(m *argonv1.Machine, g guestSeen, disks disksSeen) bool {
-	if m.GetAssignment().GetMigration() != nil || g.status.State != hypervisor.Running || m.GetInstanceOf() != nil { // that is replaced
+	if m.GetAssignment().GetMigration() != nil || g.status.State != hypervisor.Running || record.IsContainer(m) { // that is replaced
 		return false
 	}
 	c := record.Changing(m)

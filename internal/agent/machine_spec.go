@@ -77,7 +77,7 @@ func (a *Agent) disksOf(m *argonv1.Machine, h *argonv1.Hardware) (disks []hyperv
 		if err != nil {
 			return nil, err
 		}
-		if v := a.View.State().Volumes.Get(d.GetId()); m.GetInstanceOf() != nil && !record.Trusted(v) {
+		if v := a.View.State().Volumes.Get(d.GetId()); record.IsContainer(m) && !record.Trusted(v) {
 			return nil, record.UntrustedError(v)
 		}
 		disks = append(disks, disk)

@@ -281,7 +281,7 @@ func (p *plan) seeMachine(key string, m *argonv1.Machine, local *machine) machin
 
 // lacks says what this server does not have yet that a machine is run by; empty if nothing.
 func (p *plan) lacks(m *argonv1.Machine) string {
-	if id := m.GetSpec().GetContainer().GetImageId(); m.GetInstanceOf() != nil {
+	if id := m.GetSpec().GetContainer().GetImageId(); record.IsContainer(m) {
 		if id != "" && !p.agent.images[id] {
 			return fmt.Sprintf("image %s is on its way here", cmp.Or(p.st.Images.Get(id).GetMeta().GetName(), id))
 		}
@@ -405,7 +405,7 @@ func (a *Agent) start(ctx context.Context, m *argonv1.Machine) error {
 
 // runs is what runs a machine here, and on what.
 func (a *Agent) runs(m *argonv1.Machine) (hypervisor.Hypervisor, hypervisor.Acceleration, error) {
-	if m.GetInstanceOf() != nil {
+	if record.IsContainer(m) {
 		if a.Containers == nil {
 			return nil, "", errors.New("this server can't run copies of programs")
 		}

@@ -103,7 +103,7 @@ func (a *Agent) reap(ctx context.Context, m *argonv1.Machine, g *guest, allowed 
 			return err
 		}
 	case byItself && allowed:
-		if crash = "the guest's process ended unexpectedly"; m.GetInstanceOf() != nil {
+		if crash = "the guest's process ended unexpectedly"; record.IsContainer(m) {
 			crash = "it has ended"
 		}
 		if how := g.handle.Ended(); how != "" {

@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	device "github.com/argon-cluster/argon/internal/volume"
 )
 
@@ -168,7 +169,7 @@ func TestWorthTelling(t *testing.T) {
 }
 
 func TestFill(t *testing.T) {
-	s := &argonv1.Server{Meta: &argonv1.Meta{Id: "a", Name: "a"}}
+	s := &argonv1.Server{Meta: &argonv1.Meta{Id: "a", Name: "a"}, Roles: record.AllRoles()}
 	state := fillUnknown
 	for _, step := range []struct {
 		free   uint64

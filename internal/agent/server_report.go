@@ -94,11 +94,11 @@ func report(s, now *argonv1.Server) {
 	s.Capacity, s.Used, s.Version = now.GetCapacity(), now.GetUsed(), now.GetVersion()
 	s.Containment, s.Confinement, s.NoOutboundReason = now.GetContainment(), now.GetConfinement(), now.GetNoOutboundReason()
 	s.ClosedPorts, s.DirectoryProblem = now.GetClosedPorts(), now.GetDirectoryProblem()
-	s.Networks, s.Bridges, s.FloatingIps, s.Firewall = now.GetNetworks(), now.GetBridges(), now.GetFloatingIps(), now.GetFirewall()
-	s.Nics, s.Vlans, s.Encryption = now.GetNics(), now.GetVlans(), now.GetEncryption()
-	s.HostAddresses, s.Apps, s.Renewals = now.GetHostAddresses(), now.GetApps(), now.GetRenewals()
+	s.Capabilities, s.Bridges = now.GetCapabilities(), now.GetBridges()
+	s.Nics, s.Encryption = now.GetNics(), now.GetEncryption()
+	s.HostAddresses = now.GetHostAddresses()
 	s.BusyPercent = now.GetBusyPercent()
-	s.CpuLevel, s.CpuName, s.Tpm = now.GetCpuLevel(), now.GetCpuName(), now.GetTpm()
+	s.CpuLevel, s.CpuName = now.GetCpuLevel(), now.GetCpuName()
 }
 
 // reportDiffers reports whether a record is wrong: by more than a little where it says

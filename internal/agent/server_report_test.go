@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestResourcesDiffer(t *testing.T) {
@@ -25,7 +26,7 @@ func TestReportDiffers(t *testing.T) {
 	has := func(used uint64, change func(*argonv1.Server)) *argonv1.Server {
 		s := &argonv1.Server{
 			Version: "1", Containment: "control groups",
-			Capacity: &argonv1.Resources{MemoryBytes: 1000}, Used: &argonv1.Resources{MemoryBytes: used},
+			Capacity: &argonv1.Resources{MemoryBytes: 1000}, Used: &argonv1.Resources{MemoryBytes: used}, Roles: record.AllRoles(),
 		}
 		change(s)
 		return s
@@ -44,15 +45,15 @@ func TestReportDiffers(t *testing.T) {
 		"contained another way":  {has(500, func(s *argonv1.Server) { s.Containment = "" }), true},
 		"guests run as root":     {has(500, func(s *argonv1.Server) { s.Confinement = "root" }), true},
 		"guests have no network": {has(500, func(s *argonv1.Server) { s.NoOutboundReason = "closed" }), true},
-		"it can have networks":   {has(500, func(s *argonv1.Server) { s.Networks = true }), true},
-		"it knows of rules":      {has(500, func(s *argonv1.Server) { s.Firewall = true }), true},
+		"it can have networks":   {has(500, func(s *argonv1.Server) { record.SetCapability(s, record.CapNetworks, true) }), true},
+		"it can have VLANs":      {has(500, func(s *argonv1.Server) { record.SetCapability(s, record.CapVLANs, true) }), true},
 		"another processor":      {has(500, func(s *argonv1.Server) { s.Capacity.Cpus = 2 }), true},
 	} {
 		if got := reportDiffers(known, tt.now); got != tt.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
-	if !reportDiffers(&argonv1.Server{}, known) {
+	if !reportDiffers(&argonv1.Server{Roles: record.AllRoles()}, known) {
 		t.Error("a new record has nothing to be told")
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // Thousands of servers can't tell of each change in what their workloads use.
@@ -26,7 +27,7 @@ func TestSpaceWithoutADiskThatIsGivenUp(t *testing.T) {
 	if err := w.view.Sync(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	server := &argonv1.Server{Disks: []*argonv1.Disk{{Leaving: true}, {Name: "d1"}}}
+	server := &argonv1.Server{Disks: []*argonv1.Disk{{Leaving: true}, {Name: "d1"}}, Roles: record.AllRoles()}
 	disks := []*argonv1.DiskUsage{{Name: "main", FreeBytes: 90 * gib, TotalBytes: 100 * gib}, {Name: "d1", FreeBytes: 9 * gib, TotalBytes: 10 * gib}}
 	a := New(Options{ServerID: "a", Store: w.store, View: w.view, Space: measured{disks: disks}, Now: time.Now, Log: quiet()})
 	if err := a.measure(t.Context(), nil, server); err != nil {

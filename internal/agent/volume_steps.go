@@ -154,7 +154,7 @@ func (p *plan) planVolume(id string, v *argonv1.Volume, local *volume, guests ma
 		local.afresh = false
 		req := AttachRequest{AttachRequest: device.AttachRequest{
 			Store: v.GetStore(), VolumeID: id, MachineID: want.machineID, Epoch: v.GetEpoch(), GuestRuns: want.guestRuns,
-		}, ForCopy: p.st.Machines.Get(want.machineID).GetInstanceOf() != nil}
+		}, ForCopy: record.IsContainer(p.st.Machines.Get(want.machineID))}
 		if local.attached.use == forArrival {
 			req.Standby = local.attachment
 		}

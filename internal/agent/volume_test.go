@@ -15,7 +15,7 @@ import (
 func threeServers() (*catalog.State, *argonv1.Volume) {
 	st := catalog.NewState()
 	for _, id := range []string{"a", "b", "c"} {
-		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}})
+		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles()})
 	}
 	st.Leases.Put("a", &argonv1.Lease{})
 	st.Leases.Put("b", &argonv1.Lease{})
@@ -441,7 +441,8 @@ func TestMachineTakesVolumeFromConfinedServer(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			st, v := threeServers()
-			st.Servers.Get("b").NoVote, v.Attachment = tt.confined, tt.attachment
+			record.SetRole(st.Servers.Get("b"), record.RoleVote, !tt.confined)
+			v.Attachment = tt.attachment
 			var local volume
 			for i, want := range []volumeStep{tt.first, tt.late} {
 				now := time.Unix(1, 0).Add(time.Duration(i) * releaseTimeout)

@@ -136,7 +136,7 @@ func quiet() *slog.Logger {
 func (w *world) join(name string) {
 	w.t.Helper()
 	err := w.store.Servers.Create(w.t.Context(), &argonv1.Server{
-		Meta:     &argonv1.Meta{Id: name, Name: name, Created: timestamppb.Now()},
+		Meta: &argonv1.Meta{Id: name, Name: name, Created: timestamppb.Now()}, Roles: record.AllRoles(),
 		Capacity: &argonv1.Resources{Cpus: 10, MemoryBytes: 20 * gib, DiskBytes: 100 * gib},
 	})
 	if err != nil {

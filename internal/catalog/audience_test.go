@@ -6,13 +6,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // TestAudience: of a change only those hear whom it may concern.
 func TestAudience(t *testing.T) {
 	st := NewState()
 	for _, id := range []string{"a", "b", "c"} {
-		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}})
+		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles()})
 		st.Leases.Put(id, &argonv1.Lease{ServerId: id})
 		st.Machines.Put("on "+id, &argonv1.Machine{
 			Meta: &argonv1.Meta{Id: "on " + id, Name: id}, Assignment: &argonv1.Assignment{ServerId: id}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"disk of " + id}},
@@ -42,7 +43,7 @@ func TestAudience(t *testing.T) {
 		{"a volume", Ref{KindVolume, "disk of c"}, func(st *State) { st.Volumes.Put("disk of c", &argonv1.Volume{}) }, "bc"},
 		{"the lease of who has a disk in common", Ref{KindLease, "c"}, func(st *State) { st.Leases.Delete("c") }, "bc"},
 		{"how busy a server is", Ref{KindServer, "c"}, func(st *State) {
-			st.Servers.Put("c", &argonv1.Server{Meta: &argonv1.Meta{Id: "c", Name: "c", Revision: 2}, BusyPercent: 50})
+			st.Servers.Put("c", &argonv1.Server{Meta: &argonv1.Meta{Id: "c", Name: "c", Revision: 2}, Roles: record.AllRoles(), BusyPercent: 50})
 		}, "c"},
 		{"a server", Ref{KindServer, "c"}, func(st *State) { st.Servers.Delete("c") }, "abc"},
 	} {
@@ -72,7 +73,7 @@ func TestAudience(t *testing.T) {
 // A crowd is not woken for a server that joins, but it is for one that must be refused from now on.
 func TestCrowd(t *testing.T) {
 	without, with := NewState(), NewState()
-	with.Servers.Put("new", &argonv1.Server{})
+	with.Servers.Put("new", &argonv1.Server{Roles: record.AllRoles()})
 	everybody := newAudience()
 	var l *listener
 	for range crowd + 1 {

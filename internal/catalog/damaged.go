@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // A record that cannot be decoded does not stop a view. The state keeps the last readable version
@@ -31,7 +32,7 @@ func (st *State) addPlaceholder(r Ref) {
 	meta := &argonv1.Meta{Id: r.ID, Name: "damaged-" + strings.ToLower(r.ID), Revision: 1}
 	switch r.Kind {
 	case KindServer:
-		st.Servers.Put(r.ID, &argonv1.Server{Meta: meta, NoVote: true, Renewals: true})
+		st.Servers.Put(r.ID, &argonv1.Server{Meta: meta, Roles: []argonv1.Role{record.RoleCompute, record.RoleStore}})
 	case KindMachine:
 		m := &argonv1.Machine{Meta: meta}
 		machineParts(m)

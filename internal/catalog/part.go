@@ -219,6 +219,7 @@ func brief(m *argonv1.Machine) *argonv1.Machine {
 		Spec:       &argonv1.MachineSpec{Networks: m.GetSpec().GetNetworks()},
 		Assignment: &argonv1.Assignment{ServerId: m.GetAssignment().GetServerId()},
 		InstanceOf: m.GetInstanceOf(),
+		Kind:       m.GetKind(),
 	}
 }
 

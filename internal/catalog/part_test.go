@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // refsOf are all records of a state.
@@ -103,7 +104,7 @@ func TestPartFollows(t *testing.T) {
 				meta := &argonv1.Meta{Id: k, Name: k, Revision: int64(n + 1)}
 				switch r.Kind {
 				case KindServer:
-					next.Servers.Put(k, &argonv1.Server{Meta: meta, VoterRole: rapid.SampledFrom([]argonv1.VoterRole{0, argonv1.VoterRole_VOTER_ROLE_VOTER}).Draw(t, "votes")})
+					next.Servers.Put(k, &argonv1.Server{Meta: meta, Roles: record.AllRoles(), VoterRole: rapid.SampledFrom([]argonv1.VoterRole{0, argonv1.VoterRole_VOTER_ROLE_VOTER}).Draw(t, "votes")})
 				case KindLease:
 					next.Leases.Put(k, &argonv1.Lease{ServerId: k, Revision: int64(n + 1)})
 				case KindImage:
@@ -197,7 +198,7 @@ func TestConcerning(t *testing.T) {
 		st.Volumes.Put(id, &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, Base: base, Replicas: []*argonv1.Replica{{ServerId: server}}})
 	}
 	for _, id := range []string{"me", "other"} {
-		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}})
+		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles()})
 		st.Images.Put("image of "+id, &argonv1.Image{Meta: &argonv1.Meta{Id: "image of " + id, Name: id}, Copies: []*argonv1.ImageCopy{{ServerId: "other"}}})
 		st.Checkpoints.Put("checkpoint of "+id, &argonv1.Checkpoint{Meta: &argonv1.Meta{Id: "checkpoint of " + id, Name: id}, MachineId: "runs on " + id, MemoryVolumeId: "memory of " + id})
 		volume("disk of "+id, "other", &argonv1.Base{VolumeId: "parent of " + id})
@@ -310,7 +311,7 @@ func BenchmarkPart(b *testing.B) {
 		st := NewState()
 		id := func(kind string, n int) string { return fmt.Sprintf("%s%025d", kind, n) }
 		for s := range servers {
-			st.Servers.Put(id("s", s), &argonv1.Server{Meta: &argonv1.Meta{Id: id("s", s), Name: id("s", s)}, Address: "192.0.2.1:7440", Version: "1"})
+			st.Servers.Put(id("s", s), &argonv1.Server{Meta: &argonv1.Meta{Id: id("s", s), Name: id("s", s)}, Roles: record.AllRoles(), Address: "192.0.2.1:7440", Version: "1"})
 		}
 		for v := range 40 * servers {
 			st.Volumes.Put(id("v", v), &argonv1.Volume{Meta: &argonv1.Meta{Id: id("v", v), Name: id("v", v)}, Replicas: []*argonv1.Replica{
@@ -347,7 +348,7 @@ func BenchmarkPart(b *testing.B) {
 func TestBusNeedsApps(t *testing.T) {
 	st := NewState()
 	st.Machines.Put("b", &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "b"}, Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}},
+		Meta: &argonv1.Meta{Id: "b"}, Kind: record.KindContainer, Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}},
 		InstanceOf: &argonv1.InstanceOf{AppId: "bus"}, Assignment: &argonv1.Assignment{ServerId: "s1"},
 	})
 	st.Apps.Put("web", &argonv1.App{Meta: &argonv1.Meta{Id: "web", Name: "web"}})

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // A server is told of a secret only while a copy is there that has it.
@@ -11,7 +12,7 @@ func TestSecretConcerns(t *testing.T) {
 	st := NewState()
 	st.Secrets.Put("S", &argonv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "db"}})
 	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "M", Name: "app-1"}, InstanceOf: &argonv1.InstanceOf{AppId: "G"}, Assignment: &argonv1.Assignment{ServerId: "A"},
+		Meta: &argonv1.Meta{Id: "M", Name: "app-1"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{AppId: "G"}, Assignment: &argonv1.Assignment{ServerId: "A"},
 		Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Secrets: []*argonv1.SecretRef{{Name: "db"}, {Name: "db", Variable: "X"}}}},
 	}
 	st.Machines.Put("M", m)

@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // call is a FollowCatalog without a network between its ends.
@@ -118,7 +119,7 @@ func newPartWorld(t *testing.T) *partWorld {
 	for name, role := range map[string]argonv1.VoterRole{
 		"one": argonv1.VoterRole_VOTER_ROLE_VOTER, "two": argonv1.VoterRole_VOTER_ROLE_VOTER, "me": argonv1.VoterRole_VOTER_ROLE_CLIENT,
 	} {
-		r := &argonv1.Server{Meta: &argonv1.Meta{Name: name}, VoterRole: role}
+		r := &argonv1.Server{Meta: &argonv1.Meta{Name: name}, Roles: record.AllRoles(), VoterRole: role}
 		if err := s.Servers.Create(t.Context(), r); err != nil {
 			t.Fatal(err)
 		}
@@ -314,7 +315,7 @@ func TestIncludedVolume(t *testing.T) {
 // Who goes to another teller is not told the servers that it knows, and misses no change of them.
 func TestPartKeepsServers(t *testing.T) {
 	w := newPartWorld(t)
-	extra := &argonv1.Server{Meta: &argonv1.Meta{Name: "extra"}}
+	extra := &argonv1.Server{Meta: &argonv1.Meta{Name: "extra"}, Roles: record.AllRoles()}
 	for _, c := range []struct {
 		what      string
 		change    func(context.Context, *argonv1.Server) error

@@ -36,7 +36,7 @@ const (
 )
 
 // SchemaVersion is the layout that this program writes and understands.
-const SchemaVersion = 2
+const SchemaVersion = 3
 
 // Errors of Open and Create, and of writing when the catalog has changed
 // hands since.

@@ -34,8 +34,8 @@ func TestSchema(t *testing.T) {
 	for _, tc := range []struct {
 		version, says string
 	}{
-		{"3", "catalog: the catalog's layout is not known to this argon: it has version 3 and this program knows up to 2; install the newer argon on this server"},
-		{"0", "catalog: the catalog's layout is not known to this argon: it has version 0 and this program needs 2; install the older argon on this server"},
+		{"4", "catalog: the catalog's layout is not known to this argon: it has version 4 and this program knows up to 3; install the newer argon on this server"},
+		{"0", "catalog: the catalog's layout is not known to this argon: it has version 0 and this program needs 3; install the older argon on this server"},
 		{"x", `catalog: the catalog's layout is not known to this argon: its version is "x", which is none; restore a backup`},
 	} {
 		if _, err := cli.Put(ctx, "/argon/schema", tc.version); err != nil {

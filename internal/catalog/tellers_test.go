@@ -7,6 +7,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // thousand are so many servers, of which 0, 1 and 2 vote.
@@ -14,7 +15,7 @@ func thousand(relays ...string) *State {
 	st := NewState()
 	st.Cluster = &argonv1.Cluster{RelayIds: relays}
 	for i := range 1000 {
-		s := &argonv1.Server{Meta: &argonv1.Meta{Id: fmt.Sprint(i)}}
+		s := &argonv1.Server{Meta: &argonv1.Meta{Id: fmt.Sprint(i)}, Roles: record.AllRoles()}
 		if i < 3 {
 			s.VoterRole = argonv1.VoterRole_VOTER_ROLE_VOTER
 		}

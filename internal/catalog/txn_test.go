@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestTxnIsAllOrNothing(t *testing.T) {
@@ -62,7 +63,7 @@ func TestTxn(t *testing.T) {
 	change.Spec.Cpus = 9
 	put := proto.CloneOf(change)
 	txn := s.Txn().Create(disk).Put(change).Delete(gone).
-		Create(&argonv1.Server{Meta: &argonv1.Meta{Name: "web"}}). // a name of another kind
+		Create(&argonv1.Server{Meta: &argonv1.Meta{Name: "web"}, Roles: record.AllRoles()}). // a name of another kind
 		Create(&argonv1.Image{Meta: &argonv1.Meta{Name: "web"}}).
 		Create(&argonv1.Token{Id: "x"})
 	if txn.Empty() {

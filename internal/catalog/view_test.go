@@ -17,6 +17,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func runView(t testing.TB, s *catalog.Store) *catalog.View {
@@ -107,7 +108,7 @@ func TestViewEqualsCatalog(t *testing.T) {
 			name := fmt.Sprint("r", rapid.IntRange(0, 3).Draw(t, "name"))
 			switch rapid.IntRange(0, 12).Draw(t, "kind") {
 			case 0, 1:
-				alter(ctx, t, s.Servers, &argonv1.Server{Meta: &argonv1.Meta{Name: name}})
+				alter(ctx, t, s.Servers, &argonv1.Server{Meta: &argonv1.Meta{Name: name}, Roles: record.AllRoles()})
 			case 2, 3:
 				alter(ctx, t, s.Images, &argonv1.Image{Meta: &argonv1.Meta{Name: name}})
 			case 4, 5:

@@ -24,6 +24,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
 )
 
@@ -59,7 +60,7 @@ var (
 	created = timestamppb.New(time.Now().Add(-time.Hour))
 	usage1  = &argonv1.Usage{ImagesBytes: 3 << 30, Replicas: []*argonv1.ReplicaUsage{{VolumeId: "01V1", ReplicaId: 1, UsedBytes: 4 << 30, SnapshotBytes: 1 << 30}}}
 	server1 = &argonv1.ServerView{Alive: true, Machines: 1, Usage: usage1, Server: &argonv1.Server{
-		Meta:    &argonv1.Meta{Id: "01S1", Name: "s1", Created: created},
+		Meta: &argonv1.Meta{Id: "01S1", Name: "s1", Created: created}, Roles: record.AllRoles(),
 		Address: "10.0.0.1", VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER,
 		Capacity: &argonv1.Resources{Cpus: 4, MemoryBytes: 8 << 30, DiskBytes: 100 << 30},
 	}}

@@ -18,6 +18,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/rpc"
@@ -104,10 +105,10 @@ func (s *apiServer) addFixtures() {
 	var copies []*argonv1.ImageCopy
 	for _, name := range []string{"s1", "s2", "s3"} {
 		s.must(store.Servers.Create(ctx, &argonv1.Server{
-			Meta: &argonv1.Meta{Id: name, Name: name, Labels: map[string]string{"key": "value"}}, Address: "127.0.0.1", Zone: "sample",
+			Meta: &argonv1.Meta{Id: name, Name: name, Labels: map[string]string{"key": "value"}}, Roles: record.AllRoles(), Address: "127.0.0.1", Zone: "sample",
 			Capacity: &argonv1.Resources{Cpus: 64, MemoryBytes: 1 << 40, DiskBytes: 1 << 44, LargestFileBytes: 1 << 44},
 			Disks:    []*argonv1.Disk{{Name: "main", Class: "sample"}}, Bridges: []string{"br0", "sample"}, Nics: []*argonv1.HostNic{{Name: "eth0"}},
-			Networks: true, Firewall: true, FloatingIps: true, Apps: true, Vlans: true, Tpm: true, Encryption: &argonv1.Encryption{},
+			Capabilities: []argonv1.Capability{record.CapNetworks, record.CapVLANs, record.CapContainers, record.CapTPM}, Encryption: &argonv1.Encryption{},
 		}))
 		s.must(store.PutLease(ctx, 0, &argonv1.Lease{ServerId: name, Since: timestamppb.Now()}))
 		copies = append(copies, &argonv1.ImageCopy{ServerId: name, Ready: true})

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cluster"
 	"github.com/argon-cluster/argon/internal/cli/events"
 	machinecmd "github.com/argon-cluster/argon/internal/cli/machine"
@@ -30,7 +31,7 @@ func TestTablesFitTheScreen(t *testing.T) {
 	}
 	sess := &session.Session{Now: time.Now}
 	server := &argonv1.ServerView{Alive: true, Server: &argonv1.Server{
-		Meta: meta, Address: addresses[0], Zone: name, Capacity: &argonv1.Resources{Cpus: 128, MemoryBytes: 1027 << 29, DiskBytes: 1027 << 30},
+		Meta: meta, Roles: record.AllRoles(), Address: addresses[0], Zone: name, Capacity: &argonv1.Resources{Cpus: 128, MemoryBytes: 1027 << 29, DiskBytes: 1027 << 30},
 	}}
 	machine := &argonv1.MachineView{ServerName: name, Machine: &argonv1.Machine{
 		Meta: meta, Spec: &argonv1.MachineSpec{Cpus: 112, MemoryBytes: 1027 << 29, Ports: []*argonv1.PublishedPort{{ClusterPort: 18080, GuestPort: 18080}, {ClusterPort: 18081, GuestPort: 18081}}},

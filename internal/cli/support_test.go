@@ -14,6 +14,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/daemon"
 )
 
@@ -71,7 +72,7 @@ func unpack(t *testing.T, path string) map[string]string {
 }
 
 func TestSupport(t *testing.T) {
-	dir := serveFake(t, &fakeAPI{more: []*argonv1.ServerView{{Server: &argonv1.Server{Meta: &argonv1.Meta{Name: "s2", Labels: map[string]string{"bmc": "https://root:S3CRET@bmc"}}}}}})
+	dir := serveFake(t, &fakeAPI{more: []*argonv1.ServerView{{Server: &argonv1.Server{Meta: &argonv1.Meta{Name: "s2", Labels: map[string]string{"bmc": "https://root:S3CRET@bmc"}}, Roles: record.AllRoles()}}}})
 	path := filepath.Join(t.TempDir(), "fault.tar.gz")
 	r := runArgon(dir, "", "support", "-o", path)
 	if r.code != 0 || !strings.Contains(r.err, path+": ") {

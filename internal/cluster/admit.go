@@ -96,16 +96,6 @@ func (m *Member) admit(ctx context.Context, p *parts, tok token, req *argonv1.Ad
 	if err := errors.Join(checkNetworks(req.GetServer(), networks), checkTunnels(req.GetServer(), servers, networks)); err != nil {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, err)
 	}
-	rules, err := p.store.Firewall.List(ctx) // the same is true of them
-	if err != nil {
-		return nil, err
-	}
-	if len(rules) > 0 && !req.GetServer().GetFirewall() {
-		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("its argon is too old for this cluster, whose firewall has rules: upgrade it first"))
-	}
-	if !req.GetServer().GetRenewals() {
-		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("its argon is too old for this cluster, whose servers renew their certificates: upgrade it first"))
-	}
 	ca, err := p.caOf(ctx, c.GetCaCertificatePem())
 	if err != nil {
 		return nil, err
@@ -160,9 +150,9 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 		Meta:    &argonv1.Meta{Id: catalog.NewID(), Name: s.GetMeta().GetName(), Labels: s.GetMeta().GetLabels()},
 		Address: s.GetAddress(), DataAddress: s.GetDataAddress(), HostAddresses: s.GetHostAddresses(),
 		ApiPort: s.GetApiPort(), DataPort: s.GetDataPort(), PeerPort: s.GetPeerPort(), EtcdPort: s.GetEtcdPort(),
-		Zone: s.GetZone(), Witness: s.GetWitness(), NoCompute: s.GetNoCompute(), NoStore: s.GetNoStore(), NoVote: s.GetNoVote(),
-		VoterRole: argonv1.VoterRole_VOTER_ROLE_CLIENT, Renewals: s.GetRenewals(),
-		Capacity: s.GetCapacity(), Acceleration: s.GetAcceleration(), Version: s.GetVersion(),
+		Zone: s.GetZone(), Witness: s.GetWitness(), Roles: record.Roles(s),
+		VoterRole: argonv1.VoterRole_VOTER_ROLE_CLIENT,
+		Capacity:  s.GetCapacity(), Acceleration: s.GetAcceleration(), Version: s.GetVersion(),
 	}, nil
 }
 
@@ -196,12 +186,9 @@ func checkFree(s *argonv1.Server, servers []*argonv1.Server) error {
 	return nil
 }
 
-// checkNetworks refuses a server that knows of no networks of machines where there are some,
-// and one whose address is a machine's to the others: they would look for it in there.
+// checkNetworks refuses a server with a host address that belongs to a workload network, because
+// other servers would route that address into the network.
 func checkNetworks(s *argonv1.Server, networks []*argonv1.Network) error {
-	if len(networks) > 0 && !s.GetNetworks() {
-		return errors.New("its argon is too old for this cluster, which has networks of machines: upgrade it first")
-	}
 	for _, address := range record.HostAddresses(s) {
 		for _, n := range networks {
 			if lan := record.Range(n); lan.Contains(address) {

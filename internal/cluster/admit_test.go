@@ -27,8 +27,7 @@ func TestAdmissionsMeet(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = a.member.Admit(t.Context(), &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: &argonv1.Server{
-			Renewals: true,
-			Meta:     &argonv1.Meta{Name: name}, Address: address, ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
+			Meta: &argonv1.Meta{Name: name}, Roles: record.AllRoles(), Address: address, ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
 		}})
 		return err
 	}
@@ -79,22 +78,20 @@ func TestCheckNetworks(t *testing.T) {
 	}}
 	for _, tt := range []struct {
 		address  string
-		knows    bool
 		networks []*argonv1.Network
 		want     string
 	}{
-		{"10.128.3.4", false, nil, ""},
-		{"10.129.3.4", true, []*argonv1.Network{shop}, ""},
-		{"s5.example.org", true, []*argonv1.Network{shop}, ""},
-		{"10.129.3.4", false, []*argonv1.Network{shop}, "too old"},
-		{"10.128.3.4", true, []*argonv1.Network{shop}, "network shop"},
-		{"::ffff:10.128.3.4", true, []*argonv1.Network{shop}, "network shop"},
-		{"192.0.2.11", true, []*argonv1.Network{shop, lan}, ""},
-		{"192.0.2.120", true, []*argonv1.Network{shop, lan}, "network office gives to machines"},
+		{"10.128.3.4", nil, ""},
+		{"10.129.3.4", []*argonv1.Network{shop}, ""},
+		{"s5.example.org", []*argonv1.Network{shop}, ""},
+		{"10.128.3.4", []*argonv1.Network{shop}, "network shop"},
+		{"::ffff:10.128.3.4", []*argonv1.Network{shop}, "network shop"},
+		{"192.0.2.11", []*argonv1.Network{shop, lan}, ""},
+		{"192.0.2.120", []*argonv1.Network{shop, lan}, "network office gives to machines"},
 	} {
-		err := checkNetworks(&argonv1.Server{Address: tt.address, Networks: tt.knows}, tt.networks)
+		err := checkNetworks(&argonv1.Server{Address: tt.address, Roles: record.AllRoles()}, tt.networks)
 		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
-			t.Errorf("%s, knows of networks: %v: %v", tt.address, tt.knows, err)
+			t.Errorf("%s: %v", tt.address, err)
 		}
 	}
 }
@@ -120,7 +117,7 @@ func TestCheckTunnels(t *testing.T) {
 		{"192.0.2.1", "2001:db8::2", false, lan, true},
 		{"192.0.2.1", "s2.example.org", false, shop, true},
 	} {
-		err := checkTunnels(&argonv1.Server{Address: tt.own, Witness: tt.witness}, []*argonv1.Server{{Address: tt.other}}, []*argonv1.Network{tt.network})
+		err := checkTunnels(&argonv1.Server{Address: tt.own, Witness: tt.witness, Roles: record.AllRoles()}, []*argonv1.Server{{Address: tt.other, Roles: record.AllRoles()}}, []*argonv1.Network{tt.network})
 		if (err == nil) != tt.good {
 			t.Errorf("%s joins %s, witness: %v: %v", tt.own, tt.other, tt.witness, err)
 		}
@@ -144,8 +141,7 @@ func TestAdmissionWithNetworks(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = a.member.Admit(t.Context(), &argonv1.AdmitRequest{Token: a.token(time.Hour), CertificateRequest: request, Server: &argonv1.Server{
-			Renewals: true,
-			Meta:     &argonv1.Meta{Name: "s" + host}, Address: w.prefix + host, ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443, Networks: true,
+			Meta: &argonv1.Meta{Name: "s" + host}, Roles: record.AllRoles(), Address: w.prefix + host, ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
 		}})
 		if (err == nil) != admitted {
 			t.Errorf("at %s%s: %v", w.prefix, host, err)
@@ -172,8 +168,7 @@ func TestTokenForSeveral(t *testing.T) {
 				return
 			}
 			_, errs[i] = a.member.Admit(t.Context(), &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: &argonv1.Server{
-				Renewals: true,
-				Meta:     &argonv1.Meta{Name: fmt.Sprint("n", i)}, Address: fmt.Sprint(w.prefix, 210+i), ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
+				Meta: &argonv1.Meta{Name: fmt.Sprint("n", i)}, Roles: record.AllRoles(), Address: fmt.Sprint(w.prefix, 210+i), ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
 			}})
 		})
 	}

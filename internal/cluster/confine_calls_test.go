@@ -214,7 +214,7 @@ func TestDemotedServer(t *testing.T) {
 	ctx, etcd := t.Context(), b.member.Client()
 	watch := etcd.Watch(ctx, "news", clientv3.WithCreatedNotify())
 	<-watch
-	_, err := a.member.Store().Servers.Update(ctx, b.member.ID(), func(s *argonv1.Server) error { s.NoVote = true; return nil })
+	_, err := a.member.Store().Servers.Update(ctx, b.member.ID(), func(s *argonv1.Server) error { record.SetRole(s, record.RoleVote, false); return nil })
 	mustSucceed(t, errors.Join(err, a.view.Sync(ctx)))
 	_, err = a.member.Client().Put(ctx, "news", "not for it")
 	mustSucceed(t, err)
@@ -241,7 +241,8 @@ func TestCertificateNamesAreFixed(t *testing.T) {
 	mustSucceed(t, err)
 	for _, text := range []string{serverHostname, "SERVER.argon.internal", "*.argon.internal", "192.0.2.1"} {
 		for neverVotes, want := range map[bool]string{false: serverHostname, true: confinedHostname} {
-			s := &argonv1.Server{Meta: &argonv1.Meta{Id: "id", Name: text}, Address: text, NoVote: neverVotes}
+			s := &argonv1.Server{Meta: &argonv1.Meta{Id: "id", Name: text}, Roles: record.AllRoles(), Address: text}
+			record.SetRole(s, record.RoleVote, !neverVotes)
 			cert, err := ca.issueServer(request, s, "", time.Now())
 			mustSucceed(t, err)
 			if !slices.Equal(cert.DNSNames, []string{want}) || neverVotes && len(cert.IPAddresses) > 0 {
@@ -267,7 +268,11 @@ func TestTokenRoles(t *testing.T) {
 		{name: "fewer roles", token: roles{compute, storage}, asked: roles{storage}, want: roles{storage}},
 		{name: "a token without roles", asked: roles{compute, vote}, want: roles{compute, vote}},
 		{name: "the vote role", token: roles{compute, storage}, asked: roles{compute, vote}},
-		{name: "the vote role in the record only", token: roles{compute}, asked: roles{compute}, change: func(s *argonv1.Server) { s.NoVote = false }},
+		{name: "the vote role in the record only", token: roles{compute}, asked: roles{compute}, change: func(s *argonv1.Server) { record.SetRole(s, record.RoleVote, true) }},
+		{name: "an empty list in the record", token: roles{compute, vote}, change: func(s *argonv1.Server) { s.Roles = nil }},
+		{name: "an empty list and a token without roles", change: func(s *argonv1.Server) { s.Roles = nil }, want: roles{}},
+		{name: "unknown and duplicate roles", token: roles{compute}, change: func(s *argonv1.Server) { s.Roles = roles{0, vote, 99, compute, vote, compute} }, want: roles{compute}},
+		{name: "a witness that lists all roles", token: roles{compute}, change: func(s *argonv1.Server) { s.Witness, s.Roles = true, roles{compute, storage, vote} }},
 		{name: "a witness", token: roles{compute}, change: func(s *argonv1.Server) { s.Witness = true }},
 		{name: "a reserved address", token: roles{compute}, change: func(s *argonv1.Server) { s.Address = serverHostname }},
 		{name: "its own labels", token: roles{compute}, change: func(s *argonv1.Server) { s.Meta.Labels = map[string]string{"pci": "yes"} }},

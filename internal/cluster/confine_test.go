@@ -14,6 +14,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // A server that never votes does its work, and whoever has broken into it gets neither the cluster's
@@ -48,7 +49,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 		"the authority's key": func() error { _, err := store.GetSecret(t.Context(), caSecret); return err },
 		"a token":             func() error { _, _, err := b.member.CreateToken(t.Context(), 1, time.Hour); return err },
 		"a vote": func() error {
-			_, err := store.Servers.Update(t.Context(), b.member.ID(), func(s *argonv1.Server) error { s.NoVote = false; return nil })
+			_, err := store.Servers.Update(t.Context(), b.member.ID(), func(s *argonv1.Server) error { record.SetRole(s, record.RoleVote, true); return nil })
 			return err
 		},
 		"another server's record": func() error {
@@ -113,7 +114,7 @@ func TestServerComesToVote(t *testing.T) {
 	c.up()
 	set := func(never bool) {
 		t.Helper()
-		_, err := a.member.Store().Servers.Update(t.Context(), c.member.ID(), func(s *argonv1.Server) error { s.NoVote = never; return nil })
+		_, err := a.member.Store().Servers.Update(t.Context(), c.member.ID(), func(s *argonv1.Server) error { record.SetRole(s, record.RoleVote, !never); return nil })
 		if err != nil && !errors.Is(err, catalog.ErrConflict) {
 			t.Fatal(err)
 		}

@@ -65,7 +65,7 @@ func (m *Member) init(ctx context.Context, req *argonv1.InitRequest, address str
 	server.Meta.Id = catalog.NewID()
 	server.DataAddress = req.GetDataAddress()
 	server.VoterRole = argonv1.VoterRole_VOTER_ROLE_VOTER
-	server.Networks = server.GetWitness() || m.opts.Networks(address)
+	record.SetCapability(server, record.CapNetworks, server.GetWitness() || m.opts.Networks(address))
 	server.Encryption = m.opts.Encryption()
 
 	ca, err := newCA(cluster.Id, now)
@@ -148,15 +148,17 @@ func (m *Member) settle(p *parts) error {
 
 // newServer is what this server's record begins as.
 func (m *Member) newServer(address, name, zone string, witness bool) *argonv1.Server {
-	return &argonv1.Server{
+	s := &argonv1.Server{
 		Meta:    &argonv1.Meta{Name: name},
 		Address: address,
 		ApiPort: uint32(m.opts.Ports.API), DataPort: uint32(m.opts.Ports.Data),
 		PeerPort: uint32(m.opts.Ports.Peer), EtcdPort: uint32(m.opts.Ports.Etcd),
 		Zone: zone, Witness: witness,
-		VoterRole: argonv1.VoterRole_VOTER_ROLE_CLIENT, Renewals: true,
-		Capacity: m.opts.Capacity, Version: m.opts.Version, HostAddresses: m.opts.HostAddresses(),
+		VoterRole: argonv1.VoterRole_VOTER_ROLE_CLIENT,
+		Capacity:  m.opts.Capacity, Version: m.opts.Version, HostAddresses: m.opts.HostAddresses(),
 	}
+	record.SetRoles(s, record.AllRoles())
+	return s
 }
 
 func newIdentity(c *argonv1.Cluster, s *argonv1.Server) *identity {

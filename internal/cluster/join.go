@@ -64,8 +64,6 @@ func (m *Member) join(ctx context.Context, req *argonv1.JoinRequest, address str
 		return nil, err
 	}
 	server := m.newServer(address, req.GetServerName(), req.GetZone(), req.GetWitness())
-	server.Networks = true // it knows of them; whether it can have some its record says later
-	server.Firewall = true
 	server.DataAddress = req.GetDataAddress()
 	if len(req.GetRoles()) > 0 {
 		record.SetRoles(server, req.GetRoles())

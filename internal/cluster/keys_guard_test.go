@@ -19,6 +19,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/services"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 )
 
@@ -62,7 +63,7 @@ func TestConfinedServerReachesOnlyItsApps(t *testing.T) {
 	for id, on := range map[string]*testServer{"own": confined, "foreign": voter} {
 		must(store.Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: id, Name: id}}))
 		must(store.Machines.Create(ctx, &argonv1.Machine{
-			Meta: &argonv1.Meta{Id: id + "-1", Name: id + "-1"}, InstanceOf: &argonv1.InstanceOf{AppId: id, App: id},
+			Meta: &argonv1.Meta{Id: id + "-1", Name: id + "-1"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{AppId: id, App: id},
 			Assignment: &argonv1.Assignment{ServerId: on.member.ID()},
 		}))
 	}

@@ -72,7 +72,7 @@ type voterLeader struct {
 func (m *Member) newVoterLeader(p *parts, view *catalog.View) *voterLeader {
 	return &voterLeader{
 		parts: p, member: m, view: view, missing: map[string]time.Duration{}, told: map[uint64]string{},
-		barred: (*argonv1.Server).GetNoVote,
+		barred: func(s *argonv1.Server) bool { return record.LacksRole(s, record.RoleVote) },
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
@@ -119,7 +120,7 @@ func TestDemotedServerLosesAppsEtcd(t *testing.T) {
 	must(watch.Send(&etcdserverpb.WatchRequest{RequestUnion: &etcdserverpb.WatchRequest_CreateRequest{CreateRequest: &etcdserverpb.WatchCreateRequest{Key: []byte(key)}}}))
 	must(errorOf(watch.Recv()))
 
-	must(errorOf(voter.member.Store().Servers.Update(ctx, demoted.member.ID(), func(s *argonv1.Server) error { s.NoVote = true; return nil })))
+	must(errorOf(voter.member.Store().Servers.Update(ctx, demoted.member.ID(), func(s *argonv1.Server) error { record.SetRole(s, record.RoleVote, false); return nil })))
 	must(voter.view.Sync(ctx))
 	must(errorOf(app.Put(ctx, "k", "secret")))
 	for name, err := range map[string]error{"get": errorOf(raw.Get(ctx, key)), "open watch": errorOf(watch.Recv())} {

@@ -182,7 +182,7 @@ func (r *Recovery) Carry(ctx context.Context) (kept string, err error) {
 	if err != nil {
 		return "", err
 	}
-	own.NoVote = false // there is nobody else
+	record.SetRole(own, record.RoleVote, true) // there is nobody else
 	staged := directory(filepath.Join(r.work, "staged"))
 	if err := os.Mkdir(string(staged), 0o700); err != nil {
 		return "", fmt.Errorf("make a directory for the recovery: %w", err)
@@ -213,7 +213,7 @@ func (r *Recovery) own() (*argonv1.Server, error) {
 	if r.id != nil {
 		s := proto.CloneOf(r.State.Servers.Get(r.id.ServerID))
 		if s == nil {
-			s = &argonv1.Server{Meta: &argonv1.Meta{Id: r.id.ServerID, Name: r.id.ServerName}, Version: r.opts.Version}
+			s = &argonv1.Server{Meta: &argonv1.Meta{Id: r.id.ServerID, Name: r.id.ServerName}, Version: r.opts.Version, Roles: record.AllRoles()}
 		}
 		place(s, r.id.Address, r.id.Ports)
 		return s, r.free(s)
@@ -221,7 +221,7 @@ func (r *Recovery) own() (*argonv1.Server, error) {
 	if !record.ValidAddress(r.opts.Address) {
 		return nil, fmt.Errorf("address %q: others cannot reach this server there: give another --address", r.opts.Address)
 	}
-	s := &argonv1.Server{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: r.opts.ServerName}, Version: r.opts.Version}
+	s := &argonv1.Server{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: r.opts.ServerName}, Version: r.opts.Version, Roles: record.AllRoles()}
 	for known := range r.State.Servers.Values() {
 		if known.GetMeta().GetName() == r.opts.ServerName {
 			s = proto.CloneOf(known) // it takes that one's place

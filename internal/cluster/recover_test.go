@@ -15,6 +15,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // recover makes a server that is down the only voter, and starts it.
@@ -423,7 +424,7 @@ func TestSuccessionIsProven(t *testing.T) {
 	}
 	show := func(a *certAuthority) *credentials {
 		d := directory(t.TempDir())
-		creds, err := certify(d, a, &argonv1.Server{Meta: &argonv1.Meta{Id: "x", Name: "x"}, Address: net.IPv4(127, 0, 0, 1).String()}, now)
+		creds, err := certify(d, a, &argonv1.Server{Meta: &argonv1.Meta{Id: "x", Name: "x"}, Roles: record.AllRoles(), Address: net.IPv4(127, 0, 0, 1).String()}, now)
 		if err != nil {
 			t.Fatal(err)
 		}

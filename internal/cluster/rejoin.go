@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // This file: a server of an earlier incarnation becomes part of the present one and
@@ -61,8 +62,8 @@ func askAgain(ctx context.Context, id *identity, creds *credentials, address str
 	if err != nil {
 		return nil, nil, err
 	}
-	s := &argonv1.Server{Meta: &argonv1.Meta{Id: id.ServerID, Name: id.ServerName}, Version: version, Renewals: true, NoVote: confinedBy(own.Leaf)}
-	s.Networks, s.Firewall = true, true // as in join: admission checks that this version supports them
+	s := &argonv1.Server{Meta: &argonv1.Meta{Id: id.ServerID, Name: id.ServerName}, Version: version, Roles: record.AllRoles()}
+	record.SetRole(s, record.RoleVote, !confinedBy(own.Leaf))
 	place(s, id.Address, id.Ports)
 	res, err := askAdmission(ctx, address, tok, &argonv1.AdmitRequest{
 		Token: tok.String(), CertificateRequest: request, Server: s,
@@ -150,6 +151,6 @@ func returned(former, now *argonv1.Server) *argonv1.Server {
 	place(s, now.GetAddress(), Ports{
 		API: int(now.GetApiPort()), Data: int(now.GetDataPort()), Peer: int(now.GetPeerPort()), Etcd: int(now.GetEtcdPort()),
 	})
-	s.Version, s.Renewals, s.VoterRole, s.MemberId = now.GetVersion(), now.GetRenewals(), argonv1.VoterRole_VOTER_ROLE_CLIENT, 0
+	s.Version, s.VoterRole, s.MemberId = now.GetVersion(), argonv1.VoterRole_VOTER_ROLE_CLIENT, 0
 	return s
 }

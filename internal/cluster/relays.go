@@ -22,7 +22,7 @@ func (m *Member) LeadRelays(ctx context.Context, view *catalog.View, least int) 
 	trouble := logLimiter{log: m.opts.Log, about: "the relays can't be changed; trying again"}
 	l := m.newVoterLeader(p, view)
 	// A relay is believed, so it is none of the confined servers.
-	l.barred = func(s *argonv1.Server) bool { return s.GetNoVote() || s.GetMemberId() != 0 }
+	l.barred = func(s *argonv1.Server) bool { return record.LacksRole(s, record.RoleVote) || s.GetMemberId() != 0 }
 	for ctx.Err() == nil {
 		if st := view.State(); st != nil {
 			are := st.Cluster.GetRelayIds()

@@ -66,7 +66,7 @@ func (m *Member) KeepCertificate(ctx context.Context, view *catalog.View) error 
 		if now.signer != now.ca() || st != nil && confinedBy(now.own.Leaf) != record.Confined(st.Servers.Get(p.id.ServerID)) {
 			wait = 0
 		}
-		if wait == 0 && st != nil && knowRenewals(st) {
+		if wait == 0 && st != nil {
 			err := m.renew(ctx)
 			if err == nil {
 				err = m.keepRecord(ctx, p, st) // if it fails, RunVoters does it at the next change
@@ -92,16 +92,6 @@ func (m *Member) KeepCertificate(ctx context.Context, view *catalog.View) error 
 		t.Stop()
 	}
 	return nil
-}
-
-// knowRenewals reports whether all servers know a server by a renewed certificate.
-func knowRenewals(st *catalog.State) bool {
-	for s := range st.Servers.Values() {
-		if !s.GetRenewals() {
-			return false
-		}
-	}
-	return true
 }
 
 // tellUnrenewed makes an event of it once the certificate is about to end, and reports
@@ -184,7 +174,8 @@ func (m *Member) certifySelf(ctx context.Context, was *papers, request []byte) (
 		return nil, err
 	}
 	id := m.about()
-	self := &argonv1.Server{Meta: &argonv1.Meta{Id: id.ServerID, Name: id.ServerName}, Address: id.Address}
+	// Only an etcd member can read the CA key, and an etcd member is never confined.
+	self := &argonv1.Server{Meta: &argonv1.Meta{Id: id.ServerID, Name: id.ServerName}, Address: id.Address, Roles: []argonv1.Role{record.RoleVote}}
 	return ca.issueServer(request, self, was.who.Serial, m.opts.Now())
 }
 

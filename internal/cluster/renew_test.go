@@ -10,6 +10,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestRenewIn(t *testing.T) {
@@ -58,7 +59,7 @@ func (s *testServer) aged(left time.Duration) []byte {
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
-	rec := &argonv1.Server{Meta: &argonv1.Meta{Id: was.who.ID, Name: s.member.Name()}, Address: s.options.Address}
+	rec := &argonv1.Server{Meta: &argonv1.Meta{Id: was.who.ID, Name: s.member.Name()}, Roles: record.AllRoles(), Address: s.options.Address}
 	cert, err := ca.issueServer(request, rec, was.who.Serial, time.Now())
 	if err != nil {
 		s.w.t.Fatal(err)

@@ -3,11 +3,9 @@ package cluster
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -28,15 +26,6 @@ func (m *Member) RotateCA(ctx context.Context) (*argonv1.Cluster, error) {
 	p, err := m.running()
 	if err != nil {
 		return nil, err
-	}
-	servers, err := p.store.Servers.List(ctx)
-	if err != nil {
-		return nil, err
-	}
-	for _, s := range servers {
-		if !s.GetRenewals() {
-			return nil, connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf("server %s has an argon that can't change the authority: upgrade it first", s.GetMeta().GetName()))
-		}
 	}
 	c, err := p.store.Cluster(ctx)
 	if err != nil || c.GetCaRotation() != nil {

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 	"github.com/argon-cluster/argon/internal/cluster/confined"
 )
@@ -53,7 +54,7 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	store := voter.member.Store()
 	mustSucceed(t, store.Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}))
 	mustSucceed(t, store.Machines.Create(ctx, &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "p-1", Name: "p-1"}, InstanceOf: &argonv1.InstanceOf{AppId: "p", App: "p"},
+		Meta: &argonv1.Meta{Id: "p-1", Name: "p-1"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{AppId: "p", App: "p"},
 		Assignment: &argonv1.Assignment{ServerId: attacker.member.ID()},
 	}))
 	mustSucceed(t, voter.view.Sync(ctx))

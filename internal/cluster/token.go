@@ -126,7 +126,7 @@ func grantRoles(s *argonv1.Server, tok *argonv1.Token, asked []argonv1.Role, ret
 			record.SetRoles(s, granted)
 		}
 	}
-	if s.GetNoVote() && !returning && len(s.GetMeta().GetLabels()) > 0 {
+	if record.LacksRole(s, record.RoleVote) && !returning && len(s.GetMeta().GetLabels()) > 0 {
 		return errors.New("a server without the vote role cannot choose its labels: set them with `argon server set --label`")
 	}
 	return nil

@@ -225,15 +225,20 @@ func (s *server) newReport(m *memberParts) *agent.ServerReport {
 			}
 			busy, busyErr := s.busy.Percent(time.Now())
 			processor, called := host.Processor()
-			return &argonv1.Server{
+			observed := &argonv1.Server{
 				Capacity: capacity, Used: used, Version: s.Version(),
 				Containment: s.Containment, Confinement: s.Confinement, NoOutboundReason: s.ClosedNetwork,
 				ClosedPorts: m.closed.List(), DirectoryProblem: s.ballast.Problem(),
-				Networks: m.networks.known(), Bridges: m.networks.bridges(), FloatingIps: true, Firewall: true,
-				Nics: m.networks.listNICs(), Vlans: m.networks.vlans() == nil, Encryption: m.networks.encryption(),
-				HostAddresses: hostAddresses(s.Log), Apps: s.runner != nil && appsPossible() == nil, Renewals: true,
-				BusyPercent: busy, CpuLevel: processor, CpuName: called, Tpm: tpm.Possible(),
-			}, errors.Join(err, busyErr)
+				Bridges: m.networks.bridges(),
+				Nics:    m.networks.listNICs(), Encryption: m.networks.encryption(),
+				HostAddresses: hostAddresses(s.Log),
+				BusyPercent:   busy, CpuLevel: processor, CpuName: called,
+			}
+			record.SetCapability(observed, record.CapNetworks, m.networks.known())
+			record.SetCapability(observed, record.CapVLANs, m.networks.vlans() == nil)
+			record.SetCapability(observed, record.CapContainers, s.runner != nil && appsPossible() == nil)
+			record.SetCapability(observed, record.CapTPM, tpm.Possible())
+			return observed, errors.Join(err, busyErr)
 		},
 		PortsChanged: m.closed.Changed(), RoomChanged: s.ballast.Changed(), Log: s.Log,
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // Each step is a connection; what it tries is told, and what it gets is the last.
@@ -43,7 +44,7 @@ func TestDataLinks(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			now := time.Now()
 			l := &dataLinks{now: func() time.Time { return now }}
-			s := &argonv1.Server{Address: "ordinary", DataAddress: tt.address}
+			s := &argonv1.Server{Address: "ordinary", DataAddress: tt.address, Roles: record.AllRoles()}
 			for i, step := range tt.steps {
 				now = now.Add(step.after)
 				var tried []string

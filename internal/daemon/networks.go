@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network/advertise"
@@ -238,7 +239,7 @@ func (n *networks) answer(list []layout.Network) error {
 
 // Plug implements agent.Networks.
 func (n *networks) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {
-	if m.GetInstanceOf() != nil {
+	if record.IsContainer(m) {
 		is, err := n.plugCopy(m, i)
 		is.MTU = n.mtu(i)
 		return is, err

@@ -5,6 +5,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // What changes most leaves the layout of networks as it was.
@@ -16,7 +17,7 @@ func TestConcernNetworks(t *testing.T) {
 	now.Machines.Put("x", &argonv1.Machine{
 		Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: "shop"}}}, Assignment: &argonv1.Assignment{ServerId: "a"},
 	})
-	now.Servers.Put("x", &argonv1.Server{Address: "192.0.2.1"})
+	now.Servers.Put("x", &argonv1.Server{Address: "192.0.2.1", Roles: record.AllRoles()})
 	for _, tt := range []struct {
 		changes catalog.Changes
 		want    bool
@@ -39,7 +40,7 @@ func TestConcernNetworks(t *testing.T) {
 		}
 	}
 	n := &networks{serverID: "a", state: now.Clone()}
-	n.state.Servers.Put("x", &argonv1.Server{Address: "192.0.2.1", Used: &argonv1.Resources{DiskBytes: 1}})
+	n.state.Servers.Put("x", &argonv1.Server{Address: "192.0.2.1", Used: &argonv1.Resources{DiskBytes: 1}, Roles: record.AllRoles()})
 	if _, concerned := n.follow(now, of(catalog.KindServer)); concerned {
 		t.Error("how full another server is concerns networks")
 	}

@@ -11,6 +11,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestPeersLimitResponses(t *testing.T) {
@@ -62,7 +63,7 @@ func peersOf(t *testing.T, handler http.Handler) *peers {
 	at := netip.MustParseAddrPort(api.Listener.Addr().String())
 	p := &peers{
 		server: func(string) *argonv1.Server {
-			return &argonv1.Server{Address: at.Addr().String(), ApiPort: uint32(at.Port())}
+			return &argonv1.Server{Address: at.Addr().String(), ApiPort: uint32(at.Port()), Roles: record.AllRoles()}
 		},
 		config: func(string, ...string) *tls.Config {
 			return api.Client().Transport.(*http.Transport).TLSClientConfig.Clone()

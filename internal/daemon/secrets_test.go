@@ -8,6 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 )
 
@@ -28,8 +29,8 @@ func TestConfinedServerDeletesItsSecretKey(t *testing.T) {
 	}{{"", false}, {id, true}, {id, true}} {
 		st := catalog.NewState()
 		st.Cluster = &argonv1.Cluster{SecretKeyId: id}
-		st.Servers.Put("worker", &argonv1.Server{NoVote: true})
-		st.Servers.Put("voter", &argonv1.Server{VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER, SecretKeyId: tt.voterHas})
+		st.Servers.Put("worker", &argonv1.Server{Roles: []argonv1.Role{record.RoleCompute, record.RoleStore}})
+		st.Servers.Put("voter", &argonv1.Server{VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER, SecretKeyId: tt.voterHas, Roles: record.AllRoles()})
 		if err := m.followSecretKey(t.Context(), keyGoalOf(st, m.serverID)); err != nil {
 			t.Fatal(err)
 		}

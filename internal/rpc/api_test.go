@@ -26,6 +26,7 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -157,8 +158,8 @@ func (w *world) addServer(name string) {
 	w.t.Helper()
 	id := map[string]string{"a": "A", "b": "B", "c": "C"}[name]
 	s := &argonv1.Server{
-		Meta: &argonv1.Meta{Id: id, Name: name}, Address: "127.0.0.1", ApiPort: 7440, DataPort: 7441,
-		Capacity: &argonv1.Resources{Cpus: 4, MemoryBytes: 8 << 30, DiskBytes: 100 << 30, LargestFileBytes: 16 << 40}, CertificateSerial: "1", Networks: true, Firewall: true,
+		Meta: &argonv1.Meta{Id: id, Name: name}, Roles: record.AllRoles(), Address: "127.0.0.1", ApiPort: 7440, DataPort: 7441,
+		Capacity: &argonv1.Resources{Cpus: 4, MemoryBytes: 8 << 30, DiskBytes: 100 << 30, LargestFileBytes: 16 << 40}, CertificateSerial: "1", Capabilities: []argonv1.Capability{record.CapNetworks},
 	}
 	w.must(w.store.Servers.Create(w.t.Context(), s))
 	w.must(w.store.PutLease(w.t.Context(), 0, &argonv1.Lease{ServerId: id, Since: timestamppb.Now()}))

@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/credential"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
@@ -14,7 +15,7 @@ func TestConfinedServerActsOnlyForItsCopies(t *testing.T) {
 	w := confinedWorld(t)
 	for id, server := range map[string]string{"own": "B", "foreign": "A"} {
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
-			Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: &argonv1.Assignment{ServerId: server}, InstanceOf: &argonv1.InstanceOf{AppId: id, App: id},
+			Meta: &argonv1.Meta{Id: id, Name: id}, Kind: record.KindContainer, Assignment: &argonv1.Assignment{ServerId: server}, InstanceOf: &argonv1.InstanceOf{AppId: id, App: id},
 		}))
 	}
 	w.must(w.view.Sync(t.Context()))

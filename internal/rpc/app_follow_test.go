@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
@@ -49,7 +50,7 @@ func TestFollowCopies(t *testing.T) {
 	w.must(w.store.Apps.Create(t.Context(), g))
 	copyOn := func(id, server string, number uint32) *argonv1.Machine {
 		return &argonv1.Machine{
-			Meta: &argonv1.Meta{Id: id, Name: "web-" + id}, Spec: &argonv1.MachineSpec{},
+			Meta: &argonv1.Meta{Id: id, Name: "web-" + id}, Kind: record.KindContainer, Spec: &argonv1.MachineSpec{},
 			InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "web", Number: number}, Assignment: &argonv1.Assignment{ServerId: server, Epoch: 1},
 		}
 	}

@@ -269,7 +269,7 @@ func appFits(st *catalog.State, g *argonv1.App) error {
 	}
 	next := st.Clone()
 	next.Apps.Put(g.GetMeta().GetId(), g)
-	one := &argonv1.Machine{Meta: &argonv1.Meta{Id: "new"}, Spec: g.GetSpec().GetTemplate(), InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId()}}
+	one := &argonv1.Machine{Meta: &argonv1.Meta{Id: "new"}, Kind: record.KindContainer, Spec: g.GetSpec().GetTemplate(), InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId()}}
 	if slices.ContainsFunc(slices.Collect(st.CopiesOf(g.GetMeta().GetId())), record.Well) {
 		return nil // it has its place
 	}

@@ -6,6 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func specWithCommand(command string) *argonv1.AppSpec {
@@ -59,7 +60,9 @@ func TestPlacementChangeStartsUpdate(t *testing.T) {
 func TestCopyOnLostServerIsNotCounted(t *testing.T) {
 	w := newWorld(t)
 	g := &argonv1.App{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "web"}, Spec: specWithCommand("serve"), Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}
-	w.runs("web-1", func(m *argonv1.Machine) { m.InstanceOf = &argonv1.InstanceOf{AppId: g.GetMeta().GetId(), Number: 1} })
+	w.runs("web-1", func(m *argonv1.Machine) {
+		m.Kind, m.InstanceOf = record.KindContainer, &argonv1.InstanceOf{AppId: g.GetMeta().GetId(), Number: 1}
+	})
 	w.must(w.view.Sync(t.Context()))
 	st := w.view.State().Clone()
 	if got := appView(st, g).GetHealthy(); got != 1 {

@@ -19,6 +19,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func dbSpec() *argonv1.AppSpec {
@@ -39,7 +40,7 @@ func worldWithApp(t *testing.T) (w *world, volumeID string) {
 	app, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "db", Spec: dbSpec()})
 	w.must(err)
 	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
-		Meta:       &argonv1.Meta{Id: "M", Name: "db"},
+		Meta: &argonv1.Meta{Id: "M", Name: "db"}, Kind: record.KindContainer,
 		InstanceOf: &argonv1.InstanceOf{AppId: app.GetApp().GetApp().GetMeta().GetId(), App: "db", Number: 1, Revision: 1},
 		Spec:       &argonv1.MachineSpec{MemoryBytes: 64 * mib, VolumeIds: []string{volumeID}, Container: &argonv1.Container{ImageId: "I"}},
 		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},

@@ -20,6 +20,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestWhoMayCall(t *testing.T) {
@@ -179,7 +180,7 @@ func TestAdmissionIsBounded(t *testing.T) {
 	w := newWorld(t)
 	s := w.strangers()
 	cluster := argonv1connect.NewClusterServiceClient(s.Client(), s.URL)
-	server := &argonv1.Server{Meta: &argonv1.Meta{Name: "c"}}
+	server := &argonv1.Server{Meta: &argonv1.Meta{Name: "c"}, Roles: record.AllRoles()}
 	_, err := call(t, cluster.Admit, &argonv1.AdmitRequest{Server: server})
 	wantError(t, err, 0, "")
 	_, err = call(t, cluster.Admit, &argonv1.AdmitRequest{Server: server, Token: strings.Repeat("x", maxAdmission)})

@@ -196,7 +196,7 @@ func freeVolume(st *catalog.State, v *argonv1.Volume, what string) error {
 	}
 	if m := userOf(st, v); m != nil {
 		other := m.GetMeta().GetName()
-		if m.GetInstanceOf() != nil {
+		if record.IsContainer(m) {
 			return failure(reasonInUse, "%s: %s is one of %s: remove that first, or update it without the volume", what, resource{"volume", name}, owner(m))
 		}
 		if slices.Contains(m.GetRun().GetDetaching(), v.GetMeta().GetId()) {

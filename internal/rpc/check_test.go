@@ -13,6 +13,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // wantError fails unless err has the code and the words; code 0: no error.
@@ -128,7 +129,7 @@ func ports(cluster, guest uint32) []*argonv1.PublishedPort {
 
 func TestFreePorts(t *testing.T) {
 	st := catalog.NewState()
-	st.Servers.Put("S", &argonv1.Server{Meta: &argonv1.Meta{Name: "a"}, ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443})
+	st.Servers.Put("S", &argonv1.Server{Meta: &argonv1.Meta{Name: "a"}, Roles: record.AllRoles(), ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443})
 	st.Machines.Put("M", &argonv1.Machine{Meta: &argonv1.Meta{Name: "db"}, Spec: &argonv1.MachineSpec{Ports: ports(5432, 5432)}})
 	wantError(t, freePorts(st, "web", ports(80, 80)), 0, "")
 	wantError(t, freePorts(st, "web", ports(5432, 80)), connect.CodeFailedPrecondition, "published by machine db")
@@ -138,8 +139,8 @@ func TestFreePorts(t *testing.T) {
 func TestMayRemoveServer(t *testing.T) {
 	base := func() *catalog.State {
 		st := catalog.NewState()
-		st.Servers.Put("A", &argonv1.Server{Meta: &argonv1.Meta{Id: "A", Name: "a"}})
-		st.Servers.Put("B", &argonv1.Server{Meta: &argonv1.Meta{Id: "B", Name: "b"}})
+		st.Servers.Put("A", &argonv1.Server{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Roles: record.AllRoles()})
+		st.Servers.Put("B", &argonv1.Server{Meta: &argonv1.Meta{Id: "B", Name: "b"}, Roles: record.AllRoles()})
 		st.Leases.Put("B", &argonv1.Lease{})
 		return st
 	}
@@ -216,8 +217,8 @@ func TestCheckSettings(t *testing.T) {
 func TestPromotable(t *testing.T) {
 	base := func() (*catalog.State, *argonv1.PromoteReplicaRequest) {
 		st := catalog.NewState()
-		st.Servers.Put("A", &argonv1.Server{Meta: &argonv1.Meta{Id: "A", Name: "a"}})
-		st.Servers.Put("B", &argonv1.Server{Meta: &argonv1.Meta{Id: "B", Name: "b"}})
+		st.Servers.Put("A", &argonv1.Server{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Roles: record.AllRoles()})
+		st.Servers.Put("B", &argonv1.Server{Meta: &argonv1.Meta{Id: "B", Name: "b"}, Roles: record.AllRoles()})
 		st.Leases.Put("A", &argonv1.Lease{})
 		st.Volumes.Put("V", &argonv1.Volume{
 			Meta:       &argonv1.Meta{Id: "V", Name: "data"},
@@ -314,7 +315,7 @@ func TestMayDrain(t *testing.T) {
 			for _, id := range []string{"A", "B"} {
 				st.Leases.Put(id, &argonv1.Lease{})
 				st.Servers.Put(id, &argonv1.Server{
-					Meta: &argonv1.Meta{Id: id, Name: strings.ToLower(id)}, Capacity: &argonv1.Resources{Cpus: 4, MemoryBytes: 8 << 30, DiskBytes: room},
+					Meta: &argonv1.Meta{Id: id, Name: strings.ToLower(id)}, Roles: record.AllRoles(), Capacity: &argonv1.Resources{Cpus: 4, MemoryBytes: 8 << 30, DiskBytes: room},
 				})
 			}
 			c.change(st)

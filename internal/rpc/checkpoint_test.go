@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // withRunning is a world with machine web, of two disks, running on server a.
@@ -247,7 +248,7 @@ func TestResumeWhereItCantBe(t *testing.T) {
 			w.server("B", func(s *argonv1.Server) { s.Witness = true })
 		}, connect.CodeFailedPrecondition, "server b is a witness"},
 		"down": {"c", func(w *world) {
-			w.must(w.store.Servers.Create(w.t.Context(), &argonv1.Server{Meta: &argonv1.Meta{Id: "C", Name: "c"}}))
+			w.must(w.store.Servers.Create(w.t.Context(), &argonv1.Server{Meta: &argonv1.Meta{Id: "C", Name: "c"}, Roles: record.AllRoles()}))
 		}, connect.CodeFailedPrecondition, "server c is down"},
 		"none has room": {"", func(w *world) {
 			full(w)

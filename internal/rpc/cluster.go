@@ -48,7 +48,7 @@ func (s clusterService) Init(ctx context.Context, req *connect.Request[argonv1.I
 		return nil, err
 	}
 	res, err := s.local.Init(ctx, m)
-	if err == nil && res.GetServer().GetNetworks() {
+	if err == nil && record.HasCapability(res.GetServer(), record.CapNetworks) {
 		err = s.makeFirstNetwork(ctx, m.GetSubnets())
 	}
 	return answer(res, err)

@@ -19,6 +19,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 var (
@@ -41,7 +42,7 @@ func (w *world) changeServer(id string, change func(*argonv1.Server)) {
 	w.must(w.view.Sync(w.t.Context()))
 }
 
-func neverVotes(s *argonv1.Server) { s.NoVote = true }
+func neverVotes(s *argonv1.Server) { record.SetRole(s, record.RoleVote, false) }
 
 // confinedWorld has voter A and confined server B. Each has a machine with an image and a secret,
 // and a volume. The objects are named "a" and "b" after their server.
@@ -245,7 +246,7 @@ func TestConfinedServerCannotForgeRecordsByForwarding(t *testing.T) {
 	w := confinedWorld(t)
 	before := w.view.State().Revision
 	forged := w.as(Caller{Kind: Client, ID: "eve", Serial: "invented", By: &serverB})
-	_, err := call(t, forged.cluster.Admit, &argonv1.AdmitRequest{Server: &argonv1.Server{Meta: &argonv1.Meta{Name: "c"}}})
+	_, err := call(t, forged.cluster.Admit, &argonv1.AdmitRequest{Server: &argonv1.Server{Meta: &argonv1.Meta{Name: "c"}, Roles: record.AllRoles()}})
 	w.must(err)
 	w.must(w.view.Sync(t.Context()))
 	if w.view.State().Clients.Has("invented") {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // A cluster is made with a network, if its server can have some. Machines are in it that are
@@ -26,7 +27,8 @@ func TestFirstNetwork(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			w := newWorld(t)
 			w.agents()
-			w.local.first = &argonv1.Server{Networks: test.can}
+			w.local.first = &argonv1.Server{Roles: record.AllRoles()}
+			record.SetCapability(w.local.first, record.CapNetworks, test.can)
 			_, err := call(t, w.cluster.Init, &argonv1.InitRequest{ClusterName: "x", ServerName: "a", Subnets: test.subnets})
 			if test.fails != "" {
 				if err == nil || !strings.Contains(err.Error(), test.fails) {

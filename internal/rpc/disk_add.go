@@ -85,7 +85,7 @@ func (p *Parts) attachDisk(ctx context.Context, there *argonv1.Server, m *argonv
 		return res.Msg, nil
 	}
 	own, is := p.View.State().Servers.Get(p.ServerID), resource{"server", m.GetServer()}
-	if own.GetWitness() || own.GetNoStore() {
+	if own.GetWitness() || record.LacksRole(own, record.RoleStore) {
 		return nil, failure(reasonUnsuitable, "%s keeps no volumes: see `argon server set --roles`", is)
 	}
 	res, err := p.Disks.Inspect(ctx, m.GetPath())

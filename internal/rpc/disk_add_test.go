@@ -7,13 +7,14 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // Disk d1 of server a, which holds the only replica of volume v, is added to server b.
 func TestAdoptionOfAnotherServersDisk(t *testing.T) {
 	confine := func(st *catalog.State, _ *argonv1.AddDiskResponse) {
 		demote(st, "b")
-		st.Servers.Get("b").NoVote = true
+		record.SetRole(st.Servers.Get("b"), record.RoleVote, false)
 	}
 	for name, c := range map[string]struct {
 		change  func(*catalog.State, *argonv1.AddDiskResponse)

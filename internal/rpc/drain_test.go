@@ -8,6 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // demote makes servers non-voters.
@@ -58,7 +59,7 @@ func TestDrainCompletesOnlyWhenServerCanBeSwitchedOff(t *testing.T) {
 		"the only voter of two":    {change: twoServers, waits: "until its vote has moved"},
 		"both vote for the moment": {change: func(st *catalog.State) { st.Servers.Delete("c") }, waits: "until its vote has moved"},
 		"the other one never votes": {
-			change: func(st *catalog.State) { twoServers(st); st.Servers.Get("b").NoVote = true }, waits: "it is the only voter", refused: true,
+			change: func(st *catalog.State) { twoServers(st); record.SetRole(st.Servers.Get("b"), record.RoleVote, false) }, waits: "it is the only voter", refused: true,
 		},
 		"the vote has moved": {change: func(st *catalog.State) { st.Servers.Delete("c"); demote(st, "a") }},
 		"the programs' etcd has not followed": {change: func(st *catalog.State) {

@@ -27,12 +27,6 @@ func planRule(st *catalog.State, req *argonv1.CreateFirewallRuleRequest) (*argon
 	if _, ok := byName(&st.Firewall, req.GetName()); ok {
 		return nil, failure(reasonExists, "%s exists already: choose another name", is)
 	}
-	// One that knows of none would run machines without it; see planNetwork.
-	for _, s := range sorted(&st.Servers) {
-		if !s.GetFirewall() {
-			return nil, failure(reasonUnsuitable, "%s: server %s has not said that it knows of rules: upgrade argon there; or remove it, if it is lost for good", is, s.GetMeta().GetName())
-		}
-	}
 	spec := proto.CloneOf(req.GetSpec())
 	if spec.GetNetworkId() == "" {
 		return nil, invalid("%s: say for which network it is", is)

@@ -166,14 +166,6 @@ func TestRulesThatAreNone(t *testing.T) {
 	if _, err := w.createRule("first", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies}); whyNot(err) != reasonExists {
 		t.Errorf("a name that is taken: %v", err)
 	}
-	_, err = w.store.Servers.Update(t.Context(), "B", func(s *argonv1.Server) error {
-		s.Firewall = false
-		return nil
-	})
-	w.must(err)
-	if _, err := w.createRule("early", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies}); whyNot(err) != reasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
-		t.Errorf("a rule while a server knows of none: %v", err)
-	}
 }
 
 // TestRulesForNobody: a rule that names addresses from where nobody ever comes is shown as idle.

@@ -67,11 +67,6 @@ func planAddress(st *catalog.State, req *argonv1.CreateFloatingIPRequest) (*argo
 	if _, ok := byName(&st.FloatingIPs, name); ok {
 		return nil, nil, exists("floating-ip", name)
 	}
-	for _, s := range sorted(&st.Servers) {
-		if !s.GetFloatingIps() {
-			return nil, nil, failure(reasonUnsuitable, "%s: server %s knows of no addresses that follow machines: upgrade argon there; or remove it, if it is lost for good", is, s.GetMeta().GetName())
-		}
-	}
 	n := st.Networks.Get(req.GetSpec().GetNetworkId())
 	if n == nil {
 		var ok bool

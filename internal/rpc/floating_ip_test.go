@@ -12,7 +12,7 @@ func (w *world) office(machines ...string) {
 	w.t.Helper()
 	for _, id := range []string{"A", "B"} {
 		_, err := w.store.Servers.Update(w.t.Context(), id, func(s *argonv1.Server) error {
-			if s.FloatingIps = true; id == "A" {
+			if id == "A" {
 				s.Bridges = []string{"br0"}
 			}
 			return nil
@@ -116,17 +116,6 @@ func TestAddresses(t *testing.T) {
 	}
 	w.must(w.removeMachine("web"))
 	w.must(w.follow("site", "office", "192.0.2.50", "db"))
-}
-
-// A cluster with a server that would not answer for them has no addresses.
-func TestAddressesUnknown(t *testing.T) {
-	w := newWorld(t)
-	w.office("web@shop")
-	_, err := w.store.Servers.Update(t.Context(), "B", func(s *argonv1.Server) error { s.FloatingIps = false; return nil })
-	w.must(err)
-	if err := w.follow("site", "office", "192.0.2.50", "web"); whyNot(err) != reasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
-		t.Errorf("with a server that knows of none: %v", err)
-	}
 }
 
 func (w *world) remove(network string) error {

@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestSetLabels(t *testing.T) {
@@ -42,7 +43,7 @@ func TestSetLabels(t *testing.T) {
 // Servers get labels where they are, or while they are away.
 func TestServerLabels(t *testing.T) {
 	w := newWorld(t)
-	w.must(w.store.Servers.Create(t.Context(), &argonv1.Server{Meta: &argonv1.Meta{Id: "L", Name: "l"}}))
+	w.must(w.store.Servers.Create(t.Context(), &argonv1.Server{Meta: &argonv1.Meta{Id: "L", Name: "l"}, Roles: record.AllRoles()}))
 	for _, c := range []struct {
 		set    map[string]string
 		remove []string

@@ -57,7 +57,7 @@ func haveWay(st *catalog.State, is resource, lan *argonv1.Bridged) error {
 		} else if slices.Contains(s.GetBridges(), lan.GetBridge()) {
 			bridges++
 		}
-		if s.GetVlans() {
+		if record.HasCapability(s, record.CapVLANs) {
 			vlans++
 		}
 	}
@@ -80,7 +80,7 @@ func problemsWith(st *catalog.State, lan *argonv1.Bridged) (list []string) {
 		problem := ""
 		switch nic := record.NIC(s, lan.GetBridge()); {
 		case record.Leads(s, lan):
-		case lan.GetVlan() != 0 && !s.GetVlans():
+		case lan.GetVlan() != 0 && !record.HasCapability(s, record.CapVLANs):
 			problem = "its kernel has no VLANs (module 8021q)"
 		case lan.GetNic():
 			problem = nic.GetProblem()

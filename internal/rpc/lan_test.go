@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // A LAN is where a server has a bridge to it, and only there.
@@ -13,7 +14,8 @@ func TestLANs(t *testing.T) {
 	w := newWorld(t)
 	for id, bridges := range map[string][]string{"A": {"br0", "br1"}, "B": {"br1"}} {
 		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {
-			s.Networks, s.Bridges = true, bridges
+			record.SetCapability(s, record.CapNetworks, true)
+			s.Bridges = bridges
 			return nil
 		})
 		w.must(err)
@@ -140,7 +142,9 @@ func TestNICs(t *testing.T) {
 	w := newWorld(t)
 	for id, nics := range map[string][]*argonv1.HostNic{"A": {{Name: "eth0", Own: true}}, "B": {{Name: "eth0", Problem: "cut off"}}} {
 		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {
-			s.Networks, s.Nics, s.Vlans = true, nics, false
+			record.SetCapability(s, record.CapNetworks, true)
+			record.SetCapability(s, record.CapVLANs, false)
+			s.Nics = nics
 			return nil
 		})
 		w.must(err)
@@ -167,7 +171,7 @@ func TestNICs(t *testing.T) {
 	if w.must(err); strings.Join(office.GetUnavailableServers(), " ") != "a b" || strings.Join(office.GetProblems(), " ") != "b: cut off" {
 		t.Errorf("before the servers have made their bridges: %v", office)
 	}
-	_, err = w.store.Servers.Update(t.Context(), "A", func(s *argonv1.Server) error { s.Vlans = true; return nil })
+	_, err = w.store.Servers.Update(t.Context(), "A", func(s *argonv1.Server) error { record.SetCapability(s, record.CapVLANs, true); return nil })
 	w.must(err)
 	phones, err := create("phones", &argonv1.Bridged{Bridge: "eth0", Vlan: 20})
 	if w.must(err); strings.Join(phones.GetUnavailableServers(), " ") != "b" || !strings.Contains(strings.Join(phones.GetProblems(), " "), "b: its kernel has no VLANs") {

@@ -76,7 +76,7 @@ func (p *Parts) planMachine(st *catalog.State, txn *catalog.Txn, req *argonv1.Cr
 		return nil, nil, err
 	}
 	m = &argonv1.Machine{
-		Meta:       &argonv1.Meta{Id: catalog.NewID(), Name: name, DeletionProtection: req.GetDeletionProtection()},
+		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, DeletionProtection: req.GetDeletionProtection()}, Kind: record.KindVM,
 		Spec:       proto.CloneOf(req.GetSpec()),
 		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
 		Assignment: &argonv1.Assignment{},
@@ -184,7 +184,7 @@ func (s machineService) ListMachines(ctx context.Context, req *connect.Request[a
 	}
 	visible := scopeOf(ctx, st)
 	list, next, err := page(req.Msg, byNames(&st.Machines, req.Msg.GetNamePrefix()), func(m *argonv1.Machine) bool {
-		return visible.hasMachine(m) && m.GetInstanceOf() == nil && (server == "" || m.GetAssignment().GetServerId() == server) &&
+		return visible.hasMachine(m) && !record.IsContainer(m) && (server == "" || m.GetAssignment().GetServerId() == server) &&
 			oneOf(m.GetStatus().GetState(), req.Msg.GetStates()) && has(m.GetMeta().GetLabels(), req.Msg.GetLabels())
 	})
 	return answer(&argonv1.ListMachinesResponse{Machines: views(st, list, machineView), NextPageToken: next}, err)

@@ -10,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // runs records a machine that runs on server a, and changes it.
@@ -47,7 +48,7 @@ func TestMigrate(t *testing.T) {
 func TestMigrationIsRefused(t *testing.T) {
 	w := newWorld(t)
 	w.must(w.store.Servers.Create(t.Context(), &argonv1.Server{
-		Meta: &argonv1.Meta{Id: "D", Name: "down"}, Capacity: &argonv1.Resources{Cpus: 4, MemoryBytes: 8 << 30, DiskBytes: 1 << 40},
+		Meta: &argonv1.Meta{Id: "D", Name: "down"}, Roles: record.AllRoles(), Capacity: &argonv1.Resources{Cpus: 4, MemoryBytes: 8 << 30, DiskBytes: 1 << 40},
 	}))
 	for name, c := range map[string]struct {
 		to     string

@@ -58,8 +58,8 @@ func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1
 	// One that knows of none would run machines without theirs. So might one that is lost, when
 	// it comes back: it is asked, too, as long as it is in the cluster.
 	for _, s := range sorted(&st.Servers) {
-		if !s.GetNetworks() {
-			return nil, failure(reasonUnsuitable, "%s: server %s has not said that it can have networks: upgrade argon there and run it as root, and see its log; or remove it, if it is lost for good", resource{"network", name}, s.GetMeta().GetName())
+		if !record.HasCapability(s, record.CapNetworks) {
+			return nil, failure(reasonUnsuitable, "%s: server %s has not said that it can have networks: run argon there as root, and see its log; or remove it, if it is lost for good", resource{"network", name}, s.GetMeta().GetName())
 		}
 	}
 	n := &argonv1.Network{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}}

@@ -42,7 +42,7 @@ func TestNetworks(t *testing.T) {
 	}
 	knows := func(is bool) {
 		_, err := w.store.Servers.Update(t.Context(), "B", func(s *argonv1.Server) error {
-			s.Networks = is
+			record.SetCapability(s, record.CapNetworks, is)
 			return nil
 		})
 		w.must(err)

@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
@@ -98,7 +99,7 @@ func TestReadAppLogResumesEachCopy(t *testing.T) {
 	w.must(w.store.Apps.Create(t.Context(), &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 2}}))
 	for number := uint32(1); number <= 2; number++ {
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
-			Meta: &argonv1.Meta{Name: fmt.Sprint("web-", number)}, Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 1},
+			Meta: &argonv1.Meta{Name: fmt.Sprint("web-", number)}, Kind: record.KindContainer, Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 1},
 			InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "web", Number: number},
 		}))
 	}

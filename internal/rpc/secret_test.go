@@ -31,7 +31,7 @@ func withKeys(w *world) {
 	}}))
 	for _, id := range []string{"A", "B"} {
 		_, err := w.store.Servers.Update(w.t.Context(), id, func(s *argonv1.Server) error {
-			s.Apps = true
+			record.SetCapability(s, record.CapContainers, true)
 			return nil
 		})
 		w.must(err)

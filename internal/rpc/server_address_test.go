@@ -6,6 +6,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestSetServer(t *testing.T) {
@@ -15,7 +16,7 @@ func TestSetServer(t *testing.T) {
 	b := &world{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
 	w.parts.Peers = onePeer{servers: b.servers}
-	lost := &argonv1.Server{Meta: &argonv1.Meta{Id: "L", Name: "l"}, Address: "192.0.2.9", CertificateSerial: "1"}
+	lost := &argonv1.Server{Meta: &argonv1.Meta{Id: "L", Name: "l"}, Roles: record.AllRoles(), Address: "192.0.2.9", CertificateSerial: "1"}
 	w.must(w.store.Servers.Create(t.Context(), lost))
 	for _, c := range []struct {
 		name, address string

@@ -5,6 +5,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster"
 )
 
@@ -12,7 +13,8 @@ import (
 func TestForcedRemovalOfLiveConfinedServer(t *testing.T) {
 	w := newWorld(t)
 	_, err := w.store.Servers.Update(t.Context(), "B", func(s *argonv1.Server) error {
-		s.NoVote, s.VoterRole, s.MemberId = true, argonv1.VoterRole_VOTER_ROLE_CLIENT, 0
+		record.SetRole(s, record.RoleVote, false)
+		s.VoterRole, s.MemberId = argonv1.VoterRole_VOTER_ROLE_CLIENT, 0
 		return nil
 	})
 	w.must(err)

@@ -46,13 +46,13 @@ func staysPossible(st *catalog.State, next *argonv1.Server) error {
 	}{
 		{"runs machines", record.Runs},
 		{"keeps volumes", record.Keeps},
-		{"votes", func(s *argonv1.Server) bool { return !s.GetNoVote() }},
+		{"votes", func(s *argonv1.Server) bool { return record.HasRole(s, record.RoleVote) }},
 	} {
 		if !slices.ContainsFunc(sorted(&after.Servers), role.has) {
 			return failure(reasonUnsuitable, "%s is the last one that %s", resource{"server", next.GetMeta().GetName()}, role.what)
 		}
 	}
-	if !next.GetNoStore() {
+	if record.HasRole(next, record.RoleStore) {
 		return nil
 	}
 	for v := range st.VolumesOn(next.GetMeta().GetId()) {

@@ -129,7 +129,7 @@ func asBefore(asked *argonv1.NetworkInterface, place int, had []*argonv1.Network
 func reaches(st *catalog.State, m *argonv1.Machine) error {
 	s := st.Servers.Get(m.GetAssignment().GetServerId())
 	is, on := resource{"machine", m.GetMeta().GetName()}, s.GetMeta().GetName()
-	if record.InNetwork(m) && !s.GetNetworks() {
+	if record.InNetwork(m) && !record.HasCapability(s, record.CapNetworks) {
 		return failure(reasonUnsuitable, "%s runs on server %s, which can't have networks: see that server's log, or migrate the machine first", is, on)
 	}
 	for _, n := range m.GetSpec().GetNetworks() {

@@ -61,7 +61,7 @@ func setStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) err
 		for _, d := range s.GetDisks() {
 			classes[d.GetClass()] = true
 		}
-		if !s.GetWitness() && !s.GetNoStore() && record.MayHold(s, want) && record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.Takes(d, want) }) {
+		if record.HasRole(s, record.RoleStore) && record.MayHold(s, want) && record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.Takes(d, want) }) {
 			suit++
 		}
 	}

@@ -136,7 +136,7 @@ func (p *Parts) planCopy(st *catalog.State, txn *catalog.Txn, req *argonv1.CopyM
 		return nil, exists("machine", name)
 	}
 	m := &argonv1.Machine{
-		Meta:       &argonv1.Meta{Id: catalog.NewID(), Name: name, Labels: source.GetMeta().GetLabels()},
+		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, Labels: source.GetMeta().GetLabels()}, Kind: record.KindVM,
 		Spec:       proto.CloneOf(source.GetSpec()),
 		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
 		Assignment: &argonv1.Assignment{},

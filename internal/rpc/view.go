@@ -47,7 +47,7 @@ func serverView(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 	for m := range st.MachinesOn(id) {
 		switch {
 		case m.GetAssignment().GetServerId() != id:
-		case m.GetInstanceOf() != nil:
+		case record.IsContainer(m):
 			v.Instances++
 		default:
 			v.Machines++
@@ -257,7 +257,7 @@ func catalogWarnings(c *argonv1.CatalogUsage) []string {
 func processorWarnings(st *catalog.State) []string {
 	set, newest := record.ProcessorSet(st.Cluster.GetSettings()), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
 	hosts := slices.DeleteFunc(sorted(&st.Servers), func(s *argonv1.Server) bool {
-		return s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM || s.GetNoCompute()
+		return s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM || record.LacksRole(s, record.RoleCompute)
 	})
 	below := func(level argonv1.CpuLevel) string {
 		var names []string
@@ -382,7 +382,7 @@ func onlyServer(v *argonv1.Volume) string {
 func countWorkloads(res *argonv1.StatusResponse, st *catalog.State) {
 	for m := range st.Machines.Values() {
 		total, running := &res.MachinesTotal, &res.MachinesRunning
-		if m.GetInstanceOf() != nil {
+		if record.IsContainer(m) {
 			total, running = &res.InstancesTotal, &res.InstancesRunning
 		}
 		*total++

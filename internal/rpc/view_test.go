@@ -6,12 +6,13 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func servers(alive ...string) *catalog.State {
 	st := catalog.NewState()
 	for _, id := range []string{"a", "b", "c"} {
-		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER})
+		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles(), VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER})
 	}
 	for _, id := range alive {
 		st.Leases.Put(id, &argonv1.Lease{})
@@ -132,7 +133,8 @@ func TestProcessorWarnings(t *testing.T) {
 		for s := range st.Servers.Values() {
 			s.Acceleration, s.CpuLevel = argonv1.Acceleration_ACCELERATION_KVM, v3
 		}
-		st.Servers.Get("c").CpuLevel, st.Servers.Get("c").NoCompute = c.c, c.idle
+		st.Servers.Get("c").CpuLevel = c.c
+		record.SetRole(st.Servers.Get("c"), record.RoleCompute, !c.idle)
 		if got := strings.Join(warnings(st), "\n"); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}

@@ -25,7 +25,7 @@ func (s volumeService) TrustVolume(ctx context.Context, req *connect.Request[arg
 func planTrust(st *catalog.State, v *argonv1.Volume) error {
 	is := resource{"volume", v.GetMeta().GetName()}
 	for _, m := range []*argonv1.Machine{userOf(st, v), st.Machines.Get(v.GetAttachment().GetMachineId())} {
-		if m != nil && m.GetInstanceOf() == nil {
+		if m != nil && !record.IsContainer(m) {
 			return failure(reasonInUse, "trust %s: machine %s can write to it; detach the volume first", is, m.GetMeta().GetName())
 		}
 	}

@@ -154,7 +154,7 @@ func (w *World) admit(ctx context.Context, token string, n int) (*argonv1.Server
 		return nil, err
 	}
 	candidate := madeServer(&argonv1.Meta{Name: ID("s", n)}, n, w.opts.Servers)
-	candidate.NoVote = w.opts.Confined
+	record.SetRole(candidate, record.RoleVote, !w.opts.Confined)
 	res, err := w.firstVoter().member.Admit(ctx, &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: candidate})
 	return res.GetServer(), err
 }

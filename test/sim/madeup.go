@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // What each server of a made-up cluster has on average.
@@ -57,7 +58,7 @@ func MadeUp(servers, networkSize int) *catalog.State {
 	for m := range servers * MachinesEach {
 		on := ID("s", m%servers)
 		st.Machines.Put(ID("m", m), &argonv1.Machine{
-			Meta: meta("m", m),
+			Meta: meta("m", m), Kind: record.KindVM,
 			Spec: &argonv1.MachineSpec{
 				Cpus: 1, MemoryBytes: 4 << 30, VolumeIds: []string{ID("v", m)},
 				Networks: []*argonv1.NetworkInterface{{
@@ -76,7 +77,7 @@ func MadeUp(servers, networkSize int) *catalog.State {
 // madeServer is the s-th of so many.
 func madeServer(meta *argonv1.Meta, s, servers int) *argonv1.Server {
 	return &argonv1.Server{
-		Meta: meta, Networks: true, Renewals: true, Zone: fmt.Sprintf("rack-%d", s/RackOf(servers)),
+		Meta: meta, Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapNetworks}, Zone: fmt.Sprintf("rack-%d", s/RackOf(servers)),
 		Address: netip.AddrFrom4([4]byte{127, 10, byte(s >> 8), byte(s)}).String(), ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
 		Capacity: &argonv1.Resources{Cpus: 64, MemoryBytes: 256 << 30, DiskBytes: 16 << 40},
 	}

@@ -19,6 +19,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 )
@@ -116,7 +117,7 @@ func (w *World) begin(ctx context.Context) error {
 	step("voters")
 	st := MadeUp(w.opts.Servers, networkSize)
 	for i := catalog.RelaysWanted(w.opts.Servers + w.opts.Voters); i < w.opts.Servers; i++ {
-		st.Servers.Get(ID("s", i)).NoVote = w.opts.Confined
+		record.SetRole(st.Servers.Get(ID("s", i)), record.RoleVote, !w.opts.Confined)
 	}
 	if err := fill(ctx, w.store(), st); err != nil {
 		return err

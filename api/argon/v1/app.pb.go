@@ -79,7 +79,7 @@ func (OnUpdateFailure) EnumDescriptor() ([]byte, []int) {
 }
 
 // Program is software of which the cluster keeps copies running. Each copy has a record
-// of its own, as machines have: see Machine.copy_of.
+// of its own, as machines have: see Machine.instance_of.
 type App struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Meta  *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
@@ -92,7 +92,7 @@ type App struct {
 	History []*AppRevision `protobuf:"bytes,5,rep,name=history,proto3" json:"history,omitempty"`
 	// Why it is not as wanted; one line.
 	Problem string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
-	// A rolling update is in progress. ProgramSpec.on_update_failure decides what happens if it fails.
+	// A rolling update is in progress. AppSpec.on_update_failure decides what happens if it fails.
 	Updating bool `protobuf:"varint,7,opt,name=updating,proto3" json:"updating,omitempty"`
 	// Of a job: how often it was begun, when that was last, and when all tasks had ended.
 	Run        uint32                 `protobuf:"varint,8,opt,name=run,proto3" json:"run,omitempty"`
@@ -221,7 +221,7 @@ func (x *App) GetUpdatePaused() bool {
 	return false
 }
 
-// ProgramSpec is what a program is, as whoever runs it wants it.
+// AppSpec is what a program is, as whoever runs it wants it.
 type AppSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// How many copies run. 0 for a new program: 1.
@@ -467,10 +467,10 @@ func (x *Job) GetReplace() bool {
 	return false
 }
 
-// ProgramVolume is a volume that a copy has mounted.
+// AppVolume is a volume that a copy has mounted.
 type AppVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "{copy}" in it stands for the copy's number: then each has one of its own.
+	// "{instance}" in it stands for the copy's number: then each has one of its own.
 	Name     string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Path     string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	ReadOnly bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
@@ -573,7 +573,7 @@ func (x *AppVolume) GetStorage() *Storage {
 	return nil
 }
 
-// ProgramRevision is what a program was.
+// AppRevision is what a program was.
 type AppRevision struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision uint32                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`

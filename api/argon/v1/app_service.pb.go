@@ -645,7 +645,7 @@ func (x *WatchAppResponse) GetApp() *AppView {
 type SetAppRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// All of it, as GetProgram showed it but for what is to be another. Absent: it stays.
+	// All of it, as GetApp showed it but for what is to be another. Absent: it stays.
 	Spec *AppSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// As in meta.revision when it was read: refused if somebody has changed it since.
 	// 0: whatever it is now.
@@ -780,7 +780,7 @@ type RollBackAppRequest struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// One of its history; 0: the last.
 	To uint32 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`
-	// As in SetProgramRequest.
+	// As in SetAppRequest.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -884,7 +884,7 @@ func (x *RollBackAppResponse) GetApp() *AppView {
 type StartAppRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// As in SetProgramRequest.
+	// As in SetAppRequest.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -981,7 +981,7 @@ func (x *StartAppResponse) GetApp() *AppView {
 type StopAppRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// As in SetProgramRequest.
+	// As in SetAppRequest.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1078,7 +1078,7 @@ func (x *StopAppResponse) GetApp() *AppView {
 type RestartAppRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// As in SetProgramRequest.
+	// As in SetAppRequest.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1177,7 +1177,7 @@ type RemoveAppRequest struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Also when it is wanted running.
 	Force bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
-	// As in SetProgramRequest.
+	// As in SetAppRequest.
 	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The removal is refused with ERROR_REASON_WOULD_LOSE_DATA if it would destroy anything
 	// that is not listed here. ErrorDetail.losses has the entries.
@@ -1396,7 +1396,7 @@ func (x *ReadAppLogRequest) GetBookmark() bool {
 	return false
 }
 
-// ReadProgramLogResponse is one line, or why there are none of a copy.
+// ReadAppLogResponse is one line, or why there are none of a copy.
 type ReadAppLogResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Instance uint32                 `protobuf:"varint,1,opt,name=instance,proto3" json:"instance,omitempty"`

@@ -98,7 +98,7 @@ type Cluster struct {
 	// one that it was part of the cluster.
 	FormerCaCertificatesPem []string `protobuf:"bytes,8,rep,name=former_ca_certificates_pem,json=formerCaCertificatesPem,proto3" json:"former_ca_certificates_pem,omitempty"`
 	// Each authority's key but the first one's, as certified by the authority before
-	// it, also of the same incarnation (authority_change): what proves to servers of an earlier incarnation that there is a later one.
+	// it, also of the same incarnation (ca_rotation): what proves to servers of an earlier incarnation that there is a later one.
 	SuccessionCertificatesPem []string `protobuf:"bytes,9,rep,name=succession_certificates_pem,json=successionCertificatesPem,proto3" json:"succession_certificates_pem,omitempty"`
 	// The etcd that programs' keys are in, apart from these records. Absent: no program has
 	// wanted it yet.
@@ -281,7 +281,7 @@ func (x *Cluster) GetRelayIds() []string {
 	return nil
 }
 
-// AuthorityChange is a time in which two authorities are trusted.
+// CaRotation is a time in which two authorities are trusted.
 type CaRotation struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Started *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=started,proto3" json:"started,omitempty"`
@@ -397,7 +397,7 @@ func (x *AppEtcd) GetMembers() []*AppEtcdMember {
 	return nil
 }
 
-// KeysMember is a voter that has the programs' keys, too.
+// AppEtcdMember is a voter that has the programs' keys, too.
 type AppEtcdMember struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	ServerId string                 `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`

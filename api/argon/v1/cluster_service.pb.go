@@ -141,7 +141,7 @@ func (SurvivabilityLimit) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{1}
 }
 
-// CatalogLoad says how much room the catalog has.
+// CatalogUsage says how much room the catalog has.
 type CatalogUsage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// What is in it, with what its history takes.

@@ -288,7 +288,7 @@ func (x *FirewallRuleSpec) GetPorts() []*PortRange {
 	return nil
 }
 
-// FirewallParty is somebody whom a rule names.
+// FirewallPeer is somebody whom a rule names.
 type FirewallPeer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Kind:

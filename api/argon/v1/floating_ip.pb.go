@@ -76,7 +76,7 @@ func (x *FloatingIP) GetSpec() *FloatingIPSpec {
 	return nil
 }
 
-// AddressSpec is what an address is, as whoever made it wants it.
+// FloatingIPSpec is what an address is, as whoever made it wants it.
 type FloatingIPSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The network outside that it is of (Lan): there the server that the machine runs on
@@ -140,7 +140,7 @@ func (x *FloatingIPSpec) GetTo() *FloatingIPTarget {
 	return nil
 }
 
-// AddressTarget is what an address leads to.
+// FloatingIPTarget is what an address leads to.
 type FloatingIPTarget struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	MachineId string                 `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`

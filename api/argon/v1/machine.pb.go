@@ -25,6 +25,59 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// WorkloadKind is the way in which a workload is isolated from its server.
+type WorkloadKind int32
+
+const (
+	// Treated as a virtual machine.
+	WorkloadKind_WORKLOAD_KIND_UNSPECIFIED WorkloadKind = 0
+	// A virtual machine with its own kernel, including one that was built from an OCI image.
+	WorkloadKind_WORKLOAD_KIND_VIRTUAL_MACHINE WorkloadKind = 1
+	// A container that shares the server's kernel.
+	WorkloadKind_WORKLOAD_KIND_CONTAINER WorkloadKind = 2
+)
+
+// Enum value maps for WorkloadKind.
+var (
+	WorkloadKind_name = map[int32]string{
+		0: "WORKLOAD_KIND_UNSPECIFIED",
+		1: "WORKLOAD_KIND_VIRTUAL_MACHINE",
+		2: "WORKLOAD_KIND_CONTAINER",
+	}
+	WorkloadKind_value = map[string]int32{
+		"WORKLOAD_KIND_UNSPECIFIED":     0,
+		"WORKLOAD_KIND_VIRTUAL_MACHINE": 1,
+		"WORKLOAD_KIND_CONTAINER":       2,
+	}
+)
+
+func (x WorkloadKind) Enum() *WorkloadKind {
+	p := new(WorkloadKind)
+	*p = x
+	return p
+}
+
+func (x WorkloadKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (WorkloadKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_machine_proto_enumTypes[0].Descriptor()
+}
+
+func (WorkloadKind) Type() protoreflect.EnumType {
+	return &file_argon_v1_machine_proto_enumTypes[0]
+}
+
+func (x WorkloadKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use WorkloadKind.Descriptor instead.
+func (WorkloadKind) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{0}
+}
+
 type VideoModel int32
 
 const (
@@ -64,11 +117,11 @@ func (x VideoModel) String() string {
 }
 
 func (VideoModel) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[0].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[1].Descriptor()
 }
 
 func (VideoModel) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[0]
+	return &file_argon_v1_machine_proto_enumTypes[1]
 }
 
 func (x VideoModel) Number() protoreflect.EnumNumber {
@@ -77,7 +130,7 @@ func (x VideoModel) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VideoModel.Descriptor instead.
 func (VideoModel) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{1}
 }
 
 type Keyboard int32
@@ -113,11 +166,11 @@ func (x Keyboard) String() string {
 }
 
 func (Keyboard) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[1].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[2].Descriptor()
 }
 
 func (Keyboard) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[1]
+	return &file_argon_v1_machine_proto_enumTypes[2]
 }
 
 func (x Keyboard) Number() protoreflect.EnumNumber {
@@ -126,7 +179,7 @@ func (x Keyboard) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Keyboard.Descriptor instead.
 func (Keyboard) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{2}
 }
 
 // Whether a guest has a TPM 2.0.
@@ -163,11 +216,11 @@ func (x Tpm) String() string {
 }
 
 func (Tpm) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[2].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[3].Descriptor()
 }
 
 func (Tpm) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[2]
+	return &file_argon_v1_machine_proto_enumTypes[3]
 }
 
 func (x Tpm) Number() protoreflect.EnumNumber {
@@ -176,7 +229,7 @@ func (x Tpm) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Tpm.Descriptor instead.
 func (Tpm) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{3}
 }
 
 // Whether its UEFI firmware starts only what Microsoft or the server's distribution has signed.
@@ -213,11 +266,11 @@ func (x SecureBoot) String() string {
 }
 
 func (SecureBoot) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[3].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[4].Descriptor()
 }
 
 func (SecureBoot) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[3]
+	return &file_argon_v1_machine_proto_enumTypes[4]
 }
 
 func (x SecureBoot) Number() protoreflect.EnumNumber {
@@ -226,7 +279,7 @@ func (x SecureBoot) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SecureBoot.Descriptor instead.
 func (SecureBoot) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
 }
 
 // Whether the hypervisor has a thread for each of its virtio disks.
@@ -263,11 +316,11 @@ func (x Iothreads) String() string {
 }
 
 func (Iothreads) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[4].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[5].Descriptor()
 }
 
 func (Iothreads) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[4]
+	return &file_argon_v1_machine_proto_enumTypes[5]
 }
 
 func (x Iothreads) Number() protoreflect.EnumNumber {
@@ -276,7 +329,7 @@ func (x Iothreads) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Iothreads.Descriptor instead.
 func (Iothreads) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
 }
 
 type Chipset int32
@@ -314,11 +367,11 @@ func (x Chipset) String() string {
 }
 
 func (Chipset) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[5].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[6].Descriptor()
 }
 
 func (Chipset) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[5]
+	return &file_argon_v1_machine_proto_enumTypes[6]
 }
 
 func (x Chipset) Number() protoreflect.EnumNumber {
@@ -327,7 +380,7 @@ func (x Chipset) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Chipset.Descriptor instead.
 func (Chipset) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
 }
 
 type DiskBus int32
@@ -373,11 +426,11 @@ func (x DiskBus) String() string {
 }
 
 func (DiskBus) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[6].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[7].Descriptor()
 }
 
 func (DiskBus) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[6]
+	return &file_argon_v1_machine_proto_enumTypes[7]
 }
 
 func (x DiskBus) Number() protoreflect.EnumNumber {
@@ -386,7 +439,7 @@ func (x DiskBus) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DiskBus.Descriptor instead.
 func (DiskBus) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
 }
 
 type NicModel int32
@@ -434,11 +487,11 @@ func (x NicModel) String() string {
 }
 
 func (NicModel) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[7].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[8].Descriptor()
 }
 
 func (NicModel) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[7]
+	return &file_argon_v1_machine_proto_enumTypes[8]
 }
 
 func (x NicModel) Number() protoreflect.EnumNumber {
@@ -447,7 +500,7 @@ func (x NicModel) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NicModel.Descriptor instead.
 func (NicModel) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
 }
 
 type Pointer int32
@@ -488,11 +541,11 @@ func (x Pointer) String() string {
 }
 
 func (Pointer) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[8].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[9].Descriptor()
 }
 
 func (Pointer) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[8]
+	return &file_argon_v1_machine_proto_enumTypes[9]
 }
 
 func (x Pointer) Number() protoreflect.EnumNumber {
@@ -501,7 +554,7 @@ func (x Pointer) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Pointer.Descriptor instead.
 func (Pointer) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
 }
 
 // What a guest's clock shows when it starts.
@@ -539,11 +592,11 @@ func (x Clock) String() string {
 }
 
 func (Clock) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[9].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[10].Descriptor()
 }
 
 func (Clock) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[9]
+	return &file_argon_v1_machine_proto_enumTypes[10]
 }
 
 func (x Clock) Number() protoreflect.EnumNumber {
@@ -552,7 +605,7 @@ func (x Clock) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Clock.Descriptor instead.
 func (Clock) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
 }
 
 type BootFrom int32
@@ -595,11 +648,11 @@ func (x BootFrom) String() string {
 }
 
 func (BootFrom) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[10].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[11].Descriptor()
 }
 
 func (BootFrom) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[10]
+	return &file_argon_v1_machine_proto_enumTypes[11]
 }
 
 func (x BootFrom) Number() protoreflect.EnumNumber {
@@ -608,7 +661,7 @@ func (x BootFrom) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BootFrom.Descriptor instead.
 func (BootFrom) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
 }
 
 // Priority says who runs first when servers are lost. Machines that need room stop those of a
@@ -650,11 +703,11 @@ func (x Priority) String() string {
 }
 
 func (Priority) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[11].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[12].Descriptor()
 }
 
 func (Priority) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[11]
+	return &file_argon_v1_machine_proto_enumTypes[12]
 }
 
 func (x Priority) Number() protoreflect.EnumNumber {
@@ -663,7 +716,7 @@ func (x Priority) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Priority.Descriptor instead.
 func (Priority) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
 }
 
 type RebalancePolicy int32
@@ -702,11 +755,11 @@ func (x RebalancePolicy) String() string {
 }
 
 func (RebalancePolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[12].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[13].Descriptor()
 }
 
 func (RebalancePolicy) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[12]
+	return &file_argon_v1_machine_proto_enumTypes[13]
 }
 
 func (x RebalancePolicy) Number() protoreflect.EnumNumber {
@@ -715,7 +768,7 @@ func (x RebalancePolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RebalancePolicy.Descriptor instead.
 func (RebalancePolicy) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
 }
 
 type Firmware int32
@@ -751,11 +804,11 @@ func (x Firmware) String() string {
 }
 
 func (Firmware) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[13].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[14].Descriptor()
 }
 
 func (Firmware) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[13]
+	return &file_argon_v1_machine_proto_enumTypes[14]
 }
 
 func (x Firmware) Number() protoreflect.EnumNumber {
@@ -764,10 +817,10 @@ func (x Firmware) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Firmware.Descriptor instead.
 func (Firmware) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
 }
 
-// OnLoss says what becomes of a machine whose server is lost.
+// FailoverPolicy says what becomes of a machine whose server is lost.
 type FailoverPolicy int32
 
 const (
@@ -805,11 +858,11 @@ func (x FailoverPolicy) String() string {
 }
 
 func (FailoverPolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[14].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[15].Descriptor()
 }
 
 func (FailoverPolicy) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[14]
+	return &file_argon_v1_machine_proto_enumTypes[15]
 }
 
 func (x FailoverPolicy) Number() protoreflect.EnumNumber {
@@ -818,7 +871,7 @@ func (x FailoverPolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FailoverPolicy.Descriptor instead.
 func (FailoverPolicy) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
 }
 
 type DesiredState int32
@@ -862,11 +915,11 @@ func (x DesiredState) String() string {
 }
 
 func (DesiredState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[15].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[16].Descriptor()
 }
 
 func (DesiredState) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[15]
+	return &file_argon_v1_machine_proto_enumTypes[16]
 }
 
 func (x DesiredState) Number() protoreflect.EnumNumber {
@@ -875,7 +928,7 @@ func (x DesiredState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DesiredState.Descriptor instead.
 func (DesiredState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
 }
 
 type MigrationPhase int32
@@ -913,11 +966,11 @@ func (x MigrationPhase) String() string {
 }
 
 func (MigrationPhase) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[16].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[17].Descriptor()
 }
 
 func (MigrationPhase) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[16]
+	return &file_argon_v1_machine_proto_enumTypes[17]
 }
 
 func (x MigrationPhase) Number() protoreflect.EnumNumber {
@@ -926,7 +979,7 @@ func (x MigrationPhase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MigrationPhase.Descriptor instead.
 func (MigrationPhase) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
 }
 
 type MachineState int32
@@ -987,11 +1040,11 @@ func (x MachineState) String() string {
 }
 
 func (MachineState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[17].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[18].Descriptor()
 }
 
 func (MachineState) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[17]
+	return &file_argon_v1_machine_proto_enumTypes[18]
 }
 
 func (x MachineState) Number() protoreflect.EnumNumber {
@@ -1000,7 +1053,7 @@ func (x MachineState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MachineState.Descriptor instead.
 func (MachineState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
 }
 
 // Machine is a virtual machine. The catalog sees to it that all of its parts
@@ -1020,7 +1073,9 @@ type Machine struct {
 	ClonedFrom string `protobuf:"bytes,6,opt,name=cloned_from,json=clonedFrom,proto3" json:"cloned_from,omitempty"`
 	// The program that it is a copy of: then it is no machine, but a container of its
 	// server's. Where it is placed, what it has and what becomes of it is the same.
-	InstanceOf    *InstanceOf `protobuf:"bytes,7,opt,name=instance_of,json=instanceOf,proto3" json:"instance_of,omitempty"`
+	InstanceOf *InstanceOf `protobuf:"bytes,7,opt,name=instance_of,json=instanceOf,proto3" json:"instance_of,omitempty"`
+	// The kind of workload, which selects the hypervisor driver. It never changes.
+	Kind          WorkloadKind `protobuf:"varint,8,opt,name=kind,proto3,enum=argon.v1.WorkloadKind" json:"kind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1104,7 +1159,14 @@ func (x *Machine) GetInstanceOf() *InstanceOf {
 	return nil
 }
 
-// CopyOf says which copy of which program something is.
+func (x *Machine) GetKind() WorkloadKind {
+	if x != nil {
+		return x.Kind
+	}
+	return WorkloadKind_WORKLOAD_KIND_UNSPECIFIED
+}
+
+// InstanceOf says which copy of which program something is.
 type InstanceOf struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	AppId string                 `protobuf:"bytes,1,opt,name=app_id,json=appId,proto3" json:"app_id,omitempty"`
@@ -1212,7 +1274,7 @@ func (x *InstanceOf) GetResult() *TaskResult {
 	return nil
 }
 
-// TaskEnd is how a task of a job has ended.
+// TaskResult is how a task of a job has ended.
 type TaskResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// What it returned; 0 is well done.
@@ -1652,7 +1714,7 @@ type Container struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	ImageId string                 `protobuf:"bytes,1,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
 	// What is run, with its arguments; and only the arguments, if the image says what. In a
-	// program's, and in its environment, "{copy}" stands for the copy's number.
+	// program's, and in its environment, "{instance}" stands for the copy's number.
 	Command   []string `protobuf:"bytes,2,rep,name=command,proto3" json:"command,omitempty"`
 	Arguments []string `protobuf:"bytes,3,rep,name=arguments,proto3" json:"arguments,omitempty"`
 	// NAME=VALUE.
@@ -1670,7 +1732,7 @@ type Container struct {
 	// The signal that it gets when secrets in files say something else, such as SIGHUP; empty:
 	// it is replaced, as it is when those in variables do.
 	ReloadSignal string `protobuf:"bytes,11,opt,name=reload_signal,json=reloadSignal,proto3" json:"reload_signal,omitempty"`
-	// It has a terminal, which people can use (ExecInProgram without a command).
+	// It has a terminal, which people can use (ExecInApp without a command).
 	Terminal bool `protobuf:"varint,12,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	// The size of the writable layer, which holds all that the container writes outside its
 	// volumes. 0 means 1 GiB.
@@ -1678,7 +1740,7 @@ type Container struct {
 	// The maximum number of processes and threads. 0 means 2048.
 	PidsLimit uint32 `protobuf:"varint,41,opt,name=pids_limit,json=pidsLimit,proto3" json:"pids_limit,omitempty"`
 	// The name of the program whose messaging group (NATS account and streams) this program joins.
-	// That program must list this one in ProgramSpec.allow_share. Empty: a group of its own.
+	// That program must list this one in AppSpec.allow_messaging. Empty: a group of its own.
 	MessagingGroup string `protobuf:"bytes,13,opt,name=messaging_group,json=messagingGroup,proto3" json:"messaging_group,omitempty"`
 	// It is a bus, which keeps the messages of all programs: Argon's own program, without an
 	// image. Requests say how large its volume is, and leave the rest open.
@@ -1829,7 +1891,7 @@ func (x *Container) GetBus() bool {
 	return false
 }
 
-// SecretUse is a secret that a copy finds in a variable, or in a file that only its user
+// SecretRef is a secret that a copy finds in a variable, or in a file that only its user
 // reads.
 type SecretRef struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2245,7 +2307,7 @@ func (x *NetworkInterface) GetAddresses() []string {
 	return nil
 }
 
-// FirstBoot is what cloud-init reads in the guest (NoCloud). Kept whole, so
+// CloudInit is what cloud-init reads in the guest (NoCloud). Kept whole, so
 // that every server makes the same of it.
 type CloudInit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2660,7 +2722,7 @@ type Hardware struct {
 	// with "host"; then the name is that of its server's.
 	CpuLevel CpuLevel `protobuf:"varint,6,opt,name=cpu_level,json=cpuLevel,proto3,enum=argon.v1.CpuLevel" json:"cpu_level,omitempty"`
 	CpuName  string   `protobuf:"bytes,7,opt,name=cpu_name,json=cpuName,proto3" json:"cpu_name,omitempty"`
-	// The model that they are of (Settings.processor_model).
+	// The model that they are of (Settings.cpu_model).
 	CpuModel string `protobuf:"bytes,8,opt,name=cpu_model,json=cpuModel,proto3" json:"cpu_model,omitempty"`
 	// The drives that it was given for what was in them. They stay when they are empty.
 	CdDrive     bool `protobuf:"varint,9,opt,name=cd_drive,json=cdDrive,proto3" json:"cd_drive,omitempty"`
@@ -3556,7 +3618,7 @@ var File_argon_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbf\x02\n" +
+	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xeb\x02\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12&\n" +
@@ -3568,7 +3630,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\vcloned_from\x18\x06 \x01(\tR\n" +
 	"clonedFrom\x125\n" +
 	"\vinstance_of\x18\a \x01(\v2\x14.argon.v1.InstanceOfR\n" +
-	"instanceOf\"\xe2\x01\n" +
+	"instanceOf\x12*\n" +
+	"\x04kind\x18\b \x01(\x0e2\x16.argon.v1.WorkloadKindR\x04kind\"\xe2\x01\n" +
 	"\n" +
 	"InstanceOf\x12\x15\n" +
 	"\x06app_id\x18\x01 \x01(\tR\x05appId\x12\x10\n" +
@@ -3796,7 +3859,11 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tGuestInfo\x12\x1a\n" +
 	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x0e\n" +
 	"\x02os\x18\x02 \x01(\tR\x02os\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses*n\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses*m\n" +
+	"\fWorkloadKind\x12\x1d\n" +
+	"\x19WORKLOAD_KIND_UNSPECIFIED\x10\x00\x12!\n" +
+	"\x1dWORKLOAD_KIND_VIRTUAL_MACHINE\x10\x01\x12\x1b\n" +
+	"\x17WORKLOAD_KIND_CONTAINER\x10\x02*n\n" +
 	"\n" +
 	"VideoModel\x12\x1b\n" +
 	"\x17VIDEO_MODEL_UNSPECIFIED\x10\x00\x12\x13\n" +
@@ -3907,130 +3974,132 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 	return file_argon_v1_machine_proto_rawDescData
 }
 
-var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
+var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
 var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_argon_v1_machine_proto_goTypes = []any{
-	(VideoModel)(0),               // 0: argon.v1.VideoModel
-	(Keyboard)(0),                 // 1: argon.v1.Keyboard
-	(Tpm)(0),                      // 2: argon.v1.Tpm
-	(SecureBoot)(0),               // 3: argon.v1.SecureBoot
-	(Iothreads)(0),                // 4: argon.v1.Iothreads
-	(Chipset)(0),                  // 5: argon.v1.Chipset
-	(DiskBus)(0),                  // 6: argon.v1.DiskBus
-	(NicModel)(0),                 // 7: argon.v1.NicModel
-	(Pointer)(0),                  // 8: argon.v1.Pointer
-	(Clock)(0),                    // 9: argon.v1.Clock
-	(BootFrom)(0),                 // 10: argon.v1.BootFrom
-	(Priority)(0),                 // 11: argon.v1.Priority
-	(RebalancePolicy)(0),          // 12: argon.v1.RebalancePolicy
-	(Firmware)(0),                 // 13: argon.v1.Firmware
-	(FailoverPolicy)(0),           // 14: argon.v1.FailoverPolicy
-	(DesiredState)(0),             // 15: argon.v1.DesiredState
-	(MigrationPhase)(0),           // 16: argon.v1.MigrationPhase
-	(MachineState)(0),             // 17: argon.v1.MachineState
-	(*Machine)(nil),               // 18: argon.v1.Machine
-	(*InstanceOf)(nil),            // 19: argon.v1.InstanceOf
-	(*TaskResult)(nil),            // 20: argon.v1.TaskResult
-	(*MachineSpec)(nil),           // 21: argon.v1.MachineSpec
-	(*Model)(nil),                 // 22: argon.v1.Model
-	(*Container)(nil),             // 23: argon.v1.Container
-	(*SecretRef)(nil),             // 24: argon.v1.SecretRef
-	(*Mount)(nil),                 // 25: argon.v1.Mount
-	(*HealthCheck)(nil),           // 26: argon.v1.HealthCheck
-	(*Limits)(nil),                // 27: argon.v1.Limits
-	(*PublishedPort)(nil),         // 28: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),      // 29: argon.v1.NetworkInterface
-	(*CloudInit)(nil),             // 30: argon.v1.CloudInit
-	(*MachineRun)(nil),            // 31: argon.v1.MachineRun
-	(*Resume)(nil),                // 32: argon.v1.Resume
-	(*Assignment)(nil),            // 33: argon.v1.Assignment
-	(*Hardware)(nil),              // 34: argon.v1.Hardware
-	(*Device)(nil),                // 35: argon.v1.Device
-	(*Move)(nil),                  // 36: argon.v1.Move
-	(*Migration)(nil),             // 37: argon.v1.Migration
-	(*MigrationProgress)(nil),     // 38: argon.v1.MigrationProgress
-	(*MigrationReport)(nil),       // 39: argon.v1.MigrationReport
-	(*MachineStatus)(nil),         // 40: argon.v1.MachineStatus
-	(*DiskSize)(nil),              // 41: argon.v1.DiskSize
-	(*GuestInfo)(nil),             // 42: argon.v1.GuestInfo
-	(*Meta)(nil),                  // 43: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 44: google.protobuf.Timestamp
-	(Acceleration)(0),             // 45: argon.v1.Acceleration
-	(*durationpb.Duration)(nil),   // 46: google.protobuf.Duration
-	(CpuLevel)(0),                 // 47: argon.v1.CpuLevel
+	(WorkloadKind)(0),             // 0: argon.v1.WorkloadKind
+	(VideoModel)(0),               // 1: argon.v1.VideoModel
+	(Keyboard)(0),                 // 2: argon.v1.Keyboard
+	(Tpm)(0),                      // 3: argon.v1.Tpm
+	(SecureBoot)(0),               // 4: argon.v1.SecureBoot
+	(Iothreads)(0),                // 5: argon.v1.Iothreads
+	(Chipset)(0),                  // 6: argon.v1.Chipset
+	(DiskBus)(0),                  // 7: argon.v1.DiskBus
+	(NicModel)(0),                 // 8: argon.v1.NicModel
+	(Pointer)(0),                  // 9: argon.v1.Pointer
+	(Clock)(0),                    // 10: argon.v1.Clock
+	(BootFrom)(0),                 // 11: argon.v1.BootFrom
+	(Priority)(0),                 // 12: argon.v1.Priority
+	(RebalancePolicy)(0),          // 13: argon.v1.RebalancePolicy
+	(Firmware)(0),                 // 14: argon.v1.Firmware
+	(FailoverPolicy)(0),           // 15: argon.v1.FailoverPolicy
+	(DesiredState)(0),             // 16: argon.v1.DesiredState
+	(MigrationPhase)(0),           // 17: argon.v1.MigrationPhase
+	(MachineState)(0),             // 18: argon.v1.MachineState
+	(*Machine)(nil),               // 19: argon.v1.Machine
+	(*InstanceOf)(nil),            // 20: argon.v1.InstanceOf
+	(*TaskResult)(nil),            // 21: argon.v1.TaskResult
+	(*MachineSpec)(nil),           // 22: argon.v1.MachineSpec
+	(*Model)(nil),                 // 23: argon.v1.Model
+	(*Container)(nil),             // 24: argon.v1.Container
+	(*SecretRef)(nil),             // 25: argon.v1.SecretRef
+	(*Mount)(nil),                 // 26: argon.v1.Mount
+	(*HealthCheck)(nil),           // 27: argon.v1.HealthCheck
+	(*Limits)(nil),                // 28: argon.v1.Limits
+	(*PublishedPort)(nil),         // 29: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),      // 30: argon.v1.NetworkInterface
+	(*CloudInit)(nil),             // 31: argon.v1.CloudInit
+	(*MachineRun)(nil),            // 32: argon.v1.MachineRun
+	(*Resume)(nil),                // 33: argon.v1.Resume
+	(*Assignment)(nil),            // 34: argon.v1.Assignment
+	(*Hardware)(nil),              // 35: argon.v1.Hardware
+	(*Device)(nil),                // 36: argon.v1.Device
+	(*Move)(nil),                  // 37: argon.v1.Move
+	(*Migration)(nil),             // 38: argon.v1.Migration
+	(*MigrationProgress)(nil),     // 39: argon.v1.MigrationProgress
+	(*MigrationReport)(nil),       // 40: argon.v1.MigrationReport
+	(*MachineStatus)(nil),         // 41: argon.v1.MachineStatus
+	(*DiskSize)(nil),              // 42: argon.v1.DiskSize
+	(*GuestInfo)(nil),             // 43: argon.v1.GuestInfo
+	(*Meta)(nil),                  // 44: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 45: google.protobuf.Timestamp
+	(Acceleration)(0),             // 46: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 47: google.protobuf.Duration
+	(CpuLevel)(0),                 // 48: argon.v1.CpuLevel
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
-	43, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
-	21, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
-	31, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
-	33, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
-	40, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
-	19, // 5: argon.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
-	20, // 6: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
-	44, // 7: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
-	29, // 8: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
-	28, // 9: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	45, // 10: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
-	13, // 11: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
-	27, // 12: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
-	30, // 13: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
-	14, // 14: argon.v1.MachineSpec.on_loss:type_name -> argon.v1.FailoverPolicy
-	46, // 15: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
-	46, // 16: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
-	23, // 17: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
-	12, // 18: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
-	11, // 19: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
-	22, // 20: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
-	5,  // 21: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
-	6,  // 22: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
-	7,  // 23: argon.v1.Model.nic:type_name -> argon.v1.NicModel
-	8,  // 24: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
-	9,  // 25: argon.v1.Model.clock:type_name -> argon.v1.Clock
-	10, // 26: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
-	0,  // 27: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
-	1,  // 28: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
-	2,  // 29: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
-	3,  // 30: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
-	4,  // 31: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
-	25, // 32: argon.v1.Container.mounts:type_name -> argon.v1.Mount
-	26, // 33: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
-	24, // 34: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
-	46, // 35: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	15, // 36: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
-	32, // 37: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
-	10, // 38: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
-	36, // 39: argon.v1.Assignment.move:type_name -> argon.v1.Move
-	37, // 40: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
-	39, // 41: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	34, // 42: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
-	44, // 43: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
-	35, // 44: argon.v1.Hardware.disks:type_name -> argon.v1.Device
-	35, // 45: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	47, // 46: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
-	10, // 47: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	44, // 48: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
-	16, // 49: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	44, // 50: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	44, // 51: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
-	38, // 52: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	46, // 53: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	44, // 54: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	44, // 55: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
-	38, // 56: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	46, // 57: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	44, // 58: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	44, // 59: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	44, // 60: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
-	17, // 61: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	44, // 62: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	45, // 63: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	42, // 64: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	41, // 65: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	66, // [66:66] is the sub-list for method output_type
-	66, // [66:66] is the sub-list for method input_type
-	66, // [66:66] is the sub-list for extension type_name
-	66, // [66:66] is the sub-list for extension extendee
-	0,  // [0:66] is the sub-list for field type_name
+	44, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
+	22, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
+	32, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
+	34, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
+	41, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
+	20, // 5: argon.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
+	0,  // 6: argon.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
+	21, // 7: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
+	45, // 8: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
+	30, // 9: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
+	29, // 10: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
+	46, // 11: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	14, // 12: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
+	28, // 13: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
+	31, // 14: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
+	15, // 15: argon.v1.MachineSpec.on_loss:type_name -> argon.v1.FailoverPolicy
+	47, // 16: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
+	47, // 17: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	24, // 18: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
+	13, // 19: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
+	12, // 20: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
+	23, // 21: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
+	6,  // 22: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
+	7,  // 23: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
+	8,  // 24: argon.v1.Model.nic:type_name -> argon.v1.NicModel
+	9,  // 25: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
+	10, // 26: argon.v1.Model.clock:type_name -> argon.v1.Clock
+	11, // 27: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
+	1,  // 28: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
+	2,  // 29: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
+	3,  // 30: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
+	4,  // 31: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
+	5,  // 32: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
+	26, // 33: argon.v1.Container.mounts:type_name -> argon.v1.Mount
+	27, // 34: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
+	25, // 35: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
+	47, // 36: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	16, // 37: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
+	33, // 38: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
+	11, // 39: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
+	37, // 40: argon.v1.Assignment.move:type_name -> argon.v1.Move
+	38, // 41: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
+	40, // 42: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
+	35, // 43: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
+	45, // 44: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	36, // 45: argon.v1.Hardware.disks:type_name -> argon.v1.Device
+	36, // 46: argon.v1.Hardware.networks:type_name -> argon.v1.Device
+	48, // 47: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
+	11, // 48: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
+	45, // 49: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
+	17, // 50: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
+	45, // 51: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	45, // 52: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	39, // 53: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
+	47, // 54: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	45, // 55: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	45, // 56: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	39, // 57: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
+	47, // 58: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	45, // 59: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	45, // 60: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	45, // 61: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	18, // 62: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	45, // 63: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	46, // 64: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	43, // 65: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	42, // 66: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	67, // [67:67] is the sub-list for method output_type
+	67, // [67:67] is the sub-list for method input_type
+	67, // [67:67] is the sub-list for extension type_name
+	67, // [67:67] is the sub-list for extension extendee
+	0,  // [0:67] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }
@@ -4045,7 +4114,7 @@ func file_argon_v1_machine_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_proto_rawDesc), len(file_argon_v1_machine_proto_rawDesc)),
-			NumEnums:      18,
+			NumEnums:      19,
 			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   0,

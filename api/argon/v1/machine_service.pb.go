@@ -1339,7 +1339,7 @@ type SetMachineRequest struct {
 	// "limits.disk_iops" ... What is not named stays as it is.
 	Spec *MachineSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// Disks, ports and the first boot are not changed by it, but below and by
-	// SetFirstBoot.
+	// SetCloudInit.
 	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,3,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
 	// What it is called from now on; its volumes keep their names.
 	NewName string `protobuf:"bytes,4,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`

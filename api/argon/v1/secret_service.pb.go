@@ -618,7 +618,7 @@ type FetchSecretValueRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The machine that uses the secret.
 	MachineId string `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
-	// The secret's name and version, as in the machine's SecretUse.
+	// The secret's name and version, as in the machine's SecretRef.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Version       uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -25,6 +25,66 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Capability is an optional feature that depends on a server's host.
+type Capability int32
+
+const (
+	Capability_CAPABILITY_UNSPECIFIED Capability = 0
+	// The server can connect workloads to overlay and bridged networks.
+	Capability_CAPABILITY_NETWORKS Capability = 1
+	// The server can connect workloads to VLANs.
+	Capability_CAPABILITY_VLANS Capability = 2
+	// The server can run containers, and therefore app instances.
+	Capability_CAPABILITY_CONTAINERS Capability = 3
+	// The server can give a virtual machine a TPM.
+	Capability_CAPABILITY_TPM Capability = 4
+)
+
+// Enum value maps for Capability.
+var (
+	Capability_name = map[int32]string{
+		0: "CAPABILITY_UNSPECIFIED",
+		1: "CAPABILITY_NETWORKS",
+		2: "CAPABILITY_VLANS",
+		3: "CAPABILITY_CONTAINERS",
+		4: "CAPABILITY_TPM",
+	}
+	Capability_value = map[string]int32{
+		"CAPABILITY_UNSPECIFIED": 0,
+		"CAPABILITY_NETWORKS":    1,
+		"CAPABILITY_VLANS":       2,
+		"CAPABILITY_CONTAINERS":  3,
+		"CAPABILITY_TPM":         4,
+	}
+)
+
+func (x Capability) Enum() *Capability {
+	p := new(Capability)
+	*p = x
+	return p
+}
+
+func (x Capability) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Capability) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_server_proto_enumTypes[0].Descriptor()
+}
+
+func (Capability) Type() protoreflect.EnumType {
+	return &file_argon_v1_server_proto_enumTypes[0]
+}
+
+func (x Capability) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Capability.Descriptor instead.
+func (Capability) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{0}
+}
+
 // What a server is for.
 type Role int32
 
@@ -65,11 +125,11 @@ func (x Role) String() string {
 }
 
 func (Role) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[0].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[1].Descriptor()
 }
 
 func (Role) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[0]
+	return &file_argon_v1_server_proto_enumTypes[1]
 }
 
 func (x Role) Number() protoreflect.EnumNumber {
@@ -78,7 +138,7 @@ func (x Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Role.Descriptor instead.
 func (Role) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{1}
 }
 
 // A server's place in etcd.
@@ -120,11 +180,11 @@ func (x VoterRole) String() string {
 }
 
 func (VoterRole) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[1].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[2].Descriptor()
 }
 
 func (VoterRole) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[1]
+	return &file_argon_v1_server_proto_enumTypes[2]
 }
 
 func (x VoterRole) Number() protoreflect.EnumNumber {
@@ -133,7 +193,7 @@ func (x VoterRole) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VoterRole.Descriptor instead.
 func (VoterRole) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
 }
 
 // Processor is what a guest's processors can do: all of its server's, or what all of a time can (the
@@ -183,11 +243,11 @@ func (x CpuLevel) String() string {
 }
 
 func (CpuLevel) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[2].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[3].Descriptor()
 }
 
 func (CpuLevel) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[2]
+	return &file_argon_v1_server_proto_enumTypes[3]
 }
 
 func (x CpuLevel) Number() protoreflect.EnumNumber {
@@ -196,7 +256,7 @@ func (x CpuLevel) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CpuLevel.Descriptor instead.
 func (CpuLevel) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{3}
 }
 
 // Acceleration says how a guest's processors are made.
@@ -239,11 +299,11 @@ func (x Acceleration) String() string {
 }
 
 func (Acceleration) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[3].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[4].Descriptor()
 }
 
 func (Acceleration) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[3]
+	return &file_argon_v1_server_proto_enumTypes[4]
 }
 
 func (x Acceleration) Number() protoreflect.EnumNumber {
@@ -252,7 +312,7 @@ func (x Acceleration) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Acceleration.Descriptor instead.
 func (Acceleration) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{4}
 }
 
 type Server struct {
@@ -299,42 +359,22 @@ type Server struct {
 	ClosedPorts []*ClosedPort `protobuf:"bytes,24,rep,name=closed_ports,json=closedPorts,proto3" json:"closed_ports,omitempty"`
 	// Why its catalog has little room to live on, in one line; empty: it has.
 	DirectoryProblem string `protobuf:"bytes,25,opt,name=directory_problem,json=directoryProblem,proto3" json:"directory_problem,omitempty"`
-	// It can have machines that are in networks. Servers that know of none never say so. Of
-	// one that joins: it knows of networks.
-	Networks bool `protobuf:"varint,26,opt,name=networks,proto3" json:"networks,omitempty"`
 	// The bridges of its host that machines can be connected to (Lan.bridge), by name.
 	Bridges []string `protobuf:"bytes,27,rep,name=bridges,proto3" json:"bridges,omitempty"`
-	// It knows of addresses that follow machines, and answers for them.
-	FloatingIps bool `protobuf:"varint,28,opt,name=floating_ips,json=floatingIps,proto3" json:"floating_ips,omitempty"`
-	// It holds machines in networks to the firewall's rules. Servers that know of none never
-	// say so.
-	Firewall bool `protobuf:"varint,30,opt,name=firewall,proto3" json:"firewall,omitempty"`
 	// By what it encrypts what it sends to others for networks; absent: it can't.
 	Encryption *Encryption `protobuf:"bytes,31,opt,name=encryption,proto3" json:"encryption,omitempty"`
 	// The network cards of its host that Argon can make bridges for (Lan.card).
 	Nics []*HostNic `protobuf:"bytes,34,rep,name=nics,proto3" json:"nics,omitempty"`
-	// It can have VLANs (Lan.vlan).
-	Vlans bool `protobuf:"varint,35,opt,name=vlans,proto3" json:"vlans,omitempty"`
 	// Where others reach its data port, by a link of its own; empty: at its address. They use
 	// that, too, while this one does not answer.
 	DataAddress string `protobuf:"bytes,36,opt,name=data_address,json=dataAddress,proto3" json:"data_address,omitempty"`
 	// All addresses of its host that others may reach, with their subnets, such as
 	// "192.0.2.11/24": nobody else can have them.
 	HostAddresses []string `protobuf:"bytes,37,rep,name=host_addresses,json=hostAddresses,proto3" json:"host_addresses,omitempty"`
-	// It can run copies of programs.
-	Apps bool `protobuf:"varint,38,opt,name=apps,proto3" json:"apps,omitempty"`
 	// The newest secret encryption key that it has fetched. A confined server fetches none.
 	SecretKeyId string `protobuf:"bytes,50,opt,name=secret_key_id,json=secretKeyId,proto3" json:"secret_key_id,omitempty"`
-	// What it is not for, though it could: running machines and programs, keeping volumes and
-	// images, and voting.
-	NoCompute bool `protobuf:"varint,39,opt,name=no_compute,json=noCompute,proto3" json:"no_compute,omitempty"`
-	NoStore   bool `protobuf:"varint,40,opt,name=no_store,json=noStore,proto3" json:"no_store,omitempty"`
-	NoVote    bool `protobuf:"varint,41,opt,name=no_vote,json=noVote,proto3" json:"no_vote,omitempty"`
 	// How busy its processors were in the last minutes, in hundredths of all of them.
 	BusyPercent uint32 `protobuf:"varint,42,opt,name=busy_percent,json=busyPercent,proto3" json:"busy_percent,omitempty"`
-	// It knows a server by a renewed certificate, too. Servers that don't never say so, and
-	// nobody renews a certificate while there is one.
-	Renewals bool `protobuf:"varint,51,opt,name=renewals,proto3" json:"renewals,omitempty"`
 	// The authorities that it trusts, the present one first, and the one that signed its
 	// certificate: each the beginning of a SHA-256 of the certificate in PEM, hex.
 	TrustedCas []string `protobuf:"bytes,52,rep,name=trusted_cas,json=trustedCas,proto3" json:"trusted_cas,omitempty"`
@@ -342,8 +382,12 @@ type Server struct {
 	// The highest level that its processors have, and what they are called.
 	CpuLevel CpuLevel `protobuf:"varint,54,opt,name=cpu_level,json=cpuLevel,proto3,enum=argon.v1.CpuLevel" json:"cpu_level,omitempty"`
 	CpuName  string   `protobuf:"bytes,55,opt,name=cpu_name,json=cpuName,proto3" json:"cpu_name,omitempty"`
-	// It can give machines a TPM.
-	Tpm           bool `protobuf:"varint,56,opt,name=tpm,proto3" json:"tpm,omitempty"`
+	// The roles that an operator has given the server. The list is explicit: an empty list grants
+	// no role. A server without ROLE_VOTE is confined. A witness has at most ROLE_VOTE.
+	Roles []Role `protobuf:"varint,57,rep,packed,name=roles,proto3,enum=argon.v1.Role" json:"roles,omitempty"`
+	// The optional features that the server's host supports, as reported by the server itself.
+	// Capabilities affect placement and never grant a permission.
+	Capabilities  []Capability `protobuf:"varint,58,rep,packed,name=capabilities,proto3,enum=argon.v1.Capability" json:"capabilities,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -553,32 +597,11 @@ func (x *Server) GetDirectoryProblem() string {
 	return ""
 }
 
-func (x *Server) GetNetworks() bool {
-	if x != nil {
-		return x.Networks
-	}
-	return false
-}
-
 func (x *Server) GetBridges() []string {
 	if x != nil {
 		return x.Bridges
 	}
 	return nil
-}
-
-func (x *Server) GetFloatingIps() bool {
-	if x != nil {
-		return x.FloatingIps
-	}
-	return false
-}
-
-func (x *Server) GetFirewall() bool {
-	if x != nil {
-		return x.Firewall
-	}
-	return false
 }
 
 func (x *Server) GetEncryption() *Encryption {
@@ -595,13 +618,6 @@ func (x *Server) GetNics() []*HostNic {
 	return nil
 }
 
-func (x *Server) GetVlans() bool {
-	if x != nil {
-		return x.Vlans
-	}
-	return false
-}
-
 func (x *Server) GetDataAddress() string {
 	if x != nil {
 		return x.DataAddress
@@ -616,13 +632,6 @@ func (x *Server) GetHostAddresses() []string {
 	return nil
 }
 
-func (x *Server) GetApps() bool {
-	if x != nil {
-		return x.Apps
-	}
-	return false
-}
-
 func (x *Server) GetSecretKeyId() string {
 	if x != nil {
 		return x.SecretKeyId
@@ -630,39 +639,11 @@ func (x *Server) GetSecretKeyId() string {
 	return ""
 }
 
-func (x *Server) GetNoCompute() bool {
-	if x != nil {
-		return x.NoCompute
-	}
-	return false
-}
-
-func (x *Server) GetNoStore() bool {
-	if x != nil {
-		return x.NoStore
-	}
-	return false
-}
-
-func (x *Server) GetNoVote() bool {
-	if x != nil {
-		return x.NoVote
-	}
-	return false
-}
-
 func (x *Server) GetBusyPercent() uint32 {
 	if x != nil {
 		return x.BusyPercent
 	}
 	return 0
-}
-
-func (x *Server) GetRenewals() bool {
-	if x != nil {
-		return x.Renewals
-	}
-	return false
 }
 
 func (x *Server) GetTrustedCas() []string {
@@ -693,14 +674,21 @@ func (x *Server) GetCpuName() string {
 	return ""
 }
 
-func (x *Server) GetTpm() bool {
+func (x *Server) GetRoles() []Role {
 	if x != nil {
-		return x.Tpm
+		return x.Roles
 	}
-	return false
+	return nil
 }
 
-// NetworkCard is one of a server's host.
+func (x *Server) GetCapabilities() []Capability {
+	if x != nil {
+		return x.Capabilities
+	}
+	return nil
+}
+
+// HostNic is one of a server's host.
 type HostNic struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1445,7 +1433,7 @@ var File_argon_v1_server_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfc\f\n" +
+	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x80\f\n" +
 	"\x06Server\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
@@ -1473,33 +1461,24 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x12no_outbound_reason\x18\x16 \x01(\tR\x10noOutboundReason\x12$\n" +
 	"\x05disks\x18\x17 \x03(\v2\x0e.argon.v1.DiskR\x05disks\x127\n" +
 	"\fclosed_ports\x18\x18 \x03(\v2\x14.argon.v1.ClosedPortR\vclosedPorts\x12+\n" +
-	"\x11directory_problem\x18\x19 \x01(\tR\x10directoryProblem\x12\x1a\n" +
-	"\bnetworks\x18\x1a \x01(\bR\bnetworks\x12\x18\n" +
-	"\abridges\x18\x1b \x03(\tR\abridges\x12!\n" +
-	"\ffloating_ips\x18\x1c \x01(\bR\vfloatingIps\x12\x1a\n" +
-	"\bfirewall\x18\x1e \x01(\bR\bfirewall\x124\n" +
+	"\x11directory_problem\x18\x19 \x01(\tR\x10directoryProblem\x12\x18\n" +
+	"\abridges\x18\x1b \x03(\tR\abridges\x124\n" +
 	"\n" +
 	"encryption\x18\x1f \x01(\v2\x14.argon.v1.EncryptionR\n" +
 	"encryption\x12%\n" +
-	"\x04nics\x18\" \x03(\v2\x11.argon.v1.HostNicR\x04nics\x12\x14\n" +
-	"\x05vlans\x18# \x01(\bR\x05vlans\x12!\n" +
+	"\x04nics\x18\" \x03(\v2\x11.argon.v1.HostNicR\x04nics\x12!\n" +
 	"\fdata_address\x18$ \x01(\tR\vdataAddress\x12%\n" +
-	"\x0ehost_addresses\x18% \x03(\tR\rhostAddresses\x12\x12\n" +
-	"\x04apps\x18& \x01(\bR\x04apps\x12\"\n" +
-	"\rsecret_key_id\x182 \x01(\tR\vsecretKeyId\x12\x1d\n" +
-	"\n" +
-	"no_compute\x18' \x01(\bR\tnoCompute\x12\x19\n" +
-	"\bno_store\x18( \x01(\bR\anoStore\x12\x17\n" +
-	"\ano_vote\x18) \x01(\bR\x06noVote\x12!\n" +
-	"\fbusy_percent\x18* \x01(\rR\vbusyPercent\x12\x1a\n" +
-	"\brenewals\x183 \x01(\bR\brenewals\x12\x1f\n" +
+	"\x0ehost_addresses\x18% \x03(\tR\rhostAddresses\x12\"\n" +
+	"\rsecret_key_id\x182 \x01(\tR\vsecretKeyId\x12!\n" +
+	"\fbusy_percent\x18* \x01(\rR\vbusyPercent\x12\x1f\n" +
 	"\vtrusted_cas\x184 \x03(\tR\n" +
 	"trustedCas\x12\x1d\n" +
 	"\n" +
 	"issuing_ca\x185 \x01(\tR\tissuingCa\x12/\n" +
 	"\tcpu_level\x186 \x01(\x0e2\x12.argon.v1.CpuLevelR\bcpuLevel\x12\x19\n" +
-	"\bcpu_name\x187 \x01(\tR\acpuName\x12\x10\n" +
-	"\x03tpm\x188 \x01(\bR\x03tpm\"I\n" +
+	"\bcpu_name\x187 \x01(\tR\acpuName\x12$\n" +
+	"\x05roles\x189 \x03(\x0e2\x0e.argon.v1.RoleR\x05roles\x128\n" +
+	"\fcapabilities\x18: \x03(\x0e2\x14.argon.v1.CapabilityR\fcapabilitiesJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"I\n" +
 	"\aHostNic\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03own\x18\x02 \x01(\bR\x03own\x12\x18\n" +
@@ -1567,7 +1546,14 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"cpuPercent\x12!\n" +
 	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x127\n" +
 	"\x18network_bytes_per_second\x18\x04 \x01(\x04R\x15networkBytesPerSecond\x127\n" +
-	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*M\n" +
+	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*\x86\x01\n" +
+	"\n" +
+	"Capability\x12\x1a\n" +
+	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13CAPABILITY_NETWORKS\x10\x01\x12\x14\n" +
+	"\x10CAPABILITY_VLANS\x10\x02\x12\x19\n" +
+	"\x15CAPABILITY_CONTAINERS\x10\x03\x12\x12\n" +
+	"\x0eCAPABILITY_TPM\x10\x04*M\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fROLE_COMPUTE\x10\x01\x12\x0e\n" +
@@ -1604,55 +1590,58 @@ func file_argon_v1_server_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_proto_rawDescData
 }
 
-var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
 var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_argon_v1_server_proto_goTypes = []any{
-	(Role)(0),                     // 0: argon.v1.Role
-	(VoterRole)(0),                // 1: argon.v1.VoterRole
-	(CpuLevel)(0),                 // 2: argon.v1.CpuLevel
-	(Acceleration)(0),             // 3: argon.v1.Acceleration
-	(*Server)(nil),                // 4: argon.v1.Server
-	(*HostNic)(nil),               // 5: argon.v1.HostNic
-	(*Encryption)(nil),            // 6: argon.v1.Encryption
-	(*Disk)(nil),                  // 7: argon.v1.Disk
-	(*DiskUsage)(nil),             // 8: argon.v1.DiskUsage
-	(*ClosedPort)(nil),            // 9: argon.v1.ClosedPort
-	(*Drain)(nil),                 // 10: argon.v1.Drain
-	(*Lease)(nil),                 // 11: argon.v1.Lease
-	(*Usage)(nil),                 // 12: argon.v1.Usage
-	(*WorkloadUsage)(nil),         // 13: argon.v1.WorkloadUsage
-	(*Meta)(nil),                  // 14: argon.v1.Meta
-	(*Resources)(nil),             // 15: argon.v1.Resources
-	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 17: google.protobuf.Duration
-	(*ReplicaUsage)(nil),          // 18: argon.v1.ReplicaUsage
+	(Capability)(0),               // 0: argon.v1.Capability
+	(Role)(0),                     // 1: argon.v1.Role
+	(VoterRole)(0),                // 2: argon.v1.VoterRole
+	(CpuLevel)(0),                 // 3: argon.v1.CpuLevel
+	(Acceleration)(0),             // 4: argon.v1.Acceleration
+	(*Server)(nil),                // 5: argon.v1.Server
+	(*HostNic)(nil),               // 6: argon.v1.HostNic
+	(*Encryption)(nil),            // 7: argon.v1.Encryption
+	(*Disk)(nil),                  // 8: argon.v1.Disk
+	(*DiskUsage)(nil),             // 9: argon.v1.DiskUsage
+	(*ClosedPort)(nil),            // 10: argon.v1.ClosedPort
+	(*Drain)(nil),                 // 11: argon.v1.Drain
+	(*Lease)(nil),                 // 12: argon.v1.Lease
+	(*Usage)(nil),                 // 13: argon.v1.Usage
+	(*WorkloadUsage)(nil),         // 14: argon.v1.WorkloadUsage
+	(*Meta)(nil),                  // 15: argon.v1.Meta
+	(*Resources)(nil),             // 16: argon.v1.Resources
+	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
+	(*ReplicaUsage)(nil),          // 19: argon.v1.ReplicaUsage
 }
 var file_argon_v1_server_proto_depIdxs = []int32{
-	14, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
-	1,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
-	15, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
-	15, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
-	3,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
-	10, // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
-	16, // 6: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
-	7,  // 7: argon.v1.Server.disks:type_name -> argon.v1.Disk
-	9,  // 8: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
-	6,  // 9: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
-	5,  // 10: argon.v1.Server.nics:type_name -> argon.v1.HostNic
-	2,  // 11: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
-	16, // 12: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
-	16, // 13: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
-	16, // 14: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
-	17, // 15: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	16, // 16: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
-	18, // 17: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
-	13, // 18: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
-	8,  // 19: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	15, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
+	2,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
+	16, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
+	16, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
+	4,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
+	11, // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
+	17, // 6: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
+	8,  // 7: argon.v1.Server.disks:type_name -> argon.v1.Disk
+	10, // 8: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
+	7,  // 9: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
+	6,  // 10: argon.v1.Server.nics:type_name -> argon.v1.HostNic
+	3,  // 11: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
+	1,  // 12: argon.v1.Server.roles:type_name -> argon.v1.Role
+	0,  // 13: argon.v1.Server.capabilities:type_name -> argon.v1.Capability
+	17, // 14: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
+	17, // 15: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
+	17, // 16: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
+	18, // 17: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	17, // 18: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
+	19, // 19: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
+	14, // 20: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
+	9,  // 21: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_proto_init() }
@@ -1667,7 +1656,7 @@ func file_argon_v1_server_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_proto_rawDesc), len(file_argon_v1_server_proto_rawDesc)),
-			NumEnums:      4,
+			NumEnums:      5,
 			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,

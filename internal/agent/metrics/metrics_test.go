@@ -19,6 +19,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
@@ -39,7 +40,7 @@ func shown(t *testing.T) (s *Server, served *Volumes, st *catalog.State) {
 	t.Helper()
 	st = catalog.NewState()
 	st.Revision = 7
-	st.Servers.Put("S", &argonv1.Server{Disks: []*argonv1.Disk{{Problem: "it is gone"}}})
+	st.Servers.Put("S", &argonv1.Server{Disks: []*argonv1.Disk{{Problem: "it is gone"}}, Roles: record.AllRoles()})
 	st.Usage.Put("S", &argonv1.Usage{FreeBytes: 5, TotalBytes: 10})
 	st.Volumes.Put("V", &argonv1.Volume{
 		Meta: &argonv1.Meta{Name: "db"}, DesiredReplicas: 2,
@@ -49,7 +50,7 @@ func shown(t *testing.T) (s *Server, served *Volumes, st *catalog.State) {
 		Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "S"}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PAUSED},
 	})
 	st.Machines.Put("C", &argonv1.Machine{
-		Meta: &argonv1.Meta{Name: "shop-1"}, InstanceOf: &argonv1.InstanceOf{App: "shop", Number: 1},
+		Meta: &argonv1.Meta{Name: "shop-1"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{App: "shop", Number: 1},
 		Assignment: &argonv1.Assignment{ServerId: "S"}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
 	})
 	state := func() *catalog.State { return st }

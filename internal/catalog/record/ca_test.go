@@ -16,7 +16,7 @@ func TestCAWaits(t *testing.T) {
 	begun := &argonv1.Cluster{CaCertificatePem: "old", CaRotation: &argonv1.CaRotation{OtherCaCertificatePem: "next"}}
 	replaced := &argonv1.Cluster{CaCertificatePem: "next", CaRotation: &argonv1.CaRotation{OtherCaCertificatePem: "old", Replaced: true}}
 	server := func(signer string, trusted ...string) []*argonv1.Server {
-		return []*argonv1.Server{{Meta: &argonv1.Meta{Name: "s1"}, IssuingCa: signer, TrustedCas: trusted}}
+		return []*argonv1.Server{{Meta: &argonv1.Meta{Name: "s1"}, Roles: AllRoles(), IssuingCa: signer, TrustedCas: trusted}}
 	}
 	client := func(ca string, left time.Duration) *argonv1.ClientCertificate {
 		return &argonv1.ClientCertificate{Client: "alice", Authority: ca, Expires: timestamppb.New(now.Add(left))}

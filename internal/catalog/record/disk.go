@@ -110,7 +110,7 @@ func MayHold(s *argonv1.Server, want *argonv1.Storage) bool {
 	for key, value := range want.GetServerLabels() {
 		has, ok := s.GetMeta().GetLabels()[key]
 		if key == RoleLabel {
-			has, ok = VoteRole, !s.GetNoVote()
+			has, ok = VoteRole, HasRole(s, RoleVote)
 		}
 		if !ok || has != value {
 			return false

@@ -18,7 +18,7 @@ func TestSpace(t *testing.T) {
 		"main is bad":          {[]*argonv1.Disk{{Problem: "it burns"}, {Name: "d1"}}, 2},
 		"none is left":         {[]*argonv1.Disk{{Leaving: true}, {Name: "d1", Leaving: true}}, 1},
 	} {
-		if free, total := Space(&argonv1.Server{Disks: c.disks}, measured); free != c.free || total != 10*c.free {
+		if free, total := Space(&argonv1.Server{Disks: c.disks, Roles: AllRoles()}, measured); free != c.free || total != 10*c.free {
 			t.Errorf("%s: %d of %d are free", name, free, total)
 		}
 	}

@@ -19,7 +19,7 @@ func Range(n *argonv1.Network) ipam.Range {
 func Leads(s *argonv1.Server, lan *argonv1.Bridged) bool {
 	there := slices.Contains(s.GetBridges(), lan.GetBridge())
 	if lan.GetVlan() != 0 {
-		return s.GetVlans() && (there || NIC(s, lan.GetBridge()) != nil)
+		return HasCapability(s, CapVLANs) && (there || NIC(s, lan.GetBridge()) != nil)
 	}
 	return there
 }

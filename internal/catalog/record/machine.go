@@ -4,9 +4,18 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
+// The kinds of workload.
+const (
+	KindVM        = argonv1.WorkloadKind_WORKLOAD_KIND_VIRTUAL_MACHINE
+	KindContainer = argonv1.WorkloadKind_WORKLOAD_KIND_CONTAINER
+)
+
+// IsContainer reports whether a workload is a container rather than a virtual machine.
+func IsContainer(m *argonv1.Machine) bool { return m.GetKind() == KindContainer }
+
 // Noun is what people call a machine, or what is kept as one: a copy of a program.
 func Noun(m *argonv1.Machine) string {
-	if m.GetInstanceOf() != nil {
+	if IsContainer(m) {
 		return "instance"
 	}
 	return "machine"

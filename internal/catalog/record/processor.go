@@ -49,7 +49,7 @@ func ProcessorNow(s *argonv1.Settings, servers iter.Seq[*argonv1.Server]) argonv
 	}
 	all := newestProcessor
 	for s := range servers {
-		if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && !s.GetNoCompute() {
+		if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && HasRole(s, RoleCompute) {
 			all = min(all, max(s.GetCpuLevel(), oldestProcessor)) // an older argon does not say
 		}
 	}

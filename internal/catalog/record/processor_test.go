@@ -20,7 +20,7 @@ const (
 
 func TestProcessorNow(t *testing.T) {
 	server := func(a argonv1.Acceleration, p argonv1.CpuLevel) *argonv1.Server {
-		return &argonv1.Server{Acceleration: a, CpuLevel: p}
+		return &argonv1.Server{Acceleration: a, CpuLevel: p, Roles: record.AllRoles()}
 	}
 	for _, tt := range []struct {
 		name    string
@@ -30,7 +30,7 @@ func TestProcessorNow(t *testing.T) {
 	}{
 		{"the oldest counts", 0, []*argonv1.Server{server(kvm, v4), server(kvm, v2), server(kvm, v3)}, v2},
 		{"but not where guests are emulated", 0, []*argonv1.Server{server(kvm, v3), server(tcg, v1)}, v3},
-		{"nor one that runs none", 0, []*argonv1.Server{server(kvm, v3), {Acceleration: kvm, CpuLevel: v1, NoCompute: true}}, v3},
+		{"nor one that runs none", 0, []*argonv1.Server{server(kvm, v3), {Acceleration: kvm, CpuLevel: v1, Roles: []argonv1.Role{record.RoleStore, record.RoleVote}}}, v3},
 		{"one that does not say may be the oldest", 0, []*argonv1.Server{server(kvm, v3), server(kvm, 0)}, v1},
 		{"what was said counts", host, []*argonv1.Server{server(kvm, v3), server(kvm, v2)}, host},
 	} {
@@ -42,18 +42,18 @@ func TestProcessorNow(t *testing.T) {
 
 // A guest goes only where its processors can do what it was told at its start.
 func TestProcessorFits(t *testing.T) {
-	here := &argonv1.Server{CpuLevel: v3, CpuName: "new"}
+	here := &argonv1.Server{CpuLevel: v3, CpuName: "new", Roles: record.AllRoles()}
 	for _, tt := range []struct {
 		started argonv1.CpuLevel
 		to      *argonv1.Server
 		fits    bool
 	}{
-		{v2, &argonv1.Server{CpuLevel: v3}, true},
-		{v3, &argonv1.Server{CpuLevel: v3, CpuName: "other"}, true},
-		{v3, &argonv1.Server{CpuLevel: v2}, false},
-		{host, &argonv1.Server{CpuLevel: v3, CpuName: "new"}, true},
-		{host, &argonv1.Server{CpuLevel: v4, CpuName: "newer"}, false},
-		{0, &argonv1.Server{CpuLevel: v1}, true}, // it is emulated
+		{v2, &argonv1.Server{CpuLevel: v3, Roles: record.AllRoles()}, true},
+		{v3, &argonv1.Server{CpuLevel: v3, CpuName: "other", Roles: record.AllRoles()}, true},
+		{v3, &argonv1.Server{CpuLevel: v2, Roles: record.AllRoles()}, false},
+		{host, &argonv1.Server{CpuLevel: v3, CpuName: "new", Roles: record.AllRoles()}, true},
+		{host, &argonv1.Server{CpuLevel: v4, CpuName: "newer", Roles: record.AllRoles()}, false},
+		{0, &argonv1.Server{CpuLevel: v1, Roles: record.AllRoles()}, true}, // it is emulated
 	} {
 		h := &argonv1.Hardware{}
 		record.SetProcessor(h, tt.started, here)

@@ -16,47 +16,18 @@ const CertificateLate = 21 * 24 * time.Hour
 // has room, and Keeps whether replicas and images may: that is what it is for, and it is not
 // drained.
 func Runs(s *argonv1.Server) bool {
-	return s != nil && !s.GetWitness() && !s.GetNoCompute() && s.GetDrain() == nil
+	return HasRole(s, RoleCompute) && s.GetDrain() == nil
 }
 
 // Keeps is as Runs says.
 func Keeps(s *argonv1.Server) bool {
-	return s != nil && !s.GetWitness() && !s.GetNoStore() && s.GetDrain() == nil
-}
-
-// SetRoles says what a server is for.
-func SetRoles(s *argonv1.Server, roles []argonv1.Role) {
-	not := func(r argonv1.Role) bool { return !slices.Contains(roles, r) }
-	s.NoCompute, s.NoStore, s.NoVote = not(argonv1.Role_ROLE_COMPUTE), not(argonv1.Role_ROLE_STORE), not(argonv1.Role_ROLE_VOTE)
-}
-
-// Roles returns a server's roles. A witness has the vote role only.
-func Roles(s *argonv1.Server) (roles []argonv1.Role) {
-	if !s.GetWitness() && !s.GetNoCompute() {
-		roles = append(roles, argonv1.Role_ROLE_COMPUTE)
-	}
-	if !s.GetWitness() && !s.GetNoStore() {
-		roles = append(roles, argonv1.Role_ROLE_STORE)
-	}
-	if !s.GetNoVote() {
-		roles = append(roles, argonv1.Role_ROLE_VOTE)
-	}
-	return roles
-}
-
-// RoleList formats roles as the --roles flag takes them, such as "compute,store".
-func RoleList(roles []argonv1.Role) string {
-	words := make([]string, len(roles))
-	for i, r := range roles {
-		words[i] = Word(r)
-	}
-	return strings.Join(words, ",")
+	return HasRole(s, RoleStore) && s.GetDrain() == nil
 }
 
 // Confined reports whether a server may change only what is its own: it never votes, and does not
 // for the moment either (docs/decisions/0053).
 func Confined(s *argonv1.Server) bool {
-	return s.GetNoVote() && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_LEARNER
+	return LacksRole(s, RoleVote) && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
 // VotersWanted returns how many of the given number of servers should vote. The result is odd, because an

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/secret"
 	"github.com/argon-cluster/argon/internal/cli/workload"
@@ -83,7 +84,7 @@ func TestFailedResizeIsReportedAgain(t *testing.T) {
 	view := &argonv1.AppView{Instances: []*argonv1.MachineView{{
 		VolumeNames: []string{"a", "b-1"},
 		Machine: &argonv1.Machine{
-			InstanceOf: &argonv1.InstanceOf{Number: 1}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"id-a", "id-b"}}, Status: status,
+			InstanceOf: &argonv1.InstanceOf{Number: 1}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"id-a", "id-b"}}, Status: status, Kind: record.KindContainer,
 		},
 	}}}
 	for flag, want := range map[string]int{"b-{instance}:/b,size=2GiB": 1, "b-{instance}:/b": 0, "a:/a,size=2GiB": 0} {

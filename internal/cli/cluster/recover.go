@@ -16,6 +16,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/output"
@@ -181,7 +182,7 @@ func recoverCluster(ctx context.Context, sess *session.Session, file string, f r
 func workloadCounts(st *catalog.State) string {
 	copies := 0
 	for m := range st.Machines.Values() {
-		if m.GetInstanceOf() != nil {
+		if record.IsContainer(m) {
 			copies++
 		}
 	}

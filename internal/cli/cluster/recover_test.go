@@ -5,13 +5,14 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestRecoverySummaryCountsCopiesSeparately(t *testing.T) {
 	st := catalog.NewState()
 	st.Machines.Put("vm", &argonv1.Machine{})
-	st.Machines.Put("web-1", &argonv1.Machine{InstanceOf: &argonv1.InstanceOf{Number: 1}})
-	st.Machines.Put("web-2", &argonv1.Machine{InstanceOf: &argonv1.InstanceOf{Number: 2}})
+	st.Machines.Put("web-1", &argonv1.Machine{InstanceOf: &argonv1.InstanceOf{Number: 1}, Kind: record.KindContainer})
+	st.Machines.Put("web-2", &argonv1.Machine{InstanceOf: &argonv1.InstanceOf{Number: 2}, Kind: record.KindContainer})
 	if got, want := workloadCounts(st), "1 machine, 2 program copies"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

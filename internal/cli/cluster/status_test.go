@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
@@ -37,7 +38,7 @@ func TestStatusSaysWhatADiskWouldLeave(t *testing.T) {
 	} {
 		var out strings.Builder
 		sess := &session.Session{Out: &out, Err: &out, Now: time.Now}
-		err := printStatus(sess, &argonv1.StatusResponse{Servers: []*argonv1.ServerView{{Disks: list}, {Server: &argonv1.Server{Witness: true}, Disks: disks{{}}}}})
+		err := printStatus(sess, &argonv1.StatusResponse{Servers: []*argonv1.ServerView{{Disks: list}, {Server: &argonv1.Server{Witness: true, Roles: record.AllRoles()}, Disks: disks{{}}}}})
 		if err != nil || !strings.Contains(out.String(), want) {
 			t.Errorf("want %q in:\n%s%v", want, out.String(), err)
 		}
@@ -50,7 +51,7 @@ func TestStatusFitsTheScreen(t *testing.T) {
 		Alive: true, Machines: 12, Replicas: 120,
 		Allocated: &argonv1.Resources{Cpus: 112, MemoryBytes: 100 << 30},
 		Server: &argonv1.Server{
-			Meta: &argonv1.Meta{Name: "rack2-s12"}, Address: "192.168.100.112", Zone: "rack2", Witness: true,
+			Meta: &argonv1.Meta{Name: "rack2-s12"}, Roles: record.AllRoles(), Address: "192.168.100.112", Zone: "rack2", Witness: true,
 			VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER, Drain: &argonv1.Drain{},
 			Capacity: &argonv1.Resources{Cpus: 128, MemoryBytes: 1027 << 29, DiskBytes: 1027 << 30},
 			Used:     &argonv1.Resources{DiskBytes: 1000 << 29},

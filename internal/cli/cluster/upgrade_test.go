@@ -6,11 +6,12 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestUpgradeCheck(t *testing.T) {
 	server := func(name string, alive bool) *argonv1.ServerView {
-		return &argonv1.ServerView{Alive: alive, Server: &argonv1.Server{Meta: &argonv1.Meta{Id: name, Name: name}, Version: "v1"}}
+		return &argonv1.ServerView{Alive: alive, Server: &argonv1.Server{Meta: &argonv1.Meta{Id: name, Name: name}, Roles: record.AllRoles(), Version: "v1"}}
 	}
 	fine := func() *argonv1.StatusResponse {
 		return &argonv1.StatusResponse{State: argonv1.ClusterState_CLUSTER_STATE_READY, LeaderId: "s1", Servers: []*argonv1.ServerView{server("s1", true), server("s2", true)}}

@@ -8,6 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/app"
 	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
@@ -30,7 +31,7 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		if v.GetServer().GetApps() {
+		if record.HasCapability(v.GetServer(), record.CapContainers) {
 			able++
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/goleak"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -230,7 +231,7 @@ func TestUpSaysWhyAServerEnded(t *testing.T) {
 
 func TestWhatIsMissing(t *testing.T) {
 	server := func(alive bool, role argonv1.VoterRole) *argonv1.ServerView {
-		return &argonv1.ServerView{Alive: alive, Server: &argonv1.Server{VoterRole: role}}
+		return &argonv1.ServerView{Alive: alive, Server: &argonv1.Server{VoterRole: role, Roles: record.AllRoles()}}
 	}
 	voter, learner := argonv1.VoterRole_VOTER_ROLE_VOTER, argonv1.VoterRole_VOTER_ROLE_LEARNER
 	for _, c := range []struct {

@@ -253,7 +253,7 @@ var diskDetails = []output.Column[*argonv1.DiskView]{
 func StatusCell(s *argonv1.StatusResponse) output.Cell {
 	var disks []*argonv1.DiskView
 	for _, server := range s.GetServers() {
-		if !server.GetServer().GetWitness() && !server.GetServer().GetNoStore() {
+		if record.HasRole(server.GetServer(), record.RoleStore) {
 			disks = append(disks, server.GetDisks()...)
 		}
 	}

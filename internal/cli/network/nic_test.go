@@ -5,13 +5,14 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // TestWhatMoves: who is about to move servers' own addresses is told of which servers.
 func TestWhatMoves(t *testing.T) {
 	server := func(name string, own bool, bridges ...string) *argonv1.ServerView {
 		return &argonv1.ServerView{Server: &argonv1.Server{
-			Meta: &argonv1.Meta{Name: name}, Bridges: bridges, Nics: []*argonv1.HostNic{{Name: "eth0", Own: own}, {Name: "eth1"}},
+			Meta: &argonv1.Meta{Name: name}, Roles: record.AllRoles(), Bridges: bridges, Nics: []*argonv1.HostNic{{Name: "eth0", Own: own}, {Name: "eth1"}},
 		}}
 	}
 	servers := []*argonv1.ServerView{server("a", true, "br0"), server("b", false), server("c", true, "br0", "eth0")}

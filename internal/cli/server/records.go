@@ -244,9 +244,9 @@ func serverRole(v *argonv1.ServerView) string {
 		return role + ", witness"
 	}
 	switch {
-	case s.GetNoCompute():
+	case record.LacksRole(s, record.RoleCompute):
 		return role + ", store only"
-	case s.GetNoStore():
+	case record.LacksRole(s, record.RoleStore):
 		return role + ", compute only"
 	}
 	return role

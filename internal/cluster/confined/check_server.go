@@ -16,6 +16,8 @@ const (
 	maxServer = 128 << 10
 	// maxLeaveParallel bounds how many machines a stopping server asks to have moved at once.
 	maxLeaveParallel = 64
+	// maxCapability is the highest capability value that a server may report.
+	maxCapability = 64
 )
 
 // server lets the caller report facts about itself. Its name, labels, zone, roles, ports, etcd
@@ -25,14 +27,10 @@ func (c checker) server(was, is, next *argonv1.Server) error {
 		return denied("change another server")
 	}
 	copyFacts(is, next)
-	// A server that claims to be too old for a feature blocks it in the whole cluster.
-	next.Renewals = was.GetRenewals() || is.GetRenewals()
-	next.FloatingIps = was.GetFloatingIps() || is.GetFloatingIps()
-	next.Firewall = was.GetFirewall() || is.GetFirewall()
 	if mayChangeDrain(was.GetDrain(), is.GetDrain()) {
 		next.Drain = is.GetDrain()
 	}
-	for _, rule := range []func(was, is, next *argonv1.Server) error{c.addresses, c.encryption, disks} {
+	for _, rule := range []func(was, is, next *argonv1.Server) error{c.addresses, c.encryption, disks, capabilities} {
 		if err := rule(was, is, next); err != nil {
 			return err
 		}
@@ -43,11 +41,11 @@ func (c checker) server(was, is, next *argonv1.Server) error {
 // copyFacts copies the fields that describe the server's host.
 func copyFacts(from, to *argonv1.Server) {
 	to.Capacity, to.Used, to.BusyPercent, to.Version = from.Capacity, from.Used, from.BusyPercent, from.Version
-	to.Acceleration, to.AccelerationDetail, to.Tpm = from.Acceleration, from.AccelerationDetail, from.Tpm
-	to.CpuLevel, to.CpuName, to.Apps = from.CpuLevel, from.CpuName, from.Apps
+	to.Acceleration, to.AccelerationDetail = from.Acceleration, from.AccelerationDetail
+	to.CpuLevel, to.CpuName = from.CpuLevel, from.CpuName
 	to.Containment, to.Confinement, to.DirectoryProblem = from.Containment, from.Confinement, from.DirectoryProblem
 	to.NoOutboundReason, to.ClosedPorts, to.HostAddresses = from.NoOutboundReason, from.ClosedPorts, from.HostAddresses
-	to.Networks, to.Bridges, to.Nics, to.Vlans = from.Networks, from.Bridges, from.Nics, from.Vlans
+	to.Bridges, to.Nics = from.Bridges, from.Nics
 	to.CertificateExpires, to.TrustedCas, to.IssuingCa = from.CertificateExpires, from.TrustedCas, from.IssuingCa
 	to.SecretKeyId = from.SecretKeyId
 }
@@ -135,5 +133,19 @@ func disks(was, is, next *argonv1.Server) error {
 		}
 	}
 	next.Disks = is.GetDisks()
+	return nil
+}
+
+// capabilities lets a server report its capabilities as a short, sorted set. Placement scans the
+// list, so its length is bounded. Unknown values are allowed because a newer daemon may report them.
+func capabilities(_, is, next *argonv1.Server) error {
+	previous := argonv1.Capability_CAPABILITY_UNSPECIFIED
+	for _, c := range is.GetCapabilities() {
+		if c <= previous || c > maxCapability {
+			return denied("report invalid, duplicate or unsorted capabilities")
+		}
+		previous = c
+	}
+	next.Capabilities = is.GetCapabilities()
 	return nil
 }

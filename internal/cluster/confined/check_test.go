@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 type (
@@ -42,9 +43,10 @@ func fixture() *catalog.State {
 	}
 	for i, id := range []string{"me", "other"} {
 		st.Servers.Put(id, &server{
-			Meta: meta(id), NoVote: id == "me", Address: "192.0.2." + string(rune('1'+i)), Renewals: true,
+			Meta: meta(id), Roles: record.AllRoles(), Address: "192.0.2." + string(rune('1'+i)),
 			Encryption: &argonv1.Encryption{PublicKey: wireGuardKey(byte(i))}, Disks: []*argonv1.Disk{{Name: "d", Leaving: true}},
 		})
+		record.SetRole(st.Servers.Get(id), record.RoleVote, id != "me")
 		st.Leases.Put(id, &argonv1.Lease{ServerId: id})
 		addMachine("m-"+id, &argonv1.Assignment{ServerId: id, Epoch: 1}, "v-"+id)
 		st.Volumes.Put("v-"+id, &volume{
@@ -121,12 +123,18 @@ func TestCheckUpdate(t *testing.T) {
 		{"own name", s("me", func(s *server) { s.Meta.Name = "server.argon.internal" }), "meta.name"},
 		{"own labels", s("me", func(s *server) { s.Meta.Labels = map[string]string{"pci": "yes"} }), "meta.labels"},
 		{"own zone", s("me", func(s *server) { s.Zone = "z" }), "zone"},
-		{"own vote role", s("me", func(s *server) { s.NoVote = false }), "no_vote"},
-		{"own store role", s("me", func(s *server) { s.NoStore = true }), "no_store"},
+		{"own vote role", s("me", func(s *server) { record.SetRole(s, record.RoleVote, true) }), "roles"},
+		{"own store role", s("me", func(s *server) { record.SetRole(s, record.RoleStore, false) }), "roles"},
 		{"own etcd role", s("me", func(s *server) { s.VoterRole = argonv1.VoterRole_VOTER_ROLE_VOTER }), "voter_role"},
 		{"own certificate", s("me", func(s *server) { s.CertificateSerial = "1" }), "certificate_serial"},
 		{"own port", s("me", func(s *server) { s.ApiPort = 1 }), "api_port"},
-		{"blocking all renewals", s("me", func(s *server) { s.Renewals = false }), "renewals"},
+		{"an empty list of roles", s("me", func(s *server) { s.Roles = nil }), "roles"},
+		{"an unknown role", s("me", func(s *server) { s.Roles = append(s.Roles, 99) }), "roles"},
+		{"own capabilities", s("me", func(s *server) { s.Capabilities = []argonv1.Capability{1, 4, 60} }), ""},
+		{"duplicate capabilities", s("me", func(s *server) { s.Capabilities = []argonv1.Capability{1, 1} }), "capabilities"},
+		{"a negative capability", s("me", func(s *server) { s.Capabilities = []argonv1.Capability{-1} }), "capabilities"},
+		{"a capability out of range", s("me", func(s *server) { s.Capabilities = []argonv1.Capability{65} }), "capabilities"},
+		{"another server's capabilities", s("other", func(s *server) { s.Capabilities = []argonv1.Capability{1} }), "another server"},
 		{"a reserved address", s("me", func(s *server) { s.Address, s.AddressChanges = "Server.Argon.Internal", 1 }), "invalid address"},
 		{"a wildcard address", s("me", func(s *server) { s.Address, s.AddressChanges = "*.argon.internal", 1 }), "invalid address"},
 		{"a loopback address", s("me", func(s *server) { s.Address, s.AddressChanges = "127.0.0.1", 1 }), "loopback"},
@@ -261,7 +269,7 @@ func TestUpdateKeepsImageSource(t *testing.T) {
 func TestMachineTakesOverConfinedMaintenance(t *testing.T) {
 	for _, confined := range []bool{true, false} {
 		st := fixture()
-		st.Servers.Get("other").NoVote = confined
+		record.SetRole(st.Servers.Get("other"), record.RoleVote, !confined)
 		st.Volumes.Get("v-me").Attachment = &argonv1.Attachment{ServerId: "other"}
 		_, err := checkUpdate(st, "me", []named{edit(&st.Volumes, "v-me", func(v *volume) {
 			v.Epoch, v.Generation, v.Attachment = v.Epoch+1, v.Generation+1, &argonv1.Attachment{ServerId: "me", MachineId: "m-me"}

@@ -14,6 +14,7 @@ import (
 	"pgregory.net/rapid"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // rotating is a cluster whose key changes while all of it may stand still, or see old records.
@@ -103,7 +104,7 @@ func (r *rotating) join(*rapid.T) {
 		return
 	}
 	id := fmt.Sprint("s", len(r.servers))
-	r.servers[id] = &argonv1.Server{Meta: &argonv1.Meta{Id: id}}
+	r.servers[id] = &argonv1.Server{Meta: &argonv1.Meta{Id: id}, Roles: record.AllRoles()}
 	r.at[id] = len(r.seen) - 1
 	r.keys[id] = &Keys{Dir: filepath.Join(r.dir, id), Ask: r.ask}
 }
@@ -176,7 +177,7 @@ func TestRotation(t *testing.T) {
 
 func TestRotationDoesNotWaitForConfinedServers(t *testing.T) {
 	c := &argonv1.Cluster{SecretKeyId: "old", NextSecretKeyId: "next"}
-	servers := []*argonv1.Server{{SecretKeyId: "next"}, {NoVote: true}}
+	servers := []*argonv1.Server{{SecretKeyId: "next", Roles: record.AllRoles()}, {Roles: []argonv1.Role{record.RoleCompute, record.RoleStore}}}
 	if r := RotationOf(c, slices.Values(servers), slices.Values([]*argonv1.Secret{})); r.Step != Switch {
 		t.Errorf("step = %d, waiting for %v; want Switch", r.Step, r.Lack)
 	}

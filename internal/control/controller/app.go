@@ -70,7 +70,7 @@ func (p *Planner) makeCopy(g *argonv1.App, place apps.Place) (problem string) {
 		return fmt.Sprintf("%s %s is in the way of its copy: rename or remove that", record.Noun(other), name)
 	}
 	m := &argonv1.Machine{
-		Meta:       &argonv1.Meta{Id: catalog.NewID(), Name: name},
+		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Kind: record.KindContainer,
 		InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId(), App: g.GetMeta().GetName(), Number: place.Number, ServerId: place.ServerID, Run: g.GetRun(), Attempts: min(g.GetRun(), 1)},
 		Run:        &argonv1.MachineRun{Desired: g.GetDesired()},
 		Assignment: &argonv1.Assignment{},

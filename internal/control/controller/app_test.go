@@ -212,7 +212,7 @@ func TestAppEverywhere(t *testing.T) {
 		t.Errorf("with a lost server there are %v", got)
 	}
 	r.alive("a")
-	r.Servers.Put("d", &argonv1.Server{Meta: meta("d"), Apps: true, Capacity: r.Servers.Get("a").GetCapacity()})
+	r.Servers.Put("d", &argonv1.Server{Meta: meta("d"), Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapContainers}, Capacity: r.Servers.Get("a").GetCapacity()})
 	r.alive("d")
 	r.pass(time.Second)
 	r.expect("web-1@a", "web-2@b", "web-3@d")
@@ -366,7 +366,7 @@ func TestLocalVolumesEverywhere(t *testing.T) {
 	r.Servers.Put("b", away)
 	r.pass(time.Second)
 	r.expect("web-1@a")
-	r.Servers.Put("d", &argonv1.Server{Meta: meta("d"), Apps: true, Capacity: b.GetCapacity()})
+	r.Servers.Put("d", &argonv1.Server{Meta: meta("d"), Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapContainers}, Capacity: b.GetCapacity()})
 	r.alive("d")
 	r.pass(time.Second)
 	if v := catalog.Named(&r.Volumes, "data-3"); record.Home(v) != "d" {
@@ -439,14 +439,14 @@ func TestBusVolumeAvoidsConfinedServers(t *testing.T) {
 	g.Spec.Instances, g.Spec.Template.Container.Bus = 1, true
 	g.Spec.Volumes = []*argonv1.AppVolume{{Name: "bus-web", Path: "/data", SizeBytes: gib}}
 	r := runs(t, g, "a", "b", "c")
-	r.Servers.Get("b").NoVote = true
+	record.SetRole(r.Servers.Get("b"), record.RoleVote, false)
 	r.pass(time.Second)
 	v := catalog.Named(&r.Volumes, "bus-web")
 	if got := record.ReplicaServers(v); len(got) != 2 || slices.Contains(got, "b") {
 		t.Fatalf("replicas are on %v, want a and c", got)
 	}
 	demoted := proto.CloneOf(r.Servers.Get(v.GetReplicas()[0].GetServerId()))
-	demoted.NoVote = true
+	record.SetRole(demoted, record.RoleVote, false)
 	if !record.Misplaced(demoted, v, v.GetReplicas()[0]) {
 		t.Error("a replica may stay on a server that has lost the vote role")
 	}

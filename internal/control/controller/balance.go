@@ -103,7 +103,7 @@ func (p *Planner) move(m balance.Move) {
 	}
 	next := proto.CloneOf(m.Machine)
 	message := fmt.Sprintf("goes to server %s, which %s", p.name(m.To), cmp.Or(why, "is emptier"))
-	if m.Machine.GetInstanceOf() != nil { // it can't go while it runs
+	if record.IsContainer(m.Machine) { // it can't go while it runs
 		workload.OrderRestart(next.Assignment, p.now)
 		next.Run.StartOn, next.Assignment.LastBalanced = m.To, timestamppb.New(p.now)
 	} else {

@@ -291,7 +291,7 @@ func TestBalanceKeepsReplicas(t *testing.T) {
 		b.settle()
 		id := rapid.SampledFrom([]string{"a", "d"}).Draw(r, "leaves")
 		s := proto.CloneOf(b.Servers.Get(id))
-		s.NoStore = true
+		record.SetRole(s, record.RoleStore, false)
 		b.Servers.Put(id, s)
 		b.changed(catalog.KindServer, id)
 		b.settle()

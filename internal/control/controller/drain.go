@@ -24,7 +24,7 @@ import (
 // drained reports whether machines are to leave a server: it is to be emptied, or not for them.
 func (p *Planner) drained(serverID string) bool {
 	s := p.st.Servers.Get(serverID)
-	return s.GetDrain() != nil || s.GetNoCompute()
+	return s.GetDrain() != nil || record.LacksRole(s, record.RoleCompute)
 }
 
 // emptied says why.
@@ -44,7 +44,7 @@ func (p *Planner) badDisk(r *argonv1.Replica) bool {
 func (p *Planner) evacuated(serverID string) bool { return evacuated(p.st.Servers.Get(serverID)) }
 
 func evacuated(s *argonv1.Server) bool {
-	return s.GetDrain().GetEvacuate() || s.GetNoStore()
+	return s.GetDrain().GetEvacuate() || record.LacksRole(s, record.RoleStore)
 }
 
 // beginMove orders a machine to leave, if there is a place for it and not too many
@@ -87,7 +87,7 @@ func (p *Planner) beginMove(m *argonv1.Machine) {
 func (p *Planner) whileItRuns(m *argonv1.Machine) (serverID string, err error) {
 	failed := workload.FailedToLeave(p.st.Servers.Get(m.GetAssignment().GetServerId()), m.GetAssignment())
 	switch {
-	case m.GetInstanceOf() != nil:
+	case record.IsContainer(m):
 		return "", errors.New("it is a copy of a program")
 	case !record.Running(m):
 		return "", errors.New("it does not run")

@@ -10,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 const (
@@ -32,7 +33,7 @@ func newFixture(servers ...string) fixture {
 	f := fixture{catalog.NewState()}
 	for _, s := range servers {
 		f.Servers.Put(s, &argonv1.Server{
-			Meta: meta(s), Apps: true,
+			Meta: meta(s), Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapContainers},
 			Capacity: &argonv1.Resources{Cpus: 10, MemoryBytes: 20 * gib, DiskBytes: 100 * gib},
 		})
 		f.alive(s)

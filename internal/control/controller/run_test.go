@@ -15,6 +15,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // TestRunTellsOfLostServers: one that is lost is told of once, and so is its
@@ -40,7 +41,7 @@ func TestRunTellsOfLostServers(t *testing.T) {
 	}
 	leases := map[string]clientv3.LeaseID{}
 	for _, id := range []string{"a", "b"} {
-		s := &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id, Created: timestamppb.New(time.Now().Add(2 * time.Hour))}}
+		s := &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id, Created: timestamppb.New(time.Now().Add(2 * time.Hour))}, Roles: record.AllRoles()}
 		if err := store.Servers.Create(ctx, s); err != nil {
 			t.Fatal(err)
 		}

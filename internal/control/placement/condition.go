@@ -37,7 +37,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		add(none, func(s *argonv1.Server) bool { return s.GetMeta().GetId() == home })
 	}
 	if d.Trusted {
-		add(errors.New("a bus needs a server with the vote role, and no such server is available"), func(s *argonv1.Server) bool { return !s.GetNoVote() })
+		add(errors.New("a bus needs a server with the vote role, and no such server is available"), func(s *argonv1.Server) bool { return record.HasRole(s, record.RoleVote) })
 	}
 	if d.Zone != "" {
 		add(fmt.Errorf("no server of zone %s takes it now", d.Zone), func(s *argonv1.Server) bool { return record.InZone(s, d.Zone) })
@@ -65,7 +65,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		must = append(must, condition{func(c *candidate) bool { return c.kvm }, ErrNoKVM})
 	}
 	if d.TPM {
-		add(errors.New("no server that is alive can give it a TPM: install swtpm"), (*argonv1.Server).GetTpm)
+		add(errors.New("no server that is alive can give it a TPM: install swtpm"), func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapTPM) })
 	}
 	if d.Started.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		add(errors.New("no server that is alive has the processors that it was started on"), func(s *argonv1.Server) bool { return record.ProcessorFits(d.Started, s) == nil })

@@ -241,7 +241,7 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 	have := s.GetCapacity()
 	if c.server != s {
 		c.server, c.zone = s, l.zones.number(s.GetZone())
-		c.kvm, c.networks, c.apps = s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM, s.GetNetworks(), s.GetApps()
+		c.kvm, c.networks, c.apps = s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM, record.HasCapability(s, record.CapNetworks), record.HasCapability(s, record.CapContainers)
 		p = running | keeping
 	}
 	c.runs, c.keeps = Runs(l.st, id), Keeps(l.st, id)

@@ -71,7 +71,7 @@ func TestLedgerKeepsUp(t *testing.T) {
 func BenchmarkPlace(b *testing.B) {
 	f := newFixture()
 	for i := range 5000 {
-		f.server(fmt.Sprintf("s%04d", i), fmt.Sprintf("hall-%d/rack-%d", i/1000, i/40)).Apps = true
+		record.SetCapability(f.server(fmt.Sprintf("s%04d", i), fmt.Sprintf("hall-%d/rack-%d", i/1000, i/40)), record.CapContainers, true)
 	}
 	for name, app := range map[string]string{"machines": "", "copies": "g"} {
 		b.Run(name, func(b *testing.B) {
@@ -83,7 +83,7 @@ func BenchmarkPlace(b *testing.B) {
 				}
 				m := &argonv1.Machine{Meta: &argonv1.Meta{Id: fmt.Sprint(n)}, Spec: &argonv1.MachineSpec{MemoryBytes: 100 * mib}, Assignment: &argonv1.Assignment{ServerId: id}}
 				if app != "" {
-					m.InstanceOf = &argonv1.InstanceOf{AppId: app}
+					m.Kind, m.InstanceOf = record.KindContainer, &argonv1.InstanceOf{AppId: app}
 				}
 				l.PutMachine(m)
 				n++

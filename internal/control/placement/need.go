@@ -2,6 +2,7 @@ package placement
 
 import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -29,7 +30,7 @@ const copyOverhead = 16 << 20
 // NeedOf is what the records set aside for a machine.
 func NeedOf(m *argonv1.Machine) Need {
 	s := m.GetSpec()
-	if m.GetInstanceOf() != nil {
+	if record.IsContainer(m) {
 		return Need{CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: copyOverhead, EmulatedBytes: copyOverhead}
 	}
 	overhead := func(a hypervisor.Acceleration) uint64 {

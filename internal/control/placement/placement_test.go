@@ -28,7 +28,7 @@ func (f fixture) now() *catalog.State { return f.Relink() }
 // GiB of disk: 18 GiB and 95 GiB to give away.
 func (f fixture) server(name, zone string) *argonv1.Server {
 	s := &argonv1.Server{
-		Meta:         &argonv1.Meta{Id: name, Name: name},
+		Meta: &argonv1.Meta{Id: name, Name: name}, Roles: record.AllRoles(),
 		Zone:         zone,
 		Capacity:     &argonv1.Resources{Cpus: 10, MemoryBytes: 20 * gib, DiskBytes: 100 * gib},
 		Acceleration: argonv1.Acceleration_ACCELERATION_TCG,

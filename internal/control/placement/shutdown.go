@@ -79,7 +79,7 @@ func (c shutdownCheck) voteCanMove(voters []string) bool {
 	}
 	eligible, up, successor := 0, 0, false
 	for id, s := range c.st.Servers.All() {
-		if s.GetNoVote() {
+		if record.LacksRole(s, record.RoleVote) {
 			continue
 		}
 		if eligible++; Alive(c.st, id) {

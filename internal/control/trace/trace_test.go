@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 const (
@@ -34,7 +35,7 @@ func cluster() *catalog.State {
 		st.FloatingIPs.Put(ip, &argonv1.FloatingIP{Meta: named("at" + ip[8:]), Spec: &argonv1.FloatingIPSpec{NetworkId: "office", Ips: []string{ip}, To: to}})
 	}
 	for name, address := range map[string]string{"s1": "192.0.2.1", "s2": "192.0.2.2", "s3": "192.0.2.3"} {
-		st.Servers.Put(name, &argonv1.Server{Meta: named(name), Address: address})
+		st.Servers.Put(name, &argonv1.Server{Meta: named(name), Roles: record.AllRoles(), Address: address})
 		if name != "s3" {
 			st.Leases.Put(name, &argonv1.Lease{ServerId: name})
 		}

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 var noon = time.Date(2025, 1, 1, 12, 0, 0, 0, time.UTC)
@@ -94,7 +95,7 @@ func TestOrdersEnd(t *testing.T) {
 
 // A migration that failed, or that somebody ended, counts for the drain that it was part of.
 func TestFailedToLeave(t *testing.T) {
-	drained := &argonv1.Server{Meta: &argonv1.Meta{Id: "a"}, Drain: &argonv1.Drain{Since: timestamppb.New(noon)}}
+	drained := &argonv1.Server{Meta: &argonv1.Meta{Id: "a"}, Roles: record.AllRoles(), Drain: &argonv1.Drain{Since: timestamppb.New(noon)}}
 	end := func(cancelled bool) *argonv1.Assignment {
 		a := &argonv1.Assignment{ServerId: "a", Epoch: 1}
 		OrderMigration(a, "i", "b", noon, time.Minute)

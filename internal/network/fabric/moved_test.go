@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/network/filter"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
@@ -26,7 +27,7 @@ func crowd(machines int) *catalog.State {
 	}
 	for i := range machines/20 + 1 {
 		id := fmt.Sprint("s", i)
-		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Address: address(11, i+1)})
+		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles(), Address: address(11, i+1)})
 	}
 	for i := range machines {
 		id := fmt.Sprint("m", i)

@@ -6,6 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // A server answers for the addresses that lead to its own machines: not yet for one on its way
@@ -80,7 +81,7 @@ func TestRouters(t *testing.T) {
 		st.Networks.Put(bridge, &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: bridge, BgpPeer: peer}}}})
 	}
 	st.Networks.Put("shop", &argonv1.Network{})
-	st.Servers.Put("a", &argonv1.Server{Bridges: []string{"br0", "br1"}})
+	st.Servers.Put("a", &argonv1.Server{Bridges: []string{"br0", "br1"}, Roles: record.AllRoles()})
 	if got := fmt.Sprint(Routers(st, "a"), Routers(st, "b")); got != "[{192.0.2.1 64513 64512 secret 0}] []" {
 		t.Error(got)
 	}

@@ -6,6 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // TestEncrypted: of encrypted networks a server knows the keys of those that have a part in
@@ -13,7 +14,7 @@ import (
 func TestEncrypted(t *testing.T) {
 	st := catalog.NewState()
 	for i, id := range []string{"a", "b", "c", "d", "new"} {
-		s := &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Address: fmt.Sprintf("192.0.2.%d", i+1)}
+		s := &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles(), Address: fmt.Sprintf("192.0.2.%d", i+1)}
 		if id != "new" {
 			s.Encryption = &argonv1.Encryption{PublicKey: "key of " + id}
 		}
@@ -76,8 +77,8 @@ func TestTunnelEndpointHasOwnAddressFamily(t *testing.T) {
 		{"s1.example.org", "2001:db8::2", "invalid IP"},
 	} {
 		st := catalog.NewState()
-		st.Servers.Put("own", &argonv1.Server{Address: tt.own})
-		st.Servers.Put("other", &argonv1.Server{Address: tt.other})
+		st.Servers.Put("own", &argonv1.Server{Address: tt.own, Roles: record.AllRoles()})
+		st.Servers.Put("other", &argonv1.Server{Address: tt.other, Roles: record.AllRoles()})
 		m := &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "other"}}
 		if got := member(st, "own", m, &argonv1.NetworkInterface{NetworkId: "n"}).At; got.String() != tt.want {
 			t.Errorf("from %s to %s: got endpoint %v, want %s", tt.own, tt.other, got, tt.want)

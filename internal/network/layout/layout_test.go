@@ -8,6 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // TestOf: a server knows the networks of its machines, and of those on their way to it,
@@ -15,7 +16,7 @@ import (
 func TestOf(t *testing.T) {
 	st := catalog.NewState()
 	for i, id := range []string{"a", "b", "c"} {
-		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Address: fmt.Sprintf("192.0.2.%d", i+1)})
+		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles(), Address: fmt.Sprintf("192.0.2.%d", i+1)})
 	}
 	for i, id := range []string{"shop", "lab", "far"} {
 		st.Networks.Put(id, &argonv1.Network{Meta: &argonv1.Meta{Id: id, Name: id}, Vni: uint32(i + 1), Spec: &argonv1.NetworkSpec{

@@ -14,6 +14,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // TestAfter: whatever happens to machines, who follows it knows the same as who looks at all
@@ -118,7 +119,7 @@ func busy() *catalog.State {
 	st, yes := catalog.NewState(), true
 	for i, id := range []string{"a", "b", "c"} {
 		st.Servers.Put(id, &argonv1.Server{
-			Meta: &argonv1.Meta{Id: id}, Address: fmt.Sprint("192.0.2.", i+1), Encryption: &argonv1.Encryption{PublicKey: "key of " + id},
+			Meta: &argonv1.Meta{Id: id}, Roles: record.AllRoles(), Address: fmt.Sprint("192.0.2.", i+1), Encryption: &argonv1.Encryption{PublicKey: "key of " + id},
 		})
 	}
 	for i, id := range []string{"shop", "lab"} {

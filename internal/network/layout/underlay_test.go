@@ -8,12 +8,13 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestUnderlay(t *testing.T) {
-	b := &argonv1.Server{Address: "192.0.2.2", DataAddress: "2001:db8::2", ApiPort: 8443, DataPort: 7441}
+	b := &argonv1.Server{Address: "192.0.2.2", DataAddress: "2001:db8::2", ApiPort: 8443, DataPort: 7441, Roles: record.AllRoles()}
 	st := &catalog.State{}
-	st.Servers.Put("a", &argonv1.Server{Address: "192.0.2.1"})
+	st.Servers.Put("a", &argonv1.Server{Address: "192.0.2.1", Roles: record.AllRoles()})
 	st.Servers.Put("b", b)
 	const want = "{192.0.2.1 [192.0.2.1 192.0.2.2 2001:db8::2] [7440 7441 7442 7443 7444 7445 7446 8443]}"
 	for _, n := range complete(st, "a", make([]Network, 2)) {
@@ -21,7 +22,7 @@ func TestUnderlay(t *testing.T) {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}
-	for _, change := range []*argonv1.Server{{DataAddress: "2001:db8::3"}, {EtcdPort: 9000}} {
+	for _, change := range []*argonv1.Server{{DataAddress: "2001:db8::3", Roles: record.AllRoles()}, {EtcdPort: 9000, Roles: record.AllRoles()}} {
 		changed := proto.CloneOf(b)
 		proto.Merge(changed, change)
 		if !ChangedByServer(b, changed) {

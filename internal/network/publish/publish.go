@@ -110,7 +110,7 @@ func Publications(st *catalog.State) []network.Publication {
 				Machine:   m.GetMeta().GetName(),
 				ServerID:  m.GetAssignment().GetServerId(),
 				Placement: m.GetAssignment().GetEpoch(),
-				Unhealthy: m.GetInstanceOf() != nil && !record.Well(m),
+				Unhealthy: record.IsContainer(m) && !record.Well(m),
 			})
 		}
 	}

@@ -25,7 +25,7 @@ func newWorld() world { return world{catalog.NewState()} }
 
 func (w world) server(name, zone string) *argonv1.Server {
 	s := &argonv1.Server{
-		Meta: &argonv1.Meta{Id: name, Name: name}, Zone: zone, Apps: true,
+		Meta: &argonv1.Meta{Id: name, Name: name}, Roles: record.AllRoles(), Zone: zone, Capabilities: []argonv1.Capability{record.CapContainers},
 		Capacity: &argonv1.Resources{Cpus: 16, MemoryBytes: 64 * gib, DiskBytes: 1000 * gib}, Used: &argonv1.Resources{},
 	}
 	w.Servers.Put(name, s)
@@ -238,7 +238,8 @@ func TestBalanceEnds(t *testing.T) {
 			s := w.server(fmt.Sprintf("s%d", i), rapid.SampledFrom([]string{"", "x", "x/1", "x/2", "y"}).Draw(t, "zone"))
 			s.Capacity.MemoryBytes = rapid.Uint64Range(8, 64).Draw(t, "memory") * gib
 			role := rapid.IntRange(0, 7).Draw(t, "role")
-			s.NoCompute, s.NoStore = role == 6, role == 7
+			record.SetRole(s, record.RoleCompute, role != 6)
+			record.SetRole(s, record.RoleStore, role != 7)
 			names = append(names, s.GetMeta().GetId())
 		}
 		on := rapid.SampledFrom(names)

@@ -76,7 +76,7 @@ func (b *balance) elsewhere(m *argonv1.Machine, from, rule string) (best Move, o
 func (b *balance) worthOfMachine(m *argonv1.Machine, from, to string) float64 {
 	leaves, comes := b.ofMachine(m, from), b.ofMachine(m, to)
 	g, size := gain(b.recount(from), b.recount(to), leaves, comes)
-	if m.GetInstanceOf() == nil { // a copy is started anew, whatever it writes
+	if !record.IsContainer(m) { // a copy is started anew, whatever it writes
 		size /= max(b.headway(m, from, to), 1e-9)
 	}
 	return (g + distance*(b.away(m, from)*leaves.sum()-b.away(m, to)*comes.sum())) / max(size, 1e-9)

@@ -55,7 +55,7 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 // guest would find less than its record says, and other processors after it has moved.
 func level(st *catalog.State, m *argonv1.Machine) argonv1.CpuLevel {
 	p := record.ProcessorSet(st.Cluster.GetSettings())
-	if p == argonv1.CpuLevel_CPU_LEVEL_HOST || m.GetInstanceOf() != nil || m.GetRun().GetResume() != nil ||
+	if p == argonv1.CpuLevel_CPU_LEVEL_HOST || record.IsContainer(m) || m.GetRun().GetResume() != nil ||
 		m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG {
 		return argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
 	}
@@ -124,7 +124,7 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 		return errors.New("it runs there already")
 	case s.GetWitness():
 		return errors.New("it is a witness, which runs no machines")
-	case s.GetNoCompute():
+	case record.LacksRole(s, record.RoleCompute):
 		return errors.New("it runs no machines: see `argon server set --roles`")
 	case !placement.Alive(st, serverID):
 		return errors.New("it is down")
@@ -132,13 +132,13 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 		return errors.New("it is drained, and takes no machines")
 	case away != nil:
 		return away
-	case record.InNetwork(m) && !s.GetNetworks():
+	case record.InNetwork(m) && !record.HasCapability(s, record.CapNetworks):
 		return errors.New("the machine is in a network, which that server can't have")
 	case missing >= 0:
 		return fmt.Errorf("it has no %s, by which the machine is in its network", record.WayTo(through[missing]))
 	case m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM:
 		return errors.New("the machine runs on KVM, which that server can't give")
-	case hardware.TPM(m.GetSpec().GetModel()) && !s.GetTpm():
+	case hardware.TPM(m.GetSpec().GetModel()) && !record.HasCapability(s, record.CapTPM):
 		return errors.New("the machine has a TPM, which that server can't give: install swtpm there")
 	case processor != nil:
 		return processor

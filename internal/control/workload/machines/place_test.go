@@ -20,7 +20,7 @@ func newFixture(servers ...string) fixture {
 	f := fixture{catalog.NewState()}
 	for _, name := range servers {
 		f.Servers.Put(name, &argonv1.Server{
-			Meta: &argonv1.Meta{Id: name, Name: name}, Acceleration: argonv1.Acceleration_ACCELERATION_TCG,
+			Meta: &argonv1.Meta{Id: name, Name: name}, Roles: record.AllRoles(), Acceleration: argonv1.Acceleration_ACCELERATION_TCG,
 			Capacity: &argonv1.Resources{Cpus: 10, MemoryBytes: 20 * gib, DiskBytes: 100 * gib},
 		})
 		f.Leases.Put(name, &argonv1.Lease{ServerId: name})
@@ -83,14 +83,14 @@ func TestNetworksAreHad(t *testing.T) {
 	m.Spec.VolumeIds, m.Spec.Networks = nil, []*argonv1.NetworkInterface{{NetworkId: "shop"}}
 	_, err := Place(f.ledger(), m)
 	refused(t, err, "can have networks")
-	f.Servers.Get("b").Networks = true
+	record.SetCapability(f.Servers.Get("b"), record.CapNetworks, true)
 	if on, err := Place(f.ledger(), m); on != "b" || err != nil {
 		t.Errorf("it is placed on %q, %v", on, err)
 	}
 	m.Assignment.ServerId = "b"
 	refused(t, CanReceive(f.Relink(), m, "a"), "in a network")
 
-	f.Servers.Get("a").Networks = true
+	record.SetCapability(f.Servers.Get("a"), record.CapNetworks, true)
 	f.Networks.Put("shop", &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}})
 	_, err = Place(f.ledger(), m)
 	refused(t, err, "bridge br0")
@@ -173,7 +173,7 @@ func TestTPMTies(t *testing.T) {
 	m.Spec.Model = &argonv1.Model{Profile: "windows-11"}
 	_, err := Place(f.ledger(), m)
 	refused(t, err, "install swtpm")
-	f.Servers.Get("b").Tpm = true
+	record.SetCapability(f.Servers.Get("b"), record.CapTPM, true)
 	if on, err := Place(f.ledger(), m); on != "b" || err != nil {
 		t.Errorf("it is placed on %q, %v", on, err)
 	}
@@ -230,7 +230,7 @@ func TestBusAvoidsConfinedServers(t *testing.T) {
 		{"bus on a confined server", true, true, false},
 	} {
 		f := newFixture("a")
-		f.Servers.Get("a").NoVote = tt.neverVotes
+		record.SetRole(f.Servers.Get("a"), record.RoleVote, !tt.neverVotes)
 		m := f.machine("m", "")
 		m.Spec.Container = &argonv1.Container{Bus: tt.bus}
 		if _, err := Place(placement.NewLedger(f.State), m); (err == nil) != tt.wantPlaced {

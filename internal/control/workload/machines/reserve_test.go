@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func (f fixture) running(name, server string, memory uint64) *argonv1.Machine {
@@ -78,11 +79,11 @@ func TestReservePromisesWhatIsSo(t *testing.T) {
 		for id, s := range f.Servers.All() {
 			servers = append(servers, []string{id})
 			s.Capacity.MemoryBytes, s.Capacity.Cpus = rapid.Uint64Range(8, 64).Draw(t, "memory")*gib, rapid.Uint32Range(1, 8).Draw(t, "cpus")
-			s.Tpm = rapid.Bool().Draw(t, "tpm")
+			record.SetCapability(s, record.CapTPM, rapid.Bool().Draw(t, "tpm"))
 			for i := range rapid.IntRange(0, 3).Draw(t, "machines") {
 				m := f.running(fmt.Sprint(id, "-", i), id, rapid.Uint64Range(1, 16).Draw(t, "size")*gib)
 				m.Spec.Cpus = rapid.Uint32Range(1, 4).Draw(t, "its cpus")
-				if s.GetTpm() && rapid.IntRange(0, 3).Draw(t, "windows") == 3 {
+				if record.HasCapability(s, record.CapTPM) && rapid.IntRange(0, 3).Draw(t, "windows") == 3 {
 					m.Spec.Model = &argonv1.Model{Profile: "windows-11"}
 				}
 			}

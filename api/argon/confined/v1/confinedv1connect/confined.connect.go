@@ -7,12 +7,14 @@
 package confinedv1connect
 
 import (
-	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
-	v1 "github.com/argon-cluster/argon/api/argon/confined/v1"
 	http "net/http"
 	strings "strings"
+
+	connect "connectrpc.com/connect"
+
+	v1 "github.com/argon-cluster/argon/api/argon/confined/v1"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -87,7 +89,7 @@ type ConfinedServiceClient interface {
 	// GetRecord returns one record. The private fields of a workload are removed
 	// unless the workload is assigned to the caller.
 	GetRecord(context.Context, *connect.Request[v1.GetRecordRequest]) (*connect.Response[v1.GetRecordResponse], error)
-	// GetFirstBoot returns the cloud-init data of a machine that is assigned to the caller.
+	// GetCloudInit returns the cloud-init data of a machine that is assigned to the caller.
 	GetCloudInit(context.Context, *connect.Request[v1.GetCloudInitRequest]) (*connect.Response[v1.GetCloudInitResponse], error)
 	// ListEvents returns events that the caller reported, or that are about the caller.
 	ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error)
@@ -100,7 +102,7 @@ type ConfinedServiceClient interface {
 	ReportVolumeStatus(context.Context, *connect.Request[v1.ReportVolumeStatusRequest]) (*connect.Response[v1.ReportVolumeStatusResponse], error)
 	// AppendEvents stores events. The voter assigns their IDs and their server.
 	AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error)
-	// StartKeys has a voter start the programs' etcd, for a program that is assigned to the caller.
+	// StartAppEtcd has a voter start the programs' etcd, for a program that is assigned to the caller.
 	StartAppEtcd(context.Context, *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error)
 	// GrantLease creates an etcd lease and attaches the caller's lease record to it.
 	GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error)
@@ -293,7 +295,7 @@ type ConfinedServiceHandler interface {
 	// GetRecord returns one record. The private fields of a workload are removed
 	// unless the workload is assigned to the caller.
 	GetRecord(context.Context, *connect.Request[v1.GetRecordRequest]) (*connect.Response[v1.GetRecordResponse], error)
-	// GetFirstBoot returns the cloud-init data of a machine that is assigned to the caller.
+	// GetCloudInit returns the cloud-init data of a machine that is assigned to the caller.
 	GetCloudInit(context.Context, *connect.Request[v1.GetCloudInitRequest]) (*connect.Response[v1.GetCloudInitResponse], error)
 	// ListEvents returns events that the caller reported, or that are about the caller.
 	ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error)
@@ -306,7 +308,7 @@ type ConfinedServiceHandler interface {
 	ReportVolumeStatus(context.Context, *connect.Request[v1.ReportVolumeStatusRequest]) (*connect.Response[v1.ReportVolumeStatusResponse], error)
 	// AppendEvents stores events. The voter assigns their IDs and their server.
 	AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error)
-	// StartKeys has a voter start the programs' etcd, for a program that is assigned to the caller.
+	// StartAppEtcd has a voter start the programs' etcd, for a program that is assigned to the caller.
 	StartAppEtcd(context.Context, *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error)
 	// GrantLease creates an etcd lease and attaches the caller's lease record to it.
 	GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error)
