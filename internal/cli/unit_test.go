@@ -11,6 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/host/install"
 )
 
@@ -25,9 +27,9 @@ func TestUnitKnowsWhatIsFinal(t *testing.T) {
 		err  error
 		want int
 	}{
-		{cluster.ErrRemoved, command.ExitFinal},
-		{cluster.ErrSuperseded, command.ExitFinal},
-		{cluster.ErrLayout, command.ExitFinal},
+		{identity.ErrRemoved, command.ExitFinal},
+		{pki.ErrSuperseded, command.ExitFinal},
+		{identity.ErrLayout, command.ExitFinal},
 		{catalog.ErrSchema, command.ExitFinal},
 		{cluster.ErrNotRunning, command.ExitFailed},
 		{os.ErrPermission, command.ExitFailed}, // a disk may be mounted read-only, and repaired

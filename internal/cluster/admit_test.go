@@ -8,11 +8,12 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/admission"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
 // Servers that are admitted at the same time do not get the same address, nor
@@ -22,11 +23,11 @@ func TestAdmissionsMeet(t *testing.T) {
 	w := newWorld(t)
 	a := w.first()
 	ask := func(token, name, address string) error {
-		_, request, err := newRequest()
+		_, request, err := pki.NewRequest()
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = a.member.Admit(t.Context(), &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: &argonv1.Server{
+		_, err = a.member.Admission.Admit(t.Context(), &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: &argonv1.Server{
 			Meta: &argonv1.Meta{Name: name}, Roles: record.AllRoles(), Address: address, ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
 		}})
 		return err
@@ -39,7 +40,7 @@ func TestAdmissionsMeet(t *testing.T) {
 		want      error
 	}{
 		{"at one address", [2]string{a.token(time.Hour), a.token(time.Hour)}, [2]string{w.prefix + "201", w.prefix + "201"}, catalog.ErrExists},
-		{"by one token", [2]string{token, token}, [2]string{w.prefix + "202", w.prefix + "203"}, ErrToken},
+		{"by one token", [2]string{token, token}, [2]string{w.prefix + "202", w.prefix + "203"}, admission.ErrToken},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var errs [2]error
@@ -67,63 +68,6 @@ func TestAdmissionsMeet(t *testing.T) {
 	}
 }
 
-// Where machines have networks, no server joins at an address in one, and none that knows
-// of no networks.
-func TestCheckNetworks(t *testing.T) {
-	shop := &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
-		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/16"}}},
-	}}
-	lan := &argonv1.Network{Meta: &argonv1.Meta{Name: "office"}, Spec: &argonv1.NetworkSpec{
-		Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Subnets: []string{"192.0.2.0/24"}, Range: "192.0.2.100-192.0.2.150"}},
-	}}
-	for _, tt := range []struct {
-		address  string
-		networks []*argonv1.Network
-		want     string
-	}{
-		{"10.128.3.4", nil, ""},
-		{"10.129.3.4", []*argonv1.Network{shop}, ""},
-		{"s5.example.org", []*argonv1.Network{shop}, ""},
-		{"10.128.3.4", []*argonv1.Network{shop}, "network shop"},
-		{"::ffff:10.128.3.4", []*argonv1.Network{shop}, "network shop"},
-		{"192.0.2.11", []*argonv1.Network{shop, lan}, ""},
-		{"192.0.2.120", []*argonv1.Network{shop, lan}, "network office gives to machines"},
-	} {
-		err := checkNetworks(&argonv1.Server{Address: tt.address, Roles: record.AllRoles()}, tt.networks)
-		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
-			t.Errorf("%s: %v", tt.address, err)
-		}
-	}
-}
-
-// Servers that have networks of machines between them have addresses of one kind.
-func TestCheckTunnels(t *testing.T) {
-	shop := &argonv1.Network{Spec: &argonv1.NetworkSpec{
-		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/16"}}},
-	}}
-	lan := &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}}
-	for _, tt := range []struct {
-		own, other string
-		witness    bool
-		network    *argonv1.Network
-		good       bool
-	}{
-		{"192.0.2.1", "192.0.2.2", false, shop, true},
-		{"192.0.2.1", "::ffff:192.0.2.2", false, shop, true},
-		{"2001:db8::1", "2001:db8::2", false, shop, true},
-		{"2001:db8::1", "192.0.2.2", false, shop, false},
-		{"192.0.2.1", "2001:db8::2", false, shop, false},
-		{"192.0.2.1", "2001:db8::2", true, shop, true},
-		{"192.0.2.1", "2001:db8::2", false, lan, true},
-		{"192.0.2.1", "s2.example.org", false, shop, true},
-	} {
-		err := checkTunnels(&argonv1.Server{Address: tt.own, Witness: tt.witness, Roles: record.AllRoles()}, []*argonv1.Server{{Address: tt.other, Roles: record.AllRoles()}}, []*argonv1.Network{tt.network})
-		if (err == nil) != tt.good {
-			t.Errorf("%s joins %s, witness: %v: %v", tt.own, tt.other, tt.witness, err)
-		}
-	}
-}
-
 // A server with networks of machines admits only whom they let in.
 func TestAdmissionWithNetworks(t *testing.T) {
 	t.Parallel()
@@ -136,11 +80,11 @@ func TestAdmissionWithNetworks(t *testing.T) {
 		t.Fatal(err)
 	}
 	for host, admitted := range map[string]bool{"100": true, "200": false} {
-		_, request, err := newRequest()
+		_, request, err := pki.NewRequest()
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = a.member.Admit(t.Context(), &argonv1.AdmitRequest{Token: a.token(time.Hour), CertificateRequest: request, Server: &argonv1.Server{
+		_, err = a.member.Admission.Admit(t.Context(), &argonv1.AdmitRequest{Token: a.token(time.Hour), CertificateRequest: request, Server: &argonv1.Server{
 			Meta: &argonv1.Meta{Name: "s" + host}, Roles: record.AllRoles(), Address: w.prefix + host, ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
 		}})
 		if (err == nil) != admitted {
@@ -154,7 +98,7 @@ func TestTokenForSeveral(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
-	token, rec, err := a.member.CreateToken(t.Context(), 3, time.Hour)
+	token, rec, err := a.member.Admission.CreateToken(t.Context(), 3, time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -162,12 +106,12 @@ func TestTokenForSeveral(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range errs {
 		wg.Go(func() {
-			_, request, err := newRequest()
+			_, request, err := pki.NewRequest()
 			if err != nil {
 				errs[i] = err
 				return
 			}
-			_, errs[i] = a.member.Admit(t.Context(), &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: &argonv1.Server{
+			_, errs[i] = a.member.Admission.Admit(t.Context(), &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: &argonv1.Server{
 				Meta: &argonv1.Meta{Name: fmt.Sprint("n", i)}, Roles: record.AllRoles(), Address: fmt.Sprint(w.prefix, 210+i), ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
 			}})
 		})
@@ -178,18 +122,18 @@ func TestTokenForSeveral(t *testing.T) {
 		switch {
 		case err == nil:
 			in++
-		case !errors.Is(err, ErrToken):
+		case !errors.Is(err, admission.ErrToken):
 			t.Error(err)
 		}
 	}
 	if in != 3 {
 		t.Errorf("%d servers were let in: %v", in, errs)
 	}
-	list, err := a.member.ListTokens(t.Context())
+	list, err := a.member.Admission.ListTokens(t.Context())
 	if err != nil || len(list) != 1 || list[0].GetId() != rec.GetId() || len(list[0].GetAdmitted()) != 3 || list[0].GetUsedBy() == "" {
 		t.Errorf("listed: %v, %v", list, err)
 	}
-	if err := a.member.CheckToken(t.Context(), token); !errors.Is(err, ErrToken) {
+	if err := a.member.Admission.CheckToken(t.Context(), token); !errors.Is(err, admission.ErrToken) {
 		t.Errorf("a token that was used up: %v", err)
 	}
 }
@@ -200,56 +144,33 @@ func TestOldTokens(t *testing.T) {
 	w := newWorld(t)
 	a := w.first()
 	listed := func() int {
-		list, err := a.member.ListTokens(t.Context())
+		list, err := a.member.Admission.ListTokens(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		return len(list)
 	}
 	a.token(time.Hour)
-	a.wrong.Store(int64(tokenKept))
+	a.wrong.Store(int64(admission.TokenRetention))
 	a.token(time.Hour)
 	if n := listed(); n != 2 {
 		t.Errorf("%d tokens in the week after the first one's time", n)
 	}
-	a.wrong.Store(int64(tokenKept + 2*time.Hour))
+	a.wrong.Store(int64(admission.TokenRetention + 2*time.Hour))
 	a.token(time.Hour)
 	if n := listed(); n != 2 {
 		t.Errorf("%d tokens a week after the first one's time", n)
 	}
 }
 
-func TestTokenRoundTrip(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		tok := newToken([32]byte(rapid.SliceOfN(rapid.Byte(), 32, 32).Draw(t, "fingerprint")))
-		got, err := parseToken("  " + tok.String() + "\n")
-		if err != nil || got.String() != tok.String() {
-			t.Fatalf("%s came back as %s, %v", tok, got, err)
-		}
-	})
-}
-
-func FuzzParseToken(f *testing.F) {
-	f.Add(newToken([32]byte{1}).String())
-	f.Add("argon1...")
-	f.Add("argon1.0000A00000.00000000000000000000000000000000.0000000000000000000000000000000000000000000")
-	f.Add("argon1.0000000000.0000000000000000\n0000000000000000.0000000000000000000000000000000000000000000")
-	f.Fuzz(func(t *testing.T, text string) {
-		tok, err := parseToken(text)
-		if err == nil && tok.String() != strings.TrimSpace(text) {
-			t.Errorf("%q was read as %s", text, tok)
-		}
-	})
-}
-
 func TestAdmitRefusesLoopback(t *testing.T) {
 	t.Parallel()
 	a := newWorld(t).first()
-	_, request, err := newRequest()
+	_, request, err := pki.NewRequest()
 	mustSucceed(t, err)
 	p, err := a.member.running()
 	mustSucceed(t, err)
-	elsewhere := *p.id
+	elsewhere := *p.Identity
 	elsewhere.Address = "192.0.2.1"
 	for i, tt := range []struct {
 		address, data string
@@ -263,11 +184,11 @@ func TestAdmitRefusesLoopback(t *testing.T) {
 		{"a.localhost", "", true},
 		{"192.0.2.3", "127.0.0.3", true},
 	} {
-		tok, err := parseToken(a.token(time.Hour))
+		tok, err := admission.ParseToken(a.token(time.Hour))
 		mustSucceed(t, err)
 		s := a.member.newServer(tt.address, fmt.Sprint("x", i), "", false)
 		s.DataAddress = tt.data
-		_, err = a.member.admit(t.Context(), &parts{id: &elsewhere, store: p.store}, tok, &argonv1.AdmitRequest{CertificateRequest: request, Server: s})
+		_, err = a.member.Admission.TryAdmit(t.Context(), &etcd.Session{Identity: &elsewhere, Store: p.Store}, tok, &argonv1.AdmitRequest{CertificateRequest: request, Server: s})
 		if (err != nil) != tt.refused || err != nil && !strings.Contains(err.Error(), "loopback") {
 			t.Errorf("address %q, data address %q: got %v, want refused = %v", tt.address, tt.data, err, tt.refused)
 		}

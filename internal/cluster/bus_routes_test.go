@@ -52,7 +52,9 @@ func TestMeshRoutesNeedTrust(t *testing.T) {
 	var revoked atomic.Bool
 	mesh := bus.NewMesh(bus.MeshOptions{
 		ServerID: voter.member.ID(), ClusterID: "c", Address: voter.options.Address, TLS: voter.member.PeerTLS, Log: voter.options.Log,
-		Keys: func(ctx context.Context) (*clientv3.Client, error) { return voter.member.Keys(ctx, voter.view) },
+		Keys: func(ctx context.Context) (*clientv3.Client, error) {
+			return voter.member.Membership.AppClient(ctx, voter.view)
+		},
 		AllowPeer: func(tls.ConnectionState) error {
 			if revoked.Load() {
 				return errors.New("removed")

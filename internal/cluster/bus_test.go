@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/argon-cluster/argon/internal/app/bus"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
 type unixDialer string
@@ -28,8 +29,8 @@ func TestBusBetweenServers(t *testing.T) {
 	for _, s := range w.all {
 		b := bus.NewMesh(bus.MeshOptions{
 			ServerID: s.member.ID(), ClusterID: "c", Address: s.options.Address, TLS: s.member.PeerTLS, Log: s.options.Log,
-			AllowPeer: func(state tls.ConnectionState) error { return errorOf(PeerIdentity(state)) },
-			Keys:      func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, s.view) },
+			AllowPeer: func(state tls.ConnectionState) error { return errorOf(pki.PeerIdentity(state)) },
+			Keys:      func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, s.view) },
 		})
 		t.Cleanup(b.Close)
 		socket := filepath.Join(t.TempDir(), bus.SocketName)

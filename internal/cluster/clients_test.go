@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
 // A server whose clock is far ahead forgets what has expired, but no
@@ -17,11 +18,11 @@ func TestRevocationsSurviveClocks(t *testing.T) {
 	a := w.first()
 	issue := func(name string) {
 		t.Helper()
-		_, request, err := newRequest()
+		_, request, err := pki.NewRequest()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := a.member.IssueClient(t.Context(), &argonv1.IssueClientCertificateRequest{Name: name, CertificateRequest: request}, time.Hour, "server s1"); err != nil {
+		if _, err := a.member.Issuer.IssueClient(t.Context(), &argonv1.IssueClientCertificateRequest{Name: name, CertificateRequest: request}, time.Hour, "server s1"); err != nil {
 			t.Fatal(err)
 		}
 	}

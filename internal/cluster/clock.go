@@ -2,28 +2,24 @@ package cluster
 
 import (
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"time"
-)
 
-// ErrClock: by this host's clock the server's certificate is not valid.
-var ErrClock = errors.New("this host's clock or the server's certificate is wrong")
+	"github.com/argon-cluster/argon/internal/cluster/certs"
+)
 
 // CheckClock fails with ErrClock while nobody could speak to this server: a host's
 // clock may be wrong after its start until it is set. A certificate that has ended is no
 // sign of that: this server may have been off for long, and Start gets another one.
 func (m *Member) CheckClock() error {
-	m.mu.Lock()
-	creds := m.creds
-	m.mu.Unlock()
+	creds := m.credentials()
 	if creds == nil {
 		return nil
 	}
-	now, ca, own := m.opts.Now(), creds.now().ca(), creds.now().own.Leaf
+	now, ca, own := m.opts.Now(), creds.Bundle().CA(), creds.Bundle().Certificate.Leaf
 	for _, cert := range []*x509.Certificate{ca, own} {
 		if now.Before(cert.NotBefore) || now.After(ca.NotAfter) {
-			return fmt.Errorf("%w: it is %s here, and the certificate of %q is valid from %s to %s: set the clock", ErrClock,
+			return fmt.Errorf("%w: it is %s here, and the certificate of %q is valid from %s to %s: set the clock", certs.ErrClock,
 				now.UTC().Format(time.RFC3339), cert.Subject.CommonName, cert.NotBefore.UTC().Format(time.RFC3339), cert.NotAfter.UTC().Format(time.RFC3339))
 		}
 	}

@@ -24,6 +24,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/confined"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/cluster/recovery"
 )
 
 const compute, storage, vote = argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE, argonv1.Role_ROLE_VOTE
@@ -71,29 +75,29 @@ func TestCompromisedServer(t *testing.T) {
 	mustSucceed(t, b.joinWith(a.token(time.Hour), "s2", compute, storage))
 	b.up()
 	b.settle()
-	me, etcd, store := b.member.ID(), b.member.Client(), b.member.Store()
-	typed := confined.NewClient(etcd.ActiveConnection())
+	me, direct, store := b.member.ID(), b.member.Client(), b.member.Store()
+	typed := confined.NewClient(direct.ActiveConnection())
 	own, foreign := a.leaseOf(me), a.leaseOf(a.member.ID())
 
 	t.Run("etcd is closed", func(t *testing.T) {
 		usage := "/argon/state/usage/" + me
 		keepAlive := func(ctx context.Context) (etcdserverpb.Lease_LeaseKeepAliveClient, error) {
-			return etcdserverpb.NewLeaseClient(etcd.ActiveConnection()).LeaseKeepAlive(ctx)
+			return etcdserverpb.NewLeaseClient(direct.ActiveConnection()).LeaseKeepAlive(ctx)
 		}
 		for name, try := range map[string]func() error{
-			"read": func() error { _, err := etcd.Get(ctx, "/argon/state/", clientv3.WithPrefix()); return err },
-			"put":  func() error { _, err := etcd.Put(ctx, usage, "\xff\xff\xff"); return err },
+			"read": func() error { _, err := direct.Get(ctx, "/argon/state/", clientv3.WithPrefix()); return err },
+			"put":  func() error { _, err := direct.Put(ctx, usage, "\xff\xff\xff"); return err },
 			"txn": func() error {
-				_, err := etcd.Txn(ctx).Then(clientv3.OpPut(usage, "", clientv3.WithLease(own))).Commit()
+				_, err := direct.Txn(ctx).Then(clientv3.OpPut(usage, "", clientv3.WithLease(own))).Commit()
 				return err
 			},
-			"delete":     func() error { _, err := etcd.Delete(ctx, usage); return err },
-			"grant":      func() error { _, err := etcd.Grant(ctx, 60); return err },
+			"delete":     func() error { _, err := direct.Delete(ctx, usage); return err },
+			"grant":      func() error { _, err := direct.Grant(ctx, 60); return err },
 			"keep alive": func() error { return renewOnce(ctx, keepAlive, foreign) },
-			"watch":      func() error { res := <-etcd.Watch(ctx, usage, clientv3.WithCreatedNotify()); return res.Err() },
+			"watch":      func() error { res := <-direct.Watch(ctx, usage, clientv3.WithCreatedNotify()); return res.Err() },
 		} {
-			if err := try(); !errors.Is(err, errConfined) {
-				t.Errorf("%s: got %v, want %v", name, err, errConfined)
+			if err := try(); !errors.Is(err, etcd.ErrConfined) {
+				t.Errorf("%s: got %v, want %v", name, err, etcd.ErrConfined)
 			}
 		}
 	})
@@ -164,13 +168,13 @@ func TestCompromisedServer(t *testing.T) {
 				t.Errorf("foreign user data by way of machine %s: got %v, want a refusal", m.GetMeta().GetName(), err)
 			}
 		}
-		mustSucceed(t, b.member.copyCatalog(ctx))
-		copies, err := b.member.dir.listCopies()
+		mustSucceed(t, b.member.Backups.TakeCopy(ctx))
+		copies, err := recovery.ListCopies(b.member.dir)
 		mustSucceed(t, err)
-		if raw, err := os.ReadFile(copies[0].path); err != nil || bytes.Contains(raw, []byte(private)) {
+		if raw, err := os.ReadFile(copies[0].Path); err != nil || bytes.Contains(raw, []byte(private)) {
 			t.Errorf("its copy of the catalog has private data, or cannot be read: %v", err)
 		}
-		st, _, err := ReadCopy(copies[0].path)
+		st, _, err := recovery.ReadCopy(copies[0].Path)
 		mustSucceed(t, err)
 		if m := st.Machines.Get(theirs.GetMeta().GetId()); m == nil || record.ToRun(m) {
 			t.Errorf("the copy has %v, want the machine stopped", m)
@@ -180,8 +184,8 @@ func TestCompromisedServer(t *testing.T) {
 	t.Run("it cannot pose as a voter", func(t *testing.T) {
 		c := w.server()
 		_, err := c.member.Join(ctx, &argonv1.JoinRequest{Address: b.options.Address, Token: a.token(time.Hour), ServerName: "s3"})
-		if !errors.Is(err, errPeerConfined) {
-			t.Errorf("joining through it: got %v, want %v", err, errPeerConfined)
+		if !errors.Is(err, pki.ErrPeerConfined) {
+			t.Errorf("joining through it: got %v, want %v", err, pki.ErrPeerConfined)
 		}
 		ln, err := tls.Listen("tcp", net.JoinHostPort(b.options.Address, "7443"), b.member.ServerTLS(tls.NoClientCert, "h2"))
 		mustSucceed(t, err)
@@ -197,7 +201,7 @@ func TestCompromisedServer(t *testing.T) {
 			}
 			handshake <- err
 		})
-		cli, err := newEtcdClient(a.member.creds, []string{urlString(b.options.Address, 7443)}, nil)
+		cli, err := etcd.NewClient(a.member.creds, []string{identity.URL(b.options.Address, 7443)}, nil)
 		mustSucceed(t, err)
 		defer cli.Close()
 		if <-handshake == nil {
@@ -211,8 +215,8 @@ func TestDemotedServer(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.first(), w.join()
-	ctx, etcd := t.Context(), b.member.Client()
-	watch := etcd.Watch(ctx, "news", clientv3.WithCreatedNotify())
+	ctx, direct := t.Context(), b.member.Client()
+	watch := direct.Watch(ctx, "news", clientv3.WithCreatedNotify())
 	<-watch
 	_, err := a.member.Store().Servers.Update(ctx, b.member.ID(), func(s *argonv1.Server) error { record.SetRole(s, record.RoleVote, false); return nil })
 	mustSucceed(t, errors.Join(err, a.view.Sync(ctx)))
@@ -221,12 +225,12 @@ func TestDemotedServer(t *testing.T) {
 	if res := <-watch; len(res.Events) > 0 {
 		t.Error("its watch survived")
 	}
-	if _, err := b.member.Store().GetSecret(ctx, caSecret); !errors.Is(err, errConfined) {
-		t.Errorf("reading the CA key: got %v, want %v", err, errConfined)
+	if _, err := b.member.Store().GetSecret(ctx, pki.CAKeySecret); !errors.Is(err, etcd.ErrConfined) {
+		t.Errorf("reading the CA key: got %v, want %v", err, etcd.ErrConfined)
 	}
 	b.works()
 	w.until("a confined certificate", func() error {
-		if !confinedBy(b.member.creds.now().own.Leaf) {
+		if !pki.IsConfined(b.member.creds.Bundle().Certificate.Leaf) {
 			return errNotYet
 		}
 		return nil
@@ -235,15 +239,15 @@ func TestDemotedServer(t *testing.T) {
 }
 
 func TestCertificateNamesAreFixed(t *testing.T) {
-	ca, err := newCA("c", time.Now())
+	ca, err := pki.NewCA("c", time.Now())
 	mustSucceed(t, err)
-	_, request, err := newRequest()
+	_, request, err := pki.NewRequest()
 	mustSucceed(t, err)
-	for _, text := range []string{serverHostname, "SERVER.argon.internal", "*.argon.internal", "192.0.2.1"} {
-		for neverVotes, want := range map[bool]string{false: serverHostname, true: confinedHostname} {
+	for _, text := range []string{pki.ServerHostname, "SERVER.argon.internal", "*.argon.internal", "192.0.2.1"} {
+		for neverVotes, want := range map[bool]string{false: pki.ServerHostname, true: pki.ConfinedHostname} {
 			s := &argonv1.Server{Meta: &argonv1.Meta{Id: "id", Name: text}, Roles: record.AllRoles(), Address: text}
 			record.SetRole(s, record.RoleVote, !neverVotes)
-			cert, err := ca.issueServer(request, s, "", time.Now())
+			cert, err := ca.IssueServer(request, s, "", time.Now())
 			mustSucceed(t, err)
 			if !slices.Equal(cert.DNSNames, []string{want}) || neverVotes && len(cert.IPAddresses) > 0 {
 				t.Errorf("name and address %q: the certificate is for %q and %v, want only %s", text, cert.DNSNames, cert.IPAddresses, want)
@@ -255,7 +259,7 @@ func TestCertificateNamesAreFixed(t *testing.T) {
 func TestTokenRoles(t *testing.T) {
 	t.Parallel()
 	a := newWorld(t).first()
-	_, request, err := newRequest()
+	_, request, err := pki.NewRequest()
 	mustSucceed(t, err)
 	type roles = []argonv1.Role
 	for i, tt := range []struct {
@@ -274,10 +278,10 @@ func TestTokenRoles(t *testing.T) {
 		{name: "unknown and duplicate roles", token: roles{compute}, change: func(s *argonv1.Server) { s.Roles = roles{0, vote, 99, compute, vote, compute} }, want: roles{compute}},
 		{name: "a witness that lists all roles", token: roles{compute}, change: func(s *argonv1.Server) { s.Witness, s.Roles = true, roles{compute, storage, vote} }},
 		{name: "a witness", token: roles{compute}, change: func(s *argonv1.Server) { s.Witness = true }},
-		{name: "a reserved address", token: roles{compute}, change: func(s *argonv1.Server) { s.Address = serverHostname }},
+		{name: "a reserved address", token: roles{compute}, change: func(s *argonv1.Server) { s.Address = pki.ServerHostname }},
 		{name: "its own labels", token: roles{compute}, change: func(s *argonv1.Server) { s.Meta.Labels = map[string]string{"pci": "yes"} }},
 	} {
-		token, _, err := a.member.CreateToken(t.Context(), 1, time.Hour, tt.token...)
+		token, _, err := a.member.Admission.CreateToken(t.Context(), 1, time.Hour, tt.token...)
 		mustSucceed(t, err)
 		name := "s" + string(rune('a'+i))
 		s := a.member.newServer(name+".invalid", name, "", false)
@@ -287,16 +291,16 @@ func TestTokenRoles(t *testing.T) {
 		if tt.change != nil {
 			tt.change(s)
 		}
-		res, err := a.member.Admit(t.Context(), &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: s, Roles: tt.asked})
+		res, err := a.member.Admission.Admit(t.Context(), &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: s, Roles: tt.asked})
 		if (err != nil) != (tt.want == nil) {
 			t.Errorf("%s: got %v, want roles %v", tt.name, err, tt.want)
 		}
 		if err != nil {
 			continue
 		}
-		cert, err := parseCertificate([]byte(res.GetCertificatePem()))
+		cert, err := pki.ParseCertificate([]byte(res.GetCertificatePem()))
 		mustSucceed(t, err)
-		if got := record.Roles(res.GetServer()); !slices.Equal(got, tt.want) || confinedBy(cert) == slices.Contains(tt.want, vote) {
+		if got := record.Roles(res.GetServer()); !slices.Equal(got, tt.want) || pki.IsConfined(cert) == slices.Contains(tt.want, vote) {
 			t.Errorf("%s: got roles %v and names %q, want roles %v", tt.name, got, cert.DNSNames, tt.want)
 		}
 	}

@@ -15,6 +15,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/cluster/recovery"
 )
 
 // A server that never votes does its work, and whoever has broken into it gets neither the cluster's
@@ -40,14 +43,14 @@ func TestServerThatNeverVotes(t *testing.T) {
 		return nil
 	})
 
-	store, etcd := b.member.Store(), b.member.Client()
+	store, direct := b.member.Store(), b.member.Client()
 	lease, err := a.member.Client().Get(t.Context(), "/argon/state/lease/"+a.member.ID())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for what, try := range map[string]func() error{
-		"the authority's key": func() error { _, err := store.GetSecret(t.Context(), caSecret); return err },
-		"a token":             func() error { _, _, err := b.member.CreateToken(t.Context(), 1, time.Hour); return err },
+		"the authority's key": func() error { _, err := store.GetSecret(t.Context(), pki.CAKeySecret); return err },
+		"a token":             func() error { _, _, err := b.member.Admission.CreateToken(t.Context(), 1, time.Hour); return err },
 		"a vote": func() error {
 			_, err := store.Servers.Update(t.Context(), b.member.ID(), func(s *argonv1.Server) error { record.SetRole(s, record.RoleVote, true); return nil })
 			return err
@@ -56,9 +59,9 @@ func TestServerThatNeverVotes(t *testing.T) {
 			_, err := store.Servers.Update(t.Context(), a.member.ID(), func(s *argonv1.Server) error { s.Version = "0"; return nil })
 			return err
 		},
-		"another server's lease": func() error { _, err := etcd.Revoke(t.Context(), clientv3.LeaseID(lease.Kvs[0].Lease)); return err },
-		"a member of its own":    func() error { _, err := etcd.MemberAdd(t.Context(), []string{"https://127.0.0.1:1"}); return err },
-		"all of etcd's data":     func() error { return saveSnapshot(t.Context(), etcd, t.TempDir()+"/snapshot") },
+		"another server's lease": func() error { _, err := direct.Revoke(t.Context(), clientv3.LeaseID(lease.Kvs[0].Lease)); return err },
+		"a member of its own":    func() error { _, err := direct.MemberAdd(t.Context(), []string{"https://127.0.0.1:1"}); return err },
+		"all of etcd's data":     func() error { return etcd.SaveSnapshot(t.Context(), direct, t.TempDir()+"/snapshot") },
 	} {
 		if err := try(); err == nil || !strings.Contains(err.Error(), "vote") {
 			t.Errorf("%s: got %v, want a refusal", what, err)
@@ -66,25 +69,25 @@ func TestServerThatNeverVotes(t *testing.T) {
 	}
 
 	// Its copies have no keys, and still make a cluster where all voters are gone.
-	if err := b.member.copyCatalog(t.Context()); err != nil {
+	if err := b.member.Backups.TakeCopy(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	key, err := a.member.Store().GetSecret(t.Context(), caSecret)
+	key, err := a.member.Store().GetSecret(t.Context(), pki.CAKeySecret)
 	if err != nil {
 		t.Fatal(err)
 	}
-	copies, err := b.member.dir.listCopies()
+	copies, err := recovery.ListCopies(b.member.dir)
 	if err != nil || len(copies) == 0 {
 		t.Fatalf("%d copies, %v", len(copies), err)
 	}
 	for _, c := range copies {
-		if raw, err := os.ReadFile(c.path); err != nil || bytes.Contains(raw, key[30:90]) {
-			t.Errorf("%s has the authority's key in it, or can't be read: %v", c.path, err)
+		if raw, err := os.ReadFile(c.Path); err != nil || bytes.Contains(raw, key[30:90]) {
+			t.Errorf("%s has the authority's key in it, or can't be read: %v", c.Path, err)
 		}
 	}
 	b.down()
 	for _, gone := range []bool{false, true} {
-		r, err := PrepareRecovery(t.Context(), RecoverOptions{Dir: b.options.Dir, VotersGone: gone})
+		r, err := recovery.PrepareRecovery(t.Context(), recovery.RecoverOptions{Dir: b.options.Dir, VotersGone: gone})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -143,12 +146,12 @@ func TestNewServerIsNotRefused(t *testing.T) {
 	a.loops.Go(func() { defer halt(); _ = behind.Sync(ctx) })
 	_ = behind.Run(ctx)
 	b := w.join()
-	a.member.confinement.view.Store(behind)
+	a.member.confinement.View.Store(behind)
 	a.loops.Go(func() {
 		time.Sleep(300 * time.Millisecond) // the request comes first, as a rule
 		_ = behind.Run(a.ctx)
 	})
-	if err := saveSnapshot(t.Context(), b.member.Client(), t.TempDir()+"/snapshot"); err != nil {
+	if err := etcd.SaveSnapshot(t.Context(), b.member.Client(), t.TempDir()+"/snapshot"); err != nil {
 		t.Error(err)
 	}
 }

@@ -1,19 +1,13 @@
-// Package cluster makes servers a cluster: it lets them in, gives them
-// certificates, runs etcd on those that vote, and keeps each server's lease.
+// Package cluster makes a server a member of a cluster. Member creates or joins a cluster, starts
+// and stops the server's connection to it, and connects the components in the subpackages:
 //
-// What lives here: the certificate authority, tokens, init, join and admit,
-// the server's identity on disk, the embedded etcd and who votes, the lease
-// and the election of the leader. What must not: workloads, volumes, the
-// API's handlers. Nothing here knows what a cluster is for.
+//   - pki and certs: the CA, TLS credentials, certificate renewal and CA rotation
+//   - identity: the server's files and the addresses of its peers
+//   - etcd, access and maintenance: the embedded etcds, their access control and their quotas
+//   - admission and discovery: join tokens, joining, and finding servers that have moved
+//   - membership: which servers vote
+//   - lease: the server's lease and leader election
+//   - recovery: backup, restore and recovery from the loss of quorum
 //
-// A server's directory, as far as this package is concerned:
-//
-//	server.json   who this server is; there once it is part of a cluster
-//	ca.pem        the cluster's certificate authority
-//	server.pem    this server's certificate
-//	server.key    its private key, which never leaves the server
-//	etcd/         etcd's data, on voters and learners
-//	keys/         that of the second etcd, which programs' keys are in
-//	unfinished    there while init or join is at work; what they left behind
-//	              is cleared away by the next one
+// Workloads, volumes and API handlers do not belong here.
 package cluster

@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"crypto"
-	"crypto/x509"
 	"errors"
 	"fmt"
 
@@ -14,6 +13,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
 // Init makes this server the first of a new cluster, and leaves it running.
@@ -25,13 +27,13 @@ func (m *Member) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.I
 	if err != nil {
 		return nil, err
 	}
-	if err := m.dir.begin(); err != nil {
+	if err := m.dir.Begin(); err != nil {
 		return nil, err
 	}
 	res, err := m.init(ctx, req, address)
 	if err != nil {
-		m.seat.stop()
-		return nil, errors.Join(fmt.Errorf("make cluster %q: %w", req.GetClusterName(), err), m.dir.clear())
+		m.seat.Stop()
+		return nil, errors.Join(fmt.Errorf("make cluster %q: %w", req.GetClusterName(), err), m.dir.Clear())
 	}
 	return res, nil
 }
@@ -68,30 +70,30 @@ func (m *Member) init(ctx context.Context, req *argonv1.InitRequest, address str
 	record.SetCapability(server, record.CapNetworks, server.GetWitness() || m.opts.Networks(address))
 	server.Encryption = m.opts.Encryption()
 
-	ca, err := newCA(cluster.Id, now)
+	ca, err := pki.NewCA(cluster.Id, now)
 	if err != nil {
 		return nil, err
 	}
-	cluster.CaCertificatePem = string(encodeCertificate(ca.cert))
-	creds, err := m.certifyFirst(ca, server)
+	cluster.CaCertificatePem = string(pki.EncodeCertificate(ca.Cert))
+	creds, err := identity.Certify(m.dir, ca, server, m.opts.Now())
 	if err != nil {
 		return nil, err
 	}
-	id := newIdentity(cluster, server)
-	id.Endpoints = []string{urlString(server.GetAddress(), int(server.GetEtcdPort()))}
-	if err := m.seat.start(ctx, m.etcdConfig(id)); err != nil {
+	id := identity.NewServer(cluster, server)
+	id.Endpoints = []string{identity.URL(server.GetAddress(), int(server.GetEtcdPort()))}
+	if err := m.seat.Start(ctx, m.etcdConfig(id)); err != nil {
 		return nil, err
 	}
-	server.MemberId = m.seat.id
-	p := &parts{id: id, creds: creds, cluster: cluster}
-	if p.client, err = newEtcdClient(creds, id.Endpoints, nil); err != nil {
+	server.MemberId, _ = m.seat.ID()
+	p := &etcd.Session{Identity: id, Credentials: creds, Cluster: cluster}
+	if p.Client, err = etcd.NewClient(creds, id.Endpoints, nil); err != nil {
 		return nil, err
 	}
-	if p.store, err = fillCatalog(ctx, p, ca.key, server); err != nil {
-		return nil, errors.Join(err, p.client.Close())
+	if p.Store, err = fillCatalog(ctx, p, ca.Key, server); err != nil {
+		return nil, errors.Join(err, p.Client.Close())
 	}
 	if err := m.settle(p); err != nil {
-		return nil, errors.Join(err, p.client.Close())
+		return nil, errors.Join(err, p.Client.Close())
 	}
 	m.mu.Lock()
 	m.parts = p
@@ -99,50 +101,32 @@ func (m *Member) init(ctx context.Context, req *argonv1.InitRequest, address str
 	return &argonv1.InitResponse{Cluster: proto.CloneOf(cluster), Server: server}, nil
 }
 
-// certifyFirst gives the first server its certificate.
-func (m *Member) certifyFirst(ca *certAuthority, server *argonv1.Server) (*credentials, error) {
-	key, request, err := newRequest()
+func fillCatalog(ctx context.Context, p *etcd.Session, caKey crypto.Signer, server *argonv1.Server) (*catalog.Store, error) {
+	keyPEM, err := pki.EncodeKey(caKey)
 	if err != nil {
 		return nil, err
 	}
-	cert, err := ca.issueServer(request, server, "", m.opts.Now())
+	store, err := catalog.Create(ctx, p.Client, p.Cluster)
 	if err != nil {
 		return nil, err
 	}
-	noteCertificate(server, cert, caIDs([]*x509.Certificate{ca.cert}))
-	keyPEM, err := encodeKey(key)
-	if err != nil {
-		return nil, err
-	}
-	return m.dir.saveCredentials(encodeCertificate(ca.cert), encodeCertificate(cert), keyPEM)
-}
-
-func fillCatalog(ctx context.Context, p *parts, caKey crypto.Signer, server *argonv1.Server) (*catalog.Store, error) {
-	keyPEM, err := encodeKey(caKey)
-	if err != nil {
-		return nil, err
-	}
-	store, err := catalog.Create(ctx, p.client, p.cluster)
-	if err != nil {
-		return nil, err
-	}
-	if err := store.PutSecret(ctx, caSecret, keyPEM); err != nil {
+	if err := store.PutSecret(ctx, pki.CAKeySecret, keyPEM); err != nil {
 		return nil, err
 	}
 	return store, store.Servers.Create(ctx, server)
 }
 
 // settle makes the server part of its cluster.
-func (m *Member) settle(p *parts) error {
-	if err := m.dir.saveIdentity(p.id); err != nil {
+func (m *Member) settle(p *etcd.Session) error {
+	if err := m.dir.SaveIdentity(p.Identity); err != nil {
 		return err
 	}
-	if err := m.dir.finish(); err != nil {
+	if err := m.dir.Finish(); err != nil {
 		return err
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.identity, m.creds = p.id, p.creds
+	m.identity, m.creds = p.Identity, p.Credentials
 	return nil
 }
 
@@ -159,19 +143,6 @@ func (m *Member) newServer(address, name, zone string, witness bool) *argonv1.Se
 	}
 	record.SetRoles(s, record.AllRoles())
 	return s
-}
-
-func newIdentity(c *argonv1.Cluster, s *argonv1.Server) *identity {
-	return &identity{
-		Schema:    identitySchema,
-		ClusterID: c.GetId(), ClusterName: c.GetName(),
-		ServerID: s.GetMeta().GetId(), ServerName: s.GetMeta().GetName(),
-		Address: s.GetAddress(),
-		Ports: Ports{
-			API: int(s.GetApiPort()), Data: int(s.GetDataPort()),
-			Peer: int(s.GetPeerPort()), Etcd: int(s.GetEtcdPort()),
-		},
-	}
 }
 
 // The defaults of the settings, in seconds.

@@ -18,6 +18,8 @@ import (
 	client "github.com/argon-cluster/argon/client/cluster"
 	"github.com/argon-cluster/argon/internal/app/services"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 )
 
 // app serves a copy of a program on each server, and returns their clients.
@@ -26,7 +28,7 @@ func (w *world) app() []*client.Client {
 	parts, err := w.all[0].member.running()
 	if err == nil {
 		// What a program keeps that is not in the catalog goes.
-		err = parts.store.Apps.Create(w.t.Context(), &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}})
+		err = parts.Store.Apps.Create(w.t.Context(), &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}})
 	}
 	if err != nil {
 		w.t.Fatal(err)
@@ -40,7 +42,7 @@ func (w *world) app() []*client.Client {
 			w.t.Fatal(err)
 		}
 		c := &services.Contract{
-			Keys: func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, s.view) }, Log: s.options.Log,
+			Keys: func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, s.view) }, Log: s.options.Log,
 		}
 		var serving sync.WaitGroup
 		serving.Go(func() {
@@ -63,17 +65,17 @@ func (w *world) killKeys(rounds int) {
 		time.Sleep(700 * time.Millisecond)
 		victim := w.all[i%len(w.all)]
 		for _, s := range w.all {
-			if i%2 == 0 && s.member.keys.leading() != nil {
+			if i%2 == 0 && s.member.keys.Leading() != nil {
 				victim = s
 			}
 		}
-		victim.member.keys.mu.Lock()
-		if e := victim.member.keys.etcd; e != nil {
-			e.etcd.Server.HardStop()
-		}
-		victim.member.keys.mu.Unlock()
+		victim.member.keys.Inspect(func(e *etcd.Server) {
+			if e != nil {
+				e.Embedded.Server.HardStop()
+			}
+		})
 		w.until("the member is back", func() error {
-			if id, failed := victim.member.keys.member(); id == 0 || failed {
+			if id, failed := victim.member.keys.ID(); id == 0 || failed {
 				return errNotYet
 			}
 			return nil
@@ -152,7 +154,7 @@ type register interface {
 // swap reads and writes the register until the killing is over.
 func swap(ctx context.Context, h *catalogtest.History, r register, who uint64, until <-chan struct{}) {
 	id := h.Client()
-	for round := uint64(1); !isClosed(until); round++ {
+	for round := uint64(1); !loop.IsClosed(until); round++ {
 		bounded, cancel := context.WithTimeout(ctx, 3*time.Second)
 		out := h.Record(id, catalogtest.Input{}, func() catalogtest.Output { return r.read(bounded) })
 		if !out.Unknown {
@@ -221,7 +223,7 @@ func locksDoNotOverlap(t *testing.T, copies []*client.Client, killed <-chan stru
 	for _, c := range copies {
 		for range 2 {
 			all.Go(func() {
-				for !isClosed(killed) {
+				for !loop.IsClosed(killed) {
 					ctx, cancel := context.WithTimeout(t.Context(), timeout)
 					l, err := c.Lock(ctx, "x")
 					cancel()
@@ -255,7 +257,7 @@ func queueLosesNothing(t *testing.T, copies []*client.Client, killed <-chan stru
 	var adding, working sync.WaitGroup
 	for i, c := range copies {
 		adding.Go(func() {
-			for n := 0; !isClosed(killed); n++ {
+			for n := 0; !loop.IsClosed(killed); n++ {
 				task := fmt.Sprintf("%d-%d", i, n)
 				if c.Queue("q").Add(t.Context(), []byte(task)) == nil {
 					mu.Lock()

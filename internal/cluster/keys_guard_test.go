@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/services"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
 )
 
 func (w *world) joinConfined(voter *testServer) *testServer {
@@ -233,7 +234,7 @@ func TestLargeRequestsAreSpacedInTheRaftLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	entries := after.GetRaftIndex() - before.GetRaftIndex()
-	if held := etcdCatchUpEntries * size / entries; held > 128<<20 {
+	if held := etcd.CatchUpEntries * size / entries; held > 128<<20 {
 		t.Errorf("a request of 1 MiB took %d entries, so the log in memory can grow to %d MiB", entries, held>>20)
 	}
 }

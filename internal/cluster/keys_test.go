@@ -7,13 +7,16 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
+	"github.com/argon-cluster/argon/internal/cluster/membership"
 )
 
 func (s *testServer) keys() *clientv3.Client {
 	s.w.t.Helper()
 	ctx, cancel := context.WithTimeout(s.w.t.Context(), timeout)
 	defer cancel()
-	cli, err := s.member.Keys(ctx, s.view)
+	cli, err := s.member.Membership.AppClient(ctx, s.view)
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
@@ -32,8 +35,8 @@ func (w *world) keepKeys(asked *testServer, servers ...*testServer) {
 			return fmt.Errorf("%v", c.GetAppEtcd())
 		}
 		for _, s := range servers {
-			own := keysMember(c, s.member.ID())
-			if id, failed := s.member.keys.member(); id == 0 || failed || id != own.GetMemberId() || own.GetLearner() {
+			own := membership.AppMember(c, s.member.ID())
+			if id, failed := s.member.keys.ID(); id == 0 || failed || id != own.GetMemberId() || own.GetLearner() {
 				return fmt.Errorf("%s is recorded as %v and runs member %x", s.member.Name(), own, id)
 			}
 		}
@@ -47,10 +50,10 @@ func TestKeysFollowVoters(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
-	if a.member.keys.runs() {
+	if a.member.keys.Running() {
 		t.Error("it runs before anybody wants it")
 	}
-	if a.keys(); !isClosed(a.member.keys.ready()) {
+	if a.keys(); !loop.IsClosed(a.member.keys.Ready()) {
 		t.Error("it is recorded before it is ready: if it were stopped now, it might never be")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)

@@ -10,7 +10,6 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
@@ -62,25 +61,5 @@ func TestWatchFiltersAreDeduplicated(t *testing.T) {
 	new(appetcd.WatchCost).Request(nil, r)
 	if len(r.Filters) != 2 {
 		t.Errorf("filters are %v", r.Filters)
-	}
-}
-
-// leaderless is a context as etcd cancels it when its member loses the leader.
-type leaderless struct{ context.Context }
-
-func (leaderless) Err() error { return rpctypes.ErrGRPCNoLeader }
-
-// Clients reconnect after ErrGRPCNoLeader, but give up a watch that was canceled.
-func TestGuardedWatchReportsLossOfLeader(t *testing.T) {
-	ctx, cancel := context.WithCancel(t.Context())
-	info := &grpc.StreamServerInfo{FullMethod: etcdserverpb.Watch_Watch_FullMethodName}
-	defer cancel()
-	err := (&keysGuard{confinement: &confinement{}}).stream(nil, endingStream{ctx: leaderless{ctx}}, info, func(_ any, ss grpc.ServerStream) error {
-		cancel()
-		<-ss.Context().Done()
-		return ss.Context().Err()
-	})
-	if !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
-		t.Errorf("got %v, want ErrGRPCNoLeader", err)
 	}
 }

@@ -6,6 +6,9 @@ import (
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/lease"
 )
 
 // Exactly one server leads, and another one does when that one is gone.
@@ -19,7 +22,7 @@ func TestLead(t *testing.T) {
 	}
 	a.down()
 	w.until("another leads", func() error {
-		if id := b.member.LeaderID(t.Context()); id == "" || id == a.member.ID() {
+		if id := b.member.Election.LeaderID(t.Context()); id == "" || id == a.member.ID() {
 			return errNotYet
 		}
 		return nil
@@ -32,7 +35,7 @@ func TestLead(t *testing.T) {
 func leader(w *world, s *testServer) (id string) {
 	w.t.Helper()
 	w.until("somebody leads", func() error {
-		if id = s.member.LeaderID(w.t.Context()); id == "" {
+		if id = s.member.Election.LeaderID(w.t.Context()); id == "" {
 			return errNotYet
 		}
 		return nil
@@ -54,7 +57,7 @@ func TestLeadFollowsEtcd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	lost := []clientv3.Op{clientv3.OpPut(leaderKey, "lost", clientv3.WithLease(hour.ID)), clientv3.OpPut(yieldsKey, "", clientv3.WithLease(hour.ID))}
+	lost := []clientv3.Op{clientv3.OpPut(lease.LeaderKey, "lost", clientv3.WithLease(hour.ID)), clientv3.OpPut(lease.YieldsKey, "", clientv3.WithLease(hour.ID))}
 	if _, err := a.member.Client().Txn(t.Context()).Then(lost...).Commit(); err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +72,7 @@ func TestLeadFollowsEtcd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if won, _ := p.campaign(t.Context(), hour.ID, true); won != 0 {
+	if won, _ := lease.Campaign(t.Context(), p, hour.ID, true); won != 0 {
 		t.Error("the lead is taken from a server that does not give way")
 	}
 }
@@ -77,15 +80,15 @@ func TestLeadFollowsEtcd(t *testing.T) {
 // electEtcd has a server's etcd lead the others.
 func (w *world) electEtcd(next *testServer) {
 	w.t.Helper()
-	id, _ := next.member.seat.member()
+	id, _ := next.member.seat.ID()
 	w.until("etcd is led by "+next.member.Name(), func() error {
-		ctx, cancel := context.WithTimeout(w.t.Context(), memberTimeout)
+		ctx, cancel := context.WithTimeout(w.t.Context(), etcd.MemberTimeout)
 		defer cancel()
 		for _, s := range w.all {
-			if e := s.member.seat.leading(); e != nil && s == next {
+			if e := s.member.seat.Leading(); e != nil && s == next {
 				return nil
 			} else if e != nil {
-				_ = e.etcd.Server.MoveLeader(ctx, e.id(), id) // it is looked at again
+				_ = e.Embedded.Server.MoveLeader(ctx, e.ID(), id) // it is looked at again
 			}
 		}
 		return errNotYet

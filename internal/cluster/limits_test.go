@@ -18,6 +18,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/access"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
@@ -26,7 +28,7 @@ import (
 func (s *testServer) dialEtcd(voter *testServer, port int) *grpc.ClientConn {
 	t := s.w.t
 	t.Helper()
-	creds := grpctls.NewTLS(s.member.creds.unconfinedClient())
+	creds := grpctls.NewTLS(s.member.creds.UnconfinedClientTLS())
 	conn, err := grpc.NewClient(net.JoinHostPort(voter.options.Address, strconv.Itoa(port)), grpc.WithTransportCredentials(creds))
 	mustSucceed(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
@@ -39,14 +41,14 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 	const padding, maxBytes = 60 << 10, 300 << 10
 	w := newWorld(t)
 	voter := w.server()
-	voter.member.confinement.portLimits.Bytes = maxBytes
+	voter.member.confinement.PortLimits.Bytes = maxBytes
 	voter.create()
 	voter.keys() // starts the programs' etcd
 	confined := w.joinConfined(voter)
 	served := func(ctx context.Context, conn *grpc.ClientConn) bool {
 		return status.Code(conn.Invoke(ctx, "/no/method", &etcdserverpb.StatusRequest{}, &etcdserverpb.StatusResponse{})) == codes.Unimplemented
 	}
-	ports := []int{voter.options.Ports.Etcd, KeysPort}
+	ports := []int{voter.options.Ports.Etcd, etcd.AppPort}
 	tooComplex := &etcdserverpb.TxnRequest{Compare: slices.Repeat([]*etcdserverpb.Compare{{}}, int(protolimit.Default)+1)}
 	for _, port := range ports {
 		conn := confined.dialEtcd(voter, port)
@@ -57,15 +59,15 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 	}
 	for _, port := range ports {
 		var conns []*grpc.ClientConn
-		for range maxEtcdConnections + 1 {
+		for range access.MaxEtcdConnections + 1 {
 			if conn := confined.dialEtcd(voter, port); served(t.Context(), conn) {
 				conns = append(conns, conn)
 			} else {
 				_ = conn.Close()
 			}
 		}
-		if len(conns) == 0 || len(conns) > maxEtcdConnections {
-			t.Errorf("port %d served %d connections, want 1 to %d", port, len(conns), maxEtcdConnections)
+		if len(conns) == 0 || len(conns) > access.MaxEtcdConnections {
+			t.Errorf("port %d served %d connections, want 1 to %d", port, len(conns), access.MaxEtcdConnections)
 		}
 		confined.works()
 		for _, conn := range conns {
@@ -128,7 +130,7 @@ func TestDemotedServerLosesAppsEtcd(t *testing.T) {
 			t.Errorf("%s with the old certificate: got %v, want PermissionDenied", name, err)
 		}
 	}
-	if _, err := raw.MemberList(ctx); !errors.Is(err, errConfined) {
+	if _, err := raw.MemberList(ctx); !errors.Is(err, etcd.ErrConfined) {
 		t.Errorf("list members: got %v, want errConfined, which makes a former member delete its data", err)
 	}
 }

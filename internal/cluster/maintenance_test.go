@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -12,80 +13,11 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/maintenance"
 )
 
 const mib = 1 << 20
-
-func TestPlanMaintenance(t *testing.T) {
-	leader := memberLoad{id: 1, size: 600, used: 400, leads: true}
-	with := func(change func(*load)) load {
-		l := load{quota: 1000, floor: 390, counted: true, history: true, rested: true, complete: true, members: []memberLoad{leader, {id: 2, size: 600, used: 400}}}
-		change(&l)
-		return l
-	}
-	used := func(n int64) func(*load) {
-		return func(l *load) { l.members[0].used, l.members[0].size = n, max(n, 600) }
-	}
-	for _, tt := range []struct {
-		name   string
-		change func(*load)
-		kind   maintenanceKind
-		member uint64
-	}{
-		{"all is well", func(*load) {}, noMaintenance, 0},
-		{"history grows, and there is room", used(499), noMaintenance, 0},
-		{"history grows past half", used(500), compact, 0},
-		{"half is used, by little history", func(l *load) { used(500)(l); l.floor = 450 }, noMaintenance, 0},
-		{"nothing was written since", func(l *load) { used(800)(l); l.history = false }, noMaintenance, 0},
-		{"its disk is full", func(l *load) { l.noRoom = true }, markFull, 0},
-		{"its disk is full still", func(l *load) { l.noRoom, l.full, l.history = true, true, false }, noMaintenance, 0},
-		{"nine tenths with history", used(900), compact, 0},
-		{"nine tenths", func(l *load) { used(900)(l); l.floor = 890 }, markFull, 0},
-		{"on another member, too", func(l *load) { l.members[1].used, l.members[1].size, l.floor = 900, 900, 890 }, markFull, 0},
-		{"full, and something was removed", func(l *load) { used(890)(l); l.full = true }, compact, 0},
-		{"full, compacted just now", func(l *load) { used(890)(l); l.full, l.rested = true, false; l.floor = 880 }, noMaintenance, 0},
-		{"full, and quiet", func(l *load) { used(890)(l); l.full, l.history = true, false }, recount, 0},
-		{"full for sure", func(l *load) { used(890)(l); l.full, l.history, l.recounts = true, false, recountsMost }, noMaintenance, 0},
-		{"full, with room again", func(l *load) { used(840)(l); l.full, l.history = true, false }, markRoom, 0},
-		{"a file that is mostly free", func(l *load) { l.members[1].size = 800 }, defragment, 2},
-		{"the leader's file", func(l *load) { l.members[0].size = 800 }, handOver, 2},
-		{"both files", func(l *load) { l.members[0].size, l.members[1].size = 800, 800 }, defragment, 2},
-		{"a member is not there", func(l *load) { l.members[1].size, l.complete = 800, false }, noMaintenance, 0},
-		{"the only voter's file", func(l *load) { l.members = []memberLoad{{id: 1, size: 800, used: 400, leads: true}} }, defragment, 1},
-		{"the only voter's file, and a learner", func(l *load) {
-			l.members = []memberLoad{{id: 1, size: 800, used: 400, leads: true}, {id: 2, learner: true}}
-		}, defragment, 1},
-		{"the only voter's file is large", func(l *load) {
-			l.quota, l.members = 1000*mib, []memberLoad{{id: 1, size: 800 * mib, used: 100 * mib, leads: true}}
-		}, noMaintenance, 0},
-		{"large files", func(l *load) {
-			l.quota, l.members = 1000*mib, []memberLoad{{id: 1, size: 800 * mib, used: 100 * mib, leads: true}, {id: 2, size: 800 * mib, used: 100 * mib}}
-		}, noMaintenance, 0},
-		{"etcd takes nothing: history", func(l *load) { l.alarm = true; l.members[0].size, l.members[0].used = 2000, 1900 }, compact, 0},
-		{"etcd takes nothing: free pages", func(l *load) {
-			l.alarm, l.history = true, false
-			l.members[0].size, l.members[0].used, l.members[1].size, l.members[1].used = 2000, 1700, 2000, 1700
-		}, defragment, 2},
-		{"etcd takes nothing: large files", func(l *load) {
-			l.alarm, l.history, l.quota = true, false, 1000*mib
-			l.members = []memberLoad{{id: 1, size: 2000 * mib, used: 100 * mib, leads: true}, {id: 2, size: 800 * mib, used: 100 * mib}}
-		}, handOver, 2},
-		{"etcd takes nothing, and has room", func(l *load) { l.alarm, l.history = true, false }, disarm, 0},
-		{"etcd takes nothing, no room is known of", func(l *load) { l.alarm, l.history, l.complete = true, false, false }, noMaintenance, 0},
-		{"etcd takes nothing, all is needed", func(l *load) {
-			l.alarm, l.history = true, false
-			l.members[0].size, l.members[0].used = 2000, 1990
-		}, noMaintenance, 0},
-		{"etcd takes nothing, and has not counted what went", func(l *load) {
-			l.alarm, l.history, l.counted = true, false, false
-			l.members[0].size, l.members[0].used = 2000, 1990
-		}, disarm, 0},
-	} {
-		if got := planMaintenance(with(tt.change)); got.kind != tt.kind || got.member != tt.member {
-			t.Errorf("%s: %v of %d", tt.name, got, got.member)
-		}
-	}
-}
 
 // random is user data that nothing makes smaller.
 func random(n int) *argonv1.CloudInit {
@@ -109,7 +41,7 @@ func TestCatalogKeepsRoom(t *testing.T) {
 	w.quota = 24 * mib
 	s := w.first()
 	store, ctx := s.member.Store(), t.Context()
-	pace := func() { time.Sleep(maintenanceTick / 50) } // so small a catalog could be filled between two looks
+	pace := func() { time.Sleep(maintenance.Interval / 50) } // so small a catalog could be filled between two looks
 	m, err := s.machine("changed", 60_000)
 	if err != nil {
 		t.Fatal(err)
@@ -140,7 +72,7 @@ func TestCatalogKeepsRoom(t *testing.T) {
 	if !errors.Is(err, catalog.ErrFull) {
 		t.Fatalf("machine %d: %v", len(made), err)
 	}
-	if load, err := s.member.CatalogLoad(ctx); err != nil || load.GetUsedBytes() < load.GetQuotaBytes()/2 {
+	if load, err := s.member.Maintenance.CatalogLoad(ctx); err != nil || load.GetUsedBytes() < load.GetQuotaBytes()/2 {
 		t.Errorf("it is full at %v, %v", load, err)
 	}
 	s.works()
@@ -250,23 +182,22 @@ func TestDefragmentation(t *testing.T) {
 	leases := map[*testServer]clientv3.LeaseID{}
 	for _, s := range w.all {
 		w.until("a lease", func() error {
-			if leases[s], _, _ = s.member.lease.get(); leases[s] == clientv3.NoLease {
+			if leases[s] = s.member.Lease.ID(); leases[s] == clientv3.NoLease {
 				return errNotYet
 			}
 			return nil
 		})
 	}
-	keepers := map[*testServer]*upkeeper{}
+	passes := map[*testServer]func(context.Context) error{}
 	w.until("small files", func() error {
 		large := 0
 		a.works() // etcd counts pages as free when it has written after that
 		for _, s := range w.all {
-			if e := s.member.seat.leading(); e != nil {
-				if keepers[s] == nil {
-					keepers[s] = &upkeeper{upkept: s.member.catalogMaintenance(s.member.parts, s.view), member: s.member, etcd: e}
+			if e := s.member.seat.Leading(); e != nil {
+				if passes[s] == nil {
+					passes[s] = s.member.Maintenance.FullCatalogPass(s.member.parts, s.view, e)
 				}
-				keepers[s].looks = lookEvery - 1 // all members now
-				if _, err := keepers[s].pass(ctx); err != nil {
+				if err := passes[s](ctx); err != nil {
 					return err
 				}
 			}
@@ -280,7 +211,7 @@ func TestDefragmentation(t *testing.T) {
 		return nil
 	})
 	for _, s := range w.all {
-		if now, _, _ := s.member.lease.get(); now != leases[s] {
+		if now := s.member.Lease.ID(); now != leases[s] {
 			t.Errorf("server %s has lost its lease", s.member.Name())
 		}
 		s.works()
@@ -288,8 +219,7 @@ func TestDefragmentation(t *testing.T) {
 }
 
 // size is that of the server's etcd's file.
-func (s *testServer) size() int64 {
-	s.member.seat.mu.Lock()
-	defer s.member.seat.mu.Unlock()
-	return s.member.seat.etcd.etcd.Server.Backend().Size()
+func (s *testServer) size() (size int64) {
+	s.member.seat.Inspect(func(e *etcd.Server) { size = e.Embedded.Server.Backend().Size() })
+	return size
 }

@@ -14,6 +14,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
 // The leader introduces itself to every lost server, including a compromised one.
@@ -31,7 +34,7 @@ func TestIntroductionLimitsTheResponse(t *testing.T) {
 	api.TLS = hostile.member.ServerTLS(tls.NoClientCert, "http/1.1")
 	api.StartTLS()
 	defer api.Close()
-	if _, err := voter.member.Meet(t.Context(), []string{api.Listener.Addr().String()}); connect.CodeOf(err) != connect.CodeResourceExhausted {
+	if _, err := voter.member.Discovery.Meet(t.Context(), []string{api.Listener.Addr().String()}); connect.CodeOf(err) != connect.CodeResourceExhausted {
 		t.Errorf("got %v, want the response refused for its size", err)
 	}
 }
@@ -47,7 +50,7 @@ func TestIntroductionFollowsNoRedirects(t *testing.T) {
 	api.TLS = w.joinConfined(voter).member.ServerTLS(tls.NoClientCert, "http/1.1")
 	api.StartTLS()
 	defer api.Close()
-	if _, err := voter.member.Meet(t.Context(), []string{api.Listener.Addr().String()}); err == nil {
+	if _, err := voter.member.Discovery.Meet(t.Context(), []string{api.Listener.Addr().String()}); err == nil {
 		t.Error("the introduction succeeded")
 	}
 }
@@ -59,7 +62,7 @@ func TestConfinedServerIsNoEtcdEndpoint(t *testing.T) {
 	w := newWorld(t)
 	voter := w.first()
 	hostile := w.joinConfined(voter)
-	want := []string{urlString(voter.options.Address, voter.options.Ports.Etcd)}
+	want := []string{identity.URL(voter.options.Address, voter.options.Ports.Etcd)}
 	check := func(after string) {
 		t.Helper()
 		if got := voter.member.about().Endpoints; !slices.Equal(got, want) {
@@ -73,10 +76,10 @@ func TestConfinedServerIsNoEtcdEndpoint(t *testing.T) {
 		return nil
 	})
 	check("the join")
-	_, err := hostile.member.Meet(t.Context(), []string{voter.options.Address})
+	_, err := hostile.member.Discovery.Meet(t.Context(), []string{voter.options.Address})
 	mustSucceed(t, err)
 	check("the confined server's introduction")
-	_, err = voter.member.Meet(t.Context(), []string{hostile.options.Address})
+	_, err = voter.member.Discovery.Meet(t.Context(), []string{hostile.options.Address})
 	mustSucceed(t, err)
 	check("the voter's introduction")
 }
@@ -97,13 +100,14 @@ func TestDemotedServerIsNoEtcdEndpoint(t *testing.T) {
 	stopped, err := Open(voter.options) // It has no view, like a server that is starting.
 	mustSucceed(t, err)
 	defer func() { _ = stopped.Stop() }()
-	forgetful := &Member{opts: voter.options, dir: directory(t.TempDir()), identity: &identity{ServerID: voter.member.ID()}}
-	forgetful.confinement.view.Store(voter.view)
+	forgetful := &Member{opts: voter.options, dir: identity.Dir(t.TempDir()), identity: &identity.Server{ServerID: voter.member.ID()}}
+	forgetful.buildComponents()
+	forgetful.confinement.View.Store(voter.view)
 
-	self := endpoint{ServerID: hostile.member.ID(), Address: voter.options.Address, Ports: Ports{Etcd: KeysPort}}
+	self := identity.Endpoint{ServerID: hostile.member.ID(), Address: voter.options.Address, Ports: identity.Ports{Etcd: etcd.AppPort}}
 	for name, m := range map[string]*Member{"known from server.json": stopped, "known from the view": forgetful} {
 		want := m.about().Endpoints
-		_, err := m.Introduce(Identity{Kind: KindServer, ID: self.ServerID}, &argonv1.IntroduceRequest{Self: self.proto()})
+		_, err := m.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: self.ServerID}, &argonv1.IntroduceRequest{Self: self.Proto()})
 		mustSucceed(t, errors.Join(err, m.learn(self, false)))
 		if got := m.about().Endpoints; !slices.Equal(got, want) {
 			t.Errorf("%s: got endpoints %v, want %v", name, got, want)
@@ -111,7 +115,7 @@ func TestDemotedServerIsNoEtcdEndpoint(t *testing.T) {
 	}
 	// An operator can name a server that was given the vote role while this one was off.
 	mustSucceed(t, stopped.learn(self, true))
-	if got, want := stopped.about().Endpoints, urlString(self.Address, KeysPort); !slices.Contains(got, want) {
+	if got, want := stopped.about().Endpoints, identity.URL(self.Address, etcd.AppPort); !slices.Contains(got, want) {
 		t.Errorf("named by an operator: got endpoints %v, want also %s", got, want)
 	}
 }
@@ -119,9 +123,10 @@ func TestDemotedServerIsNoEtcdEndpoint(t *testing.T) {
 // Each change of server.json is synced to disk under the member's lock, and is passed on to other servers.
 func TestConfinedServerCannotRewriteIdentity(t *testing.T) {
 	t.Parallel()
-	m := &Member{opts: Options{Log: slog.New(slog.DiscardHandler)}, dir: directory(t.TempDir()), identity: &identity{ServerID: "voter"}}
-	self := endpoint{ServerID: "hostile", Name: "s4", Address: "192.0.2.4", Confined: true}
-	_, err := m.Introduce(Identity{Kind: KindServer, ID: self.ServerID, Confined: true}, &argonv1.IntroduceRequest{Self: self.proto()})
+	m := &Member{opts: Options{Log: slog.New(slog.DiscardHandler)}, dir: identity.Dir(t.TempDir()), identity: &identity.Server{ServerID: "voter"}}
+	m.buildComponents()
+	self := identity.Endpoint{ServerID: "hostile", Name: "s4", Address: "192.0.2.4", Confined: true}
+	_, err := m.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: self.ServerID, Confined: true}, &argonv1.IntroduceRequest{Self: self.Proto()})
 	mustSucceed(t, err)
 	if got := m.about().Servers; len(got) > 0 {
 		t.Errorf("its call was saved: %v", got)

@@ -19,6 +19,19 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/access"
+	"github.com/argon-cluster/argon/internal/cluster/admission"
+	"github.com/argon-cluster/argon/internal/cluster/certs"
+	"github.com/argon-cluster/argon/internal/cluster/discovery"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
+	"github.com/argon-cluster/argon/internal/cluster/lease"
+	"github.com/argon-cluster/argon/internal/cluster/maintenance"
+	"github.com/argon-cluster/argon/internal/cluster/membership"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/cluster/recovery"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 )
@@ -27,23 +40,9 @@ import (
 var (
 	// ErrConfigured: the directory belongs to a cluster already.
 	ErrConfigured = errors.New("this server is part of a cluster already")
-	// ErrUnconfigured: init or join comes first.
-	ErrUnconfigured = errors.New("this server is not part of a cluster: run `argon init` or `argon join`")
-	// ErrRemoved: the cluster does not know this server any more.
-	ErrRemoved = errors.New("this server was removed from its cluster")
-	// ErrLayout: another version of argon has to be installed.
-	ErrLayout = errors.New("is not for this version of argon")
 	// ErrNotRunning: Start comes first, or Stop came.
 	ErrNotRunning = errors.New("this server has not started")
 )
-
-// Ports are those of a server, on its one address.
-type Ports struct {
-	API  int `json:"api"`
-	Data int `json:"data"`
-	Peer int `json:"peer"`
-	Etcd int `json:"etcd"`
-}
 
 // Options are what a Member is made with.
 type Options struct {
@@ -56,7 +55,7 @@ type Options struct {
 	Address string
 	// Ports cannot be changed once the server is part of a cluster; zero then
 	// means what it was made with.
-	Ports Ports
+	Ports identity.Ports
 	// Capacity and Version go into the server's record at init and join.
 	Capacity *argonv1.Resources
 	Version  string
@@ -86,42 +85,37 @@ type Options struct {
 // Member is this server as a part of its cluster, or as one that may become
 // one. Safe for concurrent use.
 type Member struct {
-	runID string
-	opts  Options
-	dir   directory
-	lease leaseState
+	// Open sets these components. Those of their methods that need the catalog return ErrNotRunning
+	// before Start and after Stop.
+	Admission   *admission.Admitter
+	Backups     *recovery.Backups
+	Discovery   *discovery.Introducer
+	Election    *lease.Election
+	Issuer      *certs.Issuer
+	Lease       *lease.Holder
+	Maintenance *maintenance.Runner
+	Membership  *membership.Manager
+	Renewer     *certs.Renewer
+
+	opts Options
+	dir  identity.Dir
 	// servers is how many the cluster has, as far as is known.
 	servers atomic.Int64
 
 	// setup is held during init, join, Start and Stop.
 	setup sync.Mutex
-	// admitting is taken while another server is admitted.
-	admitting chan struct{}
 
 	mu       sync.Mutex
-	identity *identity
-	creds    *credentials
-	parts    *parts
+	identity *identity.Server
+	creds    *pki.Credentials
+	parts    *etcd.Session
 	// learnedNews is closed when another server is found elsewhere.
 	learnedNews chan struct{}
 
 	// seat is the one in the catalog's etcd, keys that in the programs'.
-	seat, keys seat
-	// keysURLs is where the others were when keys was started; for RunVoters alone.
-	keysURLs map[string]string
+	seat, keys etcd.Member
 	// confinement guards both.
-	confinement confinement
-}
-
-// parts are what there is between Start and Stop.
-type parts struct {
-	id     *identity
-	creds  *credentials
-	client *clientv3.Client
-	keys   keysClient
-	store  *catalog.Store
-	// cluster is as it was at the start.
-	cluster *argonv1.Cluster
+	confinement access.Policy
 }
 
 // Open reads who the server is. It starts nothing. It fails if the directory
@@ -134,7 +128,7 @@ func Open(opts Options) (*Member, error) {
 		opts.Election = 500 * time.Millisecond
 	}
 	if opts.CatalogQuota == 0 {
-		opts.CatalogQuota = catalogQuota
+		opts.CatalogQuota = etcd.DefaultCatalogQuota
 	}
 	if opts.Now == nil {
 		opts.Now = time.Now
@@ -154,18 +148,20 @@ func Open(opts Options) (*Member, error) {
 	if opts.Boottime == nil {
 		opts.Boottime = boottime.Now
 	}
-	m := &Member{runID: catalog.NewID(), opts: opts, dir: directory(opts.Dir), admitting: make(chan struct{}, 1)}
-	m.seat.log, m.seat.data, m.keys.log = opts.Log, m.dir.etcd(), opts.Log
-	m.confinement.init(opts.Log)
-	if err := errors.Join(m.dir.settleStaged(), m.dir.clearCopying()); err != nil {
+	m := &Member{opts: opts, dir: identity.Dir(opts.Dir)}
+	m.seat.Init(m.dir.CatalogData(), opts.Log)
+	m.keys.Init("", opts.Log)
+	m.confinement.Init(opts.Log)
+	m.buildComponents()
+	if err := errors.Join(m.dir.ResumeStaged(), recovery.ClearCopying(m.dir)); err != nil {
 		return nil, err
 	}
-	id, creds, err := m.dir.load()
+	id, creds, err := m.dir.Load()
 	if err != nil {
 		return nil, err
 	}
 	if id != nil {
-		if err := m.dir.checkSuperseded(id); err != nil {
+		if err := m.dir.CheckSuperseded(id); err != nil {
 			return nil, err
 		}
 		if err := checkPorts(id, opts.Ports); err != nil {
@@ -177,8 +173,47 @@ func Open(opts Options) (*Member, error) {
 	return m, nil
 }
 
+// buildComponents connects the components to the member's state and to each other.
+func (m *Member) buildComponents() {
+	o := m.opts
+	m.Admission = admission.NewAdmitter(m.running, o.Now, o.Log)
+	m.Backups = &recovery.Backups{
+		Session: m.running, Identity: m.about, ClientTLS: m.ClientTLS, Confined: m.Confined,
+		NoRoom: o.NoRoom, Dir: m.dir, Now: o.Now, Log: o.Log,
+	}
+	m.Discovery = &discovery.Introducer{
+		Identity: m.about, ClientTLS: m.ClientTLS, RecordedAsConfined: m.recordedAsConfined, Learn: m.learn, Log: o.Log,
+	}
+	m.Issuer = &certs.Issuer{Session: m.running, Now: o.Now, Log: o.Log}
+	m.Lease = &lease.Holder{
+		Session: m.running, RunID: catalog.NewID(), ServerCount: &m.servers, Now: o.Now, Boottime: o.Boottime, Log: o.Log,
+	}
+	m.Election = &lease.Election{Session: m.running, Lease: m.Lease, Term: m.seat.Term, Log: o.Log}
+	m.Maintenance = &maintenance.Runner{
+		Session: m.running, Catalog: &m.seat, Apps: &m.keys,
+		CatalogQuota: o.CatalogQuota, NoRoom: o.NoRoom, Boottime: o.Boottime, Log: o.Log,
+	}
+	m.Membership = &membership.Manager{
+		Session: m.running, Identity: m.about, Remember: m.remember, Catalog: &m.seat, Apps: &m.keys,
+		CatalogConfig: m.etcdConfig, Access: &m.confinement, ServerCount: &m.servers,
+		Dir: m.dir, Boottime: o.Boottime, Log: o.Log,
+	}
+	m.Renewer = &certs.Renewer{
+		Session: m.running, Identity: m.about, Credentials: m.credentials, ClientTLS: m.ClientTLS,
+		UpdateRecord: m.Membership.UpdateRecord, Catalog: &m.seat,
+		Dir: m.dir, Now: o.Now, Boottime: o.Boottime, Log: o.Log,
+	}
+}
+
+// credentials returns nil while the server is unconfigured.
+func (m *Member) credentials() *pki.Credentials {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.creds
+}
+
 // checkPorts refuses a change of what others know.
-func checkPorts(id *identity, ports Ports) error {
+func checkPorts(id *identity.Server, ports identity.Ports) error {
 	for _, p := range []struct {
 		flag      string
 		now, made int
@@ -210,7 +245,7 @@ func (m *Member) Name() string { return m.about().ServerName }
 
 // Address is the server's address and ports; those of the options while it is
 // unconfigured.
-func (m *Member) Address() (string, Ports) {
+func (m *Member) Address() (string, identity.Ports) {
 	if !m.Configured() {
 		return m.opts.Address, m.opts.Ports
 	}
@@ -226,22 +261,22 @@ func (m *Member) Readdress(address string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity == nil {
-		return ErrUnconfigured
+		return identity.ErrUnconfigured
 	}
 	changed := *m.identity
 	changed.Address = address
-	if err := m.dir.saveIdentity(&changed); err != nil {
+	if err := m.dir.SaveIdentity(&changed); err != nil {
 		return err
 	}
 	m.identity = &changed
 	return nil
 }
 
-func (m *Member) about() identity {
+func (m *Member) about() identity.Server {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity == nil {
-		return identity{}
+		return identity.Server{}
 	}
 	return *m.identity
 }
@@ -264,13 +299,13 @@ func (m *Member) start(ctx context.Context) (err error) {
 		return nil
 	}
 	if id == nil {
-		return ErrUnconfigured
+		return identity.ErrUnconfigured
 	}
 	// Only now: what listens before has found that the address is this host's.
-	if err := m.dir.saveIdentity(id); err != nil {
+	if err := m.dir.SaveIdentity(id); err != nil {
 		return err
 	}
-	whole, err := hasEtcd(m.dir.etcd())
+	whole, err := etcd.HasData(m.dir.CatalogData())
 	if err != nil {
 		return err
 	}
@@ -281,21 +316,21 @@ func (m *Member) start(ctx context.Context) (err error) {
 		}
 		defer func() {
 			if err != nil {
-				m.seat.stop()
+				m.seat.Stop()
 			}
 		}()
 	}
-	if err := m.renewEnded(ctx, creds); err != nil {
+	if err := m.Renewer.RenewExpired(ctx, creds); err != nil {
 		return err
 	}
 	m.mu.Lock()
 	endpoints := m.endpointsLocked()
 	m.mu.Unlock()
-	cli, err := newEtcdClient(creds, endpoints, &m.servers)
+	cli, err := etcd.NewClient(creds, endpoints, &m.servers)
 	if err != nil {
 		return err
 	}
-	p := &parts{id: id, creds: creds, client: cli}
+	p := &etcd.Session{Identity: id, Credentials: creds, Client: cli}
 	if err := m.open(ctx, p, news); err != nil {
 		return errors.Join(err, cli.Close())
 	}
@@ -310,53 +345,48 @@ func (m *Member) start(ctx context.Context) (err error) {
 func (m *Member) startKnownEtcd(ctx context.Context) error {
 	id := m.about()
 	urls := map[string]string{}
-	for _, w := range append(slices.Clone(id.Servers), id.self()) {
-		urls[w.ServerID] = urlString(w.Address, w.Ports.Peer)
+	for _, w := range append(slices.Clone(id.Servers), id.Self()) {
+		urls[w.ServerID] = identity.URL(w.Address, w.Ports.Peer)
 	}
-	if err := readdressMembers(m.dir.etcd(), urls); err != nil {
+	if err := etcd.ReaddressMembers(m.dir.CatalogData(), urls); err != nil {
 		return err
 	}
-	return m.seat.start(ctx, m.etcdConfig(&id))
+	return m.seat.Start(ctx, m.etcdConfig(&id))
 }
-
-const (
-	openAttempt = 5 * time.Second
-	openPause   = 100 * time.Millisecond
-)
 
 // open opens the catalog as soon as a majority answers, and checks that this
 // server belongs to it. Meanwhile it looks for the others, which may have moved.
 //
 // news is from before etcd was told where they are: what is learned while etcd starts would be
 // missed otherwise, and nobody says it twice.
-func (m *Member) open(ctx context.Context, p *parts, news <-chan struct{}) error {
+func (m *Member) open(ctx context.Context, p *etcd.Session, news <-chan struct{}) error {
 	seeking, found := context.WithCancel(ctx)
 	var seeker sync.WaitGroup
-	seeker.Go(func() { m.seek(seeking) })
+	seeker.Go(func() { m.Discovery.Seek(seeking) })
 	defer seeker.Wait()
 	defer found()
 	for {
-		err := p.tryOpenUntil(ctx, news)
-		if isClosed(p.creds.superseded.told) {
+		err := p.TryOpenUntil(ctx, news)
+		if loop.IsClosed(p.Credentials.Superseded.Done) {
 			return m.noteSuperseded()
 		}
-		if isClosed(p.creds.removed.told) {
-			return p.belongs(nil)
+		if loop.IsClosed(p.Credentials.Removed.Done) {
+			return p.CheckMembership(nil)
 		}
-		retry := catalog.Unavailable(err) || errors.Is(err, errConfined) // The next attempt uses the typed calls.
-		if err == nil || !retry && !errors.Is(err, context.DeadlineExceeded) && !isClosed(news) || ctx.Err() != nil {
+		retry := catalog.Unavailable(err) || errors.Is(err, etcd.ErrConfined) // The next attempt uses the typed calls.
+		if err == nil || !retry && !errors.Is(err, context.DeadlineExceeded) && !loop.IsClosed(news) || ctx.Err() != nil {
 			return err
 		}
-		if isClosed(news) {
+		if loop.IsClosed(news) {
 			news = m.whenLearned()
 			m.mu.Lock()
-			p.client.SetEndpoints(m.endpointsLocked()...)
+			p.Client.SetEndpoints(m.endpointsLocked()...)
 			m.mu.Unlock()
 			if err := m.restartLoneEtcd(ctx); err != nil {
 				return err
 			}
 		}
-		if err := backoff.Sleep(ctx, openPause); err != nil {
+		if err := backoff.Sleep(ctx, etcd.OpenPause); err != nil {
 			return err
 		}
 	}
@@ -365,75 +395,11 @@ func (m *Member) open(ctx context.Context, p *parts, news <-chan struct{}) error
 // restartLoneEtcd starts an etcd that has no leader anew, so that it looks for the
 // others where they are now.
 func (m *Member) restartLoneEtcd(ctx context.Context) error {
-	if !m.seat.alone() {
+	if !m.seat.Leaderless() {
 		return nil
 	}
-	m.seat.stop()
+	m.seat.Stop()
 	return m.startKnownEtcd(ctx)
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
-}
-
-// untilClosed is a context that ends early when stop is closed. The caller calls end.
-func untilClosed(ctx context.Context, stop <-chan struct{}) (_ context.Context, end func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		select {
-		case <-stop:
-			cancel()
-		case <-ctx.Done():
-		}
-	})
-	return ctx, func() { cancel(); watching.Wait() }
-}
-
-// tryOpenUntil is an attempt that ends early when stop is closed.
-func (p *parts) tryOpenUntil(ctx context.Context, stop <-chan struct{}) error {
-	ctx, cancel := context.WithTimeout(ctx, openAttempt)
-	defer cancel()
-	ctx, end := untilClosed(ctx, stop)
-	defer end()
-	return p.tryOpen(ctx)
-}
-
-func (p *parts) tryOpen(ctx context.Context) error {
-	store, err := catalog.OpenConfinable(ctx, p.client, p.remote)
-	if err != nil {
-		return err
-	}
-	c, err := store.Cluster(ctx)
-	if err != nil {
-		return err
-	}
-	if c.GetId() != p.id.ClusterID {
-		return fmt.Errorf("this server belongs to cluster %s, but its etcd holds cluster %s: restore its directory, or choose another with --dir", p.id.ClusterID, c.GetId())
-	}
-	s, err := store.Servers.Get(ctx, p.id.ServerID)
-	if err != nil && !errors.Is(err, catalog.ErrNotFound) {
-		return err
-	}
-	if err := p.belongs(s); err != nil {
-		return err
-	}
-	p.store, p.cluster = store, c
-	return nil
-}
-
-// belongs is ErrRemoved unless the record, which is nil if there is none, is
-// that of this server as it joined.
-func (p *parts) belongs(s *argonv1.Server) error {
-	if s.GetCertificateSerial() == p.creds.now().who.Serial {
-		return nil
-	}
-	return fmt.Errorf("%w %s: empty its directory and run `argon join` to add it again", ErrRemoved, p.id.ClusterName)
 }
 
 // Stop closes the catalog and stops etcd. It does not give the lease up:
@@ -448,23 +414,23 @@ func (m *Member) Stop() error {
 	m.mu.Unlock()
 	var err error
 	if p != nil {
-		err = errors.Join(p.client.Close(), p.keys.close())
+		err = errors.Join(p.Client.Close(), p.Apps.Close())
 	}
-	m.keys.stop()
-	m.seat.stop()
+	m.keys.Stop()
+	m.seat.Stop()
 	return err
 }
 
 // Crash stops the catalog's etcd without handing its lead to another member, for simulations. Stop
 // must follow.
 func (m *Member) Crash() {
-	if e := m.seat.leading(); e != nil {
-		e.etcd.Server.HardStop()
+	if e := m.seat.Leading(); e != nil {
+		e.Embedded.Server.HardStop()
 	}
 }
 
 // running is what there is between Start and Stop. ErrNotRunning.
-func (m *Member) running() (*parts, error) {
+func (m *Member) running() (*etcd.Session, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.parts == nil {
@@ -476,7 +442,7 @@ func (m *Member) running() (*parts, error) {
 // Store is the catalog; nil unless the member runs.
 func (m *Member) Store() *catalog.Store {
 	if p, err := m.running(); err == nil {
-		return p.store
+		return p.Store
 	}
 	return nil
 }
@@ -484,7 +450,7 @@ func (m *Member) Store() *catalog.Store {
 // Client is the client of etcd; nil unless the member runs.
 func (m *Member) Client() *clientv3.Client {
 	if p, err := m.running(); err == nil {
-		return p.client
+		return p.Client
 	}
 	return nil
 }
@@ -495,7 +461,7 @@ func (m *Member) NewClient() (*clientv3.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return newEtcdClient(p.creds, p.client.Endpoints(), &m.servers)
+	return etcd.NewClient(p.Credentials, p.Client.Endpoints(), &m.servers)
 }
 
 // NewClientFor is NewClient for a simulated server. The client presents a new certificate that is
@@ -505,11 +471,11 @@ func (m *Member) NewClientFor(ctx context.Context, s *argonv1.Server) (*clientv3
 	if err != nil {
 		return nil, err
 	}
-	creds, err := p.issueCredentials(ctx, s, m.opts.Now())
+	creds, err := certs.IssueCredentials(ctx, p, s, m.opts.Now())
 	if err != nil {
 		return nil, fmt.Errorf("issue a certificate for server %s: %w", s.GetMeta().GetId(), err)
 	}
-	return newEtcdClient(creds, p.client.Endpoints(), &m.servers)
+	return etcd.NewClient(creds, p.Client.Endpoints(), &m.servers)
 }
 
 // Server reads this server's record.
@@ -518,7 +484,7 @@ func (m *Member) Server(ctx context.Context) (*argonv1.Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	return p.store.Servers.Get(ctx, p.id.ServerID)
+	return p.Store.Servers.Get(ctx, p.Identity.ServerID)
 }
 
 // ServerTLS is for this server's listeners: TLS 1.3, client certificates of
@@ -529,7 +495,7 @@ func (m *Member) ServerTLS(clients tls.ClientAuthType, protocols ...string) *tls
 	if m.creds == nil {
 		return nil
 	}
-	return m.creds.server(clients, protocols)
+	return m.creds.ServerTLS(clients, protocols)
 }
 
 // KeyPin is the SHA-256 of this server's public key, in base64: what tools that
@@ -541,7 +507,7 @@ func (m *Member) KeyPin() string {
 	if m.creds == nil {
 		return ""
 	}
-	sum := sha256.Sum256(m.creds.now().own.Leaf.RawSubjectPublicKeyInfo)
+	sum := sha256.Sum256(m.creds.Bundle().Certificate.Leaf.RawSubjectPublicKeyInfo)
 	return base64.StdEncoding.EncodeToString(sum[:])
 }
 
@@ -553,7 +519,7 @@ func (m *Member) ClientTLS(serverID string, protocols ...string) *tls.Config {
 	if m.creds == nil {
 		return nil
 	}
-	return m.creds.client(serverID, protocols)
+	return m.creds.ClientTLS(serverID, protocols)
 }
 
 // PeerTLS is for both ends of connections between servers of the cluster: each accepts any
@@ -564,30 +530,49 @@ func (m *Member) PeerTLS() *tls.Config {
 	if m.creds == nil {
 		return nil
 	}
-	return m.creds.both()
+	return m.creds.PeerTLS()
 }
 
-func (m *Member) etcdConfig(id *identity) etcdConfig {
-	return etcdConfig{
-		dir: m.dir, data: m.dir.etcd(), clusterID: id.ClusterID, serverID: id.ServerID,
-		address: id.Address, ports: id.Ports,
-		peers:     id.ServerID + "=" + urlString(id.Address, id.Ports.Peer),
-		heartbeat: m.opts.Heartbeat, election: m.opts.Election, quota: m.opts.CatalogQuota,
-		guards: m.confinement.options(id.ServerID), started: &m.confinement.etcd,
-		services: m.confinement.gateway.Register, limits: m.confinement.limits, pending: m.confinement.pending,
+func (m *Member) etcdConfig(id *identity.Server) etcd.Config {
+	c := etcd.Config{
+		Dir: m.dir, Data: m.dir.CatalogData(), ClusterID: id.ClusterID, ServerID: id.ServerID,
+		Address: id.Address, Ports: id.Ports,
+		Peers:     id.ServerID + "=" + identity.URL(id.Address, id.Ports.Peer),
+		Heartbeat: m.opts.Heartbeat, Election: m.opts.Election, Quota: m.opts.CatalogQuota,
 	}
+	m.confinement.ProtectCatalog(&c)
+	return c
 }
 
 // RunsEtcd reports whether this server keeps a part of the catalog now.
-func (m *Member) RunsEtcd() bool { return m.seat.runs() }
+func (m *Member) RunsEtcd() bool { return m.seat.Running() }
 
 // KeepsCatalog reports whether this server has a copy of the catalog, as one that
 // votes or learns to.
 func (m *Member) KeepsCatalog() bool {
-	id, _ := m.seat.member()
+	id, _ := m.seat.ID()
 	return id != 0
 }
 
 // Known is how many servers of the cluster this one remembers.
 // One that has just joined knows only where they are.
 func (m *Member) Known() int { return max(len(m.about().Servers), len(m.about().Endpoints)) }
+
+// Confined reports whether this server lacks the vote role.
+func (m *Member) Confined() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.creds != nil && m.creds.Confined()
+}
+
+// Pending returns the limit on unauthenticated connections that all ports of this server share.
+func (m *Member) Pending() *peerlimit.Pending { return m.confinement.Pending }
+
+// Removed is closed when a voter has refused this server as one that was removed; nil unless the member runs.
+// RunVoters sees to that, but needs a view, which such a server may never get.
+func (m *Member) Removed() <-chan struct{} {
+	if p, err := m.running(); err == nil {
+		return p.Credentials.Removed.Done
+	}
+	return nil
+}

@@ -19,6 +19,10 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/admission"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 )
 
@@ -39,7 +43,7 @@ func TestJoin(t *testing.T) {
 	expired := a.token(time.Nanosecond)
 	damaged := a.token(time.Hour)
 	damaged = damaged[:len(damaged)-3]
-	stranger := newToken(sha256Of(t, a)).String()
+	stranger := admission.NewToken(sha256Of(t, a)).String()
 	c := w.server()
 	for _, tt := range []struct{ name, token, server, want string }{
 		{"no token", "hello", "s3", "not a token"},
@@ -74,7 +78,7 @@ func TestJoin(t *testing.T) {
 
 func sha256Of(t *testing.T, s *testServer) [32]byte {
 	t.Helper()
-	return fingerprintOf(s.member.creds.now().ca())
+	return pki.FingerprintOf(s.member.creds.Bundle().CA())
 }
 
 func TestDirectories(t *testing.T) {
@@ -162,7 +166,7 @@ func TestVotersFollowServers(t *testing.T) {
 	b.works()
 	w.votes(b, a, c, d)
 	w.until("the old voter's data is gone", func() error {
-		if id, _ := b.member.seat.member(); id != 0 || exists(b.member.dir.etcd()) {
+		if id, _ := b.member.seat.ID(); id != 0 || identity.Exists(b.member.dir.CatalogData()) {
 			return errNotYet
 		}
 		return nil
@@ -231,13 +235,13 @@ func TestHalfJoinedEtcd(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.first(), w.join()
 	b.down()
-	if err := os.MkdirAll(filepath.Join(b.member.dir.etcd(), "member", "snap"), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(b.member.dir.CatalogData(), "member", "snap"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	b.open()
 	b.up()
 	b.works()
-	if id, _ := b.member.seat.member(); id != 0 {
+	if id, _ := b.member.seat.ID(); id != 0 {
 		t.Errorf("it runs etcd member %x", id)
 	}
 	c := w.join()
@@ -254,7 +258,7 @@ func TestVoterKeepsItsData(t *testing.T) {
 	b.cancel()
 	b.loops.Wait()
 	b.cancel = nil
-	mark := filepath.Join(b.member.dir.etcd(), "member", "mark")
+	mark := filepath.Join(b.member.dir.CatalogData(), "member", "mark")
 	if err := os.WriteFile(mark, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -262,21 +266,21 @@ func TestVoterKeepsItsData(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.member.seat.stop()
+	b.member.seat.Stop()
 	busy, err := net.Listen("tcp", net.JoinHostPort(b.options.Address, "7442"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for range 2 {
-		if err := b.member.catalogAssembly(parts).followRecord(t.Context(), parts, b.view.State()); err == nil {
+		if err := b.member.Membership.FollowCatalog(t.Context(), parts, b.view.State()); err == nil {
 			t.Error("it starts though its port is in use")
 		}
 	}
 	_ = busy.Close()
-	if err := b.member.catalogAssembly(parts).followRecord(t.Context(), parts, b.view.State()); err != nil {
+	if err := b.member.Membership.FollowCatalog(t.Context(), parts, b.view.State()); err != nil {
 		t.Fatal(err)
 	}
-	if !exists(mark) {
+	if !identity.Exists(mark) {
 		t.Error("it has lost its data")
 	}
 	w.votes(a, a, b, c)
@@ -288,7 +292,7 @@ func TestOnlyVoterIsRemoved(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.first(), w.join()
-	id, _ := a.member.seat.member()
+	id, _ := a.member.seat.ID()
 	rec, err := a.member.Server(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -301,7 +305,7 @@ func TestOnlyVoterIsRemoved(t *testing.T) {
 	if err := a.view.Sync(ctx); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.member.RunVoters(ctx, a.view); !errors.Is(err, ErrRemoved) {
+	if err := a.member.Membership.Run(ctx, a.view); !errors.Is(err, identity.ErrRemoved) {
 		t.Errorf("got %v", err)
 	}
 	a.down()
@@ -376,15 +380,15 @@ func TestClientCertificate(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
-	key, request, err := newRequest()
+	key, request, err := pki.NewRequest()
 	if err != nil {
 		t.Fatal(err)
 	}
-	certPEM, err := a.member.IssueClient(t.Context(), &argonv1.IssueClientCertificateRequest{Name: "alice", CertificateRequest: request}, time.Hour, "server s1")
+	certPEM, err := a.member.Issuer.IssueClient(t.Context(), &argonv1.IssueClientCertificateRequest{Name: "alice", CertificateRequest: request}, time.Hour, "server s1")
 	if err != nil {
 		t.Fatal(err)
 	}
-	keyPEM, err := encodeKey(key)
+	keyPEM, err := pki.EncodeKey(key)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -393,24 +397,24 @@ func TestClientCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	pool := x509.NewCertPool()
-	pool.AddCert(a.member.creds.now().ca())
-	var seen Identity
+	pool.AddCert(a.member.creds.Bundle().CA())
+	var seen pki.Identity
 	server := a.member.ServerTLS(tls.RequireAndVerifyClientCert)
 	server.VerifyConnection = func(state tls.ConnectionState) (err error) {
-		seen, err = PeerIdentity(state)
+		seen, err = pki.PeerIdentity(state)
 		return err
 	}
 	if err := handshake(t, server, &tls.Config{Certificates: []tls.Certificate{own}, RootCAs: pool, ServerName: a.options.Address, MinVersion: tls.VersionTLS13}); err != nil {
 		t.Fatal(err)
 	}
-	if seen.Kind != KindClient || seen.ID != "alice" {
+	if seen.Kind != pki.KindClient || seen.ID != "alice" {
 		t.Errorf("seen as %+v", seen)
 	}
 	// An administrator is no server: not to etcd, either.
-	papers, creds := *a.member.creds.now(), &credentials{superseded: newVerdict()}
-	papers.own = own
-	creds.present.Store(&papers)
-	cli, err := newEtcdClient(creds, []string{urlString(a.options.Address, 7443)}, nil)
+	papers, creds := *a.member.creds.Bundle(), &pki.Credentials{Superseded: pki.NewSignal()}
+	papers.Certificate = own
+	creds.Current.Store(&papers)
+	cli, err := etcd.NewClient(creds, []string{identity.URL(a.options.Address, 7443)}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -419,17 +423,6 @@ func TestClientCertificate(t *testing.T) {
 	defer cancel()
 	if _, err := cli.Get(ctx, "/argon/schema"); err == nil {
 		t.Error("an administrator's certificate reads the catalog's keys")
-	}
-}
-
-// What an init or join that failed late has written goes again.
-func TestClearedDirectory(t *testing.T) {
-	d := directory(t.TempDir())
-	if err := errors.Join(d.begin(), d.saveIdentity(&identity{Schema: identitySchema, ServerID: "S"}), d.clear()); err != nil {
-		t.Fatal(err)
-	}
-	if left, err := os.ReadDir(string(d)); err != nil || len(left) > 0 {
-		t.Errorf("left in the directory: %v, %v", left, err)
 	}
 }
 
@@ -460,12 +453,12 @@ func TestLease(t *testing.T) {
 	}
 	a.mu.Unlock()
 
-	id, _, _ := a.member.lease.get()
+	id := a.member.Lease.ID()
 	if _, err := a.member.Client().Revoke(t.Context(), id); err != nil {
 		t.Fatal(err)
 	}
 	w.until("a new lease", func() error {
-		now, _, _ := a.member.lease.get()
+		now := a.member.Lease.ID()
 		list, err := a.member.Client().Leases(t.Context())
 		if err != nil || now == id || now == 0 || len(list.Leases) != 1 {
 			return errNotYet
@@ -496,7 +489,7 @@ func TestHoldLease(t *testing.T) {
 	a.wrong.Store(int64(-24 * time.Hour)) // somebody sets the clock
 	var until time.Duration
 	before := boottime.Now()
-	if err := a.member.HoldLease(t.Context(), 15*time.Second, func(u time.Duration) { until = u }); err != nil {
+	if err := a.member.Lease.Hold(t.Context(), 15*time.Second, func(u time.Duration) { until = u }); err != nil {
 		t.Fatal(err)
 	}
 	if early, late := before+14*time.Second, boottime.Now()+15*time.Second; until < early || until > late {
@@ -509,7 +502,7 @@ func TestHoldLease(t *testing.T) {
 	a.wrong.Store(int64(24 * time.Hour))
 	ctx, cancel := context.WithCancel(t.Context())
 	limited := errors.New("not limited")
-	err := a.member.KeepLease(ctx, a.view, func(u time.Duration) error {
+	err := a.member.Lease.Keep(ctx, a.view, func(u time.Duration) error {
 		limited = nil
 		if latest := boottime.Now() + 3*time.Second; u > latest {
 			limited = fmt.Errorf("limited to %v, want at most %v", u, latest)
@@ -546,17 +539,6 @@ func TestLeaseTimeIsChanged(t *testing.T) {
 	}
 }
 
-// Not from when the answer came.
-func TestDeadlineCountsFromSending(t *testing.T) {
-	k := &leaseKeeper{lease: &leaseState{}, times: timesOf(&argonv1.Settings{Lease: durationpb.New(3 * time.Second)})}
-	var until time.Duration
-	k.onRenewed = func(u time.Duration) { until = u }
-	k.held(1, 10*time.Second)
-	if want := 10*time.Second + 3*time.Second - 300*time.Millisecond; until != want {
-		t.Errorf("until %v, want %v", until, want)
-	}
-}
-
 // What an operator says is kept, what he leaves open has a default.
 func TestSettings(t *testing.T) {
 	seconds := func(n int) *durationpb.Duration { return durationpb.New(time.Duration(n) * time.Second) }
@@ -571,7 +553,7 @@ func TestSettings(t *testing.T) {
 
 // A server that has just joined can tell whether its cluster is small, before it reads all of the catalog.
 func TestKnownAfterJoin(t *testing.T) {
-	if m := (&Member{identity: &identity{Endpoints: make([]string, 19)}}); m.Known() != 19 {
+	if m := (&Member{identity: &identity.Server{Endpoints: make([]string, 19)}}); m.Known() != 19 {
 		t.Errorf("it knows %d servers", m.Known())
 	}
 }

@@ -4,6 +4,11 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"go.etcd.io/etcd/server/v3/etcdserver"
+
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
 // move starts a server that is down at another address.
@@ -38,7 +43,7 @@ func (w *world) knownAt(asked *testServer, servers ...*testServer) {
 			if err != nil {
 				return err
 			}
-			if want := s.options.Address; rec.GetAddress() != want || rec.GetMemberId() != 0 && at[rec.GetMemberId()] != urlString(want, s.options.Ports.Peer) {
+			if want := s.options.Address; rec.GetAddress() != want || rec.GetMemberId() != 0 && at[rec.GetMemberId()] != identity.URL(want, s.options.Ports.Peer) {
 				return fmt.Errorf("%s is at %s and recorded at %s, as a member at %s", rec.GetMeta().GetName(), want, rec.GetAddress(), at[rec.GetMemberId()])
 			}
 		}
@@ -117,7 +122,7 @@ func (s *testServer) meet(others ...*testServer) {
 	for _, o := range others {
 		addresses = append(addresses, o.options.Address)
 	}
-	met, err := s.member.Meet(s.w.t.Context(), addresses)
+	met, err := s.member.Discovery.Meet(s.w.t.Context(), addresses)
 	if err != nil || len(met) != len(others) {
 		s.w.t.Fatalf("met %v, %v", met, err)
 	}
@@ -156,18 +161,19 @@ func TestOnlyVoterMoves(t *testing.T) {
 }
 
 // knows checks what a voter's own etcd believes of where the members are.
-func (s *testServer) knows(at map[uint64]string) error {
-	s.member.seat.mu.Lock()
-	defer s.member.seat.mu.Unlock()
-	if s.member.seat.etcd == nil {
-		return nil
-	}
-	for _, m := range s.member.seat.etcd.etcd.Server.Cluster().Members() {
-		if at[uint64(m.ID)] != m.PeerURLs[0] {
-			return fmt.Errorf("to %s member %x is at %v", s.member.Name(), uint64(m.ID), m.PeerURLs)
+func (s *testServer) knows(at map[uint64]string) (err error) {
+	s.member.seat.Inspect(func(e *etcd.Server) {
+		if e == nil {
+			return
 		}
-	}
-	return nil
+		for _, m := range e.Embedded.Server.Cluster().Members() {
+			if at[uint64(m.ID)] != m.PeerURLs[0] {
+				err = fmt.Errorf("to %s member %x is at %v", s.member.Name(), uint64(m.ID), m.PeerURLs)
+				return
+			}
+		}
+	})
+	return err
 }
 
 // Etcd's log says where a member was before. At its start etcd does not take that
@@ -185,14 +191,15 @@ func TestLogDoesNotLeadBack(t *testing.T) {
 	if err := a.member.startKnownEtcd(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	server := a.member.seat.etcd.etcd.Server
+	var server *etcdserver.EtcdServer
+	a.member.seat.Inspect(func(e *etcd.Server) { server = e.Embedded.Server })
 	select {
 	case <-server.ReadyNotify():
 	case <-time.After(timeout):
 		t.Fatal("it does not start")
 	}
 	members := server.Cluster().Members()
-	if want := urlString(a.options.Address, 7442); len(members) != 1 || members[0].PeerURLs[0] != want {
+	if want := identity.URL(a.options.Address, 7442); len(members) != 1 || members[0].PeerURLs[0] != want {
 		t.Errorf("members %v, want one at %s", members, want)
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/argon-cluster/argon/internal/app/bus"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 )
 
@@ -27,7 +28,7 @@ func (s *testServer) startMesh() {
 	t := s.w.t
 	mesh := bus.NewMesh(bus.MeshOptions{
 		ServerID: "mesh", ClusterID: "c", Address: s.options.Address, TLS: s.member.PeerTLS, Log: s.options.Log, Pending: s.member.Pending(),
-		Keys: func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, s.view) },
+		Keys: func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, s.view) },
 	})
 	t.Cleanup(mesh.Close)
 	socket := filepath.Join(t.TempDir(), bus.SocketName)
@@ -46,7 +47,7 @@ func TestFloodOfUnauthenticatedConnections(t *testing.T) {
 	const capacity = 32
 	pending := peerlimit.NewPending(capacity)
 	voter := newWorld(t).server()
-	voter.member.confinement.pending = pending
+	voter.member.confinement.Pending = pending
 	voter.create()
 	voter.startMesh() // also starts the programs' etcd
 	dial := func(port int) net.Conn {
@@ -107,9 +108,9 @@ func TestFloodOfUnauthenticatedConnections(t *testing.T) {
 		authenticate func(port int) func() error
 	}{
 		{voter.options.Ports.Etcd, capacity, grpcPort},
-		{KeysPort, capacity, grpcPort},
+		{etcd.AppPort, capacity, grpcPort},
 		{voter.options.Ports.Peer, capacity, peerPort},
-		{KeysPeerPort, capacity, peerPort},
+		{etcd.AppPeerPort, capacity, peerPort},
 		{bus.Port, capacity / 4, meshPort}, // a relayed connection counts four times
 	} {
 		oldest := track()

@@ -14,6 +14,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/recovery"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
@@ -193,7 +194,7 @@ func TestRestoreWithStaleInSyncSet(t *testing.T) {
 		m.writeWithoutStaleReplica(written)
 	}
 	s.down()
-	r, err := PrepareRecovery(t.Context(), RecoverOptions{Dir: s.options.Dir, File: file})
+	r, err := recovery.PrepareRecovery(t.Context(), recovery.RecoverOptions{Dir: s.options.Dir, File: file})
 	mustSucceed(t, err)
 	if losses := strings.Join(r.Losses(), "\n"); !strings.Contains(losses, "may overwrite newer replicas") {
 		t.Errorf("the restore does not warn of stale replicas:\n%s", losses)

@@ -3,10 +3,8 @@ package cluster
 import (
 	"bytes"
 	"context"
-	"crypto/x509"
 	"errors"
 	"io/fs"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,13 +13,15 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/cluster/recovery"
 )
 
 // recover makes a server that is down the only voter, and starts it.
 func (s *testServer) recover(file string) string {
 	s.w.t.Helper()
-	r, err := PrepareRecovery(s.w.t.Context(), RecoverOptions{Dir: s.options.Dir, File: file})
+	r, err := recovery.PrepareRecovery(s.w.t.Context(), recovery.RecoverOptions{Dir: s.options.Dir, File: file})
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
@@ -53,7 +53,7 @@ func (s *testServer) hasVolume(name string) {
 
 func (s *testServer) rejoin(at *testServer) error {
 	s.w.t.Helper()
-	_, _, err := Rejoin(s.w.t.Context(), s.options.Dir, at.options.Address, at.token(time.Hour), "", time.Now())
+	_, _, err := recovery.Rejoin(s.w.t.Context(), s.options.Dir, at.options.Address, at.token(time.Hour), "", time.Now())
 	return err
 }
 
@@ -97,7 +97,7 @@ func TestRecoverFromOwnEtcd(t *testing.T) {
 	for _, s := range w.all {
 		s.down()
 	}
-	serial := a.member.creds.now().who.Serial
+	serial := a.member.creds.Bundle().Identity.Serial
 	if from := a.recover(""); from != "this server's own etcd" {
 		t.Errorf("recovered from %s", from)
 	}
@@ -122,13 +122,13 @@ func TestRecoverFromOwnEtcd(t *testing.T) {
 		s.loops.Go(func() { failed <- s.untilSuperseded() })
 	}
 	for range 2 {
-		if err := <-failed; !errors.Is(err, ErrSuperseded) {
+		if err := <-failed; !errors.Is(err, pki.ErrSuperseded) {
 			t.Errorf("a dead server that came back: %v", err)
 		}
 	}
 	for _, s := range []*testServer{b, c} {
 		s.down()
-		if _, err := Open(s.options); !errors.Is(err, ErrSuperseded) {
+		if _, err := Open(s.options); !errors.Is(err, pki.ErrSuperseded) {
 			t.Errorf("a superseded server is opened again: %v", err)
 		}
 		id := s.member.ID()
@@ -159,9 +159,9 @@ func (s *testServer) untilSuperseded() error {
 	}
 	view := catalog.NewView(s.member.Store(), s.options.Log)
 	s.loops.Go(func() { _ = view.Run(ctx) })
-	s.loops.Go(func() { _ = s.member.KeepLease(ctx, s.view, nil, s.renewed) })
+	s.loops.Go(func() { _ = s.member.Lease.Keep(ctx, s.view, nil, s.renewed) })
 	s.loops.Go(func() {
-		_ = s.member.Lead(ctx, func(ctx context.Context) error { return s.member.LeadIntroductions(ctx, view) })
+		_ = s.member.Election.Lead(ctx, func(ctx context.Context) error { return s.member.Discovery.LeadIntroductions(ctx, view) })
 	})
 	return s.member.WatchSuccession(ctx)
 }
@@ -173,21 +173,21 @@ func TestRecoverFromCopy(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.first(), w.join()
 	a.volume("d")
-	if err := b.member.copyCatalog(t.Context()); err != nil {
+	if err := b.member.Backups.TakeCopy(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	a.volume("later")
 	b.wrong.Store(int64(time.Minute)) // a copy is named after the minute it is made in
-	if err := b.member.copyCatalog(t.Context()); err != nil {
+	if err := b.member.Backups.TakeCopy(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	a.down()
 	b.down()
-	all, err := directory(b.options.Dir).listCopies()
+	all, err := recovery.ListCopies(identity.Dir(b.options.Dir))
 	if err != nil || len(all) != 2 {
 		t.Fatalf("%d copies: %v", len(all), err)
 	}
-	damage(t, all[0].path)
+	damage(t, all[0].Path)
 	if from := b.recover(""); !strings.HasPrefix(from, "this server's copy of ") {
 		t.Errorf("recovered from %s", from)
 	}
@@ -211,7 +211,7 @@ func damage(t *testing.T, path string) {
 func (s *testServer) backup(path string) {
 	s.w.t.Helper()
 	var b bytes.Buffer
-	if err := s.member.Backup(s.w.t.Context(), false, func(p []byte) error { b.Write(p); return nil }); err != nil {
+	if err := s.member.Backups.Backup(s.w.t.Context(), false, func(p []byte) error { b.Write(p); return nil }); err != nil {
 		s.w.t.Fatal(err)
 	}
 	if err := os.WriteFile(path, b.Bytes(), 0o600); err != nil {
@@ -233,7 +233,7 @@ func TestRestoreBackup(t *testing.T) {
 	for _, one := range []struct {
 		name, address, why string
 	}{{"s2", a.options.Address, "take its place with --name s1"}, {"s1", "", "others cannot reach"}} {
-		r, err := PrepareRecovery(t.Context(), RecoverOptions{Dir: fresh.options.Dir, File: file, ServerName: one.name, Address: one.address, Ports: fresh.options.Ports})
+		r, err := recovery.PrepareRecovery(t.Context(), recovery.RecoverOptions{Dir: fresh.options.Dir, File: file, ServerName: one.name, Address: one.address, Ports: fresh.options.Ports})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -244,7 +244,7 @@ func TestRestoreBackup(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	r, err := PrepareRecovery(t.Context(), RecoverOptions{Dir: fresh.options.Dir, File: file, ServerName: "s1", Address: fresh.options.Address, Ports: fresh.options.Ports})
+	r, err := recovery.PrepareRecovery(t.Context(), recovery.RecoverOptions{Dir: fresh.options.Dir, File: file, ServerName: "s1", Address: fresh.options.Address, Ports: fresh.options.Ports})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -281,7 +281,7 @@ func TestBadBackups(t *testing.T) {
 	o := other.first()
 	o.backup(filepath.Join(dir, "other"))
 	for name, b := range map[string][]byte{
-		"empty": nil, "cut": content[:len(content)-1], "half": content[:len(content)/2], "head": content[:len(copyMagic)+10],
+		"empty": nil, "cut": content[:len(content)-1], "half": content[:len(content)/2], "head": content[:len(recovery.CopyMagic)+10],
 		"longer": append(bytes.Clone(content), 0), "text": []byte("not a backup\n"),
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), b, 0o600); err != nil {
@@ -294,7 +294,7 @@ func TestBadBackups(t *testing.T) {
 	damage(t, filepath.Join(dir, "damaged"))
 	before := listing(t, a.options.Dir)
 	for _, name := range []string{"empty", "cut", "half", "head", "longer", "text", "damaged", "other", "absent"} {
-		if _, err := PrepareRecovery(t.Context(), RecoverOptions{Dir: a.options.Dir, File: filepath.Join(dir, name)}); err == nil {
+		if _, err := recovery.PrepareRecovery(t.Context(), recovery.RecoverOptions{Dir: a.options.Dir, File: filepath.Join(dir, name)}); err == nil {
 			t.Errorf("%s: taken for a backup of this cluster", name)
 		} else if !strings.Contains(err.Error(), filepath.Join(dir, name)) {
 			t.Errorf("%s: the error does not name it: %v", name, err)
@@ -319,154 +319,4 @@ func listing(t *testing.T, dir string) string {
 		t.Fatal(err)
 	}
 	return strings.Join(all, "\n")
-}
-
-// TestSettleAgain cuts the change of identity short after each of its steps.
-func TestSettleAgain(t *testing.T) {
-	old := map[string]string{"ca.pem": "old", "etcd": "old", "server.json": "old"}
-	staged := map[string]string{"ca.pem": "new", "succession.pem": "new", "server.json": "new"}
-	fresh := func() directory {
-		d := directory(t.TempDir())
-		for name, content := range old {
-			if err := d.write(name, []byte(content), 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if err := os.Mkdir(d.settled(), 0o700); err != nil {
-			t.Fatal(err)
-		}
-		for name, content := range staged {
-			if err := directory(d.settled()).write(name, []byte(content), 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if err := directory(d.settled()).write("kept", []byte("before"), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return d
-	}
-	// What a crash leaves: some old parts away, or all and some new ones placed.
-	steps := []func(directory){
-		func(directory) {},
-		func(d directory) { d.move(t, "etcd", "before/etcd") },
-		func(d directory) {
-			for name := range old {
-				d.move(t, name, "before/"+name)
-			}
-		},
-		func(d directory) {
-			for name := range old {
-				d.move(t, name, "before/"+name)
-			}
-			if err := d.write("settling/cleared", nil, 0o600); err != nil {
-				t.Fatal(err)
-			}
-			d.move(t, "settling/succession.pem", "succession.pem")
-		},
-	}
-	for i, step := range steps {
-		d := fresh()
-		if err := os.Mkdir(d.path("before"), 0o700); err != nil {
-			t.Fatal(err)
-		}
-		step(d)
-		if err := d.settleStaged(); err != nil {
-			t.Fatal(err)
-		}
-		for name := range staged {
-			if b, err := os.ReadFile(d.path(name)); err != nil || string(b) != "new" {
-				t.Errorf("cut %d: %s is %q: %v", i, name, b, err)
-			}
-		}
-		for name := range old {
-			if b, err := os.ReadFile(d.path("before/" + name)); err != nil || string(b) != "old" {
-				t.Errorf("cut %d: kept %s is %q: %v", i, name, b, err)
-			}
-		}
-		if exists(d.path("etcd")) || exists(d.settled()) {
-			t.Errorf("cut %d: something of before is left", i)
-		}
-	}
-}
-
-func (d directory) move(t *testing.T, from, to string) {
-	t.Helper()
-	if err := os.Rename(d.path(from), d.path(to)); err != nil {
-		t.Fatal(err)
-	}
-}
-
-// TestSuperfluous keeps the newest copies, then one a day, within bounds.
-func TestSuperfluous(t *testing.T) {
-	start := time.Date(2026, 3, 31, 23, 0, 0, 0, time.UTC)
-	var all []storedCopy
-	for i := range 24 * 14 {
-		all = append(all, storedCopy{size: 1 << 20, head: CopyHead{Taken: start.Add(-time.Duration(i) * time.Hour)}})
-	}
-	if kept := len(all) - len(superfluous(all)); kept != keptHourly+keptDaily-1 {
-		t.Errorf("%d are kept", kept)
-	}
-	for i := range all {
-		all[i].size = keptBytes
-	}
-	if kept := len(all) - len(superfluous(all)); kept != 2 {
-		t.Errorf("%d large ones are kept", kept)
-	}
-}
-
-// TestSuccessionIsProven: only who belongs to the later incarnation can say so.
-func TestSuccessionIsProven(t *testing.T) {
-	now := time.Now()
-	first, second := newTestCA(t), newTestCA(t)
-	succession, err := first.certifySuccession(second, "c", 2, now)
-	if err != nil {
-		t.Fatal(err)
-	}
-	show := func(a *certAuthority) *credentials {
-		d := directory(t.TempDir())
-		creds, err := certify(d, a, &argonv1.Server{Meta: &argonv1.Meta{Id: "x", Name: "x"}, Roles: record.AllRoles(), Address: net.IPv4(127, 0, 0, 1).String()}, now)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return creds
-	}
-	if n := supersededBy(append(chainOf(t, show(second)), succession), first.cert); n != 2 {
-		t.Errorf("a proof of incarnation 2 counts as %d", n)
-	}
-	third := newTestCA(t) // the second incarnation's authority was changed
-	change, err := second.certifySuccession(third, "c", 2, now)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if n := supersededBy(append(chainOf(t, show(third)), succession, change), first.cert); n != 2 {
-		t.Errorf("a proof over a change of the authority counts as %d", n)
-	}
-	if n := supersededBy(append(chainOf(t, show(newTestCA(t))), succession), first.cert); n != 0 {
-		t.Errorf("a proof in foreign hands counts as %d", n)
-	}
-	if n := supersededBy(append(chainOf(t, show(second)), succession), newTestCA(t).cert); n != 0 {
-		t.Errorf("a proof for another cluster counts as %d", n)
-	}
-}
-
-func newTestCA(t *testing.T) *certAuthority {
-	t.Helper()
-	a, err := newCA("c", time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
-	return a
-}
-
-func chainOf(t *testing.T, c *credentials) []*x509.Certificate {
-	t.Helper()
-	var chain []*x509.Certificate
-	for _, der := range c.now().own.Certificate {
-		cert, err := x509.ParseCertificate(der)
-		if err != nil {
-			t.Fatal(err)
-		}
-		chain = append(chain, cert)
-	}
-	return chain
 }

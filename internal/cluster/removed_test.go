@@ -8,6 +8,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster/access"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
 // A server that was removed reads nothing, writes nothing and keeps no lease alive, and finds out why.
@@ -17,16 +22,16 @@ func TestRemovedServer(t *testing.T) {
 	defer cancel()
 	w := newWorld(t)
 	a, b := w.first(), w.join()
-	store, etcd, keys := b.member.Store(), b.member.Client(), b.keys()
+	store, direct, keys := b.member.Store(), b.member.Client(), b.keys()
 	rec, err := b.member.Server(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	lease, err := etcd.Grant(ctx, 3600)
+	lease, err := direct.Grant(ctx, 3600)
 	if err != nil {
 		t.Fatal(err)
 	}
-	watch := etcd.Watch(ctx, "news", clientv3.WithCreatedNotify())
+	watch := direct.Watch(ctx, "news", clientv3.WithCreatedNotify())
 	<-watch
 
 	if err := errors.Join(a.member.Store().Servers.Delete(ctx, rec), a.view.Sync(ctx)); err != nil {
@@ -36,22 +41,22 @@ func TestRemovedServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	for what, try := range map[string]func() error{
-		"reads the authority's key": func() error { _, err := store.GetSecret(ctx, caSecret); return err },
+		"reads the authority's key": func() error { _, err := store.GetSecret(ctx, pki.CAKeySecret); return err },
 		"reads records":             func() error { _, err := store.Servers.List(ctx); return err },
 		"reads programs' keys":      func() error { _, err := keys.Get(ctx, "k"); return err },
 		"puts itself back":          func() error { return store.Servers.Create(ctx, rec) },
-		"renews a lease":            func() error { _, err := etcd.KeepAliveOnce(ctx, lease.ID); return err },
-		"takes all of etcd's data":  func() error { return saveSnapshot(ctx, etcd, t.TempDir()+"/snapshot") },
+		"renews a lease":            func() error { _, err := direct.KeepAliveOnce(ctx, lease.ID); return err },
+		"takes all of etcd's data":  func() error { return etcd.SaveSnapshot(ctx, direct, t.TempDir()+"/snapshot") },
 		"hears news on its watch":   func() error { res := <-watch; return res.Err() },
 	} {
 		if try() == nil {
 			t.Errorf("it %s", what)
 		}
 	}
-	if err := b.member.RunVoters(ctx, b.view); !errors.Is(err, ErrRemoved) {
+	if err := b.member.Membership.Run(ctx, b.view); !errors.Is(err, identity.ErrRemoved) {
 		t.Errorf("while it runs: %v", err)
 	}
-	if !isClosed(b.member.Removed()) {
+	if !loop.IsClosed(b.member.Removed()) {
 		t.Error("a daemon that still waits for its view would not find out")
 	}
 
@@ -61,13 +66,13 @@ func TestRemovedServer(t *testing.T) {
 	if err := a.member.Start(ctx); err != nil {
 		t.Fatal(err)
 	}
-	if !a.member.confinement.knows(ctx, a.member.ID()) || a.member.confinement.belongs(ctx, b.member.ID()) == nil {
+	if !a.member.confinement.Knows(ctx, a.member.ID()) || a.member.confinement.CheckMember(ctx, b.member.ID()) == nil {
 		t.Error("a voter that has just started can't tell who belongs")
 	}
 	a.up()
 	b.down()
 	b.open()
-	if err := b.member.Start(ctx); !errors.Is(err, ErrRemoved) {
+	if err := b.member.Start(ctx); !errors.Is(err, identity.ErrRemoved) {
 		t.Errorf("at its next start: %v", err)
 	}
 }
@@ -80,11 +85,11 @@ func TestRevokedServer(t *testing.T) {
 	voter := w.first()
 	hostile := w.joinConfined(voter)
 	_, err := voter.member.Store().Servers.Update(ctx, hostile.member.ID(), func(s *argonv1.Server) error {
-		s.CertificateSerial = RevokedSerial
+		s.CertificateSerial = access.RevokedSerial
 		return nil
 	})
 	mustSucceed(t, errors.Join(err, voter.view.Sync(ctx)))
-	if _, err := hostile.member.Store().Revision(ctx); !errors.Is(err, errDismissed) {
-		t.Errorf("got %v, want %v", err, errDismissed)
+	if _, err := hostile.member.Store().Revision(ctx); !errors.Is(err, etcd.ErrRemovedServer) {
+		t.Errorf("got %v, want %v", err, etcd.ErrRemovedServer)
 	}
 }

@@ -11,25 +11,10 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/certs"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
-
-func TestRenewIn(t *testing.T) {
-	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
-	const day = 24 * time.Hour
-	for _, tt := range []struct{ left, ran, want time.Duration }{
-		{90 * day, 0, 60 * day},
-		{31 * day, 0, day},
-		{30 * day, 0, 0},
-		{-day, 0, 0},
-		{90*day + time.Minute, 0, 60*day + time.Minute}, // by a clock that is a little ahead
-		{9 * 365 * day, time.Hour, 23 * time.Hour},      // from before they were renewed
-		{9 * 365 * day, 2 * day, 0},
-	} {
-		if got := renewIn(now.Add(tt.left), now, tt.ran); got != tt.want {
-			t.Errorf("%v left after %v: renewed in %v, want %v", tt.left, tt.ran, got, tt.want)
-		}
-	}
-}
 
 // age stops all servers, and leaves them certificates for their keys that are good for so
 // long.
@@ -41,7 +26,7 @@ func (w *world) age(left time.Duration) {
 	}
 	for _, s := range w.all {
 		s.down()
-		if err := s.member.dir.write("server.pem", certificates[s], 0o644); err != nil {
+		if err := s.member.dir.Write("server.pem", certificates[s], 0o644); err != nil {
 			w.t.Fatal(err)
 		}
 		s.open()
@@ -50,41 +35,41 @@ func (w *world) age(left time.Duration) {
 
 func (s *testServer) aged(left time.Duration) []byte {
 	s.w.t.Helper()
-	was := s.member.creds.now()
-	_, request, err := requestAgain(&was.own)
+	was := s.member.creds.Bundle()
+	_, request, err := pki.RequestForCertificate(&was.Certificate)
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
-	ca, err := s.member.parts.ca(s.w.t.Context())
+	ca, err := certs.CurrentCA(s.w.t.Context(), s.member.parts)
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
-	rec := &argonv1.Server{Meta: &argonv1.Meta{Id: was.who.ID, Name: s.member.Name()}, Roles: record.AllRoles(), Address: s.options.Address}
-	cert, err := ca.issueServer(request, rec, was.who.Serial, time.Now())
+	rec := &argonv1.Server{Meta: &argonv1.Meta{Id: was.Identity.ID, Name: s.member.Name()}, Roles: record.AllRoles(), Address: s.options.Address}
+	cert, err := ca.IssueServer(request, rec, was.Identity.Serial, time.Now())
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
 	cert.NotAfter = time.Now().Add(left)
-	der, err := x509.CreateCertificate(rand.Reader, cert, ca.cert, cert.PublicKey, ca.key)
+	der, err := x509.CreateCertificate(rand.Reader, cert, ca.Cert, cert.PublicKey, ca.Key)
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
-	return encodeCertificate(&x509.Certificate{Raw: der})
+	return pki.EncodeCertificate(&x509.Certificate{Raw: der})
 }
 
 // isFresh waits until a server has a new certificate, and the cluster knows until when.
 func (s *testServer) isFresh(asked *testServer) {
 	s.w.t.Helper()
 	s.w.until("a new certificate of "+s.member.Name(), func() error {
-		papers := s.member.creds.now()
+		papers := s.member.creds.Bundle()
 		rec, err := asked.member.Store().Servers.Get(s.w.t.Context(), s.member.ID())
 		if err != nil {
 			return err
 		}
-		if left := time.Until(papers.who.Expires); left < certificateLife-time.Hour || !rec.GetCertificateExpires().AsTime().Equal(papers.who.Expires) {
+		if left := time.Until(papers.Identity.Expires); left < pki.CertificateLifetime-time.Hour || !rec.GetCertificateExpires().AsTime().Equal(papers.Identity.Expires) {
 			return fmt.Errorf("it is good for %v, and by its record until %v", left, rec.GetCertificateExpires().AsTime())
 		}
-		if rec.GetCertificateSerial() != papers.who.Serial {
+		if rec.GetCertificateSerial() != papers.Identity.Serial {
 			return errors.New("the record has another server")
 		}
 		return nil
@@ -97,22 +82,22 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.first(), w.join()
-	w.age(certificateLife / 4)
+	w.age(pki.CertificateLifetime / 4)
 	// Made by a configuration from before, as those of connections are.
 	server, client := a.member.ServerTLS(tls.RequireAndVerifyClientCert), b.member.ClientTLS(a.member.ID())
 	a.up()
 	b.up()
 	a.isFresh(a)
 	b.isFresh(a)
-	var seen Identity
+	var seen pki.Identity
 	server.VerifyConnection = func(state tls.ConnectionState) (err error) {
-		seen, err = PeerIdentity(state)
+		seen, err = pki.PeerIdentity(state)
 		return err
 	}
 	if err := handshake(t, server, client); err != nil {
 		t.Fatal(err)
 	}
-	if rec, err := b.member.Server(t.Context()); err != nil || seen.Serial != rec.GetCertificateSerial() || !seen.Expires.Equal(b.member.creds.now().who.Expires) {
+	if rec, err := b.member.Server(t.Context()); err != nil || seen.Serial != rec.GetCertificateSerial() || !seen.Expires.Equal(b.member.creds.Bundle().Identity.Expires) {
 		t.Errorf("the other one sees %+v, %v", seen, err)
 	}
 	within := &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return server, nil }}
@@ -159,17 +144,17 @@ func TestRenewalIsRefused(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.first(), w.join()
-	own := b.member.creds.now().own
-	_, request, err := requestAgain(&own)
+	own := b.member.creds.Bundle().Certificate
+	_, request, err := pki.RequestForCertificate(&own)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, another, err := newRequest()
+	_, another, err := pki.NewRequest()
 	if err != nil {
 		t.Fatal(err)
 	}
-	certificate := string(encodeCertificate(own.Leaf))
-	if _, err := a.member.Renew(t.Context(), &argonv1.RenewCertificateRequest{CertificatePem: certificate, CertificateRequest: another}); err == nil {
+	certificate := string(pki.EncodeCertificate(own.Leaf))
+	if _, err := a.member.Issuer.Renew(t.Context(), &argonv1.RenewCertificateRequest{CertificatePem: certificate, CertificateRequest: another}); err == nil {
 		t.Error("a certificate for another key")
 	}
 	rec, err := b.member.Server(t.Context())
@@ -179,10 +164,10 @@ func TestRenewalIsRefused(t *testing.T) {
 	if err := a.member.Store().Servers.Delete(t.Context(), rec); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := a.member.Renew(t.Context(), &argonv1.RenewCertificateRequest{CertificatePem: certificate, CertificateRequest: request}); !errors.Is(err, ErrRemoved) {
+	if _, err := a.member.Issuer.Renew(t.Context(), &argonv1.RenewCertificateRequest{CertificatePem: certificate, CertificateRequest: request}); !errors.Is(err, identity.ErrRemoved) {
 		t.Errorf("a server that was removed: %v", err)
 	}
-	if err := b.member.renew(t.Context()); !errors.Is(err, ErrRemoved) {
+	if err := b.member.Renewer.Renew(t.Context()); !errors.Is(err, identity.ErrRemoved) {
 		t.Errorf("a server that was removed asks: %v", err)
 	}
 }

@@ -12,26 +12,29 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
 // client has a certificate signed for an administrator, and returns by which authority.
 func (s *testServer) client(name string) string {
 	s.w.t.Helper()
-	_, request, err := newRequest()
+	_, request, err := pki.NewRequest()
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
-	text, err := s.member.IssueClient(s.w.t.Context(), &argonv1.IssueClientCertificateRequest{Name: name, CertificateRequest: request}, time.Hour, "server s1")
+	text, err := s.member.Issuer.IssueClient(s.w.t.Context(), &argonv1.IssueClientCertificateRequest{Name: name, CertificateRequest: request}, time.Hour, "server s1")
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
-	cert, err := parseCertificate([]byte(text))
+	cert, err := pki.ParseCertificate([]byte(text))
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
-	for _, ca := range s.member.creds.now().trusted {
+	for _, ca := range s.member.creds.Bundle().Trusted {
 		if cert.CheckSignatureFrom(ca) == nil {
-			return record.CAID(string(encodeCertificate(ca)))
+			return record.CAID(string(pki.EncodeCertificate(ca)))
 		}
 	}
 	s.w.t.Fatal("nobody trusts who signed for the client")
@@ -62,23 +65,23 @@ func TestCAIsChanged(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.keepKeys(a, a, b, c)
-	before := caIDs(a.member.creds.now().trusted)[0]
+	before := pki.CAIDs(a.member.creds.Bundle().Trusted)[0]
 	if by := a.client("alice"); by != before {
 		t.Errorf("signed by %s, want %s", by, before)
 	}
-	old := d.member.creds.now().own
-	changed, err := a.member.RotateCA(t.Context())
+	old := d.member.creds.Bundle().Certificate
+	changed, err := a.member.Issuer.RotateCA(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if again, err := b.member.RotateCA(t.Context()); err != nil || again.GetCaRotation().GetOtherCaCertificatePem() != changed.GetCaRotation().GetOtherCaCertificatePem() {
+	if again, err := b.member.Issuer.RotateCA(t.Context()); err != nil || again.GetCaRotation().GetOtherCaCertificatePem() != changed.GetCaRotation().GetOtherCaCertificatePem() {
 		t.Errorf("a second change at once: %v", err)
 	}
 	next := record.CAID(changed.GetCaRotation().GetOtherCaCertificatePem())
 	w.waitsFor(a, "client alice ")
 	for _, s := range w.all {
 		s.works()
-		if got := s.member.creds.now(); record.CAID(string(encodeCertificate(got.signer))) != before {
+		if got := s.member.creds.Bundle(); record.CAID(string(pki.EncodeCertificate(got.Signer))) != before {
 			t.Errorf("%s shows a certificate that alice can't know", s.member.Name())
 		}
 	}
@@ -87,11 +90,11 @@ func TestCAIsChanged(t *testing.T) {
 	}
 	w.until("the end of the change", func() error {
 		for _, s := range w.all {
-			if got := caIDs(s.member.creds.now().trusted); !slices.Equal(got, []string{next}) {
+			if got := pki.CAIDs(s.member.creds.Bundle().Trusted); !slices.Equal(got, []string{next}) {
 				return fmt.Errorf("%s trusts %q", s.member.Name(), got)
 			}
-			for _, etcd := range []*seat{&s.member.seat, &s.member.keys} {
-				if got := etcd.trusts(); got != nil && !slices.Equal(got, []string{next}) {
+			for _, etcd := range []*etcd.Member{&s.member.seat, &s.member.keys} {
+				if got := etcd.TrustedCAs(); got != nil && !slices.Equal(got, []string{next}) {
 					return fmt.Errorf("an etcd of %s trusts %q", s.member.Name(), got)
 				}
 			}
@@ -104,17 +107,17 @@ func TestCAIsChanged(t *testing.T) {
 	if res, err := d.keys().Get(t.Context(), "k"); err != nil || len(res.Kvs) != 1 {
 		t.Errorf("what programs keep: %v, %v", res, err)
 	}
-	if _, err := a.member.Store().GetSecret(t.Context(), caSecret); !errors.Is(err, catalog.ErrNotFound) {
+	if _, err := a.member.Store().GetSecret(t.Context(), pki.CAKeySecret); !errors.Is(err, catalog.ErrNotFound) {
 		t.Errorf("the last authority's key: %v", err)
 	}
 	// Who has a certificate of the last one is nobody: not even to etcd.
-	papers, stranger := *d.member.creds.now(), &credentials{superseded: newVerdict()}
-	papers.own = old
-	stranger.present.Store(&papers)
+	papers, stranger := *d.member.creds.Bundle(), &pki.Credentials{Superseded: pki.NewSignal()}
+	papers.Certificate = old
+	stranger.Current.Store(&papers)
 	if err := handshake(t, a.member.ServerTLS(0), d.member.ClientTLS("")); err != nil {
 		t.Error(err)
 	}
-	cli, err := newEtcdClient(stranger, []string{urlString(a.options.Address, 7443)}, nil)
+	cli, err := etcd.NewClient(stranger, []string{identity.URL(a.options.Address, 7443)}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

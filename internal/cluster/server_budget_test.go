@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 	"github.com/argon-cluster/argon/internal/cluster/confined"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
 )
 
 // createWatch returns an error if the stream fails or etcd refuses the watch.
@@ -48,7 +49,7 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	defer cancel()
 	w := newWorld(t)
 	voter := w.server()
-	voter.member.confinement.maxLeases = maxLeases
+	voter.member.confinement.MaxLeases = maxLeases
 	voter.create()
 	attacker := w.joinConfined(voter)
 	store := voter.member.Store()
@@ -60,7 +61,7 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	mustSucceed(t, voter.view.Sync(ctx))
 	app := voter.appClient("p")
 	attacker.down() // its own lease and streams would count too
-	catalogPort, keysPort := attacker.dialEtcd(voter, voter.options.Ports.Etcd), attacker.dialEtcd(voter, KeysPort)
+	catalogPort, keysPort := attacker.dialEtcd(voter, voter.options.Ports.Etcd), attacker.dialEtcd(voter, etcd.AppPort)
 	key := []byte("data/p/keys/k")
 	check := func(what string, limit int, want string, try func() error) {
 		t.Helper()

@@ -13,6 +13,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
 // silentVoter is a voter whose streams can be opened, and on which nothing ever
@@ -57,11 +59,11 @@ func TestSilentStreamEndsBeforeALease(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	cli := s.member.Client()
-	if _, err := cli.MemberAddAsLearner(ctx, []string{urlString(other, 7442)}); err != nil {
+	if _, err := cli.MemberAddAsLearner(ctx, []string{identity.URL(other, 7442)}); err != nil {
 		t.Fatal(err)
 	}
 	<-voter.opened
-	lease, err := cli.Grant(ctx, int64(timesOf(nil).ttl/time.Second))
+	lease, err := cli.Grant(ctx, int64(record.Lease(nil)/time.Second))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,6 +23,8 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/test/memory"
 )
 
@@ -95,7 +97,7 @@ func (w *world) server() *testServer {
 	w.t.Helper()
 	s := &testServer{w: w, options: Options{
 		Dir: w.t.TempDir(), Address: fmt.Sprintf("%s%d", w.prefix, len(w.all)+1),
-		Ports:    Ports{API: 7440, Data: 7441, Peer: 7442, Etcd: 7443},
+		Ports:    identity.Ports{API: 7440, Data: 7441, Peer: 7442, Etcd: 7443},
 		Capacity: &argonv1.Resources{Cpus: 1, MemoryBytes: 1 << 30, DiskBytes: 1 << 30},
 		// Up to five etcds share a processor here, maybe with other tests: none may
 		// lose its leader for being slow.
@@ -156,22 +158,22 @@ func (s *testServer) join() {
 	ctx = s.ctx
 	for _, loop := range []func() error{
 		func() error { return s.view.Run(ctx) },
-		func() error { return s.member.KeepLease(ctx, s.view, nil, s.renewed) },
-		func() error { return s.member.RunVoters(ctx, s.view) },
-		func() error { return s.member.RunMaintenance(ctx, s.view) },
-		func() error { return s.member.KeepCertificate(ctx, s.view) },
+		func() error { return s.member.Lease.Keep(ctx, s.view, nil, s.renewed) },
+		func() error { return s.member.Membership.Run(ctx, s.view) },
+		func() error { return s.member.Maintenance.Run(ctx, s.view) },
+		func() error { return s.member.Renewer.Run(ctx, s.view) },
 		func() error {
 			if s.member.Confined() {
 				return nil
 			}
-			return s.member.Lead(ctx, func(ctx context.Context) error {
+			return s.member.Election.Lead(ctx, func(ctx context.Context) error {
 				s.reigns.Store(true)
 				defer s.reigns.Store(false)
 				var all sync.WaitGroup
 				defer all.Wait()
-				all.Go(func() { _ = s.member.LeadIntroductions(ctx, s.view) })
-				all.Go(func() { _ = s.member.LeadCAs(ctx, s.view) })
-				return s.member.LeadVoters(ctx, s.view)
+				all.Go(func() { _ = s.member.Discovery.LeadIntroductions(ctx, s.view) })
+				all.Go(func() { _ = s.member.Issuer.LeadCAs(ctx, s.view) })
+				return s.member.Membership.Lead(ctx, s.view)
 			})
 		},
 	} {
@@ -185,22 +187,22 @@ func (s *testServer) renewed(until time.Duration) {
 	s.leases = append(s.leases, until)
 }
 
-// admission is the part of the API that joining needs.
-type admission struct {
+// admissionService is the part of the API that joining needs.
+type admissionService struct {
 	argonv1connect.UnimplementedClusterServiceHandler
 	member *Member
 }
 
-func (a admission) Admit(ctx context.Context, req *connect.Request[argonv1.AdmitRequest]) (*connect.Response[argonv1.AdmitResponse], error) {
-	res, err := a.member.Admit(ctx, req.Msg)
+func (a admissionService) Admit(ctx context.Context, req *connect.Request[argonv1.AdmitRequest]) (*connect.Response[argonv1.AdmitResponse], error) {
+	res, err := a.member.Admission.Admit(ctx, req.Msg)
 	if err != nil {
 		return nil, connect.NewError(connect.CodePermissionDenied, err)
 	}
 	return connect.NewResponse(res), nil
 }
 
-func (a admission) RenewCertificate(ctx context.Context, req *connect.Request[argonv1.RenewCertificateRequest]) (*connect.Response[argonv1.RenewCertificateResponse], error) {
-	res, err := a.member.Renew(ctx, req.Msg)
+func (a admissionService) RenewCertificate(ctx context.Context, req *connect.Request[argonv1.RenewCertificateRequest]) (*connect.Response[argonv1.RenewCertificateResponse], error) {
+	res, err := a.member.Issuer.Renew(ctx, req.Msg)
 	if err != nil {
 		return nil, err
 	}
@@ -208,8 +210,8 @@ func (a admission) RenewCertificate(ctx context.Context, req *connect.Request[ar
 }
 
 // BackupCluster is what a server that never votes asks for.
-func (a admission) BackupCluster(ctx context.Context, _ *connect.Request[argonv1.BackupClusterRequest], to *connect.ServerStream[argonv1.BackupClusterResponse]) error {
-	return a.member.Backup(ctx, true, func(b []byte) error { return to.Send(&argonv1.BackupClusterResponse{Data: b}) })
+func (a admissionService) BackupCluster(ctx context.Context, _ *connect.Request[argonv1.BackupClusterRequest], to *connect.ServerStream[argonv1.BackupClusterResponse]) error {
+	return a.member.Backups.Backup(ctx, true, func(b []byte) error { return to.Send(&argonv1.BackupClusterResponse{Data: b}) })
 }
 
 // introduction is the part of the API that servers meet by.
@@ -221,11 +223,11 @@ type introduction struct {
 type peerKey struct{}
 
 func (i introduction) Introduce(ctx context.Context, req *connect.Request[argonv1.IntroduceRequest]) (*connect.Response[argonv1.IntroduceResponse], error) {
-	who, err := PeerIdentity(*ctx.Value(peerKey{}).(*tls.ConnectionState))
+	who, err := pki.PeerIdentity(*ctx.Value(peerKey{}).(*tls.ConnectionState))
 	if err != nil {
 		return nil, err
 	}
-	res, err := i.member.Introduce(who, req.Msg)
+	res, err := i.member.Discovery.Introduce(who, req.Msg)
 	if err != nil {
 		return nil, connect.NewError(connect.CodePermissionDenied, err)
 	}
@@ -236,14 +238,14 @@ func (i introduction) Introduce(ctx context.Context, req *connect.Request[argonv
 func (s *testServer) follow(ctx context.Context, at *argonv1.Server) catalog.Stream {
 	transport := &http.Transport{TLSClientConfig: s.member.ClientTLS(at.GetMeta().GetId()), ForceAttemptHTTP2: true, DisableKeepAlives: true}
 	api := &http.Client{Transport: client.EndWithContext(transport)}
-	return argonv1connect.NewCatalogServiceClient(api, "https://"+endpointOf(at).api()).FollowCatalog(ctx)
+	return argonv1connect.NewCatalogServiceClient(api, "https://"+identity.EndpointOf(at).APIAddress()).FollowCatalog(ctx)
 }
 
 // catalogService is the other end of follow.
 type catalogService struct{ server *testServer }
 
 func (c catalogService) FollowCatalog(ctx context.Context, stream *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
-	who, err := PeerIdentity(*ctx.Value(peerKey{}).(*tls.ConnectionState))
+	who, err := pki.PeerIdentity(*ctx.Value(peerKey{}).(*tls.ConnectionState))
 	view := c.server.served.Load()
 	if err != nil || view == nil {
 		return errors.Join(err, errNotYet)
@@ -253,7 +255,7 @@ func (c catalogService) FollowCatalog(ctx context.Context, stream *connect.BidiS
 
 func (s *testServer) api() *http.Server {
 	mux := http.NewServeMux()
-	mux.Handle(argonv1connect.NewClusterServiceHandler(admission{member: s.member}))
+	mux.Handle(argonv1connect.NewClusterServiceHandler(admissionService{member: s.member}))
 	mux.Handle(argonv1connect.NewServerServiceHandler(introduction{member: s.member}))
 	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogService{s}))
 	var protocols http.Protocols
@@ -311,7 +313,7 @@ func (w *world) join() *testServer {
 func (s *testServer) settle() {
 	s.w.t.Helper()
 	s.w.until("its view", func() error {
-		if s.view.State() == nil || s != s.w.all[0] && len(s.member.anyVoters()) == 0 {
+		if s.view.State() == nil || s != s.w.all[0] && len(s.member.about().ShuffledVoters()) == 0 {
 			return errNotYet
 		}
 		return nil
@@ -320,7 +322,7 @@ func (s *testServer) settle() {
 
 func (s *testServer) token(ttl time.Duration) string {
 	s.w.t.Helper()
-	text, _, err := s.member.CreateToken(s.w.t.Context(), 1, ttl)
+	text, _, err := s.member.Admission.CreateToken(s.w.t.Context(), 1, ttl)
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
@@ -367,7 +369,7 @@ func (w *world) votes(asked *testServer, servers ...*testServer) {
 			if err != nil {
 				return err
 			}
-			if id, failed := s.member.seat.member(); rec.GetMemberId() != id || id == 0 || failed {
+			if id, failed := s.member.seat.ID(); rec.GetMemberId() != id || id == 0 || failed {
 				return fmt.Errorf("%s is recorded as member %x and runs member %x", s.member.Name(), rec.GetMemberId(), id)
 			}
 		}

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/rpc"
 )
 
@@ -14,12 +14,12 @@ func (s *server) Introduce(who rpc.Caller, req *argonv1.IntroduceRequest) (*argo
 	if who.Kind != rpc.Server {
 		return nil, fmt.Errorf("%s is no server", who.ID)
 	}
-	return s.member.Introduce(cluster.Identity{Kind: cluster.KindServer, ID: who.ID, Serial: who.Serial, Confined: who.ConfinedCert}, req)
+	return s.member.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: who.ID, Serial: who.Serial, Confined: who.ConfinedCert}, req)
 }
 
 // Meet implements rpc.Local.
 func (s *server) Meet(ctx context.Context, addresses []string) ([]*argonv1.ServerEndpoint, error) {
-	return s.member.Meet(ctx, addresses)
+	return s.member.Discovery.Meet(ctx, addresses)
 }
 
 // Readdress implements rpc.Local: the next daemon, which follows at once, serves at

@@ -27,7 +27,8 @@ import (
 	"github.com/argon-cluster/argon/internal/app/services"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/lease"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/control/placement"
@@ -72,7 +73,7 @@ type memberParts struct {
 	contract   *services.Contract
 	messages   *bus.Mesh
 	secrets    *secret.Keys
-	gate       *cluster.Gate
+	gate       *lease.Gate
 	data       *dataPort
 	// dataAddress is where the data port is served, too; empty: nowhere else.
 	dataAddress string
@@ -83,7 +84,7 @@ type memberParts struct {
 // build makes the parts of a member whose catalog is open. Nothing runs yet.
 func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	id := s.member.ID()
-	m = &memberParts{serverID: id, store: s.member.Store(), gate: cluster.NewGate(boottime.Now)}
+	m = &memberParts{serverID: id, store: s.member.Store(), gate: lease.NewGate(boottime.Now)}
 	about, err := m.store.Cluster(ctx)
 	if err != nil {
 		return nil, err
@@ -165,7 +166,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	})
 	m.volumes.agent = m.agent
 	m.disks.found = m.agent.ReplicaFound
-	wanted := func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, m.view) }
+	wanted := func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, m.view) }
 	m.contract = &services.Contract{Keys: wanted, Log: s.Log}
 	m.messages = s.newMesh(m, clusterID, wanted)
 	m.data = s.newDataPort(m, clusterID)
@@ -329,7 +330,7 @@ func (m *memberParts) barred(state tls.ConnectionState) (bool, <-chan struct{}) 
 
 // allowServer refuses whoever is not a server of this cluster any more.
 func allowServer(st *catalog.State, state tls.ConnectionState) (string, error) {
-	id, err := cluster.PeerIdentity(state)
+	id, err := pki.PeerIdentity(state)
 	if err != nil {
 		return "", err
 	}
@@ -337,7 +338,7 @@ func allowServer(st *catalog.State, state tls.ConnectionState) (string, error) {
 		return "", errors.New("the catalog was not read yet")
 	}
 	s := st.Servers.Get(id.ID)
-	if id.Kind != cluster.KindServer || s == nil || s.GetCertificateSerial() != id.Serial {
+	if id.Kind != pki.KindServer || s == nil || s.GetCertificateSerial() != id.Serial {
 		return "", fmt.Errorf("%s is not a server of this cluster", id.ID)
 	}
 	return id.ID, nil
@@ -347,9 +348,11 @@ func allowServer(st *catalog.State, state tls.ConnectionState) (string, error) {
 func (s *server) rpcParts(m *memberParts) *rpc.Parts {
 	return &rpc.Parts{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
-		Members: s.member, Images: m.images, Disks: m.disks, Volumes: m.volumes,
-		Consoles: consoles{m.agent, s.paths}, Guests: guests{m.agent}, Copies: copies{m.containers, m.agent, func(ctx context.Context) (*clientv3.Client, error) { return s.member.Keys(ctx, m.view) }, m.view}, Peers: m.peers, Route: fabric.Route, Secrets: m.secrets,
-		RunID: s.member.RunID(), HasKeys: func(ctx context.Context, id string) (bool, error) { return s.member.HasKeys(ctx, m.view, id) },
+		Members: s.member.Admin(), Images: m.images, Disks: m.disks, Volumes: m.volumes,
+		Consoles: consoles{m.agent, s.paths}, Guests: guests{m.agent}, Copies: copies{m.containers, m.agent, func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, m.view) }, m.view}, Peers: m.peers, Route: fabric.Route, Secrets: m.secrets,
+		RunID: s.member.Lease.RunID, HasKeys: func(ctx context.Context, id string) (bool, error) {
+			return s.member.Membership.HasKeys(ctx, m.view, id)
+		},
 		Now: time.Now, Log: s.Log, SignCertificate: m.signCertificate,
 	}
 }

@@ -18,6 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/metrics"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/discovery"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/host/proc/confine"
@@ -74,7 +77,7 @@ var ErrRestart = errors.New("the daemon is restarted")
 // Final reports whether a server that ended with err would end so each time it is
 // started, until somebody has done what err says.
 func Final(err error) bool {
-	return errors.Is(err, cluster.ErrRemoved) || errors.Is(err, cluster.ErrSuperseded) || errors.Is(err, cluster.ErrLayout) || errors.Is(err, catalog.ErrSchema)
+	return errors.Is(err, identity.ErrRemoved) || errors.Is(err, pki.ErrSuperseded) || errors.Is(err, identity.ErrLayout) || errors.Is(err, catalog.ErrSchema)
 }
 
 // Guard is the parent process that outlives the daemon.
@@ -137,7 +140,7 @@ func Run(ctx context.Context, o Options) error {
 		o.Log.Error("this host's network cards are not as they should be", "err", err)
 	}
 	err = s.run(ctx)
-	if errors.Is(err, cluster.ErrRemoved) {
+	if errors.Is(err, identity.ErrRemoved) {
 		err = errors.Join(err, s.nics.Release(), clearNetworks(s.member.ID(), o.Log))
 	}
 	return err
@@ -242,15 +245,15 @@ func (s *server) publicTLS() *tls.Config {
 
 // identify says who a TLS connection is from.
 func (s *server) identify(state tls.ConnectionState) (rpc.Caller, error) {
-	id, err := cluster.PeerIdentity(state)
+	id, err := pki.PeerIdentity(state)
 	if err != nil {
 		return rpc.Caller{}, err
 	}
 	c := rpc.Caller{Kind: rpc.Client, ID: id.ID, Serial: id.Serial, Expires: id.Expires, ConfinedCert: id.Confined}
 	switch id.Kind {
-	case cluster.KindServer:
+	case pki.KindServer:
 		c.Kind = rpc.Server
-	case cluster.KindMonitor:
+	case pki.KindMonitor:
 		c.Kind = rpc.Monitor
 	}
 	return c, nil
@@ -304,7 +307,7 @@ func begin[R any](ctx context.Context, s *server, asked, towards string, do func
 	}
 	if asked == "" {
 		var err error
-		if asked, err = cluster.FindAddress(ctx, towards); err != nil {
+		if asked, err = discovery.FindAddress(ctx, towards); err != nil {
 			return nil, err
 		}
 	}

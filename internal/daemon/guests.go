@@ -10,7 +10,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/app/bus"
-	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/host/cgroup/loopback"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/host/proc/confine"
@@ -111,7 +111,7 @@ func (o *Options) serversPorts() loopback.Ports {
 			uint16(cmp.Or(o.APIPort, DefaultAPIPort)), uint16(cmp.Or(o.DataPort, DefaultDataPort)),
 			uint16(cmp.Or(o.PeerPort, DefaultPeerPort)), uint16(cmp.Or(o.EtcdPort, DefaultEtcdPort)),
 			DefaultAPIPort, DefaultDataPort, DefaultPeerPort, DefaultEtcdPort, // other servers may use these
-			cluster.KeysPeerPort, cluster.KeysPort, bus.Port,
+			etcd.AppPeerPort, etcd.AppPort, bus.Port,
 		},
 		UDP: []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},
 	}

@@ -6,8 +6,8 @@ import (
 
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/rpc"
 )
 
@@ -42,8 +42,8 @@ func (s *server) limitedPeer(state tls.ConnectionState) (serverID string, limite
 	if len(state.PeerCertificates) == 0 {
 		return "", false
 	}
-	id, err := cluster.PeerIdentity(state)
-	if err != nil || id.Kind != cluster.KindServer {
+	id, err := pki.PeerIdentity(state)
+	if err != nil || id.Kind != pki.KindServer {
 		return "", false
 	}
 	p := s.Parts()

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/control/controller"
 )
 
@@ -37,7 +37,7 @@ func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	base.Go(func() error { return m.view.Run(below) })
 	base.Go(func() error { return m.events.Run(below) })
 	base.Go(func() error { return m.gate.Run(below, m.view) })
-	base.Go(func() error { return s.member.KeepLease(below, m.view, s.limitLease(below, m), m.renewed(below, s)) })
+	base.Go(func() error { return s.member.Lease.Keep(below, m.view, s.limitLease(below, m), m.renewed(below, s)) })
 	base.Go(func() error { return m.networks.answerWhile(below) })
 	base.Go(func() error { return s.serveData(below, m, data) })
 	base.Go(func() error { return s.disks.Run(below) })
@@ -72,7 +72,7 @@ const restartTime = 15 * time.Second
 // holdLease keeps the guests' right to run over a restart. If that fails, the
 // lease that there is may be long enough.
 func (s *server) holdLease(ctx context.Context, m *memberParts) {
-	if err := s.member.HoldLease(ctx, restartTime, m.renewed(ctx, s)); err != nil {
+	if err := s.member.Lease.Hold(ctx, restartTime, m.renewed(ctx, s)); err != nil {
 		s.Log.Warn("the lease was not made longer for the restart", "err", err)
 	}
 }
@@ -103,10 +103,10 @@ func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 		m.observer.Run,
 		m.agent.Arrive,
 		func(ctx context.Context) error { return m.keepSecretKey(ctx, s.Log) },
-		func(ctx context.Context) error { return s.member.RunVoters(ctx, m.view) },
-		func(ctx context.Context) error { return s.member.RunMaintenance(ctx, m.view) },
-		func(ctx context.Context) error { return s.member.KeepCopies(ctx, m.view) },
-		func(ctx context.Context) error { return s.member.KeepCertificate(ctx, m.view) },
+		func(ctx context.Context) error { return s.member.Membership.Run(ctx, m.view) },
+		func(ctx context.Context) error { return s.member.Maintenance.Run(ctx, m.view) },
+		func(ctx context.Context) error { return s.member.Backups.Run(ctx, m.view) },
+		func(ctx context.Context) error { return s.member.Renewer.Run(ctx, m.view) },
 		s.member.WatchSuccession,
 		func(ctx context.Context) error { return m.revalidateRoutes(ctx, s.Log) },
 		s.newReport(m).Run,
@@ -123,10 +123,10 @@ func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 func (s *server) lead(ctx context.Context, m *memberParts) error {
 	defer s.metrics.Lead(func() int { return len(s.Parts().Warnings(ctx)) })()
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return s.member.LeadVoters(ctx, m.view) })
-	g.Go(func() error { return s.member.LeadRelays(ctx, m.view, s.relays) })
-	g.Go(func() error { return s.member.LeadCAs(ctx, m.view) })
-	g.Go(func() error { return s.member.LeadIntroductions(ctx, m.view) })
+	g.Go(func() error { return s.member.Membership.Lead(ctx, m.view) })
+	g.Go(func() error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) })
+	g.Go(func() error { return s.member.Issuer.LeadCAs(ctx, m.view) })
+	g.Go(func() error { return s.member.Discovery.LeadIntroductions(ctx, m.view) })
 	g.Go(func() error { return m.leadSecretKey(ctx, s.Log) })
 	g.Go(func() error {
 		return controller.Run(ctx, controller.Options{
@@ -160,7 +160,7 @@ func (s *server) waitForCatalog(ctx context.Context, view *catalog.View) error {
 		select {
 		case <-changed:
 		case <-s.member.Removed():
-			return cluster.ErrRemoved
+			return identity.ErrRemoved
 		case <-ctx.Done():
 			return ctx.Err()
 		}

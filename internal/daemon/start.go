@@ -13,6 +13,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/certs"
+	"github.com/argon-cluster/argon/internal/cluster/discovery"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/host"
 	hostdisks "github.com/argon-cluster/argon/internal/volume/disks"
 )
@@ -76,7 +79,7 @@ func (o *Options) open(g *ground) (*cluster.Member, error) {
 	}
 	return cluster.Open(cluster.Options{
 		Dir: o.Dir, Address: o.Address,
-		Ports:    cluster.Ports{API: o.APIPort, Data: o.DataPort, Peer: o.PeerPort, Etcd: o.EtcdPort},
+		Ports:    identity.Ports{API: o.APIPort, Data: o.DataPort, Peer: o.PeerPort, Etcd: o.EtcdPort},
 		Capacity: capacity, Version: o.Version, NoRoom: g.ballast.Short, Log: o.Log,
 		Networks:      func(address string) bool { return networksPossible(address) == nil },
 		HostAddresses: func() []string { return hostAddresses(o.Log) },
@@ -99,14 +102,14 @@ func (o *Options) placeMember(ctx context.Context, g *ground) (err error) {
 	address, ports := g.member.Address()
 	o.tell(ctx, false, "waits for its address "+address)
 	if o.Address == "" {
-		if o.Address, err = cluster.AwaitAddress(ctx, address, o.Log); err != nil {
+		if o.Address, err = discovery.AwaitAddress(ctx, address, o.Log); err != nil {
 			return err
 		}
 		if g.member, err = o.open(g); err != nil {
 			return err
 		}
 		address, ports = g.member.Address()
-	} else if err := cluster.AwaitGivenAddress(ctx, o.Address, o.Log); err != nil {
+	} else if err := discovery.AwaitGivenAddress(ctx, o.Address, o.Log); err != nil {
 		return err
 	}
 	o.Address, o.APIPort, o.DataPort, o.PeerPort, o.EtcdPort = address, ports.API, ports.Data, ports.Peer, ports.Etcd
@@ -141,7 +144,7 @@ func (o *Options) await(ctx context.Context, try func() error) error {
 // is done to the server: another one is still ending, a disk is full or read-only,
 // the clock is not set yet.
 func mayPass(err error) bool {
-	return slices.ContainsFunc([]error{errInUse, cluster.ErrClock, unix.ENOSPC, unix.EDQUOT, unix.EROFS}, func(one error) bool { return errors.Is(err, one) })
+	return slices.ContainsFunc([]error{errInUse, certs.ErrClock, unix.ENOSPC, unix.EDQUOT, unix.EROFS}, func(one error) bool { return errors.Is(err, one) })
 }
 
 // tell tells the service manager.

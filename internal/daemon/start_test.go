@@ -15,6 +15,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/certs"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
 // managerGuard keeps what the service manager would be told.
@@ -32,7 +34,7 @@ func (g managerGuard) Status(_ context.Context, serving bool, text string) error
 func TestWaitsForItsClock(t *testing.T) {
 	o := cluster.Options{
 		Dir: t.TempDir(), Address: fmt.Sprintf("127.%d.%d.1", 64+rand.IntN(128), rand.IntN(256)),
-		Ports: cluster.Ports{API: 7440, Data: 7441, Peer: 7442, Etcd: 7443}, Log: slog.New(slog.DiscardHandler),
+		Ports: identity.Ports{API: 7440, Data: 7441, Peer: 7442, Etcd: 7443}, Log: slog.New(slog.DiscardHandler),
 	}
 	made, err := cluster.Open(o)
 	if err != nil {
@@ -81,11 +83,11 @@ func TestMayPass(t *testing.T) {
 	}{
 		{unix.ENOSPC, true},
 		{unix.EROFS, true},
-		{cluster.ErrClock, true},
+		{certs.ErrClock, true},
 		{errInUse, true},
 		{unix.EACCES, false},
-		{cluster.ErrRemoved, false},
-		{cluster.ErrLayout, false},
+		{identity.ErrRemoved, false},
+		{identity.ErrLayout, false},
 	} {
 		if got := mayPass(fmt.Errorf("making it: %w", errors.Join(tt.err, errors.New("and more")))); got != tt.want {
 			t.Errorf("%v: %v", tt.err, got)

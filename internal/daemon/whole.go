@@ -81,5 +81,5 @@ func (s *server) leadUntil(ctx context.Context, view *catalog.View, fn func(cont
 		return nil // ctx has ended, or the server may not lead any more
 	}
 	defer release()
-	return s.member.Lead(ctx, fn)
+	return s.member.Election.Lead(ctx, fn)
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/network/layout"
@@ -180,7 +180,7 @@ func ownPort(s *argonv1.Server, p *argonv1.PublishedPort) string {
 		return "etcd peers"
 	case s.GetEtcdPort():
 		return "etcd clients"
-	case cluster.KeysPeerPort, cluster.KeysPort:
+	case etcd.AppPeerPort, etcd.AppPort:
 		return "programs' keys"
 	case bus.Port:
 		return "programs' messages"

@@ -8,7 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/access"
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
@@ -30,7 +30,7 @@ func (p *Parts) evict(ctx context.Context, req *argonv1.RemoveServerRequest) err
 			return err
 		}
 		id, s = s.GetMeta().GetId(), proto.CloneOf(s)
-		s.CertificateSerial = cluster.RevokedSerial
+		s.CertificateSerial = access.RevokedSerial
 		txn.Put(s)
 		return nil
 	})

@@ -6,7 +6,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/access"
 )
 
 // A compromised server keeps its lease, and must be removable anyway.
@@ -24,7 +24,7 @@ func TestForcedRemovalOfLiveConfinedServer(t *testing.T) {
 		removed <- err
 	}()
 	revoked := func(st *catalog.State) bool {
-		return st.Servers.Get("B").GetCertificateSerial() == cluster.RevokedSerial
+		return st.Servers.Get("B").GetCertificateSerial() == access.RevokedSerial
 	}
 	for changed := w.view.Changed(); !revoked(w.view.State()); changed = w.view.Changed() {
 		select {

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/recovery"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -136,7 +136,7 @@ func TestServiceWaits(t *testing.T) {
 	s.stop(cmd)
 
 	// Its certificate is of a host whose clock was two days ahead.
-	r, err := cluster.PrepareRecovery(t.Context(), cluster.RecoverOptions{Dir: s.dir, Now: func() time.Time { return time.Now().Add(48 * time.Hour) }})
+	r, err := recovery.PrepareRecovery(t.Context(), recovery.RecoverOptions{Dir: s.dir, Now: func() time.Time { return time.Now().Add(48 * time.Hour) }})
 	must(t, err)
 	_, err = r.Carry(t.Context())
 	must(t, errors.Join(err, r.Close()))

@@ -109,7 +109,7 @@ func (w *World) Restart(ctx context.Context, ids ...string) error {
 func (w *World) Invite(ctx context.Context, servers int) (address, token string, err error) {
 	member := w.firstVoter().member
 	address, _ = member.Address()
-	token, _, err = member.CreateToken(ctx, uint32(servers), time.Hour)
+	token, _, err = member.Admission.CreateToken(ctx, uint32(servers), time.Hour)
 	return address, token, err
 }
 
@@ -155,7 +155,7 @@ func (w *World) admit(ctx context.Context, token string, n int) (*argonv1.Server
 	}
 	candidate := madeServer(&argonv1.Meta{Name: ID("s", n)}, n, w.opts.Servers)
 	record.SetRole(candidate, record.RoleVote, !w.opts.Confined)
-	res, err := w.firstVoter().member.Admit(ctx, &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: candidate})
+	res, err := w.firstVoter().member.Admission.Admit(ctx, &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: candidate})
 	return res.GetServer(), err
 }
 

@@ -11,7 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/lease"
 	"github.com/argon-cluster/argon/internal/control/whatif"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -46,7 +46,7 @@ func newHost(on *server, st *catalog.State) *host {
 }
 
 func (h *host) start(ctx context.Context) func(time.Duration) {
-	log, gate := h.w.opts.Log.With("server", h.id), cluster.NewGate(boottime.Now)
+	log, gate := h.w.opts.Log.With("server", h.id), lease.NewGate(boottime.Now)
 	view := catalog.NewView(h.store, log).From(catalog.Source{ServerID: h.id, Whole: func(*catalog.State) bool { return false }, Follow: h.call})
 	h.view = view
 	a := agent.New(agent.Options{

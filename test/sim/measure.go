@@ -157,7 +157,7 @@ func (w *World) changedKeys(ctx context.Context, after, until int64) (map[string
 
 // CatalogSize is how much the catalog takes in etcd, in bytes.
 func (w *World) CatalogSize(ctx context.Context) (int64, error) {
-	load, err := w.anyVoter().member.CatalogLoad(ctx)
+	load, err := w.anyVoter().member.Maintenance.CatalogLoad(ctx)
 	return int64(load.GetUsedBytes()), err
 }
 

@@ -14,8 +14,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/cluster/confined"
+	"github.com/argon-cluster/argon/internal/cluster/lease"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
@@ -63,7 +63,7 @@ func (s *server) start() {
 	s.up.Store(true)
 	renewed := s.actor.start(ctx)
 	s.loops.Go(func() {
-		cluster.KeepLeaseOf(ctx, cluster.Tenant{
+		lease.KeepFor(ctx, lease.Tenant{
 			ServerID: s.id, Client: s.cli, Store: s.store, Typed: s.typed, Settings: s.w.opts.Settings, Servers: s.w.opts.Servers, Log: s.w.opts.Log,
 		}, func(until time.Duration) {
 			if was := time.Duration(s.until.Load()); was != 0 {

@@ -19,6 +19,8 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
@@ -35,7 +37,7 @@ type voter struct {
 	unseat func()
 }
 
-var ports = cluster.Ports{API: 7440, Data: 7441, Peer: 7442, Etcd: 7443}
+var ports = identity.Ports{API: 7440, Data: 7441, Peer: 7442, Etcd: 7443}
 
 // newVoter makes the first one with a cluster, and a later one by joining that.
 func (w *World) newVoter(ctx context.Context) (*voter, error) {
@@ -83,13 +85,15 @@ func (v *voter) run(w *World, address string) error {
 	seated, stand := context.WithCancel(ctx)
 	stood := make(chan struct{})
 	v.unseat = func() { stand(); <-stood }
-	v.loops.Go(func() { defer close(stood); _ = v.member.RunVoters(seated, v.view) })
+	v.loops.Go(func() { defer close(stood); _ = v.member.Membership.Run(seated, v.view) })
 	for _, loop := range []func() error{
 		func() error { return v.view.Run(ctx) },
 		func() error { return v.observer.Run(ctx) },
-		func() error { return v.member.KeepLease(ctx, v.view, nil, func(time.Duration) {}) },
-		func() error { return v.member.RunMaintenance(ctx, v.view) },
-		func() error { return v.member.Lead(ctx, func(ctx context.Context) error { return w.lead(ctx, v) }) },
+		func() error { return v.member.Lease.Keep(ctx, v.view, nil, func(time.Duration) {}) },
+		func() error { return v.member.Maintenance.Run(ctx, v.view) },
+		func() error {
+			return v.member.Election.Lead(ctx, func(ctx context.Context) error { return w.lead(ctx, v) })
+		},
 	} {
 		v.loops.Go(func() { _ = loop() })
 	}
@@ -102,7 +106,7 @@ func (w *World) lead(ctx context.Context, v *voter) error {
 	forming, formed := context.WithCancel(ctx)
 	defer formed()
 	defer context.AfterFunc(w.settled, formed)()
-	_ = v.member.LeadVoters(forming, v.view)
+	_ = v.member.Membership.Lead(forming, v.view)
 	select {
 	case <-w.filled:
 	case <-ctx.Done():
@@ -111,7 +115,7 @@ func (w *World) lead(ctx context.Context, v *voter) error {
 	w.leads(v)
 	var beside sync.WaitGroup
 	defer beside.Wait()
-	beside.Go(func() { _ = v.member.LeadRelays(ctx, v.view, 0) })
+	beside.Go(func() { _ = v.member.Membership.LeadRelays(ctx, v.view, 0) })
 	return controller.Run(ctx, controller.Options{
 		ServerID: v.member.ID(), Store: v.member.Store(), Observer: v.observer, Planned: w.planned, Log: w.opts.Log,
 	})
@@ -137,7 +141,7 @@ type admission struct {
 }
 
 func (a admission) Admit(ctx context.Context, req *connect.Request[argonv1.AdmitRequest]) (*connect.Response[argonv1.AdmitResponse], error) {
-	res, err := a.member.Admit(ctx, req.Msg)
+	res, err := a.member.Admission.Admit(ctx, req.Msg)
 	if err != nil {
 		return nil, connect.NewError(connect.CodePermissionDenied, err)
 	}
@@ -151,7 +155,7 @@ type callerKey struct{}
 
 func withCaller(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		who, _ := cluster.PeerIdentity(*r.TLS) // one that joins is nobody yet
+		who, _ := pki.PeerIdentity(*r.TLS) // one that joins is nobody yet
 		h.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, who.ID)))
 	})
 }

@@ -23,7 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/server"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
-	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/recovery"
 	"github.com/argon-cluster/argon/internal/daemon"
 )
 
@@ -190,7 +190,7 @@ func workloadCounts(st *catalog.State) string {
 }
 
 // recoveryLines say what is about to happen.
-func recoveryLines(r *cluster.Recovery) []string {
+func recoveryLines(r *recovery.Recovery) []string {
 	st := r.State
 	lines := []string{
 		fmt.Sprintf("cluster %s (%s), incarnation %d", st.Cluster.GetName(), st.Cluster.GetId(), st.Cluster.GetIncarnation()),

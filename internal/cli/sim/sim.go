@@ -23,7 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/recovery"
 	"github.com/argon-cluster/argon/internal/control/whatif"
 )
 
@@ -100,7 +100,7 @@ func backupTo(ctx context.Context, c *client.Client, file string) error {
 
 // play tries it on the catalog in a file, and prints what came of it.
 func play(sess *session.Session, file string, t trial, f output.Format) error {
-	st, head, err := cluster.ReadCopy(file)
+	st, head, err := recovery.ReadCopy(file)
 	if err != nil {
 		return fmt.Errorf("sim: %w", err)
 	}

@@ -2,7 +2,7 @@
 //
 // What lives here: the names and numbers by which programs' keys and leases are kept
 // apart, etcd's services as one program sees them, and how much each may keep. What must
-// not: the members of the shared etcd (internal/cluster), and whatever is built on keys,
+// not: the members of the shared etcd (internal/cluster/membership), and whatever is built on keys,
 // such as queues (internal/app/services).
 //
 // The shared etcd holds:

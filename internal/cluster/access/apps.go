@@ -1,0 +1,296 @@
+package access
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/server/v3/etcdserver"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
+)
+
+// appGuard protects one member of the programs' etcd. It limits the cost of every request, and
+// limits a confined server to the programs assigned to it (docs/decisions/0069).
+type appGuard struct {
+	confinement *Policy
+	// etcd is nil until the member has started.
+	etcd atomic.Pointer[etcd.Server]
+	// numbers caches keys.NumberOf by program ID.
+	numbers sync.Map
+	// budgets maps a server's ID to its *keys.ServerBudget.
+	budgets sync.Map
+	leases  appetcd.LeaseCount
+}
+
+// unlimitedContainers is the number of container budgets of a server that is not confined.
+const unlimitedContainers = 1 << 30
+
+// ProtectApps replaces the access checks in config with those for a member of the app etcd.
+func (c *Policy) ProtectApps(config *etcd.Config) {
+	guard := &appGuard{confinement: c}
+	config.Guards, config.Started = guard.options(config.ServerID), &guard.etcd
+}
+
+func (g *appGuard) options(self string) []grpc.ServerOption {
+	return append(g.confinement.membersOnly(self), grpc.ChainUnaryInterceptor(g.unary), grpc.ChainStreamInterceptor(g.stream))
+}
+
+// server returns the member while it runs. etcd panics if its store is read after it has stopped.
+func (g *appGuard) server() (*etcdserver.EtcdServer, error) {
+	e := g.etcd.Load()
+	if e == nil || loop.IsClosed(e.Embedded.Server.StoppingNotify()) {
+		return nil, status.Error(codes.Unavailable, "the programs' etcd is starting or stopping")
+	}
+	return e.Embedded.Server, nil
+}
+
+func (g *appGuard) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	server, err := g.server()
+	if err != nil {
+		return nil, err
+	}
+	serverID, confinedCert := caller(ctx)
+	scope, err := g.authorize(ctx, serverID, confinedCert, req)
+	if err != nil {
+		return nil, err
+	}
+	if err := appetcd.CheckCost(ctx, server.KV(), req); err != nil {
+		return nil, err
+	}
+	if grant, ok := req.(*etcdserverpb.LeaseGrantRequest); ok && scope != nil {
+		if err := g.leases.Reserve(ctx, server, grant.GetID(), g.confinement.MaxLeases); err != nil {
+			return nil, err
+		}
+	}
+	if err := padLog(ctx, server, req); err != nil {
+		return nil, err
+	}
+	res, err := handler(ctx, req)
+	if leases, ok := res.(*etcdserverpb.LeaseLeasesResponse); ok && scope != nil && err == nil {
+		scope.FilterLeases(leases)
+	}
+	return res, err
+}
+
+// confines reports whether a server is confined, by its record. A member of this etcd is not: it
+// has all the data, and may have to hand over its leadership.
+func (g *appGuard) confines(serverID string, confinedCert bool) bool {
+	return g.confinement.confines(serverID, confinedCert) && !g.etcd.Load().HasMember(serverID)
+}
+
+// authorize checks a message from or to a server. It returns the server's scope, or nil if the
+// server is not confined.
+func (g *appGuard) authorize(ctx context.Context, serverID string, confinedCert bool, message any) (appetcd.Scope, error) {
+	if !g.confines(serverID, confinedCert) {
+		return nil, nil
+	}
+	scope, err := g.scope(ctx, serverID)
+	if err != nil || scope.Check(message) == nil {
+		return scope, err
+	}
+	// The roles, the assignment or the program's number may be newer than what this voter has applied.
+	if err := g.catchUp(ctx); err != nil || !g.confines(serverID, confinedCert) {
+		return nil, err
+	}
+	if _, ok := message.(*etcdserverpb.MemberListRequest); ok {
+		return nil, etcd.ErrConfined // makes a former member delete its data; see followRecord
+	}
+	if scope, err = g.scope(ctx, serverID); err != nil {
+		return nil, err
+	}
+	if err := scope.Check(message); err != nil {
+		g.confinement.log.Debug("denied a non-voting server access to the programs' etcd", "server", serverID, "err", err)
+		return nil, status.Error(codes.PermissionDenied, err.Error())
+	}
+	return scope, nil
+}
+
+func (g *appGuard) catchUp(ctx context.Context) error {
+	server, err := g.server()
+	if err != nil {
+		return err
+	}
+	if err := server.LinearizableReadNotify(ctx); err != nil {
+		return status.Errorf(codes.Unavailable, "catch up with the programs' etcd: %v", err)
+	}
+	return g.confinement.catchUp(ctx)
+}
+
+// scope returns the programs that have a copy assigned to the server.
+func (g *appGuard) scope(ctx context.Context, serverID string) (appetcd.Scope, error) {
+	st := g.confinement.State()
+	if st == nil {
+		return nil, etcd.ErrJustStarted
+	}
+	scope := appetcd.Scope{}
+	for m := range st.MachinesOn(serverID) {
+		id := m.GetInstanceOf().GetAppId()
+		if id == "" {
+			continue
+		}
+		number, err := g.number(ctx, id)
+		if err != nil {
+			return nil, err
+		}
+		scope[id] = number
+	}
+	return scope, nil
+}
+
+// containers returns how many container budgets a server may use: one for each copy that is assigned
+// to it, and one more for a copy that has just arrived or left.
+func (g *appGuard) containers(serverID string, confinedCert bool) int64 {
+	if !g.confines(serverID, confinedCert) {
+		return unlimitedContainers
+	}
+	n := int64(1)
+	if st := g.confinement.State(); st != nil {
+		for m := range st.MachinesOn(serverID) {
+			if m.GetInstanceOf() != nil {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+func (g *appGuard) number(ctx context.Context, appID string) (int64, error) {
+	if number, ok := g.numbers.Load(appID); ok {
+		return number.(int64), nil
+	}
+	server, err := g.server()
+	if err != nil {
+		return 0, err
+	}
+	number, err := appetcd.NumberOf(ctx, server.KV(), appID)
+	if number != 0 {
+		g.numbers.Store(appID, number)
+	}
+	return number, err
+}
+
+// stream limits the cost of watches, and checks each message of a confined server's stream. The
+// first message of a stream that programs do not need, such as a snapshot, is denied.
+func (g *appGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	ctx, end := context.WithCancelCause(ss.Context())
+	defer end(nil)
+	serverID, confinedCert := caller(ctx)
+	// Every stream is wrapped, because its server may lose the vote role while it is open.
+	var guarded grpc.ServerStream = scopedStream{etcd.StreamWithContext(ctx, ss), end, g, serverID, confinedCert}
+	if info.FullMethod == etcdserverpb.Watch_Watch_FullMethodName {
+		budget, _ := g.budgets.LoadOrStore(serverID, &appetcd.ServerBudget{})
+		cost, err := budget.(*appetcd.ServerBudget).OpenStream(func() int64 { return g.containers(serverID, confinedCert) })
+		if err != nil {
+			return err
+		}
+		defer cost.Close()
+		guarded = watchStream{etcd.StreamWithContext(ctx, guarded), end, g, cost}
+	}
+	if info.FullMethod == etcdserverpb.KV_RangeStream_FullMethodName {
+		guarded = measuredStream{guarded, g}
+	}
+	err := handler(srv, guarded)
+	switch outer := ss.Context().Err(); {
+	case errors.Is(outer, rpctypes.ErrGRPCNoLeader): // ctx reports this as a cancellation
+		return outer
+	case outer == nil && ctx.Err() != nil:
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+// measuredStream limits a streamed read like any other. etcd sizes each chunk by the previous one,
+// so a client can make a chunk as large as the whole range.
+type measuredStream struct {
+	grpc.ServerStream
+	guard *appGuard
+}
+
+func (s measuredStream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	server, err := s.guard.server()
+	if err != nil {
+		return err
+	}
+	return appetcd.CheckCost(s.Context(), server.KV(), m)
+}
+
+// watchStream applies a keys.ServerStream to a watch stream.
+type watchStream struct {
+	grpc.ServerStream
+	end   context.CancelCauseFunc
+	guard *appGuard
+	cost  *appetcd.ServerStream
+}
+
+func (s watchStream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	r, _ := m.(*etcdserverpb.WatchRequest)
+	if r.GetCreateRequest() == nil {
+		return nil
+	}
+	server, err := s.guard.server()
+	if err == nil {
+		s.cost.Request(server.Backend(), r.GetCreateRequest())
+	}
+	return err
+}
+
+func (s watchStream) SendMsg(m any) error {
+	server, err := s.guard.server()
+	if r, ok := m.(*etcdserverpb.WatchResponse); ok && err == nil {
+		err = s.cost.Response(s.Context(), server.KV(), r)
+	}
+	if err != nil {
+		s.end(err) // otherwise etcd would keep the stream open and drop its events
+		return err
+	}
+	return s.ServerStream.SendMsg(m)
+}
+
+// scopedStream ends at the first message outside its server's scope, including an event of a
+// program that has left the server since the watch was created.
+type scopedStream struct {
+	grpc.ServerStream
+	end          context.CancelCauseFunc
+	guard        *appGuard
+	serverID     string
+	confinedCert bool
+}
+
+func (s scopedStream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	return s.authorize(m)
+}
+
+func (s scopedStream) SendMsg(m any) error {
+	if _, ok := m.(*etcdserverpb.WatchResponse); ok {
+		if err := s.authorize(m); err != nil {
+			return err
+		}
+	}
+	return s.ServerStream.SendMsg(m)
+}
+
+func (s scopedStream) authorize(m any) error {
+	_, err := s.guard.authorize(s.Context(), s.serverID, s.confinedCert, m)
+	if err != nil {
+		s.end(err)
+	}
+	return err
+}

@@ -1,0 +1,188 @@
+package access
+
+import (
+	"context"
+	"crypto/tls"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	grpctls "google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+	"github.com/argon-cluster/argon/internal/cluster/confined"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+)
+
+// Policy holds servers to what they may do with one voter's etcds.
+type Policy struct {
+	log *slog.Logger
+	// gateway serves the typed calls.
+	gateway *confined.Gateway
+	// View is nil until this server has one.
+	View atomic.Pointer[catalog.View]
+	// etcd is the catalog's; nil until it has started.
+	etcd atomic.Pointer[etcd.Server]
+	// Pending limits unauthenticated connections to all ports of this server.
+	Pending *peerlimit.Pending
+	// PortLimits apply at each etcd's client port, and maxLeases to each program. Tests lower them.
+	PortLimits peerlimit.Limits
+	MaxLeases  int
+}
+
+// Init prepares a zero confinement for use.
+func (c *Policy) Init(log *slog.Logger) {
+	c.log = log
+	c.Pending, c.MaxLeases = peerlimit.DefaultPending(), appetcd.MaxLeasesAtVoter
+	c.PortLimits = peerlimit.Limits{Connections: MaxEtcdConnections, Requests: maxEtcdRequests, Bytes: maxEtcdBytes}
+	c.gateway = &confined.Gateway{
+		Backend: c.backend,
+		Caller:  func(ctx context.Context) string { id, _ := caller(ctx); return id },
+		Refused: confined.LogRefusals(log),
+	}
+}
+
+// backend returns this voter's catalog for a typed call.
+func (c *Policy) backend() (confined.Backend, error) {
+	e := c.etcd.Load()
+	if e == nil || loop.IsClosed(e.Embedded.Server.StoppingNotify()) { // etcd panics when it is read after its end
+		return confined.Backend{}, status.Error(codes.Unavailable, "this voter's etcd is starting or stopping")
+	}
+	return confined.Backend{Store: e.Local, View: c.View.Load(), Leases: e.Leases, StartKeys: etcd.RequestAppEtcd}, nil
+}
+
+// ProtectCatalog adds the access checks, the limits and the typed calls of the catalog etcd to config.
+func (c *Policy) ProtectCatalog(config *etcd.Config) {
+	config.Guards, config.Started = c.options(config.ServerID), &c.etcd
+	config.Services, config.Limits, config.Pending = c.gateway.Register, c.limits, c.Pending
+}
+
+// options are the guards of the catalog's etcd.
+func (c *Policy) options(self string) []grpc.ServerOption {
+	return append(c.membersOnly(self), grpc.ChainUnaryInterceptor(c.unary), grpc.ChainStreamInterceptor(c.stream))
+}
+
+func (c *Policy) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	if !strings.HasPrefix(info.FullMethod, confined.MethodPrefix) {
+		who, confinedCert := caller(ctx)
+		if err := c.checkDirect(ctx, who, confinedCert, info.FullMethod); err != nil {
+			return nil, err
+		}
+	}
+	return handler(ctx, req)
+}
+
+// caller is the server at the other end, by its certificate; empty if that names none.
+func caller(ctx context.Context) (serverID string, confined bool) {
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return "", true
+	}
+	info, ok := p.AuthInfo.(grpctls.TLSInfo)
+	if !ok {
+		return "", true
+	}
+	return peerServer(info.State)
+}
+
+// peerServer is caller for a TLS connection.
+func peerServer(state tls.ConnectionState) (serverID string, confined bool) {
+	if len(state.PeerCertificates) == 0 {
+		return "", true
+	}
+	cert := state.PeerCertificates[0]
+	who, err := pki.IdentityOf(cert)
+	if err != nil {
+		return "", true
+	}
+	return who.ID, pki.IsConfined(cert)
+}
+
+// State is this voter's view of the catalog; nil while it has none.
+func (c *Policy) State() *catalog.State {
+	if view := c.View.Load(); view != nil {
+		return view.State()
+	}
+	return nil
+}
+
+// catchUp waits until state has the newest records.
+func (c *Policy) catchUp(ctx context.Context) error {
+	if c.State() == nil {
+		return etcd.ErrJustStarted
+	}
+	if err := c.View.Load().Sync(ctx); err != nil {
+		return status.Error(codes.Unavailable, "this voter does not know the newest records")
+	}
+	return nil
+}
+
+// confines reports whether a server is confined. Its record decides if this voter has it: a
+// connection keeps the certificate that it was opened with, long after the roles have changed.
+func (c *Policy) confines(serverID string, confinedCert bool) bool {
+	st := c.State()
+	if st == nil || !st.Servers.Has(serverID) {
+		return confinedCert
+	}
+	return record.Confined(st.Servers.Get(serverID)) && !c.isEtcdMember(serverID)
+}
+
+// checkDirect refuses a confined server's request to etcd itself, whatever the request is.
+func (c *Policy) checkDirect(ctx context.Context, serverID string, confinedCert bool, method string) error {
+	if !c.confines(serverID, confinedCert) {
+		return nil
+	}
+	if err := c.catchUp(ctx); err != nil || !c.confines(serverID, confinedCert) {
+		return err
+	}
+	c.gateway.Refused(serverID, method, etcd.ErrConfined)
+	return etcd.ErrConfined
+}
+
+func (c *Policy) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	if strings.HasPrefix(info.FullMethod, confined.MethodPrefix) {
+		return handler(srv, ss)
+	}
+	ctx, end := context.WithCancel(ss.Context())
+	defer end()
+	who, confinedCert := caller(ctx)
+	check := func() error { return c.checkDirect(ctx, who, confinedCert, info.FullMethod) }
+	if err := check(); err != nil {
+		return err
+	}
+	return handler(srv, directStream{etcd.StreamWithContext(ctx, ss), end, check})
+}
+
+// directStream is a stream to etcd itself. It ends at the first message after its server has lost
+// the vote role.
+type directStream struct {
+	grpc.ServerStream
+	end   context.CancelFunc
+	check func() error
+}
+
+// RecvMsg implements grpc.ServerStream.
+func (s directStream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	return s.check()
+}
+
+// SendMsg implements grpc.ServerStream.
+func (s directStream) SendMsg(m any) error {
+	if err := s.check(); err != nil {
+		s.end() // etcd would keep a watch open that it can't send on
+		return err
+	}
+	return s.ServerStream.SendMsg(m)
+}

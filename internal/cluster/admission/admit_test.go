@@ -1,0 +1,66 @@
+package admission
+
+import (
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// Where machines have networks, no server joins at an address in one, and none that knows
+// of no networks.
+func TestCheckNetworks(t *testing.T) {
+	shop := &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
+		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/16"}}},
+	}}
+	lan := &argonv1.Network{Meta: &argonv1.Meta{Name: "office"}, Spec: &argonv1.NetworkSpec{
+		Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Subnets: []string{"192.0.2.0/24"}, Range: "192.0.2.100-192.0.2.150"}},
+	}}
+	for _, tt := range []struct {
+		address  string
+		networks []*argonv1.Network
+		want     string
+	}{
+		{"10.128.3.4", nil, ""},
+		{"10.129.3.4", []*argonv1.Network{shop}, ""},
+		{"s5.example.org", []*argonv1.Network{shop}, ""},
+		{"10.128.3.4", []*argonv1.Network{shop}, "network shop"},
+		{"::ffff:10.128.3.4", []*argonv1.Network{shop}, "network shop"},
+		{"192.0.2.11", []*argonv1.Network{shop, lan}, ""},
+		{"192.0.2.120", []*argonv1.Network{shop, lan}, "network office gives to machines"},
+	} {
+		err := checkNetworks(&argonv1.Server{Address: tt.address, Roles: record.AllRoles()}, tt.networks)
+		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%s: %v", tt.address, err)
+		}
+	}
+}
+
+// Servers that have networks of machines between them have addresses of one kind.
+func TestCheckTunnels(t *testing.T) {
+	shop := &argonv1.Network{Spec: &argonv1.NetworkSpec{
+		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/16"}}},
+	}}
+	lan := &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}}
+	for _, tt := range []struct {
+		own, other string
+		witness    bool
+		network    *argonv1.Network
+		good       bool
+	}{
+		{"192.0.2.1", "192.0.2.2", false, shop, true},
+		{"192.0.2.1", "::ffff:192.0.2.2", false, shop, true},
+		{"2001:db8::1", "2001:db8::2", false, shop, true},
+		{"2001:db8::1", "192.0.2.2", false, shop, false},
+		{"192.0.2.1", "2001:db8::2", false, shop, false},
+		{"192.0.2.1", "2001:db8::2", true, shop, true},
+		{"192.0.2.1", "2001:db8::2", false, lan, true},
+		{"192.0.2.1", "s2.example.org", false, shop, true},
+	} {
+		err := checkTunnels(&argonv1.Server{Address: tt.own, Witness: tt.witness, Roles: record.AllRoles()}, []*argonv1.Server{{Address: tt.other, Roles: record.AllRoles()}}, []*argonv1.Network{tt.network})
+		if (err == nil) != tt.good {
+			t.Errorf("%s joins %s, witness: %v: %v", tt.own, tt.other, tt.witness, err)
+		}
+	}
+}

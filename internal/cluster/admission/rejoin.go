@@ -1,0 +1,71 @@
+package admission
+
+import (
+	"crypto/x509"
+	"errors"
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+)
+
+// formerSelf is the record of the server that asks for admission and shows that it
+// was part of an earlier incarnation; nil if it shows nothing. The record may be
+// one that there is not any more, or not yet: then it has no revision.
+func formerSelf(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*argonv1.Server) (*argonv1.Server, error) {
+	if req.GetFormerCertificatePem() == "" {
+		return nil, nil
+	}
+	cert, err := pki.ParseCertificate([]byte(req.GetFormerCertificatePem()))
+	if err != nil {
+		return nil, fmt.Errorf("the certificate of an earlier incarnation: %w", err)
+	}
+	who, err := verifyFormer(cert, c)
+	if err != nil {
+		return nil, err
+	}
+	csr, err := x509.ParseCertificateRequest(req.GetCertificateRequest())
+	if err != nil || !pki.SamePublicKey(csr.PublicKey, cert.PublicKey) {
+		return nil, errors.New("the certificate of an earlier incarnation is of another key than the request")
+	}
+	for _, s := range servers {
+		if s.GetMeta().GetId() != who.ID {
+			continue
+		}
+		if s.GetCertificateSerial() != who.Serial {
+			return nil, fmt.Errorf("server %s has come back already with another certificate: remove it with `argon server rm` and join anew", s.GetMeta().GetName())
+		}
+		return s, nil
+	}
+	return &argonv1.Server{Meta: &argonv1.Meta{Id: who.ID}}, nil
+}
+
+func verifyFormer(cert *x509.Certificate, c *argonv1.Cluster) (pki.Identity, error) {
+	for _, text := range c.GetFormerCaCertificatesPem() {
+		ca, err := pki.ParseCertificate([]byte(text))
+		if err != nil {
+			return pki.Identity{}, fmt.Errorf("an authority of an earlier incarnation: %w", err)
+		}
+		if who, err := pki.VerifyServer(cert, ca); err == nil {
+			return who, nil
+		}
+	}
+	return pki.Identity{}, fmt.Errorf("the server was not part of an earlier incarnation of cluster %s: empty its directory and use `argon join`", c.GetName())
+}
+
+// returned is the record of a server that comes back: who it was, where it is now.
+func returned(former, now *argonv1.Server) *argonv1.Server {
+	if former.GetMeta().GetRevision() == 0 {
+		now.Meta.Id = former.GetMeta().GetId()
+		return now
+	}
+	s := proto.CloneOf(former)
+	identity.SetAddress(s, now.GetAddress(), identity.Ports{
+		API: int(now.GetApiPort()), Data: int(now.GetDataPort()), Peer: int(now.GetPeerPort()), Etcd: int(now.GetEtcdPort()),
+	})
+	s.Version, s.VoterRole, s.MemberId = now.GetVersion(), argonv1.VoterRole_VOTER_ROLE_CLIENT, 0
+	return s
+}

@@ -1,0 +1,165 @@
+package certs
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+)
+
+// IssueClient signs the certificate of a remote administrator, and writes down that
+// it did. request is the DER of a PKCS #10 request; life is how long the certificate
+// is good; by is who asks for it.
+func (i *Issuer) IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, life time.Duration, by string) (string, error) {
+	p, err := i.Session()
+	if err != nil {
+		return "", err
+	}
+	caPEM, err := clientCA(ctx, p)
+	if err != nil {
+		return "", err
+	}
+	ca, err := LoadCA(ctx, p, caPEM)
+	if err != nil {
+		return "", err
+	}
+	now := i.Now()
+	who := pki.Identity{Kind: pki.KindClient, ID: req.GetName()}
+	if req.GetMetricsOnly() {
+		who.Kind = pki.KindMonitor
+	}
+	cert, err := ca.IssueClient(req.GetCertificateRequest(), who, life, now)
+	if err != nil {
+		return "", err
+	}
+	if err := dropExpiredClients(ctx, p, now); err != nil {
+		return "", err
+	}
+	err = p.Store.Clients.Create(ctx, &argonv1.ClientCertificate{
+		Serial: pki.SerialOf(cert), Client: who.ID, Created: timestamppb.New(now), Expires: timestamppb.New(cert.NotAfter), IssuedBy: by,
+		MetricsOnly: req.GetMetricsOnly(), Authority: record.CAID(caPEM),
+	})
+	if err != nil {
+		return "", err
+	}
+	return string(pki.EncodeCertificate(cert)), nil
+}
+
+// clientKept is how much longer than it is good a certificate is remembered: for
+// servers whose clock is behind.
+const clientKept = 7 * 24 * time.Hour
+
+// dropExpiredClients forgets certificates that nobody takes any more. Not those
+// that were revoked: a server whose clock is ahead would let them in again
+// elsewhere, where they have not expired. There are few.
+func dropExpiredClients(ctx context.Context, p *etcd.Session, now time.Time) error {
+	list, err := p.Store.Clients.List(ctx)
+	if err != nil {
+		return err
+	}
+	for _, rec := range list {
+		if rec.GetRevoked() != nil || now.Sub(rec.GetExpires().AsTime()) < clientKept {
+			continue
+		}
+		err := p.Store.Clients.Delete(ctx, rec)
+		if err != nil && !errors.Is(err, catalog.ErrNotFound) {
+			return err
+		}
+	}
+	return nil
+}
+
+// CurrentCA is the one that signs for servers now.
+func CurrentCA(ctx context.Context, p *etcd.Session) (*pki.CA, error) {
+	c, err := p.Store.Cluster(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return LoadCA(ctx, p, c.GetCaCertificatePem())
+}
+
+// IssueCredentials generates a key and a certificate for a server.
+func IssueCredentials(ctx context.Context, p *etcd.Session, s *argonv1.Server, now time.Time) (*pki.Credentials, error) {
+	ca, err := CurrentCA(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+	key, request, err := pki.NewRequest()
+	if err != nil {
+		return nil, err
+	}
+	cert, err := ca.IssueServer(request, s, "", now)
+	if err != nil {
+		return nil, err
+	}
+	keyPEM, err := pki.EncodeKey(key)
+	if err != nil {
+		return nil, err
+	}
+	return pki.NewCredentials(pki.EncodeCertificate(ca.Cert), pki.EncodeCertificate(cert), keyPEM)
+}
+
+// LoadCA reads an authority's key; it is kept nowhere but in the catalog.
+func LoadCA(ctx context.Context, p *etcd.Session, certPEM string) (*pki.CA, error) {
+	return pki.FindCA(certPEM, func(name string) ([]byte, error) { return p.Store.GetSecret(ctx, name) })
+}
+
+// Renew signs a new certificate for another server, for the key that it has: the voter's
+// side of KeepCertificate. A certificate that has ended is as good as another:
+// while a server is in the records it belongs to the cluster, however long it was off.
+func (i *Issuer) Renew(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error) {
+	p, err := i.Session()
+	if err != nil {
+		return nil, err
+	}
+	was, err := pki.ParseCertificate([]byte(req.GetCertificatePem()))
+	if err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("the present certificate: %w", err))
+	}
+	who, err := pki.VerifyServerAt(was, was.NotBefore, p.Credentials.Bundle().Trusted...)
+	if err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, err)
+	}
+	csr, err := x509.ParseCertificateRequest(req.GetCertificateRequest())
+	if err != nil || !pki.SamePublicKey(csr.PublicKey, was.PublicKey) {
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the certificate request is not of the present certificate's key"))
+	}
+	s, err := p.Store.Servers.Get(ctx, who.ID)
+	if err != nil && !errors.Is(err, catalog.ErrNotFound) {
+		return nil, err
+	}
+	if s.GetCertificateSerial() != who.Serial {
+		return nil, connect.NewError(connect.CodePermissionDenied, fmt.Errorf("server %s: %w", who.ID, identity.ErrRemoved))
+	}
+	ca, err := CurrentCA(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+	cert, err := ca.IssueServer(req.GetCertificateRequest(), s, who.Serial, i.Now())
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RenewCertificateResponse{CertificatePem: string(pki.EncodeCertificate(cert))}, nil
+}
+
+// Issuer signs client certificates and renewed server certificates, and rotates the CA.
+// All fields are required. It is safe for concurrent use.
+type Issuer struct {
+	// Session returns the session of the running server, or an error if it is not running.
+	Session func() (*etcd.Session, error)
+	// Now is the wall clock.
+	Now func() time.Time
+	Log *slog.Logger
+}

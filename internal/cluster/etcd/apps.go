@@ -1,0 +1,91 @@
+package etcd
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+)
+
+// AppPeerPort is the TCP port for its members, AppPort that for its clients.
+const AppPeerPort, AppPort = 7444, 7445
+
+// AppQuota is how much all programs may keep, in bytes.
+const AppQuota = 1 << 30
+
+// AppClient is the client of the programs' etcd, from its first use on.
+type AppClient struct {
+	mu     sync.Mutex
+	client *clientv3.Client
+}
+
+// Connect returns it, led to the members of now.
+func (k *AppClient) Connect(creds *pki.Credentials, endpoints []string) (_ *clientv3.Client, err error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.client == nil {
+		k.client, err = NewClient(creds, endpoints, nil)
+	} else if !slices.Equal(k.client.Endpoints(), endpoints) {
+		k.client.SetEndpoints(endpoints...)
+	}
+	return k.client, err
+}
+
+// Follow leads the client to the members of now, if there is one.
+func (k *AppClient) Follow(endpoints []string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.client != nil && len(endpoints) > 0 && !slices.Equal(k.client.Endpoints(), endpoints) {
+		k.client.SetEndpoints(endpoints...)
+	}
+}
+
+// Current is the client that there is.
+func (k *AppClient) Current() *clientv3.Client {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.client
+}
+
+func (k *AppClient) Close() error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.client == nil {
+		return nil
+	}
+	return k.client.Close()
+}
+
+// RequestAppEtcd records which voter bootstraps the app etcd, unless that etcd exists or a live voter has
+// already been chosen.
+func RequestAppEtcd(ctx context.Context, store *catalog.Store, st *catalog.State) error {
+	begins := func(c *argonv1.Cluster) bool {
+		return slices.ContainsFunc(c.GetAppEtcd().GetMembers(), func(one *argonv1.AppEtcdMember) bool {
+			return one.GetMemberId() != 0 || st.Leases.Get(one.GetServerId()) != nil
+		})
+	}
+	var first string
+	for id, s := range st.Servers.All() {
+		if !DoesNotVote(s) && st.Leases.Get(id) != nil && (first == "" || id < first) {
+			first = id
+		}
+	}
+	if first == "" || begins(st.Cluster) {
+		return nil
+	}
+	_, err := store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
+		if !begins(c) {
+			c.AppEtcd = &argonv1.AppEtcd{Id: catalog.NewID(), Members: []*argonv1.AppEtcdMember{{ServerId: first}}}
+		}
+	})
+	return err
+}
+
+func DoesNotVote(s *argonv1.Server) bool {
+	return s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER
+}

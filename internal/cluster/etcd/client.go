@@ -1,0 +1,105 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	grpcbackoff "google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+)
+
+// refusalObserver records in the credentials that a voter has refused this server as removed or confined.
+type refusalObserver struct{ creds *pki.Credentials }
+
+// A server without the vote role is confined (docs/decisions/0053 and 0066). No voter's etcd accepts
+// its certificate as a peer's, and it reaches the catalog only through package confined's typed calls.
+
+// ErrConfined refuses a confined server's direct request to the catalog's etcd. It also tells a
+// server that has just lost the vote role to use the typed calls.
+var ErrConfined = status.Error(codes.PermissionDenied, "a server without the vote role has no direct access to the catalog's etcd")
+
+// noteConfinement is a grpc.StreamClientInterceptor that notices errConfined.
+func (o refusalObserver) noteConfinement(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	stream, err := open(ctx, desc, cc, method, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return notingStream{stream, o.creds}, nil
+}
+
+type notingStream struct {
+	grpc.ClientStream
+	creds *pki.Credentials
+}
+
+// RecvMsg implements grpc.ClientStream.
+func (s notingStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if errors.Is(err, ErrConfined) {
+		s.creds.Demoted.Store(true)
+	}
+	return err
+}
+
+// pingAfter: gRPC pings a silent connection no earlier.
+const pingAfter = 10 * time.Second
+
+const pingTimeout = 3 * time.Second
+
+// NewClient makes a client of etcd that survives the loss of servers. servers counts
+// those of the cluster, and may be nil.
+func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64) (*clientv3.Client, error) {
+	config := creds.UnconfinedClientTLS() // A confined server must not pose as etcd.
+	silence := &silenceWatch{config: config, servers: servers, silent: silentFor, answers: answersWithin}
+	cli, err := clientv3.New(clientv3.Config{
+		Endpoints:            endpoints,
+		TLS:                  config,
+		DialTimeout:          pingTimeout,
+		DialKeepAliveTime:    pingAfter,
+		DialKeepAliveTimeout: pingTimeout,
+		Logger:               zap.NewNop(),
+		DialOptions: []grpc.DialOption{
+			grpc.WithConnectParams(grpc.ConnectParams{
+				// A server that returns is used again soon.
+				Backoff:           grpcbackoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
+				MinConnectTimeout: pingTimeout,
+			}),
+			grpc.WithChainUnaryInterceptor(refusalObserver{creds}.noteRemoval, withLeader), grpc.WithContextDialer(silence.dial),
+			grpc.WithChainStreamInterceptor(refusalObserver{creds}.noteConfinement),
+			grpc.WithStaticStreamWindowSize(etcdWindow), grpc.WithStaticConnWindowSize(etcdWindow),
+			grpc.WithIdleTimeout(0),
+		},
+	})
+	if err != nil {
+		return nil, fmt.Errorf("make a client of etcd: %w", err)
+	}
+	// The request that ends a client's idleness reads its endpoints without a lock, and may undo a
+	// SetEndpoints (etcd 3.7). So it is never idle.
+	cli.ActiveConnection().Connect()
+	return cli, nil
+}
+
+// ErrRemovedServer is that refusal.
+var ErrRemovedServer = status.Error(codes.PermissionDenied, identity.ErrRemoved.Error())
+
+// noteRemoval is a grpc.UnaryClientInterceptor that notices errDismissed and errConfined, whoever in this server has asked.
+func (o refusalObserver) noteRemoval(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	err := invoke(ctx, method, req, reply, cc, opts...)
+	if errors.Is(err, ErrRemovedServer) {
+		o.creds.Removed.Notify()
+	}
+	if errors.Is(err, ErrConfined) {
+		o.creds.Demoted.Store(true)
+	}
+	return err
+}

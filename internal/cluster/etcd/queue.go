@@ -1,0 +1,63 @@
+package etcd
+
+import (
+	"context"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
+	"go.etcd.io/etcd/server/v3/proxy/grpcproxy/adapter"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	// writesAtOnce is how many small changes a voter's etcd works on at once: enough to share each sync of
+	// its disk. smallWrite is how many keys such a change has at most.
+	writesAtOnce = 32
+	smallWrite   = 8
+)
+
+// queueWrites has small changes wait before etcd, where that costs nothing. After the loss of a rack
+// thousands come at once. What must not wait behind them passes: leases, the election, and the
+// leader's batches.
+func queueWrites() grpc.UnaryServerInterceptor {
+	turns := make(chan struct{}, writesAtOnce)
+	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+		txn, _ := req.(*etcdserverpb.TxnRequest)
+		ops := txn.GetSuccess()
+		if len(ops) == 0 || len(ops) > smallWrite || ops[0].GetRequestPut() == nil || ops[0].GetRequestPut().GetLease() != 0 {
+			return handler(ctx, req)
+		}
+		select {
+		case turns <- struct{}{}:
+			defer func() { <-turns }()
+			return handler(ctx, req)
+		case <-ctx.Done():
+			return nil, status.FromContextError(ctx.Err()).Err()
+		}
+	}
+}
+
+// localClient returns a client for the key-value calls of a member in this process. Its
+// transactions wait in the same queue as those that arrive over the network.
+func localClient(ctx context.Context, s *etcdserver.EtcdServer, queue grpc.UnaryServerInterceptor) *clientv3.Client {
+	cli := clientv3.NewCtxClient(ctx)
+	cli.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(queuedKV{v3rpc.NewQuotaKVServer(s), queue}), cli)
+	return cli
+}
+
+type queuedKV struct {
+	etcdserverpb.KVServer
+	queue grpc.UnaryServerInterceptor
+}
+
+// Txn implements etcdserverpb.KVServer.
+func (q queuedKV) Txn(ctx context.Context, req *etcdserverpb.TxnRequest) (res *etcdserverpb.TxnResponse, err error) {
+	_, err = q.queue(ctx, req, nil, func(ctx context.Context, _ any) (any, error) {
+		res, err = q.KVServer.Txn(ctx, req)
+		return res, err
+	})
+	return res, err
+}

@@ -1,0 +1,283 @@
+package identity
+
+import (
+	"bytes"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/google/renameio/v2"
+	"golang.org/x/sys/unix"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+)
+
+// identitySchema is the layout of server.json that this program writes; it
+// reads no newer one.
+const identitySchema = 1
+
+// Server is server.json: what a server must know before it reaches etcd.
+type Server struct {
+	Schema      int    `json:"schema"`
+	ClusterID   string `json:"cluster_id"`
+	ClusterName string `json:"cluster_name"`
+	ServerID    string `json:"server_id"`
+	ServerName  string `json:"server_name"`
+	Address     string `json:"address"`
+	Ports       Ports  `json:"ports"`
+	// Endpoints of etcd, as last known: the voters first, then servers that
+	// may have become voters since.
+	Endpoints []string `json:"endpoints"`
+	// Servers are those that the endpoints are of, and where they are.
+	Servers []Endpoint `json:"servers,omitempty"`
+}
+
+// Dir is what this package keeps on disk.
+type Dir string
+
+func (d Dir) Path(name string) string { return filepath.Join(string(d), name) }
+func (d Dir) CAFile() string          { return d.Path("ca.pem") }
+func (d Dir) CertFile() string        { return d.Path("server.pem") }
+func (d Dir) KeyFile() string         { return d.Path("server.key") }
+func (d Dir) identityFile() string    { return d.Path("server.json") }
+func (d Dir) CatalogData() string     { return d.Path("etcd") }
+func (d Dir) unfinished() string      { return d.Path("unfinished") }
+
+// Load reads who this server is; nil if it is not part of a cluster.
+func (d Dir) Load() (*Server, *pki.Credentials, error) {
+	b, err := os.ReadFile(d.identityFile())
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil, d.checkUnconfigured()
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("read who this server is: %w", err)
+	}
+	id := &Server{}
+	if err := json.Unmarshal(b, id); err != nil {
+		return nil, nil, fmt.Errorf("%s is damaged: %w", d.identityFile(), err)
+	}
+	if id.Schema != identitySchema {
+		return nil, nil, fmt.Errorf("directory %s %w: its layout is %d, this program knows %d: install the version of argon that it was made with, or a newer one", d, ErrLayout, id.Schema, identitySchema)
+	}
+	creds, err := d.loadCredentials()
+	if err != nil {
+		return nil, nil, err
+	}
+	return id, creds, d.AddSuccessions(creds)
+}
+
+// checkUnconfigured refuses a directory that has lost its identity: what it
+// holds may be a cluster's only copy.
+func (d Dir) checkUnconfigured() error {
+	if Exists(d.CatalogData()) && !Exists(d.unfinished()) {
+		return fmt.Errorf("directory %s holds a cluster's records but no server.json: restore that file, or choose another directory with --dir", d)
+	}
+	return nil
+}
+
+func Exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+func (d Dir) loadCredentials() (*pki.Credentials, error) {
+	var files [3][]byte
+	for i, name := range []string{d.CAFile(), d.CertFile(), d.KeyFile()} {
+		b, err := os.ReadFile(name)
+		if err != nil {
+			return nil, fmt.Errorf("read the server's certificates: %w", err)
+		}
+		files[i] = b
+	}
+	creds, err := pki.NewCredentials(files[0], files[1], files[2])
+	if err != nil {
+		return nil, fmt.Errorf("directory %s: %w", d, err)
+	}
+	return creds, nil
+}
+
+// Begin prepares for init or join: it clears what an earlier one left.
+func (d Dir) Begin() error {
+	if err := os.MkdirAll(string(d), 0o700); err != nil {
+		return fmt.Errorf("make the server's directory: %w", err)
+	}
+	if err := d.checkUnconfigured(); err != nil {
+		return err
+	}
+	if err := d.Clear(); err != nil {
+		return err
+	}
+	if err := renameio.WriteFile(d.unfinished(), nil, 0o600); err != nil {
+		return fmt.Errorf("write to the server's directory: %w", err)
+	}
+	return nil
+}
+
+// Clear removes all that init and join write.
+func (d Dir) Clear() error {
+	for _, path := range []string{d.identityFile(), d.CatalogData(), d.CAFile(), d.CertFile(), d.KeyFile(), d.Path(successionFile), d.unfinished()} {
+		if err := os.RemoveAll(path); err != nil {
+			return fmt.Errorf("clear the server's directory: %w", err)
+		}
+	}
+	return nil
+}
+
+// SaveCredentials writes the certificates and the key.
+func (d Dir) SaveCredentials(caPEM, certPEM, keyPEM []byte) (*pki.Credentials, error) {
+	creds, err := pki.NewCredentials(caPEM, certPEM, keyPEM)
+	if err != nil {
+		return nil, err
+	}
+	for _, f := range []struct {
+		path string
+		data []byte
+		mode fs.FileMode
+	}{{d.CAFile(), caPEM, 0o644}, {d.CertFile(), certPEM, 0o644}, {d.KeyFile(), keyPEM, 0o600}} {
+		if err := renameio.WriteFile(f.path, f.data, f.mode); err != nil {
+			return nil, fmt.Errorf("write the server's certificates: %w", err)
+		}
+	}
+	return creds, nil
+}
+
+// SaveIdentity writes server.json, if it is another one, all or nothing. From then
+// on the server is part of the cluster.
+func (d Dir) SaveIdentity(id *Server) error {
+	b, err := json.MarshalIndent(id, "", "\t")
+	if err != nil {
+		return fmt.Errorf("encode who this server is: %w", err)
+	}
+	b = append(b, '\n')
+	if is, err := os.ReadFile(d.identityFile()); err == nil && bytes.Equal(is, b) {
+		return nil // a start must not need room on the disk
+	}
+	if err := renameio.WriteFile(d.identityFile(), b, 0o644); err != nil {
+		return fmt.Errorf("write who this server is: %w", err)
+	}
+	return d.Sync()
+}
+
+// Finish ends what begin began, once the identity is there.
+func (d Dir) Finish() error {
+	if err := os.Remove(d.unfinished()); err != nil {
+		return fmt.Errorf("end the set-up of the server's directory: %w", err)
+	}
+	return d.Sync()
+}
+
+// Sync makes names in the directory durable.
+func (d Dir) Sync() error {
+	f, err := os.Open(string(d))
+	if err != nil {
+		return fmt.Errorf("open the server's directory: %w", err)
+	}
+	defer func() { _ = f.Close() }()
+	if err := unix.Fsync(int(f.Fd())); err != nil {
+		return fmt.Errorf("write the server's directory: %w", err)
+	}
+	return nil
+}
+
+const TimeFormat = "20060102T150405Z"
+
+func (d Dir) Backups() string { return d.Path("catalog-copies") }
+
+func NewServer(c *argonv1.Cluster, s *argonv1.Server) *Server {
+	return &Server{
+		Schema:    identitySchema,
+		ClusterID: c.GetId(), ClusterName: c.GetName(),
+		ServerID: s.GetMeta().GetId(), ServerName: s.GetMeta().GetName(),
+		Address: s.GetAddress(),
+		Ports: Ports{
+			API: int(s.GetApiPort()), Data: int(s.GetDataPort()),
+			Peer: int(s.GetPeerPort()), Etcd: int(s.GetEtcdPort()),
+		},
+	}
+}
+
+func (d Dir) AppData(id string) string { return filepath.Join(d.Path("keys"), id) }
+
+// ErrUnconfigured: init or join comes first.
+var ErrUnconfigured = errors.New("this server is not part of a cluster: run `argon init` or `argon join`")
+
+// ErrRemoved: the cluster does not know this server any more.
+var ErrRemoved = errors.New("this server was removed from its cluster")
+
+// ErrLayout: another version of argon has to be installed.
+var ErrLayout = errors.New("is not for this version of argon")
+
+func (d Dir) RecoveryDir() string { return d.Path("recovering") }
+
+// Certify gives a server a key and its certificate by an authority, in a directory.
+func Certify(d Dir, ca *pki.CA, s *argonv1.Server, now time.Time) (*pki.Credentials, error) {
+	key, request, err := pki.NewRequest()
+	if err != nil {
+		return nil, err
+	}
+	cert, err := ca.IssueServer(request, s, "", now)
+	if err != nil {
+		return nil, err
+	}
+	pki.RecordCertificate(s, cert, pki.CAIDs([]*x509.Certificate{ca.Cert}))
+	keyPEM, err := pki.EncodeKey(key)
+	if err != nil {
+		return nil, err
+	}
+	return d.SaveCredentials(pki.EncodeCertificate(ca.Cert), pki.EncodeCertificate(cert), keyPEM)
+}
+
+const successionFile = "succession.pem"
+
+// SaveSuccessions keeps what proves the cluster's incarnation.
+func (d Dir) SaveSuccessions(c *argonv1.Cluster) error {
+	if len(c.GetSuccessionCertificatesPem()) == 0 {
+		return nil
+	}
+	return d.Write(successionFile, []byte(strings.Join(c.GetSuccessionCertificatesPem(), "")), 0o644)
+}
+
+func (d Dir) SupersededFile() string { return d.Path("superseded") }
+
+// CheckSuperseded refuses a directory whose server was found to be superseded.
+func (d Dir) CheckSuperseded(id *Server) error {
+	if !Exists(d.SupersededFile()) {
+		return nil
+	}
+	return fmt.Errorf("%w: server %s of cluster %s: bring it back with `argon cluster rejoin`", pki.ErrSuperseded, id.ServerName, id.ClusterName)
+}
+
+// AddSuccessions has new credentials show them.
+func (d Dir) AddSuccessions(c *pki.Credentials) error {
+	rest, err := os.ReadFile(d.Path(successionFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("read the server's certificates: %w", err)
+	}
+	now := c.Bundle()
+	next, err := pki.NewBundle(now.Certificate, now.Trusted, pki.PEMBlocks(rest), now.Certificate.Leaf.NotBefore)
+	if err != nil {
+		return err
+	}
+	c.Current.Store(next)
+	return nil
+}
+
+// CAIDs are the short names of those in the directory.
+func (d Dir) CAIDs() ([]string, error) {
+	text, err := os.ReadFile(d.CAFile())
+	if err != nil {
+		return nil, fmt.Errorf("read whom this server trusts: %w", err)
+	}
+	all, err := pki.ParseCertificates(text)
+	return pki.CAIDs(all), err
+}

@@ -1,0 +1,153 @@
+package identity
+
+import (
+	"crypto/tls"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// Endpoint is where a server is reached, as server.json keeps it for the time
+// in which the catalog can't be.
+type Endpoint struct {
+	ServerID string `json:"server_id"`
+	Name     string `json:"name"`
+	Address  string `json:"address"`
+	Ports    Ports  `json:"ports"`
+	// Votes: it keeps the catalog.
+	Votes bool `json:"votes,omitempty"`
+	// Confined is set for a server without the vote role, according to its record or certificate.
+	Confined bool `json:"confined,omitempty"`
+}
+
+// MaxRemembered bounds how many servers that do not vote are remembered.
+const MaxRemembered = 16
+
+// SelectEndpoints are the servers that lead to the catalog: the voters, then some that
+// may become voters.
+func SelectEndpoints(servers []*argonv1.Server) []Endpoint {
+	var voters, others []Endpoint
+	for _, s := range servers {
+		w := EndpointOf(s)
+		switch {
+		case w.Votes:
+			voters = append(voters, w)
+		case len(others) < MaxRemembered:
+			others = append(others, w)
+		}
+	}
+	return append(voters, others...)
+}
+
+func EndpointOf(s *argonv1.Server) Endpoint {
+	return Endpoint{
+		ServerID: s.GetMeta().GetId(), Name: s.GetMeta().GetName(), Address: s.GetAddress(),
+		Ports: Ports{API: int(s.GetApiPort()), Data: int(s.GetDataPort()), Peer: int(s.GetPeerPort()), Etcd: int(s.GetEtcdPort())},
+		Votes: s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER, Confined: record.Confined(s),
+	}
+}
+
+// EtcdURLs are the places to look for etcd. They exclude confined servers: one could name, or
+// relay to, another port of a voter, such as the programs' etcd, which has the same certificate.
+func EtcdURLs(servers []Endpoint) []string {
+	var urls []string
+	for _, s := range servers {
+		if s.Votes || !s.Confined {
+			urls = append(urls, URL(s.Address, s.Ports.Etcd))
+		}
+	}
+	return urls
+}
+
+// MergeEndpoint is what is known after a server has shown where it is; changed is false
+// if that is nothing new. Who was not known before counts as one that does not
+// vote: that it does is for the records to say.
+func MergeEndpoint(known []Endpoint, news Endpoint) (all []Endpoint, changed bool) {
+	i := slices.IndexFunc(known, func(w Endpoint) bool { return w.ServerID == news.ServerID })
+	if i < 0 {
+		news.Votes = false
+		return append(slices.Clone(known), news), true
+	}
+	news.Votes = known[i].Votes && !news.Confined
+	if known[i] == news {
+		return known, false
+	}
+	all = slices.Clone(known)
+	all[i] = news
+	return all, true
+}
+
+func (w Endpoint) Proto() *argonv1.ServerEndpoint {
+	return &argonv1.ServerEndpoint{
+		ServerId: w.ServerID, Name: w.Name, Address: w.Address, Voter: w.Votes,
+		ApiPort: uint32(w.Ports.API), DataPort: uint32(w.Ports.Data), PeerPort: uint32(w.Ports.Peer), EtcdPort: uint32(w.Ports.Etcd),
+	}
+}
+
+func EndpointFromProto(w *argonv1.ServerEndpoint) Endpoint {
+	return Endpoint{
+		ServerID: w.GetServerId(), Name: w.GetName(), Address: w.GetAddress(), Votes: w.GetVoter(),
+		Ports: Ports{API: int(w.GetApiPort()), Data: int(w.GetDataPort()), Peer: int(w.GetPeerPort()), Etcd: int(w.GetEtcdPort())},
+	}
+}
+
+func HTTPSURL(host string, port int) url.URL {
+	return url.URL{Scheme: "https", Host: net.JoinHostPort(host, strconv.Itoa(port))}
+}
+
+func URL(host string, port int) string {
+	u := HTTPSURL(host, port)
+	return u.String()
+}
+
+// DefaultAPIPort is where a member's API is, unless it was told otherwise.
+const DefaultAPIPort = 7440
+
+// WithPort adds a port to an address that has none.
+func WithPort(address string, port int) string {
+	if _, _, err := net.SplitHostPort(address); err == nil {
+		return address
+	}
+	return net.JoinHostPort(strings.Trim(address, "[]"), strconv.Itoa(port))
+}
+
+// Self is what this server says of itself.
+func (id *Server) Self() Endpoint {
+	return Endpoint{ServerID: id.ServerID, Name: id.ServerName, Address: id.Address, Ports: id.Ports}
+}
+
+func (w Endpoint) APIAddress() string { return net.JoinHostPort(w.Address, strconv.Itoa(w.Ports.API)) }
+
+// Ports are those of a server, on its one address.
+type Ports struct {
+	API  int `json:"api"`
+	Data int `json:"data"`
+	Peer int `json:"peer"`
+	Etcd int `json:"etcd"`
+}
+
+func SetAddress(s *argonv1.Server, address string, ports Ports) {
+	s.Address = address
+	s.ApiPort, s.DataPort, s.PeerPort, s.EtcdPort = uint32(ports.API), uint32(ports.Data), uint32(ports.Peer), uint32(ports.Etcd)
+}
+
+// ShuffledVoters are those that this server knows, in any order.
+func (id Server) ShuffledVoters() []Endpoint {
+	voters := slices.DeleteFunc(slices.Clone(id.Servers), func(w Endpoint) bool { return !w.Votes })
+	rand.Shuffle(len(voters), func(i, j int) { voters[i], voters[j] = voters[j], voters[i] })
+	return voters
+}
+
+// Client is of a server's API, until done is called.
+func (w Endpoint) Client(config *tls.Config) (_ argonv1connect.ClusterServiceClient, done func()) {
+	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true}
+	return argonv1connect.NewClusterServiceClient(&http.Client{Transport: transport}, "https://"+w.APIAddress()), transport.CloseIdleConnections
+}

@@ -1,0 +1,81 @@
+package identity
+
+import (
+	"os"
+	"testing"
+)
+
+// TestSettleAgain cuts the change of identity short after each of its steps.
+func TestSettleAgain(t *testing.T) {
+	old := map[string]string{"ca.pem": "old", "etcd": "old", "server.json": "old"}
+	staged := map[string]string{"ca.pem": "new", "succession.pem": "new", "server.json": "new"}
+	fresh := func() Dir {
+		d := Dir(t.TempDir())
+		for name, content := range old {
+			if err := d.Write(name, []byte(content), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := os.Mkdir(d.settled(), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		for name, content := range staged {
+			if err := Dir(d.settled()).Write(name, []byte(content), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := Dir(d.settled()).Write("kept", []byte("before"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return d
+	}
+	// What a crash leaves: some old parts away, or all and some new ones placed.
+	steps := []func(Dir){
+		func(Dir) {},
+		func(d Dir) { d.move(t, "etcd", "before/etcd") },
+		func(d Dir) {
+			for name := range old {
+				d.move(t, name, "before/"+name)
+			}
+		},
+		func(d Dir) {
+			for name := range old {
+				d.move(t, name, "before/"+name)
+			}
+			if err := d.Write("settling/cleared", nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			d.move(t, "settling/succession.pem", "succession.pem")
+		},
+	}
+	for i, step := range steps {
+		d := fresh()
+		if err := os.Mkdir(d.Path("before"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		step(d)
+		if err := d.ResumeStaged(); err != nil {
+			t.Fatal(err)
+		}
+		for name := range staged {
+			if b, err := os.ReadFile(d.Path(name)); err != nil || string(b) != "new" {
+				t.Errorf("cut %d: %s is %q: %v", i, name, b, err)
+			}
+		}
+		for name := range old {
+			if b, err := os.ReadFile(d.Path("before/" + name)); err != nil || string(b) != "old" {
+				t.Errorf("cut %d: kept %s is %q: %v", i, name, b, err)
+			}
+		}
+		if Exists(d.Path("etcd")) || Exists(d.settled()) {
+			t.Errorf("cut %d: something of before is left", i)
+		}
+	}
+}
+
+func (d Dir) move(t *testing.T, from, to string) {
+	t.Helper()
+	if err := os.Rename(d.Path(from), d.Path(to)); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,102 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+)
+
+// maxIntroducedName bounds the name that a server gives itself, in bytes.
+const maxIntroducedName = 253
+
+// remember keeps where the servers are for when the catalog can't be read.
+func (m *Member) remember(servers []identity.Endpoint) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.identity == nil {
+		return nil
+	}
+	return m.rememberLocked(servers)
+}
+
+func (m *Member) rememberLocked(servers []identity.Endpoint) error {
+	endpoints := identity.EtcdURLs(servers)
+	if slices.Equal(endpoints, m.identity.Endpoints) && slices.Equal(servers, m.identity.Servers) {
+		return nil
+	}
+	changed := *m.identity
+	changed.Endpoints, changed.Servers = endpoints, servers
+	if err := m.dir.SaveIdentity(&changed); err != nil {
+		return err
+	}
+	m.identity = &changed
+	return nil
+}
+
+// recordedAsConfined reports whether a server was confined when this one last read its record.
+// A server that has lost the vote role can still present its earlier certificate.
+func (m *Member) recordedAsConfined(serverID string) bool {
+	for _, w := range m.about().Servers {
+		if w.ServerID == serverID {
+			return w.Confined
+		}
+	}
+	st := m.confinement.State()
+	return st != nil && record.Confined(st.Servers.Get(serverID))
+}
+
+// learn takes up where a server has shown that it is. If an operator has named the server, its
+// certificate alone decides whether it is confined: it may have been given the vote role while
+// this server was off.
+func (m *Member) learn(news identity.Endpoint, byOperator bool) error {
+	if len(news.Name) > maxIntroducedName {
+		return fmt.Errorf("server %s has a name of %d bytes (limit %d)", news.ServerID, len(news.Name), maxIntroducedName)
+	}
+	news.Confined = news.Confined || !byOperator && m.recordedAsConfined(news.ServerID)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.identity == nil || news.ServerID == m.identity.ServerID {
+		return nil
+	}
+	all, changed := identity.MergeEndpoint(m.identity.Servers, news)
+	if !changed {
+		return nil
+	}
+	if err := m.rememberLocked(all); err != nil {
+		return err
+	}
+	m.opts.Log.Info("a server of this cluster has shown where it is", "server", news.Name, "address", news.Address)
+	if news.Confined {
+		return nil // It is not an etcd endpoint, so there is nothing to reconnect to.
+	}
+	if m.parts != nil {
+		m.parts.Client.SetEndpoints(m.endpointsLocked()...)
+	}
+	if m.learnedNews != nil {
+		close(m.learnedNews)
+		m.learnedNews = nil
+	}
+	return nil
+}
+
+// endpointsLocked are where this server looks for etcd: at those that it
+// remembers, and at itself if it runs one. It needs mu held.
+func (m *Member) endpointsLocked() []string {
+	all := slices.Clone(m.identity.Endpoints)
+	if own := identity.URL(m.identity.Address, m.identity.Ports.Etcd); m.RunsEtcd() && !slices.Contains(all, own) {
+		all = append(all, own)
+	}
+	return all
+}
+
+// whenLearned is closed when another server is known to be elsewhere.
+func (m *Member) whenLearned() <-chan struct{} {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.learnedNews == nil {
+		m.learnedNews = make(chan struct{})
+	}
+	return m.learnedNews
+}

@@ -1,0 +1,21 @@
+package lease
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// Not from when the answer came.
+func TestDeadlineCountsFromSending(t *testing.T) {
+	k := &leaseKeeper{lease: &leaseState{}, times: timesOf(&argonv1.Settings{Lease: durationpb.New(3 * time.Second)})}
+	var until time.Duration
+	k.onRenewed = func(u time.Duration) { until = u }
+	k.held(1, 10*time.Second)
+	if want := 10*time.Second + 3*time.Second - 300*time.Millisecond; until != want {
+		t.Errorf("until %v, want %v", until, want)
+	}
+}

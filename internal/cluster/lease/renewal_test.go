@@ -1,0 +1,94 @@
+package lease
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+)
+
+// sendsAway stands for a voter that answers at once, and only a server in a hurry.
+const sendsAway = -1
+
+// slowVoters answer a renewal after so long, each in its turn.
+type slowVoters struct {
+	etcdserverpb.LeaseClient
+	after []time.Duration
+	asked atomic.Int64
+}
+
+func (v *slowVoters) LeaseKeepAlive(ctx context.Context, _ ...grpc.CallOption) (etcdserverpb.Lease_LeaseKeepAliveClient, error) {
+	return slowVoter{ctx: ctx, after: v.after[int(v.asked.Add(1)-1)%len(v.after)]}, nil
+}
+
+type slowVoter struct {
+	grpc.ClientStream
+	ctx   context.Context
+	after time.Duration
+}
+
+func (slowVoter) Send(*etcdserverpb.LeaseKeepAliveRequest) error { return nil }
+
+func (v slowVoter) Recv() (*etcdserverpb.LeaseKeepAliveResponse, error) {
+	if sent, _ := metadata.FromOutgoingContext(v.ctx); v.after == sendsAway && sent.Get(etcd.RenewalKey)[0] != etcd.RenewalUrgent {
+		return nil, io.EOF
+	}
+	return &etcdserverpb.LeaseKeepAliveResponse{TTL: 3}, backoff.Sleep(v.ctx, v.after)
+}
+
+// The first answer counts, from when its own try was sent.
+func TestLateRenewal(t *testing.T) {
+	const ms = time.Millisecond
+	for name, c := range map[string]struct {
+		after    []time.Duration
+		at, sent time.Duration
+	}{
+		"all is well":           {[]time.Duration{ms}, ms, 0},
+		"a voter is lost":       {[]time.Duration{time.Hour, ms}, 751 * ms, 750 * ms},
+		"all are slow":          {[]time.Duration{1000 * ms}, 1000 * ms, 0},
+		"the third leads":       {[]time.Duration{sendsAway, sendsAway, ms}, ms, 0},
+		"the leader refuses it": {[]time.Duration{sendsAway}, 0, 0},
+		"the leader is silent":  {[]time.Duration{time.Hour, sendsAway, sendsAway}, 1500 * ms, 1500 * ms},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			began, until := time.Now(), time.Duration(0)
+			k := &leaseKeeper{
+				leases: &slowVoters{after: c.after}, lease: &leaseState{}, times: timesOf(nil), log: slog.New(slog.DiscardHandler),
+				boottime: func() time.Duration { return time.Since(began) }, servers: func() int { return 0 },
+				onRenewed: func(u time.Duration) { until = u },
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			defer k.endRenewals()
+			if err := k.renew(ctx, 1); err != nil || k.boottime() != c.at || until != k.until(c.sent) {
+				t.Errorf("%s: renewed at %v until %v, %v; want at %v until %v", name, k.boottime(), until, err, c.at, k.until(c.sent))
+			}
+		})
+	}
+}
+
+// Tries in vain are spread more and more, up to a bound, and hardly at all in a small cluster.
+func TestSpread(t *testing.T) {
+	for _, c := range []struct {
+		servers, tries int
+		most           time.Duration
+	}{{5000, 0, 0}, {5000, 1, time.Second}, {5000, 3, 7 * time.Second}, {5000, 100, 31 * time.Second}, {5, 100, 31 * time.Millisecond}} {
+		var longest time.Duration
+		for range 1000 {
+			longest = max(longest, spread(c.servers, c.tries))
+		}
+		if longest > c.most || longest < c.most*9/10 {
+			t.Errorf("%+v: the longest is %v", c, longest)
+		}
+	}
+}

@@ -1,0 +1,245 @@
+package membership
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+)
+
+// This file: a second etcd, for what programs keep, so that no program can fill the catalog
+// or keep it busy (docs/decisions/). It begins when a program first wants it, and follows the
+// catalog's voters: by the same rules, and only while those do not change themselves.
+
+const (
+	// keysPause is between two looks at whether it has begun.
+	keysPause = time.Second
+)
+
+// AppMember is a server's part in the programs' etcd; nil if it has none.
+func AppMember(c *argonv1.Cluster, serverID string) *argonv1.AppEtcdMember {
+	for _, one := range c.GetAppEtcd().GetMembers() {
+		if one.GetServerId() == serverID {
+			return one
+		}
+	}
+	return nil
+}
+
+// keysEndpoints is where clients find the programs' etcd; nowhere, if it has not begun.
+func keysEndpoints(st *catalog.State) []string {
+	var urls []string
+	for _, one := range st.Cluster.GetAppEtcd().GetMembers() {
+		if s := st.Servers.Get(one.GetServerId()); s != nil && one.GetMemberId() != 0 && !one.GetLearner() {
+			urls = append(urls, identity.URL(s.GetAddress(), etcd.AppPort))
+		}
+	}
+	return urls
+}
+
+// AppClient is a client of the programs' etcd. The first call in a cluster begins that, and waits
+// until it is there. The client ends with the member.
+func (m *Manager) AppClient(ctx context.Context, view *catalog.View) (*clientv3.Client, error) {
+	p, err := m.Session()
+	if err != nil {
+		return nil, err
+	}
+	for {
+		changed := view.Changed()
+		if st := view.State(); st != nil {
+			if endpoints := keysEndpoints(st); len(endpoints) > 0 {
+				return p.Apps.Connect(p.Credentials, endpoints)
+			}
+			if err := p.RequestAppEtcd(ctx, st); err != nil {
+				return nil, err
+			}
+		}
+		t := time.NewTimer(keysPause)
+		select {
+		case <-changed:
+		case <-t.C:
+		case <-ctx.Done():
+			t.Stop()
+			return nil, fmt.Errorf("wait for the programs' keys: %w", ctx.Err())
+		}
+		t.Stop()
+	}
+}
+
+// keysAssembly is that of the programs' etcd; nil if it has not begun.
+func (m *Manager) keysAssembly(p *etcd.Session, st *catalog.State) (*assembly, error) {
+	endpoints := keysEndpoints(st)
+	if len(endpoints) == 0 {
+		return nil, nil
+	}
+	client, err := p.Apps.Connect(p.Credentials, endpoints)
+	if err != nil {
+		return nil, err
+	}
+	return &assembly{
+		seat: m.Apps, config: m.keysConfig(st), client: client,
+		memberID: func(s *argonv1.Server) uint64 { return AppMember(st.Cluster, s.GetMeta().GetId()).GetMemberId() },
+		peerPort: func(*argonv1.Server) uint32 { return etcd.AppPeerPort },
+	}, nil
+}
+
+func (m *Manager) keysConfig(st *catalog.State) etcd.Config {
+	id, keys := m.Identity(), st.Cluster.GetAppEtcd().GetId()
+	c := m.CatalogConfig(&id)
+	c.ClusterID, c.Data, c.Quota = keys, m.Dir.AppData(keys), etcd.AppQuota
+	m.Access.ProtectApps(&c)
+	c.Ports.Peer, c.Ports.Etcd = etcd.AppPeerPort, etcd.AppPort
+	c.Peers = id.ServerID + "=" + identity.URL(id.Address, etcd.AppPeerPort)
+	c.Services = nil
+	return c
+}
+
+// settledKeys is the assembly for the leader, while the catalog's voters are those that
+// there should be: the others follow them.
+func (m *Manager) settledKeys(p *etcd.Session, st *catalog.State) (*assembly, error) {
+	voters := 0
+	for s := range st.Servers.Values() {
+		switch s.GetVoterRole() {
+		case argonv1.VoterRole_VOTER_ROLE_VOTER:
+			voters++
+		case argonv1.VoterRole_VOTER_ROLE_LEARNER:
+			return nil, nil
+		}
+	}
+	if record.VotersWanted(voters) != voters {
+		return nil, nil
+	}
+	return m.keysAssembly(p, st)
+}
+
+// recordKeys writes down who the members are. That is what makes a server start or stop its
+// part.
+func (l *voterLeader) recordKeys(ctx context.Context, st *catalog.State, members []member) error {
+	var all []*argonv1.AppEtcdMember
+	for _, m := range members {
+		if m.server != "" {
+			all = append(all, &argonv1.AppEtcdMember{ServerId: m.server, MemberId: m.id, Learner: m.learner})
+		}
+	}
+	slices.SortFunc(all, func(a, b *argonv1.AppEtcdMember) int { return cmp.Compare(a.GetServerId(), b.GetServerId()) })
+	id := st.Cluster.GetAppEtcd().GetId()
+	if proto.Equal(st.Cluster.GetAppEtcd(), &argonv1.AppEtcd{Id: id, Members: all}) {
+		return nil
+	}
+	_, err := l.parts.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
+		if c.GetAppEtcd().GetId() == id {
+			c.AppEtcd.Members = all
+		}
+	})
+	return err
+}
+
+// followKeys starts or stops this server's part in the programs' etcd.
+func (m *Manager) followKeys(ctx context.Context, p *etcd.Session, st *catalog.State) error {
+	id := st.Cluster.GetAppEtcd().GetId()
+	if id == "" {
+		return nil
+	}
+	endpoints := keysEndpoints(st)
+	p.Apps.Follow(endpoints)
+	config, own := m.keysConfig(st), AppMember(st.Cluster, p.Identity.ServerID)
+	if own != nil && own.GetMemberId() == 0 {
+		return m.beginKeys(ctx, p, config)
+	}
+	if err := m.startKnownKeys(ctx, st, config); err != nil {
+		return err
+	}
+	if running, _ := m.Apps.ID(); running == 0 && own == nil || len(endpoints) == 0 {
+		return nil
+	}
+	a, err := m.keysAssembly(p, st) // with it a client, for the upkeep
+	if err != nil {
+		return err
+	}
+	return a.followRecord(ctx, p, st)
+}
+
+// startKnownKeys starts the programs' etcd with what this server has of it: at the daemon's
+// start, and again while it has no leader and others turn out to be elsewhere.
+func (m *Manager) startKnownKeys(ctx context.Context, st *catalog.State, config etcd.Config) error {
+	running, _ := m.Apps.ID()
+	if running != 0 && !m.Apps.Leaderless() {
+		return nil
+	}
+	if known, err := etcd.HasData(config.Data); err != nil || !known {
+		return err
+	}
+	urls := map[string]string{}
+	for id, s := range st.Servers.All() {
+		urls[id] = identity.URL(s.GetAddress(), etcd.AppPeerPort)
+	}
+	if running != 0 && maps.Equal(urls, m.appURLs) {
+		return nil
+	}
+	m.Apps.Stop()
+	if err := etcd.ReaddressMembers(config.Data, urls); err != nil {
+		return err
+	}
+	m.appURLs = urls
+	return m.Apps.Start(context.WithoutCancel(ctx), config)
+}
+
+// beginKeys starts the programs' etcd alone, and says so. Until then nobody has used it.
+//
+// An etcd that is stopped before it has written down its first member never elects a leader. So it
+// is recorded only once it is ready, and what an earlier try has left is not used.
+func (m *Manager) beginKeys(ctx context.Context, p *etcd.Session, config etcd.Config) error {
+	running, _ := m.Apps.ID()
+	if running == 0 {
+		if err := etcd.RemoveData(config.Data); err != nil {
+			return err
+		}
+		if err := m.Apps.Start(context.WithoutCancel(ctx), config); err != nil {
+			return err
+		}
+		running, _ = m.Apps.ID()
+	}
+	select {
+	case <-m.Apps.Ready():
+	case <-time.After(etcd.MemberTimeout):
+		return errors.New("the etcd for the programs' keys is not ready yet")
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	mine := false
+	_, err := p.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
+		one := AppMember(c, p.Identity.ServerID)
+		if mine = one != nil && c.GetAppEtcd().GetId() == config.ClusterID; mine && one.GetMemberId() == 0 {
+			one.MemberId = running
+		}
+	})
+	if err != nil || mine {
+		return err
+	}
+	return m.Apps.Remove() // another server was asked to begin it
+}
+
+// HasKeys reports whether a program has stored any key. It does not start the programs' etcd.
+func (m *Manager) HasKeys(ctx context.Context, view *catalog.View, appID string) (bool, error) {
+	if view.State().Cluster.GetAppEtcd() == nil {
+		return false, nil
+	}
+	client, err := m.AppClient(ctx, view)
+	if err != nil {
+		return false, err
+	}
+	return appetcd.Exist(ctx, client, appID)
+}

@@ -1,0 +1,268 @@
+package membership
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/access"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+)
+
+// Manager reconciles the membership of the catalog etcd and of the app etcd. Every server runs Run,
+// and the leader also runs Lead. All exported fields are required.
+type Manager struct {
+	// Session returns the session of the running server, or an error if it is not running.
+	Session func() (*etcd.Session, error)
+	// Identity returns the current contents of server.json.
+	Identity func() identity.Server
+	// Remember stores the servers through which the next start can reach the catalog.
+	Remember func([]identity.Endpoint) error
+	// Catalog and Apps are this server's members of the catalog etcd and of the app etcd.
+	Catalog, Apps *etcd.Member
+	// CatalogConfig returns the configuration of this server's member of the catalog etcd.
+	CatalogConfig func(*identity.Server) etcd.Config
+	// Access protects both etcds.
+	Access *access.Policy
+	// ServerCount is the last known number of servers in the cluster.
+	ServerCount *atomic.Int64
+	Dir         identity.Dir
+	// Boottime is the monotonic clock.
+	Boottime func() time.Duration
+	Log      *slog.Logger
+
+	// appURLs are the peer URLs with which Apps was started. Only Run uses them.
+	appURLs map[string]string
+}
+
+// ownVoterRetry is the pause after this server's etcd could not be brought to
+// what its record says.
+const ownVoterRetry = 500 * time.Millisecond
+
+// Run makes this server's record follow its address, its own etcd the
+// record, and the client the voters, until ctx ends. ErrRemoved when the server is not part of
+// the cluster any more; but not while it votes: the leader has another vote in
+// its place first, or there might be no majority left.
+func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
+	p, err := m.Session()
+	if err != nil {
+		return err
+	}
+	follow := loop.ErrorLog{Log: m.Log, Message: "this server's etcd is not as it should be; trying again"}
+	trust := loop.ErrorLog{Log: m.Log, Message: "this server does not trust the authorities that it should; trying again"}
+	moved := loop.ErrorLog{Log: m.Log, Message: "this server's record is not as it should be; trying again"}
+	keep := loop.ErrorLog{Log: m.Log, Message: "the voters' addresses can't be kept"}
+	m.Access.View.Store(view)
+	feed, elsewhere := view.Feed(), false // some server may be where it was not
+	defer feed.Close()
+	for ctx.Err() == nil {
+		changed := view.Changed()
+		wait := time.Duration(-1)
+		if st, changes := feed.Take(); st == nil && loop.IsClosed(p.Credentials.Removed.Done) {
+			return p.CheckMembership(nil)
+		} else if st != nil {
+			m.ServerCount.Store(int64(st.Servers.Len()))
+			elsewhere = elsewhere || changes.Any(catalog.KindServer)
+			own := st.Servers.Get(p.Identity.ServerID)
+			if loop.IsClosed(p.Credentials.Removed.Done) { // its view is told nothing any more
+				own = nil
+			}
+			removed := p.CheckMembership(own)
+			if removed != nil && !m.stillMember(ctx, p) {
+				return removed
+			}
+			if removed != nil {
+				_ = backoff.Sleep(ctx, ownVoterRetry)
+				continue
+			}
+			p.Credentials.Demoted.Store(record.Confined(own))
+			if trust.Report(ctx, m.followCAs(ctx, p, st)) {
+				wait = ownVoterRetry
+			}
+			if moved.Report(ctx, m.UpdateRecord(ctx, p, st)) {
+				wait = ownVoterRetry
+			}
+			if follow.Report(ctx, errors.Join(m.FollowCatalog(ctx, p, st), m.followKeys(ctx, p, st))) {
+				wait = ownVoterRetry
+			}
+			elsewhere = elsewhere && keep.Report(ctx, m.followVoters(p, st))
+		}
+		if wait >= 0 {
+			_ = backoff.Sleep(ctx, wait)
+			continue
+		}
+		select {
+		case <-changed:
+		case <-p.Credentials.Removed.Done:
+		case <-m.Catalog.Failed():
+			_ = backoff.Sleep(ctx, ownVoterRetry)
+		case <-m.Apps.Failed():
+			_ = backoff.Sleep(ctx, ownVoterRetry)
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// UpdateRecord writes into this server's record where it is, until when its certificate is
+// good, and whom it trusts, if that is not what the record says. Everybody else follows the
+// record.
+func (m *Manager) UpdateRecord(ctx context.Context, p *etcd.Session, st *catalog.State) error {
+	log, now := m.Log, p.Credentials.Bundle()
+	is := &argonv1.Server{
+		Address: p.Identity.Address, CertificateExpires: timestamppb.New(now.Identity.Expires),
+		TrustedCas: m.trusts(p), IssuingCa: pki.CAIDs([]*x509.Certificate{now.Signer})[0],
+	}
+	holds := func(s *argonv1.Server) bool {
+		return s.GetAddress() == is.GetAddress() && proto.Equal(s.GetCertificateExpires(), is.GetCertificateExpires()) &&
+			slices.Equal(s.GetTrustedCas(), is.GetTrustedCas()) && s.GetIssuingCa() == is.GetIssuingCa()
+	}
+	if holds(st.Servers.Get(p.Identity.ServerID)) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, etcd.MemberTimeout)
+	defer cancel()
+	was := ""
+	s, err := p.Store.Servers.Update(ctx, p.Identity.ServerID, func(s *argonv1.Server) error {
+		if was = s.GetAddress(); holds(s) {
+			return catalog.ErrUnchanged
+		}
+		s.CertificateExpires, s.TrustedCas, s.IssuingCa = is.GetCertificateExpires(), is.GetTrustedCas(), is.GetIssuingCa()
+		if was != p.Identity.Address {
+			s.Address = p.Identity.Address
+			s.AddressChanges++
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if was == p.Identity.Address {
+		return nil
+	}
+	log.Info("the cluster was told of this server's new address", "was", was, "address", p.Identity.Address)
+	return p.Store.Events.Append(ctx, &argonv1.Event{
+		Severity: argonv1.Severity_SEVERITY_INFO, Kind: "server", SubjectId: p.Identity.ServerID, ServerId: p.Identity.ServerID,
+		SubjectName: s.GetMeta().GetName(), Reason: "server-moved",
+		Message: fmt.Sprintf("it is at %s now, no more at %s", p.Identity.Address, was),
+	})
+}
+
+// stillMember reports whether etcd counts on this server, as far as can be told.
+func (m *Manager) stillMember(ctx context.Context, p *etcd.Session) bool {
+	id, failed := m.Catalog.ID()
+	if id == 0 || failed {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, etcd.MemberTimeout)
+	defer cancel()
+	list, err := p.Client.MemberList(ctx)
+	return err != nil || slices.ContainsFunc(list.Members, func(one *etcdserverpb.Member) bool { return one.ID == id })
+}
+
+// FollowCatalog starts or stops this server's member of the catalog etcd to match its record.
+func (m *Manager) FollowCatalog(ctx context.Context, p *etcd.Session, st *catalog.State) error {
+	return m.catalogAssembly(p).followRecord(ctx, p, st)
+}
+
+// followRecord starts or stops an etcd here.
+func (a *assembly) followRecord(ctx context.Context, p *etcd.Session, st *catalog.State) error {
+	running, failed := a.seat.ID()
+	recorded := running == a.memberID(st.Servers.Get(p.Identity.ServerID))
+	if recorded && !failed {
+		return nil
+	}
+	// What etcd says counts, not a view that may be behind.
+	asking, cancel := context.WithTimeout(ctx, etcd.MemberTimeout)
+	defer cancel()
+	list, err := a.client.MemberList(asking)
+	if errors.Is(err, etcd.ErrConfined) { // A voter says so only to a server that is not a member.
+		return a.seat.Remove()
+	}
+	if err != nil && recorded && running != 0 {
+		// Perhaps there is no majority for want of this very member.
+		a.seat.Stop()
+		return a.seat.Start(context.WithoutCancel(ctx), a.config)
+	}
+	if err != nil {
+		return fmt.Errorf("list etcd's members: %w", err)
+	}
+	members := a.membersOf(list.Members, &st.Servers, nil)
+	mine := slices.IndexFunc(members, func(m member) bool { return m.server == p.Identity.ServerID })
+	switch {
+	case mine >= 0 && members[mine].id == running && !failed:
+		return nil
+	case mine >= 0 && members[mine].id == running:
+		// And start it again, with what it has, however often that fails: a
+		// member that came back without would have forgotten whom it voted for
+		// and what it has acknowledged.
+		a.seat.Stop()
+	default:
+		if err := a.seat.Remove(); err != nil {
+			return err
+		}
+	}
+	if mine < 0 {
+		return nil
+	}
+	return a.join(ctx, p, list.Members, members[mine].id)
+}
+
+// join starts etcd as the member that was added for this server. The others
+// are those that etcd names: one may be of a server that was removed, and lets
+// this one vote in its place.
+func (a *assembly) join(ctx context.Context, p *etcd.Session, members []*etcdserverpb.Member, own uint64) error {
+	var peers []string
+	for _, one := range members {
+		name := fmt.Sprintf("%x", one.ID) // what others are called does not matter
+		if one.ID == own {
+			name = p.Identity.ServerID
+		}
+		for _, url := range one.PeerURLs {
+			peers = append(peers, name+"="+url)
+		}
+	}
+	c := a.config
+	c.Peers, c.Joining = strings.Join(peers, ","), true
+	// Not bounded: etcd keeps it.
+	return a.seat.Start(context.WithoutCancel(ctx), c)
+}
+
+// followVoters leads the client to the voters, and keeps in server.json where
+// they are, for the next start.
+func (m *Manager) followVoters(p *etcd.Session, st *catalog.State) error {
+	var voters []string
+	for _, s := range st.Voters() {
+		voters = append(voters, identity.URL(s.GetAddress(), int(s.GetEtcdPort())))
+	}
+	if len(voters) > 0 && !slices.Equal(voters, p.Client.Endpoints()) {
+		p.Client.SetEndpoints(voters...)
+	}
+	enough := st.Voters()
+	for s := range st.Servers.Values() {
+		if len(enough) == len(voters)+identity.MaxRemembered {
+			break
+		}
+		if s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER {
+			enough = append(enough, s)
+		}
+	}
+	return m.Remember(identity.SelectEndpoints(enough))
+}

@@ -1,0 +1,66 @@
+package membership
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+)
+
+// LeadRelays chooses the servers that tell the others the catalog in a large cluster, until ctx ends
+// (docs/decisions/0055). The leader runs it. There are least of them, or as many as the cluster's size calls for.
+func (m *Manager) LeadRelays(ctx context.Context, view *catalog.View, least int) error {
+	p, err := m.Session()
+	if err != nil {
+		return err
+	}
+	trouble := loop.ErrorLog{Log: m.Log, Message: "the relays can't be changed; trying again"}
+	l := m.newVoterLeader(p, view)
+	// A relay is believed, so it is none of the confined servers.
+	l.barred = func(s *argonv1.Server) bool { return record.LacksRole(s, record.RoleVote) || s.GetMemberId() != 0 }
+	for ctx.Err() == nil {
+		if st := view.State(); st != nil {
+			are := st.Cluster.GetRelayIds()
+			if next := planRelays(l.electors(st), are, least, record.VoterGrace(st.Cluster.GetSettings())); !slices.Equal(next, are) {
+				_, err := p.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.RelayIds = next })
+				if !trouble.Report(ctx, err) {
+					m.Log.Info("the relays change", "servers", next)
+				}
+			}
+		}
+		_ = backoff.Sleep(ctx, voterTick)
+	}
+	return nil
+}
+
+// planRelays says who should be relays. Those that are stay while they can: a new one has to read
+// everything. New ones are as far from the others as can be.
+func planRelays(servers []elector, are []string, least int, grace time.Duration) (next []string) {
+	wanted := max(least, catalog.RelaysWanted(len(servers)))
+	var zones []string
+	var free []elector
+	for _, s := range servers {
+		switch {
+		case s.barred:
+		case slices.Contains(are, s.id) && s.away < grace && len(next) < wanted:
+			next, zones = append(next, s.id), append(zones, s.zone)
+		case s.away == 0:
+			free = append(free, s)
+		}
+	}
+	for len(next) < wanted && len(free) > 0 {
+		best := slices.MinFunc(free, func(a, b elector) int {
+			return cmp.Compare(record.Crowding(a.zone, zones), record.Crowding(b.zone, zones))
+		})
+		next, zones = append(next, best.id), append(zones, best.zone)
+		free = slices.DeleteFunc(free, func(s elector) bool { return s == best })
+	}
+	slices.Sort(next)
+	return next
+}

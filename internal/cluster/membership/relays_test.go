@@ -1,0 +1,32 @@
+package membership
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestPlanRelays(t *testing.T) {
+	for name, c := range map[string]struct {
+		servers   int
+		away      time.Duration // of 077
+		are, want string
+	}{
+		"a small cluster has none":     {servers: 299, are: "077"},
+		"in different racks":           {servers: 300, want: "005 040"},
+		"more servers, more relays":    {servers: 501, are: "077 200", want: "005 077 200"},
+		"one that restarts stays":      {servers: 300, away: time.Second, are: "077 200", want: "077 200"},
+		"one that is lost is replaced": {servers: 300, away: time.Hour, are: "077 200", want: "005 200"},
+		"one that has come to vote":    {servers: 300, are: "001 200", want: "005 200"},
+	} {
+		var servers []elector
+		for i := range c.servers {
+			servers = append(servers, elector{id: fmt.Sprintf("%03d", i), zone: fmt.Sprint("rack-", i/40), barred: i < 5})
+		}
+		servers[77].away = c.away
+		if got := strings.Join(planRelays(servers, strings.Fields(c.are), 0, time.Minute), " "); got != c.want {
+			t.Errorf("%s: %q, want %q", name, got, c.want)
+		}
+	}
+}

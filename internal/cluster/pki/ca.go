@@ -1,0 +1,319 @@
+package pki
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"math/big"
+	"net"
+	"net/url"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+const (
+	caLife = 30 * 365 * 24 * time.Hour
+	// CertificateLifetime is a server's. It asks for another one when a third of it is left.
+	CertificateLifetime = 90 * 24 * time.Hour
+	// Backdate makes a new certificate valid for servers whose clock is behind.
+	Backdate = 24 * time.Hour
+	// CAKeySecret is the name of the authority's key in the catalog, and the beginning of
+	// the names of those that came by a change of it.
+	CAKeySecret = "ca-key"
+	// ServerHostname is in the certificate of every server that may vote: etcd lets only those be
+	// its peers. confinedHostname is in those of the other servers, and neither is in a client's.
+	ServerHostname   = "server.argon.internal"
+	ConfinedHostname = "confined.argon.internal"
+)
+
+// CA signs the certificates of one cluster.
+type CA struct {
+	Cert *x509.Certificate
+	Key  crypto.Signer
+}
+
+// caTemplate is what all certificates of a cluster's authorities have.
+func caTemplate(serial *big.Int, clusterID string, now time.Time) *x509.Certificate {
+	return &x509.Certificate{
+		SerialNumber:          serial,
+		Subject:               pkix.Name{Organization: []string{"Argon"}, CommonName: "cluster " + clusterID},
+		NotBefore:             now.Add(-Backdate),
+		NotAfter:              now.Add(caLife),
+		KeyUsage:              x509.KeyUsageCertSign,
+		BasicConstraintsValid: true,
+		IsCA:                  true,
+		MaxPathLenZero:        true,
+	}
+}
+
+func NewCA(clusterID string, now time.Time) (*CA, error) {
+	key, err := newKey()
+	if err != nil {
+		return nil, err
+	}
+	serial, err := newSerial()
+	if err != nil {
+		return nil, err
+	}
+	template := caTemplate(serial, clusterID, now)
+	template.KeyUsage |= x509.KeyUsageCRLSign
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		return nil, fmt.Errorf("sign the certificate authority: %w", err)
+	}
+	cert, err := x509.ParseCertificate(der)
+	if err != nil {
+		return nil, fmt.Errorf("parse the new certificate authority: %w", err)
+	}
+	return &CA{Cert: cert, Key: key}, nil
+}
+
+// parseCA puts together what the catalog keeps.
+func parseCA(certPEM, keyPEM []byte) (*CA, error) {
+	cert, err := ParseCertificate(certPEM)
+	if err != nil {
+		return nil, fmt.Errorf("the certificate authority: %w", err)
+	}
+	key, err := parseKey(keyPEM)
+	if err != nil {
+		return nil, fmt.Errorf("the key of the certificate authority: %w", err)
+	}
+	if !SamePublicKey(key.Public(), cert.PublicKey) {
+		return nil, errors.New("the key of the certificate authority does not fit its certificate")
+	}
+	return &CA{Cert: cert, Key: key}, nil
+}
+
+// FindCA is the one with this certificate, with the key that the catalog has.
+func FindCA(certPEM string, read func(name string) ([]byte, error)) (*CA, error) {
+	key, err := read(CAKeySecretOf(certPEM))
+	if errors.Is(err, catalog.ErrNotFound) {
+		key, err = read(CAKeySecret)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return parseCA([]byte(certPEM), key)
+}
+
+// CAKeySecretOf is the name of the key of an authority that came by a change.
+func CAKeySecretOf(certPEM string) string { return CAKeySecret + "-" + record.CAID(certPEM) }
+
+// IssueServer signs the certificate of a server, for both ends of a connection. Its only DNS
+// name states the server's role: names grant trust, so no text that a server chooses may become
+// one. joined is the serial number of the certificate that the server joined with, or empty if it
+// joins with this one.
+func (a *CA) IssueServer(request []byte, s *argonv1.Server, joined string, now time.Time) (*x509.Certificate, error) {
+	id := s.GetMeta().GetId()
+	template := &x509.Certificate{
+		Subject:     pkix.Name{CommonName: id},
+		NotAfter:    now.Add(CertificateLifetime),
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		DNSNames:    []string{ServerHostname},
+		URIs:        []*url.URL{Identity{Kind: KindServer, ID: id, Serial: joined}.url()},
+	}
+	if record.Confined(s) {
+		template.DNSNames = []string{ConfinedHostname}
+	} else if ip := net.ParseIP(s.GetAddress()); ip != nil {
+		template.IPAddresses = []net.IP{ip}
+	}
+	return a.issue(request, template, now)
+}
+
+// RecordCertificate writes into a server's record with what it joins: the certificate, and the
+// authorities that it is told of, the first of which has signed.
+func RecordCertificate(s *argonv1.Server, cert *x509.Certificate, cas []string) {
+	s.CertificateSerial, s.CertificateExpires = SerialOf(cert), timestamppb.New(cert.NotAfter)
+	s.IssuingCa, s.TrustedCas = cas[0], cas
+}
+
+// IssueClient signs the certificate of a remote administrator, or of a monitoring
+// system.
+func (a *CA) IssueClient(request []byte, who Identity, life time.Duration, now time.Time) (*x509.Certificate, error) {
+	return a.issue(request, &x509.Certificate{
+		Subject:     pkix.Name{CommonName: who.ID},
+		NotAfter:    now.Add(life),
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		URIs:        []*url.URL{who.url()},
+	}, now)
+}
+
+// issue signs a template with the key of a request. Nothing else of the
+// request is believed.
+func (a *CA) issue(request []byte, template *x509.Certificate, now time.Time) (*x509.Certificate, error) {
+	csr, err := x509.ParseCertificateRequest(request)
+	if err != nil {
+		return nil, fmt.Errorf("the certificate request cannot be read: %w", err)
+	}
+	if err := csr.CheckSignature(); err != nil {
+		return nil, fmt.Errorf("the certificate request is not signed by its own key: %w", err)
+	}
+	if err := checkPublicKey(csr.PublicKey); err != nil {
+		return nil, err
+	}
+	if template.SerialNumber, err = newSerial(); err != nil {
+		return nil, err
+	}
+	template.NotBefore = now.Add(-Backdate)
+	template.KeyUsage = x509.KeyUsageDigitalSignature
+	template.BasicConstraintsValid = true
+	der, err := x509.CreateCertificate(rand.Reader, template, a.Cert, csr.PublicKey, a.Key)
+	if err != nil {
+		return nil, fmt.Errorf("sign the certificate of %s: %w", template.Subject.CommonName, err)
+	}
+	return x509.ParseCertificate(der)
+}
+
+// checkPublicKey refuses keys that are too weak to be trusted for years.
+func checkPublicKey(key any) error {
+	switch k := key.(type) {
+	case *ecdsa.PublicKey:
+		if k.Curve.Params().BitSize >= 256 {
+			return nil
+		}
+	case ed25519.PublicKey:
+		return nil
+	case *rsa.PublicKey:
+		if k.N.BitLen() >= 2048 {
+			return nil
+		}
+	}
+	return errors.New("the certificate request has a weak key: use ECDSA P-256, Ed25519 or RSA of 2048 bits or more")
+}
+
+// RequestForCertificate makes the request to certify the key of a certificate once more.
+func RequestForCertificate(own *tls.Certificate) (key crypto.Signer, request []byte, err error) {
+	key, ok := own.PrivateKey.(crypto.Signer)
+	if !ok {
+		return nil, nil, fmt.Errorf("a key of type %T cannot sign", own.PrivateKey)
+	}
+	request, err = requestFor(key)
+	return key, request, err
+}
+
+func requestFor(key crypto.Signer) ([]byte, error) {
+	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
+	if err != nil {
+		return nil, fmt.Errorf("make a certificate request: %w", err)
+	}
+	return request, nil
+}
+
+// NewRequest makes a key and the request to certify it.
+func NewRequest() (key crypto.Signer, request []byte, err error) {
+	key, err = newKey()
+	if err != nil {
+		return nil, nil, err
+	}
+	request, err = requestFor(key)
+	return key, request, err
+}
+
+func newKey() (crypto.Signer, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, fmt.Errorf("make a key: %w", err)
+	}
+	return key, nil
+}
+
+// newSerial is a random positive number of 127 bits.
+func newSerial() (*big.Int, error) {
+	n, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
+	if err != nil {
+		return nil, fmt.Errorf("make a serial number: %w", err)
+	}
+	return n, nil
+}
+
+// SerialOf is a certificate's serial number as records have it: hex.
+func SerialOf(cert *x509.Certificate) string { return cert.SerialNumber.Text(16) }
+
+// FingerprintOf is what a token pins: SHA-256 of the certificate.
+func FingerprintOf(cert *x509.Certificate) [sha256.Size]byte { return sha256.Sum256(cert.Raw) }
+
+func EncodeCertificate(cert *x509.Certificate) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})
+}
+
+// ParseCertificates reads one certificate or more.
+func ParseCertificates(b []byte) ([]*x509.Certificate, error) {
+	var all []*x509.Certificate
+	for block, rest := pem.Decode(b); block != nil; block, rest = pem.Decode(rest) {
+		cert, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, cert)
+	}
+	if len(all) == 0 {
+		return nil, errors.New("not a certificate in PEM form")
+	}
+	return all, nil
+}
+
+func ParseCertificate(b []byte) (*x509.Certificate, error) {
+	block, _ := pem.Decode(b)
+	if block == nil || block.Type != "CERTIFICATE" {
+		return nil, errors.New("not a certificate in PEM form")
+	}
+	return x509.ParseCertificate(block.Bytes)
+}
+
+func EncodeKey(key crypto.Signer) ([]byte, error) {
+	der, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return nil, fmt.Errorf("encode a key: %w", err)
+	}
+	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), nil
+}
+
+func parseKey(b []byte) (crypto.Signer, error) {
+	block, _ := pem.Decode(b)
+	if block == nil || block.Type != "PRIVATE KEY" {
+		return nil, errors.New("not a private key in PEM form")
+	}
+	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
+	if err != nil {
+		return nil, err
+	}
+	signer, ok := key.(crypto.Signer)
+	if !ok {
+		return nil, fmt.Errorf("a key of type %T cannot sign", key)
+	}
+	return signer, nil
+}
+
+func SamePublicKey(a, b any) bool {
+	k, ok := a.(interface{ Equal(crypto.PublicKey) bool })
+	return ok && k.Equal(b)
+}
+
+// CAIDs are the short names of authorities.
+func CAIDs(all []*x509.Certificate) []string {
+	ids := make([]string, len(all))
+	for i, ca := range all {
+		ids[i] = record.CAID(string(EncodeCertificate(ca)))
+	}
+	return ids
+}
+
+func SameCAs(a, b []string) bool {
+	return slices.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b)))
+}

@@ -1,0 +1,79 @@
+package pki
+
+import (
+	"crypto/x509"
+	"net"
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// TestSuccessionIsProven: only who belongs to the later incarnation can say so.
+func TestSuccessionIsProven(t *testing.T) {
+	now := time.Now()
+	first, second := newTestCA(t), newTestCA(t)
+	succession, err := first.CertifySuccession(second, "c", 2, now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	show := func(a *CA) *Credentials {
+		key, request, err := NewRequest()
+		if err != nil {
+			t.Fatal(err)
+		}
+		cert, err := a.IssueServer(request, &argonv1.Server{Meta: &argonv1.Meta{Id: "x", Name: "x"}, Roles: record.AllRoles(), Address: net.IPv4(127, 0, 0, 1).String()}, "", now)
+		if err != nil {
+			t.Fatal(err)
+		}
+		keyPEM, err := EncodeKey(key)
+		if err != nil {
+			t.Fatal(err)
+		}
+		creds, err := NewCredentials(EncodeCertificate(a.Cert), EncodeCertificate(cert), keyPEM)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return creds
+	}
+	if n := supersededBy(append(chainOf(t, show(second)), succession), first.Cert); n != 2 {
+		t.Errorf("a proof of incarnation 2 counts as %d", n)
+	}
+	third := newTestCA(t) // the second incarnation's authority was changed
+	change, err := second.CertifySuccession(third, "c", 2, now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if n := supersededBy(append(chainOf(t, show(third)), succession, change), first.Cert); n != 2 {
+		t.Errorf("a proof over a change of the authority counts as %d", n)
+	}
+	if n := supersededBy(append(chainOf(t, show(newTestCA(t))), succession), first.Cert); n != 0 {
+		t.Errorf("a proof in foreign hands counts as %d", n)
+	}
+	if n := supersededBy(append(chainOf(t, show(second)), succession), newTestCA(t).Cert); n != 0 {
+		t.Errorf("a proof for another cluster counts as %d", n)
+	}
+}
+
+func newTestCA(t *testing.T) *CA {
+	t.Helper()
+	a, err := NewCA("c", time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return a
+}
+
+func chainOf(t *testing.T, c *Credentials) []*x509.Certificate {
+	t.Helper()
+	var chain []*x509.Certificate
+	for _, der := range c.Bundle().Certificate.Certificate {
+		cert, err := x509.ParseCertificate(der)
+		if err != nil {
+			t.Fatal(err)
+		}
+		chain = append(chain, cert)
+	}
+	return chain
+}

@@ -1,0 +1,65 @@
+package recovery
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+)
+
+const (
+	// maxGeneration keeps a forged generation from overflowing.
+	maxGeneration = 1 << 63
+	// volumesPerTxn is the number of volume records that a recovery writes in one transaction.
+	volumesPerTxn = 100
+)
+
+// restoredGeneration returns a generation above every generation that a volume has used since its record was
+// saved. The time in microseconds covers earlier restores of the same backup (docs/decisions/0072).
+func restoredGeneration(saved uint64, now time.Time) uint64 {
+	if saved >= maxGeneration {
+		return saved
+	}
+	return max(saved+record.RestoreGap, uint64(max(now.UnixMicro(), 0)))
+}
+
+// markUnclean withdraws a restored record's claim that the volume's replicas are equal: one may have missed
+// writes since the backup. The next attachment then keeps one source, and resyncs the others from the saved
+// EqualBefore. After a clean end it would move EqualBefore past all their stamps, and they would differ for good.
+func markUnclean(v *argonv1.Volume) {
+	if len(v.GetReplicas()) < 2 || !record.AnyInSync(v) {
+		return
+	}
+	v.Clean = false
+	if v.GetEpoch() == 0 { // epoch 0 always counts as clean
+		v.Epoch, v.Generation, v.EqualBefore = 1, max(v.GetGeneration(), mirror.FirstGeneration), mirror.FirstGeneration
+	}
+}
+
+// advanceGenerations raises the generation of every volume in the restored catalog. Replicas may have
+// newer stamps than the backup, even in the same epoch. A write with an older generation would not
+// change such a stamp, so the region's old checksum would still count. It also applies markUnclean.
+func (r *Recovery) advanceGenerations(ctx context.Context, store *catalog.Store) error {
+	now := r.opts.Now()
+	for batch := range slices.Chunk(byName(&r.State.Volumes), volumesPerTxn) {
+		txn := store.Txn()
+		for _, saved := range batch {
+			v, err := store.Volumes.Get(ctx, saved.GetMeta().GetId())
+			if err != nil {
+				return fmt.Errorf("advance the generation of volume %s: %w", saved.GetMeta().GetName(), err)
+			}
+			markUnclean(v)
+			v.Generation = restoredGeneration(v.GetGeneration(), now)
+			txn.Put(v)
+		}
+		if err := txn.Commit(ctx); err != nil {
+			return fmt.Errorf("advance the generations of volumes: %w", err)
+		}
+	}
+	return nil
+}
