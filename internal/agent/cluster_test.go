@@ -5,13 +5,16 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/agent/replica"
+	"github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -260,9 +263,7 @@ func TestGuestThatHangsIsStopped(t *testing.T) {
 	stopsUnwilling(t, (*fake.Guest).Wedge, func(w *world) {
 		a := w.hosts["a"].agent
 		w.untilHosts("its button is pressed", func(*host) bool {
-			a.mu.Lock()
-			defer a.mu.Unlock()
-			return a.jobs.running["machine/m"] != nil
+			return a.jobs.Running("machine/m")
 		})
 	})
 }
@@ -292,71 +293,6 @@ func stopsUnwilling(t *testing.T, spoil func(*fake.Guest), begun func(*world)) {
 				w.tells("machine-stop-forced")
 			}
 		})
-	}
-}
-
-// What an agent records counts, and is told of, although the step is not planned
-// any more that records it: the view may be faster than the answer.
-func TestRecordedAlthoughTheStepEnds(t *testing.T) {
-	ended, cancel := context.WithCancel(context.Background())
-	cancel()
-	for name, c := range map[string]struct {
-		do     func(a *Agent, m *argonv1.Machine) error
-		reason string
-	}{
-		"a migration is declined": {func(a *Agent, m *argonv1.Machine) error { return a.decline(ended, m, "no room") }, "machine-migration-failed"},
-		"a checkpoint is refused": {func(a *Agent, m *argonv1.Machine) error { return a.refuse(ended, m, errors.New("damaged")) }, "machine-not-resumed"},
-		"a memory is used up": {func(a *Agent, m *argonv1.Machine) error {
-			handle, err := new(fake.Hypervisor).Start(ended, hypervisor.Spec{ID: "m-1"})
-			if err != nil {
-				return err
-			}
-			return a.consume(ended, m, &argonv1.Checkpoint{}, &guest{id: "m-1", handle: handle})
-		}, "machine-resumed"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			w := newRecords(t)
-			m := &argonv1.Machine{
-				Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{
-					ServerId: "a", Epoch: 1, LastEpoch: 2,
-					Migration: &argonv1.Migration{Id: "i", ToServerId: "b", Epoch: 2},
-				}, Run: &argonv1.MachineRun{Desired: wantRunning, Resume: &argonv1.Resume{CheckpointId: "c"}},
-			}
-			if err := w.store.Machines.Create(t.Context(), m); err != nil {
-				t.Fatal(err)
-			}
-			w.until("known", func(st *catalog.State) bool { return st.Machines.Get("m") != nil })
-			a := New(Options{ServerID: "a", Store: w.store, View: w.view, Ports: fakePorts{}, Dirs: fakeDirs{}, Now: time.Now, Log: quiet()})
-			if err := c.do(a, m); err != nil {
-				t.Fatal(err)
-			}
-			w.tells(c.reason)
-		})
-	}
-}
-
-// An observation of what the record was is not written over what it is: a machine
-// that was stopped, and is being started since, is not stopped.
-func TestReportOfThePast(t *testing.T) {
-	w := newRecords(t)
-	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1}, Run: &argonv1.MachineRun{Desired: wantStopped},
-		Status: &argonv1.MachineStatus{State: stateStopping, ServerId: "a", Epoch: 1},
-	}
-	if err := w.store.Machines.Create(t.Context(), m); err != nil {
-		t.Fatal(err)
-	}
-	seen := proto.CloneOf(m)
-	a := New(Options{ServerID: "a", Store: w.store, View: w.view, Now: time.Now, Log: quiet()})
-	// It was wanted running, was started, and is wanted stopped again.
-	if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
-		m.Status.State = stateRunning
-		return nil
-	}); err != nil {
-		t.Fatal(err)
-	}
-	if err := a.report(t.Context(), seen, "a", observation{state: stateStopped}); !errors.Is(err, ErrOvertaken) {
-		t.Errorf("it is called stopped: %v", err)
 	}
 }
 
@@ -524,7 +460,7 @@ func TestConnectAfterAFailure(t *testing.T) {
 		if ctx.Err() != nil || !strings.Contains(err.Error(), "the catalog is away") {
 			t.Fatalf("after %d failures: %v", failed, err)
 		}
-		time.Sleep(overtakenPause) // as who waits for a checkpoint's memory does
+		time.Sleep(reconcile.OvertakenPause) // as who waits for a checkpoint's memory does
 	}
 }
 
@@ -546,36 +482,47 @@ func TestConnectWhileDetaching(t *testing.T) {
 	volumes.holdDetach.Store(detach)
 	c.Close()
 	<-detach.began
-	again := make(chan *Connection, 1)
+	again := make(chan *volume.Connection, 1)
+	second := &waitingContext{Context: t.Context(), waiting: make(chan struct{})}
 	go func() {
-		c, err := a.Connect(t.Context(), "v")
+		c, err := a.Connect(second, "v")
 		if err != nil {
 			t.Error(err)
 		}
 		again <- c
 	}()
-	for come := false; !come; { // the second user asks for a pass
-		a.mu.Lock()
-		passed := a.passed
-		come = a.volumes["v"].connections == 1
-		a.mu.Unlock()
-		if !come {
-			<-passed
-		}
+	select {
+	case <-second.waiting:
+	case <-again:
+		t.Error("the second user did not wait for the next attachment")
+		close(detach.goOn)
+		return
 	}
-	a.mu.Lock()
-	ready, err := a.connected(&Connection{agent: a, id: "v"})
-	a.mu.Unlock()
-	if ready != nil || err != nil {
+	// With a canceled context, Connect checks the attachment exactly once.
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := a.Connect(canceled, "v"); !errors.Is(err, context.Canceled) {
 		t.Errorf("an attachment that ends is handed out (%v)", err)
 	}
 	volumes.holdDetach.Store(nil)
 	close(detach.goOn)
-	if c := <-again; closed(c.Done()) {
+	if c := <-again; reconcile.Closed(c.Done()) {
 		t.Error("the connection is over at once")
 	} else {
 		c.Close()
 	}
+}
+
+// waitingContext closes waiting when a caller first selects on Done.
+type waitingContext struct {
+	context.Context
+	waiting chan struct{}
+	once    sync.Once
+}
+
+func (c *waitingContext) Done() <-chan struct{} {
+	c.once.Do(func() { close(c.waiting) })
+	return c.Context.Done()
 }
 
 // A volume that is attached for upkeep only, however long that takes, is no
@@ -660,45 +607,6 @@ func TestReplicasAreMadeFromAnImage(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.untilHosts("without the image", func(h *host) bool { return len(h.images) == 0 })
-}
-
-// How far the fetching of an image is is written down now and then.
-func TestFetchIsReported(t *testing.T) {
-	w := newRecords(t)
-	if err := w.store.Images.Create(t.Context(), &argonv1.Image{
-		Meta: &argonv1.Meta{Id: "i", Name: "i"}, SizeBytes: gib, Copies: []*argonv1.ImageCopy{{ServerId: "b"}, {ServerId: "a"}},
-	}); err != nil {
-		t.Fatal(err)
-	}
-	now := noon
-	a := New(Options{ServerID: "a", Store: w.store, View: w.view, Now: func() time.Time { return now }, Log: quiet()})
-	tell := a.reportFetch(t.Context(), "i")
-	for _, step := range []struct {
-		after                        time.Duration
-		copied, checked              int64
-		recorded, checkedAsIsWritten uint64
-	}{
-		{time.Second, 1, 0, 0, 0},
-		{progressEvery, 2, 0, 2, 0},
-		{time.Second, 3, 0, 2, 0},
-		{progressEvery, 4, 3, 4, 3},
-	} {
-		now = now.Add(step.after)
-		tell(step.copied, step.checked)
-		i, err := w.store.Images.Get(t.Context(), "i")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if c := copyOn(i, "a"); c.GetCopiedBytes() != step.recorded || c.GetCheckedBytes() != step.checkedAsIsWritten {
-			t.Errorf("after %d and %d bytes the record has %v", step.copied, step.checked, c)
-		}
-	}
-	if err := a.setReady(t.Context(), "i", true); err != nil {
-		t.Fatal(err)
-	}
-	if i, err := w.store.Images.Get(t.Context(), "i"); err != nil || copyOn(i, "a").GetCopiedBytes() != 0 || copyOn(i, "b").GetReady() {
-		t.Errorf("in the end %v, %v", i, err)
-	}
 }
 
 // evacuate asks for a server to be emptied, replicas too.
@@ -821,7 +729,7 @@ func TestBadDisk(t *testing.T) {
 	if len(b.replicas["v"]) != 1 || len(b.leftovers) != 1 {
 		t.Errorf("on the disk are %v, to be deleted %v", b.replicas, b.leftovers)
 	}
-	b.leftovers = append(b.leftovers, Leftover{VolumeID: "w", ReplicaID: 1, Disk: "other"})
+	b.leftovers = append(b.leftovers, replica.Leftover{VolumeID: "w", ReplicaID: 1, Disk: "other"})
 	b.mu.Unlock()
 	b.kill() // what is to be deleted is not forgotten
 	b.start()

@@ -1,14 +1,11 @@
 package agent
 
 import (
-	"context"
-	"log/slog"
 	"testing"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
 
 // A server that stops ends its guests, and what is wanted of the machine stays:
@@ -18,7 +15,7 @@ func TestShutDown(t *testing.T) {
 	w.create(1, "a")
 	w.runs(0)
 	h := w.hosts["a"]
-	h.agent.ShutDown(t.Context())
+	h.agent.machines.ShutDown(t.Context())
 	if n := w.guests(); n != 0 {
 		t.Fatalf("%d guests run", n)
 	}
@@ -29,61 +26,6 @@ func TestShutDown(t *testing.T) {
 	h.end()
 	h.start()
 	w.until("running again", func(*catalog.State) bool { return w.guests() == 1 })
-}
-
-// A server that stops waits for machines on their way, however long nothing else
-// happens, and not for those that have nowhere to go.
-func TestAwaitMoves(t *testing.T) {
-	for _, tt := range []struct {
-		name    string
-		machine *argonv1.Machine
-		waits   bool
-	}{
-		{"on its way", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1, Migration: &argonv1.Migration{ToServerId: "b", Epoch: 2}}}, true},
-		{"shut down to start elsewhere", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1, Move: &argonv1.Move{FromServerId: "a", Epoch: 1}}}, true},
-		{"nowhere to go", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1}}, false},
-		{"elsewhere", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 1, Migration: &argonv1.Migration{ToServerId: "c", Epoch: 2}}}, false},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			ctx, cancel := context.WithCancel(context.Background())
-			store, err := catalog.Create(ctx, catalogtest.Start(t), &argonv1.Cluster{Id: "c", Name: "test"})
-			if err != nil {
-				t.Fatal(err)
-			}
-			tt.machine.Meta = &argonv1.Meta{Id: "m", Name: "m"}
-			if err := store.Machines.Create(ctx, tt.machine); err != nil {
-				t.Fatal(err)
-			}
-			view := catalog.NewView(store, slog.New(slog.DiscardHandler))
-			ended := make(chan struct{})
-			go func() {
-				defer close(ended)
-				_ = view.Run(ctx)
-			}()
-			defer func() {
-				cancel()
-				<-ended
-			}()
-			for {
-				changed := view.Changed()
-				if st := view.State(); st != nil && st.Machines.Get("m") != nil {
-					break
-				}
-				<-changed
-			}
-			// Where it waits, only the end of its time ends it.
-			waiting, stop := context.WithCancel(ctx)
-			defer stop()
-			if tt.waits {
-				waiting, stop = context.WithTimeout(ctx, 300*time.Millisecond)
-				defer stop()
-			}
-			awaitMoves(waiting, view, "a", 10*time.Millisecond)
-			if waited := waiting.Err() != nil; waited != tt.waits {
-				t.Errorf("waited to the end of its time: %v, want %v", waited, tt.waits)
-			}
-		})
-	}
 }
 
 // A stopping server without machines hands its vote over first, and reports what it cannot make safe.

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload"
@@ -52,7 +53,7 @@ func (w *world) oneRuns() {
 	for {
 		m := w.runs(0)
 		h := w.hosts[m.GetAssignment().GetServerId()]
-		if w.guests() == 1 && h.guest() != nil && h.guest().ID() == GuestID("m", m.GetAssignment().GetEpoch()) {
+		if w.guests() == 1 && h.guest() != nil && h.guest().ID() == machine.GuestID("m", m.GetAssignment().GetEpoch()) {
 			if s, _ := h.guest().Status(w.t.Context()); s.State == hypervisor.Running {
 				break
 			}

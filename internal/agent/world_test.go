@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -20,8 +18,11 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/agenttest"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/agent/replica"
+	"github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -39,11 +40,12 @@ const gib = 1 << 30
 
 // world is the whole cluster.
 type world struct {
-	t     *testing.T
-	cli   *clientv3.Client
-	store *catalog.Store
-	view  *catalog.View
-	hosts map[string]*host
+	t       *testing.T
+	catalog *agenttest.Catalog
+	cli     *clientv3.Client
+	store   *catalog.Store
+	view    *catalog.View
+	hosts   map[string]*host
 
 	mu        sync.Mutex
 	primaries map[string]*fakeAttachment       // by volume
@@ -66,25 +68,11 @@ type world struct {
 // newRecords is a cluster of which there are only the records.
 func newRecords(t *testing.T) *world {
 	t.Helper()
-	cli := catalogtest.Start(t)
-	ctx, cancel := context.WithCancel(context.Background())
-	store, err := catalog.Create(ctx, cli, &argonv1.Cluster{
-		Id: "c", Name: "test", Settings: &argonv1.Settings{ReplicaGrace: durationpb.New(time.Hour)},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	w := &world{
-		t: t, cli: cli, store: store, view: catalog.NewView(store, quiet()),
+	c := agenttest.NewCatalog(t)
+	return &world{
+		t: t, catalog: c, cli: c.Client, store: c.Store, view: c.View,
 		hosts: map[string]*host{}, primaries: map[string]*fakeAttachment{}, content: map[string]*volumetest.MemDevice{}, rolledBack: map[string]uint32{},
 	}
-	var wg sync.WaitGroup
-	wg.Go(func() { _ = w.view.Run(ctx) })
-	t.Cleanup(func() {
-		cancel()
-		wg.Wait()
-	})
-	return w
 }
 
 func newWorld(t *testing.T, servers ...string) *world {
@@ -98,7 +86,7 @@ func newWorld(t *testing.T, servers ...string) *world {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		_ = controller.Run(ctx, controller.Options{
-			ServerID: "leader", Store: w.store, Observer: observer, Tick: 50 * time.Millisecond, Log: quiet(),
+			ServerID: "leader", Store: w.store, Observer: observer, Tick: 50 * time.Millisecond, Log: agenttest.Logger(),
 		})
 	})
 	t.Cleanup(func() {
@@ -123,13 +111,6 @@ func (w *world) watched() *controller.Observer {
 	observer.Look()
 	ago = 0
 	return observer
-}
-
-func quiet() *slog.Logger {
-	if testing.Verbose() {
-		return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
-	}
-	return slog.New(slog.NewTextHandler(io.Discard, nil))
 }
 
 // join adds a server of 10 CPUs, 20 GiB of memory and 100 GiB of disk.
@@ -183,20 +164,7 @@ func (w *world) want(wanted argonv1.DesiredState) {
 // until waits for the catalog to come to be as told.
 func (w *world) until(what string, ok func(*catalog.State) bool) *catalog.State {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.t.Context(), 30*time.Second)
-	defer cancel()
-	for {
-		changed := w.view.Changed()
-		st := w.view.State()
-		if st != nil && ok(st) {
-			return st
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			w.t.Fatalf("never %s; machine: %v; volume: %v", what, st.Machines.Get("m"), st.Volumes.Get("v"))
-		}
-	}
+	return w.catalog.Until(what, ok)
 }
 
 // runs waits until the machine is seen running in an epoch that is new.
@@ -235,20 +203,7 @@ func (w *world) tells(reason string) {
 // tellsOf waits for an event, and returns its message.
 func (w *world) tellsOf(kind, name, reason string) (message string) {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.t.Context(), 30*time.Second)
-	defer cancel()
-	found := errors.New("found")
-	err := w.store.Events.Watch(ctx, 1000, catalog.EventFilter{Kind: kind, Name: name}, nil, func(e *argonv1.Event) error {
-		if e.GetReason() == reason {
-			message = e.GetMessage()
-			return found
-		}
-		return nil
-	})
-	if !errors.Is(err, found) {
-		w.t.Errorf("no event %s: %v", reason, err)
-	}
-	return message
+	return w.catalog.AwaitEvent(kind, name, reason)
 }
 
 // host is a server: what outlives its daemon, and the daemon while it runs.
@@ -265,7 +220,7 @@ type host struct {
 	used     uint64 // of 50 GiB
 	// badDisk is why the disk can't be used, leftovers what is to be deleted then.
 	badDisk   string
-	leftovers []Leftover
+	leftovers []replica.Leftover
 	// attachFails is what the next attachment fails with, attachTakes how long
 	// one takes.
 	attachFails error
@@ -296,7 +251,7 @@ func (h *host) start() {
 		}
 	}
 	h.crashed = &atomic.Bool{}
-	view := catalog.NewView(w.store, quiet())
+	view := catalog.NewView(w.store, agenttest.Logger())
 	var runs hypervisor.Hypervisor = hostHypervisor{&h.hypervisor, w}
 	if h.plain {
 		runs = fake.Plain{Hypervisor: runs}
@@ -308,7 +263,7 @@ func (h *host) start() {
 		ServerID: h.id, Store: store, View: view, Gate: &fakeGate{view: view, id: h.id},
 		Volumes: &fakeVolumes{host: h, store: store, crashed: h.crashed}, Replicas: (*fakeReplicas)(h), Space: (*fakeSpace)(h), Images: (*fakeImages)(h),
 		Ports: fakePorts{}, Networks: releases{h}, Dirs: fakeDirs{}, Seeds: fakeSeeds{}, Hypervisor: runs, Transport: fakeTransport{h}, Now: time.Now, Tick: h.tick, StartLimit: w.startLimit,
-		Passed: func(time.Duration) { h.passes.Add(1) }, Log: quiet().With("server", h.id),
+		Passed: func(time.Duration) { h.passes.Add(1) }, Log: agenttest.Logger().With("server", h.id),
 	})
 	h.stop, h.done = cancel, make(chan struct{})
 	go func() {
@@ -397,6 +352,7 @@ func (fakePorts) Open(_ context.Context, m *argonv1.Machine, _ string) ([]hyperv
 	}
 	return ports, nil
 }
+
 func (fakePorts) Close(string) {}
 
 type fakeSeeds struct{}
@@ -408,9 +364,12 @@ func (fakeSeeds) Write(_ context.Context, dir string, m *argonv1.Machine) (strin
 type fakeDirs struct{}
 
 func (fakeDirs) Make(id string) (string, error) { return "/nowhere/" + id, nil }
-func (fakeDirs) Remove(string, string)          {}
-func (fakeDirs) Kept() []string                 { return nil }
-func (fakeDirs) Forget(string)                  {}
+
+func (fakeDirs) Remove(string, string) {}
+
+func (fakeDirs) Kept() []string { return nil }
+
+func (fakeDirs) Forget(string) {}
 
 // fakeReplicas are the replicas on a host's disk.
 type fakeReplicas host
@@ -455,7 +414,7 @@ func (r *fakeReplicas) Remove(volumeID string, id uint32) error {
 
 func (r *fakeReplicas) Disk(string, uint32) string { return record.MainDisk }
 
-func (r *fakeReplicas) Leave(l Leftover) error {
+func (r *fakeReplicas) Leave(l replica.Leftover) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !slices.Contains(r.leftovers, l) {
@@ -464,19 +423,19 @@ func (r *fakeReplicas) Leave(l Leftover) error {
 	return nil
 }
 
-func (r *fakeReplicas) Leftovers() ([]Leftover, error) {
+func (r *fakeReplicas) Leftovers() ([]replica.Leftover, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.leftovers), nil
 }
 
-func (r *fakeReplicas) RemoveLeftover(l Leftover) error {
+func (r *fakeReplicas) RemoveLeftover(l replica.Leftover) error {
 	if err := r.Remove(l.VolumeID, l.ReplicaID); err != nil {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.leftovers = slices.DeleteFunc(r.leftovers, func(o Leftover) bool { return o == l })
+	r.leftovers = slices.DeleteFunc(r.leftovers, func(o replica.Leftover) bool { return o == l })
 	return nil
 }
 
@@ -618,7 +577,7 @@ type fakeVolumes struct {
 // held makes what is under way wait for the test.
 type held struct{ began, goOn chan struct{} }
 
-func (f *fakeVolumes) Attach(ctx context.Context, req AttachRequest) (Attachment, error) {
+func (f *fakeVolumes) Attach(ctx context.Context, req volume.AttachRequest) (volume.Attachment, error) {
 	w := f.host.world
 	f.host.mu.Lock()
 	fails, takes := f.host.attachFails, f.host.attachTakes
@@ -634,7 +593,7 @@ func (f *fakeVolumes) Attach(ctx context.Context, req AttachRequest) (Attachment
 	}
 	v, err := f.store.Volumes.Update(ctx, req.VolumeID, func(v *argonv1.Volume) error {
 		if v.GetEpoch() != req.Epoch {
-			return fmt.Errorf("epoch %d, not %d: %w", v.GetEpoch(), req.Epoch, ErrOvertaken)
+			return fmt.Errorf("epoch %d, not %d: %w", v.GetEpoch(), req.Epoch, reconcile.ErrOvertaken)
 		}
 		_, err := mirror.Take(v, device.Primary{ServerID: f.host.id, MachineID: req.MachineID}, time.Now())
 		return err
@@ -693,7 +652,7 @@ func (f *fakeVolumes) Instant(ctx context.Context, group string, _ int, stop fun
 }
 
 // StandBy implements Volumes.
-func (f *fakeVolumes) StandBy(_ context.Context, volumeID, _ string, _ int64) (Attachment, error) {
+func (f *fakeVolumes) StandBy(_ context.Context, volumeID, _ string, _ int64) (volume.Attachment, error) {
 	ready := make(chan struct{})
 	close(ready)
 	return &fakeStandby{id: volumeID, ready: ready, done: make(chan struct{})}, nil
@@ -709,13 +668,20 @@ type fakeStandby struct {
 func (s *fakeStandby) Disk() hypervisor.Disk {
 	return hypervisor.Disk{Socket: "/nowhere/" + s.id, Export: s.id}
 }
-func (s *fakeStandby) Ready() <-chan struct{}        { return s.ready }
-func (s *fakeStandby) Done() <-chan struct{}         { return s.done }
-func (s *fakeStandby) Err() error                    { return nil }
-func (s *fakeStandby) Device() device.Device         { return nil }
+
+func (s *fakeStandby) Ready() <-chan struct{} { return s.ready }
+
+func (s *fakeStandby) Done() <-chan struct{} { return s.done }
+
+func (s *fakeStandby) Err() error { return nil }
+
+func (s *fakeStandby) Device() device.Device { return nil }
+
 func (s *fakeStandby) Status() *argonv1.VolumeStatus { return &argonv1.VolumeStatus{} }
-func (s *fakeStandby) Abandon()                      { s.once.Do(func() { close(s.done) }) }
-func (s *fakeStandby) Detach(context.Context) error  { s.Abandon(); return nil }
+
+func (s *fakeStandby) Abandon() { s.once.Do(func() { close(s.done) }) }
+
+func (s *fakeStandby) Detach(context.Context) error { s.Abandon(); return nil }
 
 // fakeTransport leads to the guests of the other hosts.
 type fakeTransport struct{ host *host }
@@ -763,9 +729,12 @@ type fakeAttachment struct {
 func (a *fakeAttachment) Disk() hypervisor.Disk {
 	return hypervisor.Disk{Socket: "/nowhere/" + a.id + ".nbd", Export: a.id}
 }
-func (a *fakeAttachment) Device() device.Device  { return nil }
+
+func (a *fakeAttachment) Device() device.Device { return nil }
+
 func (a *fakeAttachment) Ready() <-chan struct{} { return a.ready }
-func (a *fakeAttachment) Done() <-chan struct{}  { return a.done }
+
+func (a *fakeAttachment) Done() <-chan struct{} { return a.done }
 
 func (a *fakeAttachment) Err() error {
 	a.mu.Lock()
@@ -879,9 +848,7 @@ func (w *world) untilHosts(what string, ok func(*host) bool) {
 	defer cancel()
 	for _, h := range w.hosts {
 		for {
-			h.agent.mu.Lock()
-			passed := h.agent.passed
-			h.agent.mu.Unlock()
+			passed := h.agent.jobs.Passed()
 			h.mu.Lock()
 			done := ok(h)
 			h.mu.Unlock()

@@ -16,7 +16,7 @@ import (
 // This file: what this server does for addresses outside that lead to its machines, beside what
 // it does for networks.
 
-// Release implements agent.Networks.
+// Release implements agent/machine.Networks.
 func (n *networks) Release(m *argonv1.Machine) error {
 	id := m.GetMeta().GetId()
 	n.mu.Lock()

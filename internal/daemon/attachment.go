@@ -8,8 +8,8 @@ import (
 	"net"
 	"sync"
 
-	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
+	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
@@ -17,7 +17,7 @@ import (
 )
 
 // attachment is a volume that this server holds, with the socket that it is
-// served on. See agent.Attachment.
+// served on. See agentvolume.Attachment.
 type attachment struct {
 	volume.Attachment
 	disk hypervisor.Disk
@@ -66,24 +66,24 @@ func serial(volumeID string) string {
 	return volumeID[max(0, len(volumeID)-most):]
 }
 
-// Disk implements agent.Attachment.
+// Disk implements agentvolume.Attachment.
 func (a *attachment) Disk() hypervisor.Disk { return a.disk }
 
-// Device implements agent.Attachment.
+// Device implements agentvolume.Attachment.
 func (a *attachment) Device() volume.Device { return a.Attachment }
 
-// Err implements agent.Attachment.
+// Err implements agentvolume.Attachment.
 func (a *attachment) Err() error { return startAfresh(a.Attachment.Err()) }
 
 // startAfresh tells the agent when a guest must not go on.
 func startAfresh(err error) error {
 	if errors.Is(err, mirror.ErrRestarted) {
-		return fmt.Errorf("%w: %w", agent.ErrStartAfresh, err)
+		return fmt.Errorf("%w: %w", agentvolume.ErrStartAfresh, err)
 	}
 	return err
 }
 
-// Detach implements agent.Attachment: first no more requests come in, then
+// Detach implements agentvolume.Attachment: first no more requests come in, then
 // those under way end, then the clients have their answers.
 func (a *attachment) Detach(ctx context.Context) error {
 	a.stopNBD()
@@ -92,7 +92,7 @@ func (a *attachment) Detach(ctx context.Context) error {
 	return err
 }
 
-// Abandon implements agent.Attachment.
+// Abandon implements agentvolume.Attachment.
 func (a *attachment) Abandon() {
 	a.stopNBD()
 	a.Attachment.Abandon()

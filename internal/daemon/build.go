@@ -20,7 +20,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
+	"github.com/argon-cluster/argon/internal/agent/serverstatus"
 	"github.com/argon-cluster/argon/internal/agent/transport"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/app/container"
@@ -216,8 +218,8 @@ func (s *server) workloads(m *memberParts) *workloads {
 }
 
 // newReport makes what keeps this server's record true.
-func (s *server) newReport(m *memberParts) *agent.ServerReport {
-	return &agent.ServerReport{
+func (s *server) newReport(m *memberParts) *serverstatus.Reporter {
+	return &serverstatus.Reporter{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Events: m.events,
 		Observe: func() (*argonv1.Server, error) {
 			capacity, used, err := s.resources.Measure()
@@ -370,7 +372,7 @@ func (c consoles) Kept(machineID string) ([]byte, error) {
 
 func (c consoles) Open(ctx context.Context, machineID string) (io.ReadWriteCloser, error) {
 	g, err := c.agent.Guest(machineID)
-	if errors.Is(err, agent.ErrNotHere) {
+	if errors.Is(err, machine.ErrNotHere) {
 		return nil, fs.ErrNotExist
 	}
 	if err != nil {

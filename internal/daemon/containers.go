@@ -16,6 +16,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/container/helpers"
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
@@ -62,7 +63,7 @@ func engineOf(p paths, runner proc.Runner) (*container.Engine, error) {
 		return nil, err
 	}
 	return container.New(container.Options{
-		Runner: runner, Shim: keeper, Setup: maker, Dir: func(id string) string { return p.container(agent.MachineOf(id)) },
+		Runner: runner, Shim: keeper, Setup: maker, Dir: func(id string) string { return p.container(machine.MachineOf(id)) },
 	}), nil
 }
 
@@ -78,10 +79,10 @@ func (s *server) newContainers(m *memberParts) (hypervisor.Hypervisor, *containe
 			return unpacked(ctx, s.paths, m.images, m.settings(), id)
 		},
 		Serve: func(ctx context.Context, guestID string) (containerdriver.Service, error) {
-			return m.serveCopy(ctx, s.paths.machine(guestID), agent.MachineOf(guestID))
+			return m.serveCopy(ctx, s.paths.machine(guestID), machine.MachineOf(guestID))
 		},
 		Secrets: func(ctx context.Context, guestID string, to *container.Spec) error {
-			secrets, err := m.secretsOf(ctx, m.view.State().Machines.Get(agent.MachineOf(guestID)))
+			secrets, err := m.secretsOf(ctx, m.view.State().Machines.Get(machine.MachineOf(guestID)))
 			to.Files, to.Env = append(to.Files, secrets.files...), append(to.Env, secrets.variables...)
 			return err
 		},
@@ -207,7 +208,7 @@ func (c copies) ReadLog(ctx context.Context, copyID string, q logfile.Query, sen
 
 func (c copies) Exec(ctx context.Context, copyID string, o container.ExecOptions) (container.Exit, error) {
 	g, err := c.agent.Guest(copyID)
-	if errors.Is(err, agent.ErrNotHere) {
+	if errors.Is(err, machine.ErrNotHere) {
 		return container.Exit{}, fs.ErrNotExist
 	}
 	if err != nil {

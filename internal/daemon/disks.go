@@ -89,7 +89,7 @@ func (d *disks) Add(ctx context.Context, path, class string, recorded []*argonv1
 	return d.host.Add(ctx, path, class, recorded, d.openOrLose)
 }
 
-// Disks implements agent.Space.
+// Disks implements agent/replica.Space.
 func (d *disks) Disks() (list []*argonv1.Disk) {
 	for _, disk := range d.host.All() {
 		list = append(list, disk.State())
@@ -97,7 +97,7 @@ func (d *disks) Disks() (list []*argonv1.Disk) {
 	return list
 }
 
-// GiveUp implements agent.Space.
+// GiveUp implements agent/replica.Space.
 func (d *disks) GiveUp(name string) error {
 	return d.host.GiveUp(name, func() {
 		if store := d.replicas.Drop(name); store != nil {

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 
 	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -16,7 +17,7 @@ type guests struct{ agent *agent.Agent }
 // find finds a machine's guest, as far as it can what T says.
 func find[T any](g guests, machineID string) (can T, err error) {
 	guest, err := g.agent.Guest(machineID)
-	if errors.Is(err, agent.ErrNotHere) {
+	if errors.Is(err, machine.ErrNotHere) {
 		return can, fs.ErrNotExist
 	}
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/host/cgroup/loopback"
@@ -54,7 +54,7 @@ func RunUnderGuard(ctx context.Context, o Options, qemuBinary string) error {
 	}
 	copies, machines := proc.Split(g, ofCopies)
 	runs := qemu.New(qemu.Options{
-		Binary: qemuBinary, Runner: o.users.Runner(machines, agent.MachineOf), Dir: p.machine, Credential: o.users.Credential(),
+		Binary: qemuBinary, Runner: o.users.Runner(machines, machine.MachineOf), Dir: p.machine, Credential: o.users.Credential(),
 		SpoolDir: p.spool(), TPM: []string{"/proc/self/exe", "tpm"}, NoWayOut: o.ClosedNetwork != "", Log: o.Log,
 	})
 	defer runs.Close()

@@ -18,13 +18,13 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// seeds makes the disks for guests' first boot; see agent.Seeds.
+// seeds makes the disks for guests' first boot; see agent/machine.Seeds.
 type seeds struct {
 	// secrets are those that a machine's program finds.
 	secrets func(context.Context, *argonv1.Machine) (found, error)
 }
 
-// Write implements agent.Seeds.
+// Write implements agent/machine.Seeds.
 func (s seeds) Write(ctx context.Context, dir string, m *argonv1.Machine) (string, error) {
 	if m.GetSpec().GetContainer() != nil {
 		secrets, err := s.secrets(ctx, m)
@@ -53,22 +53,22 @@ type imageCopies struct {
 	log      *slog.Logger
 }
 
-// List implements agent.Images.
+// List implements agent/image.Storage.
 func (c imageCopies) List(context.Context) ([]string, error) { return c.store.List() }
 
-// Has implements agent.Images.
+// Has implements agent/image.Storage.
 func (c imageCopies) Has(_ context.Context, imageID string) (bool, error) {
 	return c.store.Has(imageID)
 }
 
-// Remove implements agent.Images. What replicas here still read stays.
+// Remove implements agent/image.Storage. What replicas here still read stays.
 func (c imageCopies) Remove(_ context.Context, imageID string) error {
 	return c.replicas.RemoveImage(imageID, func() error {
 		return errors.Join(c.store.Remove(imageID), os.RemoveAll(c.paths.app(imageID)))
 	})
 }
 
-// Fetch implements agent.Images: the first server that has the image whole is
+// Fetch implements agent/image.Storage: the first server that has the image whole is
 // enough.
 func (c imageCopies) Fetch(ctx context.Context, i *argonv1.Image, from []*argonv1.Server, progress func(copied, checked int64)) error {
 	err := errors.New("no server that has it is alive")

@@ -27,7 +27,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/wireguard"
 )
 
-// networks are this server's part of the networks of machines; see agent.Networks.
+// networks are this server's part of the networks of machines; see agent/machine.Networks.
 type networks struct {
 	serverID  string
 	view      *catalog.View
@@ -237,7 +237,7 @@ func (n *networks) answer(list []layout.Network) error {
 	return errors.Join(failed...)
 }
 
-// Plug implements agent.Networks.
+// Plug implements agent/machine.Networks.
 func (n *networks) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {
 	if record.IsContainer(m) {
 		is, err := n.plugCopy(m, i)

@@ -87,7 +87,7 @@ func (p paths) lock() (*os.File, error) {
 	return f, nil
 }
 
-// guestDirs keeps the directories of guests; see agent.Dirs.
+// guestDirs keeps the directories of guests; see agent/machine.Dirs.
 type guestDirs struct{ paths }
 
 func (d guestDirs) Make(guestID string) (string, error) {
@@ -116,7 +116,7 @@ func (d guestDirs) Remove(guestID, machineID string) {
 	_ = os.RemoveAll(dir)
 }
 
-// Kept implements agent.Dirs.
+// Kept implements agent/machine.Dirs.
 func (d guestDirs) Kept() []string {
 	var ids []string
 	for _, dir := range []string{d.consoles(), filepath.Dir(d.container("x"))} {
@@ -130,7 +130,7 @@ func (d guestDirs) Kept() []string {
 	return ids
 }
 
-// Forget implements agent.Dirs.
+// Forget implements agent/machine.Dirs.
 func (d guestDirs) Forget(machineID string) {
 	_ = os.Remove(d.console(machineID))
 	_ = os.RemoveAll(d.container(machineID))

@@ -12,7 +12,7 @@ import (
 	"syscall"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/agent"
+	agentreplica "github.com/argon-cluster/argon/internal/agent/replica"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/rpc"
@@ -40,12 +40,12 @@ type replicas struct {
 	leftovers string
 }
 
-// Disk implements agent.Replicas. Local volumes are all on the main one.
+// Disk implements agentreplica.Storage. Local volumes are all on the main one.
 func (r replicas) Disk(volumeID string, replicaID uint32) string {
 	return cmp.Or(r.disks.Of(volumeID, replicaID), record.MainDisk)
 }
 
-func (r replicas) note(l agent.Leftover) string {
+func (r replicas) note(l agentreplica.Leftover) string {
 	name := fmt.Sprintf("%s.%d", l.VolumeID, l.ReplicaID)
 	if l.Disk != record.MainDisk {
 		name += "." + l.Disk
@@ -53,16 +53,16 @@ func (r replicas) note(l agent.Leftover) string {
 	return filepath.Join(r.leftovers, name)
 }
 
-// Leave implements agent.Replicas.
-func (r replicas) Leave(l agent.Leftover) error {
+// Leave implements agentreplica.Storage.
+func (r replicas) Leave(l agentreplica.Leftover) error {
 	if err := os.WriteFile(r.note(l), nil, 0o600); err != nil {
 		return fmt.Errorf("noting a replica that is to be deleted: %w", err)
 	}
 	return nil
 }
 
-// Leftovers implements agent.Replicas.
-func (r replicas) Leftovers() (list []agent.Leftover, err error) {
+// Leftovers implements agentreplica.Storage.
+func (r replicas) Leftovers() (list []agentreplica.Leftover, err error) {
 	entries, err := os.ReadDir(r.leftovers)
 	if err != nil {
 		return nil, fmt.Errorf("looking for replicas that are to be deleted: %w", err)
@@ -71,14 +71,14 @@ func (r replicas) Leftovers() (list []agent.Leftover, err error) {
 		volumeID, rest, _ := strings.Cut(e.Name(), ".")
 		number, disk, _ := strings.Cut(rest, ".")
 		if id, err := strconv.ParseUint(number, 10, 32); err == nil {
-			list = append(list, agent.Leftover{VolumeID: volumeID, ReplicaID: uint32(id), Disk: cmp.Or(disk, record.MainDisk)})
+			list = append(list, agentreplica.Leftover{VolumeID: volumeID, ReplicaID: uint32(id), Disk: cmp.Or(disk, record.MainDisk)})
 		}
 	}
 	return list, nil
 }
 
-// RemoveLeftover implements agent.Replicas.
-func (r replicas) RemoveLeftover(l agent.Leftover) error {
+// RemoveLeftover implements agentreplica.Storage.
+func (r replicas) RemoveLeftover(l agentreplica.Leftover) error {
 	if err := r.Remove(l.VolumeID, l.ReplicaID); err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ func (v snapshotView) Changed(since uint64, off, n, grain int64, bits []byte) er
 	return v.View.Changed(since, off, n, grain, bits)
 }
 
-// space measures this server's disk; see agent.Space.
+// space measures this server's disk; see agentreplica.Space.
 type space struct {
 	*disks
 	store  volume.Store
@@ -123,7 +123,7 @@ type space struct {
 	work   *workloads
 }
 
-// Measure implements agent.Space.
+// Measure implements agentreplica.Space.
 func (s space) Measure() (*argonv1.Usage, error) {
 	u := &argonv1.Usage{ReserveBytes: host.KeepFree, Disks: s.host.Measure()}
 	list := s.store.List()

@@ -5,8 +5,8 @@ import (
 	"sync"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
+	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/nbd"
@@ -14,7 +14,7 @@ import (
 )
 
 // standbyAttachment is a volume's socket before the volume is attached here. See
-// agent.Volumes.
+// agentvolume.Driver.
 type standbyAttachment struct {
 	disk    hypervisor.Disk
 	device  *standby.Device
@@ -27,8 +27,8 @@ type standbyAttachment struct {
 	once    sync.Once
 }
 
-// StandBy implements agent.Volumes.
-func (v *volumes) StandBy(ctx context.Context, volumeID, machineID string, size int64) (agent.Attachment, error) {
+// StandBy implements agentvolume.Driver.
+func (v *volumes) StandBy(ctx context.Context, volumeID, machineID string, size int64) (agentvolume.Attachment, error) {
 	path := v.paths.nbd(volumeID)
 	ln, err := v.sockets.listen(ctx, path, machineID)
 	if err != nil {
@@ -63,28 +63,28 @@ func (s *standbyAttachment) become(m volume.Attachment) *attachment {
 	})
 }
 
-// Disk implements agent.Attachment.
+// Disk implements agentvolume.Attachment.
 func (s *standbyAttachment) Disk() hypervisor.Disk { return s.disk }
 
-// Device implements agent.Attachment.
+// Device implements agentvolume.Attachment.
 func (s *standbyAttachment) Device() volume.Device { return s.device }
 
-// Ready implements agent.Attachment.
+// Ready implements agentvolume.Attachment.
 func (s *standbyAttachment) Ready() <-chan struct{} { return s.ready }
 
-// Done implements agent.Attachment.
+// Done implements agentvolume.Attachment.
 func (s *standbyAttachment) Done() <-chan struct{} { return s.done }
 
-// Err implements agent.Attachment.
+// Err implements agentvolume.Attachment.
 func (s *standbyAttachment) Err() error { return nil }
 
-// Detach implements agent.Attachment: what waits is for nobody any more.
+// Detach implements agentvolume.Attachment: what waits is for nobody any more.
 func (s *standbyAttachment) Detach(context.Context) error {
 	s.Abandon()
 	return nil
 }
 
-// Abandon implements agent.Attachment.
+// Abandon implements agentvolume.Attachment.
 func (s *standbyAttachment) Abandon() {
 	s.once.Do(func() {
 		s.stopNBD()
@@ -96,7 +96,7 @@ func (s *standbyAttachment) Abandon() {
 	})
 }
 
-// Status implements agent.Attachment.
+// Status implements agentvolume.Attachment.
 func (s *standbyAttachment) Status() *argonv1.VolumeStatus {
 	return &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
 }

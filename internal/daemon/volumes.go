@@ -11,6 +11,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -35,11 +37,11 @@ type volumes struct {
 	log    *slog.Logger
 }
 
-// Attach implements agent.Volumes.
-func (v *volumes) Attach(ctx context.Context, req agent.AttachRequest) (agent.Attachment, error) {
+// Attach implements agentvolume.Driver.
+func (v *volumes) Attach(ctx context.Context, req agentvolume.AttachRequest) (agentvolume.Attachment, error) {
 	m, err := v.stores.Attach(ctx, req.AttachRequest)
 	if errors.Is(err, volume.ErrDeposed) {
-		return nil, fmt.Errorf("%w: %w", agent.ErrOvertaken, err)
+		return nil, fmt.Errorf("%w: %w", reconcile.ErrOvertaken, err)
 	}
 	if err != nil {
 		return nil, err
@@ -56,7 +58,7 @@ func (v *volumes) Attach(ctx context.Context, req agent.AttachRequest) (agent.At
 }
 
 // serve serves an attachment on the volume's socket.
-func (v *volumes) serve(ctx context.Context, m volume.Attachment, req agent.AttachRequest) (*attachment, error) {
+func (v *volumes) serve(ctx context.Context, m volume.Attachment, req agentvolume.AttachRequest) (*attachment, error) {
 	path := v.paths.nbd(req.VolumeID)
 	ln, err := v.sockets.listen(ctx, path, req.MachineID)
 	if err != nil {
@@ -84,7 +86,7 @@ func (v *volumes) forget(ctx context.Context, path string, shown *metrics.Volume
 	}
 }
 
-// Instant implements agent.Volumes.
+// Instant implements agentvolume.Driver.
 func (v *volumes) Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
 	return v.meeting.Instant(ctx, group, volumes, stop)
 }
@@ -131,7 +133,7 @@ func (v *volumes) Connect(ctx context.Context, volumeID string) (rpc.Connection,
 	return connection{c}, nil
 }
 
-type connection struct{ *agent.Connection }
+type connection struct{ *agentvolume.Connection }
 
 // URI implements rpc.Connection; see the NBD project's doc/uri.md.
 func (c connection) URI() string { return nbdURI(c.Disk()) }

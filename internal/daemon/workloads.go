@@ -8,7 +8,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host"
@@ -41,7 +41,7 @@ func (w *workloads) measure() ([]*argonv1.WorkloadUsage, error) {
 	}
 	pids := map[string]int{}
 	for _, r := range running {
-		pids[agent.MachineOf(strings.TrimPrefix(r.ID, ofCopies))] = r.PID
+		pids[machine.MachineOf(strings.TrimPrefix(r.ID, ofCopies))] = r.PID
 	}
 	used, err := cgroup.Used(pids)
 	if err != nil {

@@ -10,6 +10,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/machine"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/lease"
 	"github.com/argon-cluster/argon/internal/control/whatif"
@@ -64,7 +67,7 @@ func (h *host) start(ctx context.Context) func(time.Duration) {
 func (h *host) informed() bool { return h.view.State() != nil }
 
 func (h *host) has(machineID string) bool {
-	return slices.ContainsFunc(h.guests.Guests(), func(g *fake.Guest) bool { return agent.MachineOf(g.ID()) == machineID })
+	return slices.ContainsFunc(h.guests.Guests(), func(g *fake.Guest) bool { return machine.MachineOf(g.ID()) == machineID })
 }
 
 func (h *host) endGuests() { h.guests.KillAll() }
@@ -86,15 +89,15 @@ func (h watched) Start(ctx context.Context, spec hypervisor.Spec) (hypervisor.Gu
 	if !h.on.mayRun() {
 		return nil, errors.New("the server's lease has ended")
 	}
-	h.on.w.guests.begin(h.on, agent.MachineOf(spec.ID))
+	h.on.w.guests.begin(h.on, machine.MachineOf(spec.ID))
 	return h.Hypervisor.Start(ctx, spec)
 }
 
-// Attach implements agent.Volumes.
-func (h *host) Attach(ctx context.Context, req agent.AttachRequest) (agent.Attachment, error) {
+// Attach implements agentvolume.Driver.
+func (h *host) Attach(ctx context.Context, req agentvolume.AttachRequest) (agentvolume.Attachment, error) {
 	v, err := h.store.Volumes.Update(ctx, req.VolumeID, func(v *argonv1.Volume) error {
 		if v.GetEpoch() != req.Epoch {
-			return agent.ErrOvertaken
+			return reconcile.ErrOvertaken
 		}
 		_, err := mirror.Take(v, volume.Primary{ServerID: h.id, MachineID: req.MachineID}, h.w.Now())
 		return err
@@ -112,13 +115,13 @@ func (h *host) Attach(ctx context.Context, req agent.AttachRequest) (agent.Attac
 	return a, nil
 }
 
-// Instant implements agent.Volumes.
+// Instant implements agentvolume.Driver.
 func (*host) Instant(context.Context, string, int, func(context.Context) error) error {
 	return errors.ErrUnsupported
 }
 
-// StandBy implements agent.Volumes.
-func (*host) StandBy(context.Context, string, string, int64) (agent.Attachment, error) {
+// StandBy implements agentvolume.Driver.
+func (*host) StandBy(context.Context, string, string, int64) (agentvolume.Attachment, error) {
 	return nil, errors.ErrUnsupported
 }
 
@@ -149,7 +152,7 @@ func (h *host) hold(ctx context.Context, view *catalog.View) {
 	}
 }
 
-// attachment implements agent.Attachment.
+// attachment implements agentvolume.Attachment.
 type attachment struct {
 	on    *server
 	id    string

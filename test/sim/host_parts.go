@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/replica"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -16,7 +16,7 @@ import (
 
 // This file has the parts of a host that no other server sees.
 
-// replicas implements agent.Replicas. Nothing is in them, and their disk never fails.
+// replicas implements replica.Storage. Nothing is in them, and their disk never fails.
 type replicas struct {
 	mu sync.Mutex
 	of map[string][]uint32 // by volume
@@ -47,9 +47,9 @@ func (r *replicas) Remove(volumeID string, replicaID uint32) error {
 }
 
 func (*replicas) Disk(string, uint32) string                            { return record.MainDisk }
-func (*replicas) Leave(agent.Leftover) error                            { return errors.ErrUnsupported }
-func (*replicas) Leftovers() ([]agent.Leftover, error)                  { return nil, nil }
-func (*replicas) RemoveLeftover(agent.Leftover) error                   { return nil }
+func (*replicas) Leave(replica.Leftover) error                          { return errors.ErrUnsupported }
+func (*replicas) Leftovers() ([]replica.Leftover, error)                { return nil, nil }
+func (*replicas) RemoveLeftover(replica.Leftover) error                 { return nil }
 func (*replicas) Inside(string, uint32) (volume.Inside, error)          { return volume.Inside{}, nil }
 func (*replicas) Forget(string, uint32, uint32) error                   { return nil }
 func (*replicas) Compact(context.Context, string, uint32) (bool, error) { return false, nil }
@@ -78,7 +78,7 @@ func (bare) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Ne
 	return hypervisor.Network{MAC: i.GetMac()}, nil
 }
 
-// noImages implements agent.Images.
+// noImages implements agent/image.Storage.
 type noImages struct{}
 
 func (noImages) List(context.Context) ([]string, error)    { return nil, nil }
@@ -89,7 +89,7 @@ func (noImages) Fetch(context.Context, *argonv1.Image, []*argonv1.Server, func(i
 	return errors.ErrUnsupported
 }
 
-// noWay implements agent.Transport: machines of a world don't migrate.
+// noWay implements agent/machine.Transport: machines of a world don't migrate.
 type noWay struct{}
 
 func (noWay) Open(context.Context, string, string) (net.Conn, error) {

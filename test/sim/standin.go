@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -115,7 +115,7 @@ func (s *standIn) pause(ctx context.Context, j job, err error) {
 	s.w.opts.Log.Debug("a server's job is tried again", "server", s.id, "job", j.id, "err", err)
 	pause := retryAfter
 	if catalog.Unavailable(err) {
-		pause = agent.Pause(int(s.unanswered.Add(1)))
+		pause = reconcile.Pause(int(s.unanswered.Add(1)))
 	}
 	_ = backoff.Sleep(ctx, pause)
 }

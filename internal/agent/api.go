@@ -1,0 +1,52 @@
+package agent
+
+import (
+	"context"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/agent/volume"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// Load is what an agent has to do at one instant.
+type Load struct {
+	// Running are the steps under way, Waiting those that failed and are tried again
+	// after a pause.
+	Running, Waiting int
+	// Guests are those that run here, or did a moment ago.
+	Guests int
+	// Machines are the ids of those that this server is to run, or still does.
+	Machines []string
+}
+
+// Load returns the current load.
+func (a *Agent) Load() Load {
+	var l Load
+	l.Machines, l.Guests = a.machines.Load()
+	l.Running, l.Waiting = a.jobs.Count()
+	return l
+}
+
+// Guest returns a machine's guest on this server, or machine.ErrNotHere.
+func (a *Agent) Guest(machineID string) (hypervisor.Guest, error) { return a.machines.Guest(machineID) }
+
+// Awaits returns nil if a guest on this server expects a live migration from the given server.
+func (a *Agent) Awaits(ctx context.Context, fromServerID, guestID string) error {
+	return a.machines.Awaits(ctx, fromServerID, guestID)
+}
+
+// Connect attaches a volume on this server for a user. See volume.Reconciler.Connect.
+func (a *Agent) Connect(ctx context.Context, volumeID string) (*volume.Connection, error) {
+	return a.volumes.Connect(ctx, volumeID)
+}
+
+// ReplicaFound records that a replica exists on this server, for example on a newly added disk.
+func (a *Agent) ReplicaFound(volumeID string, replicaID uint32) {
+	a.replicas.ReplicaFound(volumeID, replicaID)
+}
+
+// Leave prepares a graceful stop of the server. See shutdown.Coordinator.Leave.
+func (a *Agent) Leave(ctx context.Context, timeout time.Duration) { a.shutdown.Leave(ctx, timeout) }
+
+// Arrive lifts the drain that Leave set before the last stop.
+func (a *Agent) Arrive(ctx context.Context) error { return a.shutdown.Arrive(ctx) }

@@ -1,0 +1,250 @@
+package image
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// imageStep is what to do next with an image's copy on this server.
+type imageStep uint8
+
+const (
+	asIs imageStep = iota
+	fetch
+	// fetchToRun gets a copy that no record has: see imageUse.
+	fetchToRun
+	// confirm records that the copy is here.
+	confirm
+	// recheck looks again for a copy that should be here: it was imported
+	// just now, or is lost.
+	recheck
+	// keepImage has a copy recorded again that was written off while this
+	// server was away.
+	keepImage
+	deleteImage
+)
+
+func (s imageStep) String() string {
+	return [...]string{"leave", "fetch", "fetch to run", "confirm", "recheck", "keep", "delete"}[s]
+}
+
+// imageUse is what this server needs an image for.
+type imageUse struct {
+	// read: a replica here reads from it. The image's record has that copy.
+	read bool
+	// run: copies of programs here run it, or did last and may again. Such a copy is the
+	// server's own business. A program may be everywhere, and thousands of servers can't
+	// all write to one record.
+	run bool
+}
+
+// nextForImage names the next step. image is nil when its record is gone: an
+// image, unlike a replica, can be deleted then, unless it is in use here.
+func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, use imageUse) imageStep {
+	c := copyOn(image, serverID)
+	switch {
+	case c == nil && here && use.read && image != nil:
+		return keepImage
+	case c == nil && here && (use.read || use.run):
+		return asIs
+	case c == nil && here:
+		return deleteImage
+	case c == nil && use.run && hasSource:
+		return fetchToRun
+	case c == nil:
+		return asIs
+	case here && !c.GetReady():
+		return confirm
+	case !here && c.GetReady():
+		return recheck
+	case !here && hasSource:
+		return fetch
+	}
+	return asIs
+}
+
+// imagesToRun are those that programs' copies here run, or did last.
+func imagesToRun(st *catalog.State, serverID string) map[string]bool {
+	ids := map[string]bool{}
+	for _, machines := range []iter.Seq[*argonv1.Machine]{st.MachinesOn(serverID), st.MachinesLastOn(serverID)} {
+		for m := range machines {
+			if id := m.GetSpec().GetContainer().GetImageId(); id != "" {
+				ids[id] = true
+			}
+		}
+	}
+	return ids
+}
+
+// copyOn is a server's copy of an image; nil if it has none.
+func copyOn(image *argonv1.Image, serverID string) *argonv1.ImageCopy {
+	for _, c := range image.GetCopies() {
+		if c.GetServerId() == serverID {
+			return c
+		}
+	}
+	return nil
+}
+
+// Plan adds the next job for each image that this server has or needs.
+func (p *Pass) Plan() {
+	rc := p.rc
+	toRun := imagesToRun(p.plan.State, rc.ServerID)
+	ids := maps.Clone(toRun)
+	for i := range p.plan.State.ImagesOn(rc.ServerID) {
+		ids[i.GetMeta().GetId()] = true
+	}
+	for id := range rc.images {
+		ids[id] = true
+	}
+	for id := range ids {
+		image := p.plan.State.Images.Get(id)
+		from := p.imageSources(image)
+		use := imageUse{read: placement.ImageRead(p.plan.State, id, rc.ServerID), run: toRun[id]}
+		step := nextForImage(image, rc.ServerID, rc.images[id], len(from) > 0, use)
+		j := reconcile.Job{Step: step.String()}
+		switch step {
+		case asIs:
+			continue
+		case fetch:
+			j.Waits, j.Run = true, func(ctx context.Context) error { return rc.fetch(ctx, image, from) }
+		case fetchToRun:
+			j.Waits, j.Run = true, func(ctx context.Context) error { return rc.fetchToRun(ctx, image, from) }
+		case confirm:
+			j.Run = func(ctx context.Context) error { return rc.setReady(ctx, id, true) }
+		case recheck:
+			j.Run = func(ctx context.Context) error { return rc.recheckImage(ctx, id) }
+		case keepImage:
+			j.Run = func(ctx context.Context) error { return rc.Request(ctx, id) }
+		case deleteImage:
+			j.Run = func(ctx context.Context) error { return rc.deleteImage(ctx, id) }
+		}
+		p.plan.Add("image/"+id, j)
+	}
+}
+
+// imageSources lists the other servers that live and have the image.
+func (p *Pass) imageSources(image *argonv1.Image) []*argonv1.Server {
+	var from []*argonv1.Server
+	for _, c := range image.GetCopies() {
+		s := p.plan.State.Servers.Get(c.GetServerId())
+		if c.GetReady() && s != nil && c.GetServerId() != p.rc.ServerID && placement.Alive(p.plan.State, c.GetServerId()) {
+			from = append(from, s)
+		}
+	}
+	return from
+}
+
+func (rc *Reconciler) fetch(ctx context.Context, image *argonv1.Image, from []*argonv1.Server) error {
+	id := image.GetMeta().GetId()
+	if err := rc.storage.Fetch(ctx, image, from, rc.reportFetch(ctx, id)); err != nil {
+		return fmt.Errorf("fetch the image: %w", err)
+	}
+	rc.mu.Lock()
+	rc.images[id] = true
+	rc.mu.Unlock()
+	return rc.setReady(ctx, id, true)
+}
+
+func (rc *Reconciler) fetchToRun(ctx context.Context, image *argonv1.Image, from []*argonv1.Server) error {
+	if err := rc.storage.Fetch(ctx, image, from, func(int64, int64) {}); err != nil {
+		return fmt.Errorf("fetch the image: %w", err)
+	}
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	rc.images[image.GetMeta().GetId()] = true
+	return nil
+}
+
+// reportFetch writes down how far the fetching of an image is, when it is told, and
+// not all the time: who waits for a machine that is made of it can see that it goes
+// on.
+func (rc *Reconciler) reportFetch(ctx context.Context, id string) func(copied, checked int64) {
+	last := rc.Now()
+	return func(copied, checked int64) {
+		if rc.Now().Sub(last) < reconcile.ProgressInterval {
+			return
+		}
+		last = rc.Now()
+		_, err := rc.Store.Images.Update(ctx, id, func(i *argonv1.Image) error {
+			c := copyOn(i, rc.ServerID)
+			if c == nil || c.GetReady() {
+				return reconcile.ErrOvertaken
+			}
+			c.CopiedBytes, c.CheckedBytes = uint64(copied), uint64(checked)
+			return nil
+		})
+		if err != nil && ctx.Err() == nil {
+			rc.Log.Debug("how far the fetching of an image is was not recorded", "image", id, "err", err)
+		}
+	}
+}
+
+func (rc *Reconciler) setReady(ctx context.Context, id string, ready bool) error {
+	_, err := rc.Store.Images.Update(ctx, id, func(i *argonv1.Image) error {
+		c := copyOn(i, rc.ServerID)
+		if c == nil || c.GetReady() == ready {
+			return reconcile.ErrOvertaken
+		}
+		c.Ready, c.CopiedBytes, c.CheckedBytes = ready, 0, 0
+		return nil
+	})
+	if errors.Is(err, catalog.ErrNotFound) {
+		return reconcile.ErrOvertaken
+	}
+	if err != nil {
+		return fmt.Errorf("record whether the image is here: %w", err)
+	}
+	return nil
+}
+
+func (rc *Reconciler) recheckImage(ctx context.Context, id string) error {
+	here, err := rc.storage.Has(ctx, id)
+	if err != nil {
+		return fmt.Errorf("look for the image: %w", err)
+	}
+	if !here {
+		return rc.setReady(ctx, id, false)
+	}
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	rc.images[id] = true
+	return nil
+}
+
+func (rc *Reconciler) deleteImage(ctx context.Context, id string) error {
+	if err := rc.storage.Remove(ctx, id); err != nil {
+		return fmt.Errorf("delete the image: %w", err)
+	}
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	delete(rc.images, id)
+	return nil
+}
+
+// Request records that this server needs an image; fetching it is the
+// image's own step.
+func (rc *Reconciler) Request(ctx context.Context, imageID string) error {
+	_, err := rc.Store.Images.Update(ctx, imageID, func(i *argonv1.Image) error {
+		if copyOn(i, rc.ServerID) != nil {
+			return reconcile.ErrOvertaken
+		}
+		i.Copies = append(i.Copies, &argonv1.ImageCopy{ServerId: rc.ServerID})
+		return nil
+	})
+	if errors.Is(err, catalog.ErrNotFound) {
+		return reconcile.ErrOvertaken
+	}
+	if err != nil {
+		return fmt.Errorf("ask for a copy of the image: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,77 @@
+package image
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+)
+
+// Storage keeps this server's copies of images.
+type Storage interface {
+	// List names the images that lie here whole, without those that are
+	// being imported and have no record yet.
+	List(ctx context.Context) ([]string, error)
+	// Has reports whether an image lies here whole, even if it is being
+	// imported.
+	Has(ctx context.Context, imageID string) (bool, error)
+	// Fetch copies an image from one of the servers: whole and with the right
+	// checksum, or not at all. It tells often how many bytes have come, and then
+	// how many of them were checked.
+	Fetch(ctx context.Context, image *argonv1.Image, from []*argonv1.Server, progress func(copied, checked int64)) error
+	// Remove deletes one. That there is none is no error.
+	Remove(ctx context.Context, imageID string) error
+}
+
+// Reconciler manages this server's copies of images. Its methods are safe for concurrent use.
+type Reconciler struct {
+	reconcile.Env
+	storage Storage
+
+	mu sync.Mutex
+	// images holds the IDs of the images that are completely stored on this server.
+	images map[string]bool
+}
+
+// New returns a Reconciler. Call Scan before the first pass.
+func New(env reconcile.Env, storage Storage) *Reconciler {
+	return &Reconciler{Env: env, storage: storage, images: map[string]bool{}}
+}
+
+// Scan discovers the images that are already stored. It replaces the result of an earlier Scan.
+func (rc *Reconciler) Scan(ctx context.Context) error {
+	ids, err := rc.storage.List(ctx)
+	if err != nil {
+		return fmt.Errorf("list images: %w", err)
+	}
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	clear(rc.images)
+	for _, id := range ids {
+		rc.images[id] = true
+	}
+	return nil
+}
+
+// Pass is the Reconciler's part of one pass. It holds the Reconciler's lock from BeginPass to End.
+type Pass struct {
+	rc   *Reconciler
+	plan *reconcile.Plan
+}
+
+// BeginPass locks the Reconciler until End. See package agent for the lock order.
+func (rc *Reconciler) BeginPass(plan *reconcile.Plan) *Pass {
+	rc.mu.Lock()
+	return &Pass{rc: rc, plan: plan}
+}
+
+// End unlocks the Reconciler.
+func (p *Pass) End() { p.rc.mu.Unlock() }
+
+// Has reports whether an image is completely stored on this server.
+func (p *Pass) Has(imageID string) bool { return p.rc.images[imageID] }
+
+// Fetchable reports whether another live server has a complete copy of an image.
+func (p *Pass) Fetchable(image *argonv1.Image) bool { return len(p.imageSources(image)) > 0 }

@@ -1,0 +1,472 @@
+package machine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/agent/volume"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/checkpoint"
+)
+
+// This file takes checkpoints: it carries out what checkpoint.go decides.
+
+// checkpoints takes checkpoints and restores guests from them.
+type checkpoints struct {
+	reconcile.Env
+	table      *guestTable
+	launcher   *launcher
+	hotplug    *hotplug
+	volumes    Volumes
+	hypervisor hypervisor.Hypervisor
+}
+
+func (p *Pass) planCheckpoints() {
+	rc := p.rc
+	for c := range p.ownCheckpoints() {
+		m, key := p.plan.State.Machines.Get(c.GetMachineId()), "checkpoint/"+c.GetMeta().GetId()
+		var seen machineSeen
+		local := rc.table.machines[c.GetMachineId()]
+		if local != nil {
+			seen = p.seeMachine("machine/"+c.GetMachineId(), m, local)
+		}
+		step := nextForCheckpoint(c, m, rc.ServerID, seen, p.plan.Running(key) != nil, p.plan.Allowed)
+		j := reconcile.Job{Step: step.String()}
+		switch step {
+		case letBe:
+			continue
+		case take:
+			var g *guest
+			if local != nil {
+				g = local.guests[m.GetAssignment().GetEpoch()]
+			}
+			j.Waits, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.takeCheckpoint(ctx, c, m, g) }
+		case abandon:
+			j.Run = func(ctx context.Context) error {
+				return rc.checkpoints.failCheckpoint(ctx, c, errors.New("the server's daemon ended before it was taken"))
+			}
+		}
+		p.plan.Add(key, j)
+	}
+}
+
+// ownCheckpoints are those that this server takes, or may have to: of its machines.
+func (p *Pass) ownCheckpoints() map[*argonv1.Checkpoint]bool {
+	own := map[*argonv1.Checkpoint]bool{}
+	for c := range p.plan.State.CheckpointsOn(p.rc.ServerID) {
+		own[c] = true
+	}
+	for m := range p.plan.State.MachinesOn(p.rc.ServerID) {
+		for c := range p.plan.State.CheckpointsOf(m.GetMeta().GetId()) {
+			own[c] = true
+		}
+	}
+	return own
+}
+
+// taken is what there is to say of a checkpoint that was taken.
+type taken struct {
+	mode     hypervisor.SaveMode
+	platform hypervisor.Platform
+	stopped  time.Time
+	pause    time.Duration
+	totals   checkpoint.Totals
+}
+
+// takeCheckpoint takes one from its beginning to its end, or gives it up.
+func (cp *checkpoints) takeCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) error {
+	if g == nil {
+		return reconcile.ErrOvertaken
+	}
+	unlock, err := cp.hotplug.lockDevices(ctx, m, g)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if err := cp.table.enter(ctx, g, saveBegan, "", nil); err != nil {
+		return err
+	}
+	defer cp.table.note(func() { _ = cp.table.turn(g, saveEnded, "") })
+	c, err = cp.beginCheckpoint(ctx, c, m)
+	if err != nil {
+		return err
+	}
+	t, err := cp.save(ctx, c, m, g)
+	if err == nil {
+		if err = cp.commitCheckpoint(ctx, c, m, g, t); err == nil {
+			return nil
+		}
+	}
+	// Only once it is recorded that it was not taken may a guest go on whose
+	// memory was saved to be suspended.
+	ferr := cp.failCheckpoint(context.WithoutCancel(ctx), c, err)
+	if ferr == nil || !record.ForSuspend(c) {
+		ferr = errors.Join(ferr, cp.letGoOn(ctx, g, stop{}))
+	}
+	return errors.Join(err, ferr)
+}
+
+// letGoOn makes a guest run again; one that runs does not mind.
+func (cp *checkpoints) letGoOn(ctx context.Context, g *guest, after stop) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), goOnTimeout)
+	defer cancel()
+	select {
+	case <-g.handle.Done():
+		return nil
+	default:
+	}
+	if err := g.goOn(ctx, after); err != nil {
+		return fmt.Errorf("let the guest go on: %w", err)
+	}
+	return nil
+}
+
+const goOnTimeout = 10 * time.Second
+
+// beginCheckpoint records that this server takes it.
+func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine) (*argonv1.Checkpoint, error) {
+	now, err := cp.Store.Checkpoints.Update(ctx, c.GetMeta().GetId(), func(c *argonv1.Checkpoint) error {
+		if c.GetState() != cpWanted {
+			return reconcile.ErrOvertaken
+		}
+		c.State, c.ServerId, c.Epoch = cpTaking, cp.ServerID, m.GetAssignment().GetEpoch()
+		c.Machine = proto.CloneOf(m)
+		c.Machine.Status = nil
+		return nil
+	})
+	if errors.Is(err, catalog.ErrNotFound) {
+		return nil, reconcile.ErrOvertaken
+	}
+	if err != nil {
+		return nil, fmt.Errorf("record that the checkpoint is being taken: %w", err)
+	}
+	return now, nil
+}
+
+// save writes the guest's memory to the store; the snapshots of its disks are of
+// the instant that it is of. A guest that is to be suspended stands still
+// afterwards.
+func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) (taken, error) {
+	var t taken
+	suspend := record.ForSuspend(c)
+	memory, err := cp.connectMemory(ctx, c)
+	if err != nil {
+		return t, err
+	}
+	defer memory.Close()
+	if t.platform, err = g.handle.Platform(ctx); err != nil {
+		return t, err
+	}
+	saver, err := hypervisor.As[hypervisor.Saver](g.handle)
+	if err != nil {
+		return t, fmt.Errorf("save its memory: %w", err)
+	}
+	defer cp.dropSave(ctx, g, saver)
+	if t.mode, err = saver.PrepareSave(ctx); err != nil {
+		return t, err
+	}
+	var epochs map[string]uint64
+	if suspend {
+		err = g.handle.Pause(ctx)
+	} else {
+		epochs, err = cp.snapshotDisks(ctx, c, m, g)
+	}
+	if err != nil {
+		return t, fmt.Errorf("stop the guest: %w", err)
+	}
+	saved, err := saver.Save(ctx, t.mode.Live && !suspend)
+	if err != nil {
+		return t, err
+	}
+	defer saved.Memory.Close()
+	t.stopped, t.pause = saved.Stopped, saved.Pause
+	if !t.mode.Live && !suspend {
+		if err := g.goOn(ctx, stop{}); err != nil {
+			return t, fmt.Errorf("let the guest go on: %w", err)
+		}
+		t.pause = time.Since(saved.Stopped)
+	}
+	if t.totals, err = writeMemory(ctx, memory, c.GetMeta().GetId(), saved.Memory); err != nil {
+		return t, err
+	}
+	return t, cp.awaitSnapshots(ctx, c, epochs)
+}
+
+// dropSave gives back what a guest took to be saved, if it was not.
+func (cp *checkpoints) dropSave(ctx context.Context, g *guest, saver hypervisor.Saver) {
+	ctx, cancel := answering(context.WithoutCancel(ctx), cp.Tick)
+	defer cancel()
+	if err := saver.DropSave(ctx); err != nil && !reconcile.Closed(g.handle.Done()) {
+		cp.Log.Warn("what a guest took to be saved was not given back", "guest", g.id, "err", err)
+	}
+}
+
+// writeMemory writes a stream of the memory to its volume, flushed.
+func writeMemory(ctx context.Context, c *volume.Connection, id string, memory io.Reader) (checkpoint.Totals, error) {
+	dev, err := c.LocalDevice()
+	if err != nil {
+		return checkpoint.Totals{}, err
+	}
+	sink := checkpoint.NewSink(ctx, dev)
+	w, err := checkpoint.NewWriter(sink, id)
+	if err != nil {
+		return checkpoint.Totals{}, err
+	}
+	defer w.Close()
+	if _, err := io.CopyBuffer(struct{ io.Writer }{w}, memory, make([]byte, 256<<10)); err != nil {
+		return checkpoint.Totals{}, fmt.Errorf("write the memory: %w", err)
+	}
+	totals, err := w.Finish()
+	if err == nil {
+		err = sink.Flush()
+	}
+	if err != nil {
+		return totals, fmt.Errorf("write the memory: %w", err)
+	}
+	return totals, nil
+}
+
+// memoryTimeout is how long the volume for a checkpoint's memory may take to be
+// made and attached.
+const memoryTimeout = time.Minute
+
+// connectMemory attaches the volume of a checkpoint's memory here. It waits until
+// all its replicas are made: what came later would have to be copied.
+func (cp *checkpoints) connectMemory(ctx context.Context, c *argonv1.Checkpoint) (*volume.Connection, error) {
+	ctx, cancel := context.WithTimeout(ctx, memoryTimeout)
+	defer cancel()
+	err := cp.await(ctx, func(st *catalog.State) (bool, error) {
+		v := st.Volumes.Get(c.GetMemoryVolumeId())
+		if v == nil || v.GetRemoving() {
+			return false, errors.New("the volume for the memory is gone")
+		}
+		for _, r := range v.GetReplicas() {
+			if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && placement.Alive(st, r.GetServerId()) {
+				return false, nil
+			}
+		}
+		return true, nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("wait for the volume for the memory: %w", err)
+	}
+	for {
+		conn, err := cp.volumes.Connect(ctx, c.GetMemoryVolumeId())
+		if err == nil {
+			return conn, nil
+		}
+		// It may be in use for a moment: to be repaired, or by another machine
+		// that goes on from it.
+		select {
+		case <-ctx.Done():
+			return nil, fmt.Errorf("attach the volume for the memory: %w", err)
+		case <-time.After(reconcile.OvertakenPause):
+		}
+	}
+}
+
+// await looks at the catalog until something is so, or has failed.
+func (cp *checkpoints) await(ctx context.Context, so func(*catalog.State) (bool, error)) error {
+	for {
+		changed := cp.View.Changed()
+		if ok, err := so(cp.View.State()); ok || err != nil {
+			return err
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// snapshotDisks asks for a snapshot of each disk, all at one instant, and stops
+// the guest for that. It returns the epochs of the attachments that take them.
+func (cp *checkpoints) snapshotDisks(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) (map[string]uint64, error) {
+	epochs, err := cp.askForSnapshots(ctx, c, m)
+	if err != nil {
+		return nil, err
+	}
+	return epochs, cp.volumes.Instant(ctx, c.GetMeta().GetId(), len(epochs), func(ctx context.Context) error {
+		// To stop, a guest flushes its disks: that is short when they just were.
+		if err := cp.volumes.Flush(ctx, record.AsStarted(m).GetSpec().GetVolumeIds()); err != nil {
+			return err
+		}
+		return g.handle.Pause(ctx)
+	})
+}
+
+// askForSnapshots records the snapshots as being taken, of all the machine's
+// disks or of none, and their ids in the checkpoint.
+func (cp *checkpoints) askForSnapshots(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine) (map[string]uint64, error) {
+	for {
+		txn, epochs := cp.Store.Txn(), map[string]uint64{}
+		next, err := cp.Store.Checkpoints.Get(ctx, c.GetMeta().GetId())
+		if err != nil {
+			return nil, err
+		}
+		if next.GetState() != cpTaking {
+			return nil, reconcile.ErrOvertaken
+		}
+		next.Snapshots = map[string]uint32{}
+		for _, id := range record.AsStarted(m).GetSpec().GetVolumeIds() {
+			v, err := cp.Store.Volumes.Get(ctx, id)
+			if err != nil {
+				return nil, err
+			}
+			if v.GetAttachment().GetMachineId() != m.GetMeta().GetId() || v.GetAttachment().GetServerId() != cp.ServerID {
+				return nil, fmt.Errorf("volume %s is not attached here for the machine", v.GetMeta().GetName())
+			}
+			next.Snapshots[id] = addSnapshot(v, c, len(record.AsStarted(m).GetSpec().GetVolumeIds())+1, cp.Now())
+			epochs[id] = v.GetEpoch()
+			txn.Put(v)
+		}
+		txn.Put(next)
+		err = txn.Commit(ctx)
+		if errors.Is(err, catalog.ErrConflict) {
+			continue
+		}
+		if err != nil {
+			return nil, fmt.Errorf("ask for the snapshots: %w", err)
+		}
+		c.Snapshots = maps.Clone(next.Snapshots)
+		return epochs, nil
+	}
+}
+
+func addSnapshot(v *argonv1.Volume, c *argonv1.Checkpoint, size int, now time.Time) uint32 {
+	v.NextSnapshotId = max(v.GetNextSnapshotId(), 1)
+	s := &argonv1.Snapshot{
+		Id: v.GetNextSnapshotId(), Name: "checkpoint-" + strings.ToLower(c.GetMeta().GetId()),
+		State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING, SizeBytes: v.GetSizeBytes(), Created: timestamppb.New(now),
+		Group: c.GetMeta().GetId(), GroupSize: uint32(size), Labels: map[string]string{"checkpoint": c.GetMeta().GetName()},
+		Consistency: argonv1.SnapshotConsistency_SNAPSHOT_CONSISTENCY_CRASH,
+	}
+	v.NextSnapshotId++
+	v.Snapshots = append(v.Snapshots, s)
+	return s.Id
+}
+
+// awaitSnapshots waits until the snapshots are whole and flushed. Those that
+// another attachment takes are of another instant.
+func (cp *checkpoints) awaitSnapshots(ctx context.Context, c *argonv1.Checkpoint, epochs map[string]uint64) error {
+	err := cp.await(ctx, func(st *catalog.State) (bool, error) {
+		for id, epoch := range epochs {
+			v := st.Volumes.Get(id)
+			s := record.Snapshot(v, c.GetSnapshots()[id])
+			switch {
+			case v.GetEpoch() > epoch:
+				return false, fmt.Errorf("volume %s was attached anew meanwhile", v.GetMeta().GetName())
+			case s == nil && st.Revision > 0 && v.GetNextSnapshotId() > c.GetSnapshots()[id]:
+				return false, fmt.Errorf("the snapshot of volume %s was removed", v.GetMeta().GetName())
+			case !record.Taken(s):
+				return false, nil
+			}
+		}
+		return true, nil
+	})
+	if err != nil {
+		return fmt.Errorf("wait for the snapshots: %w", err)
+	}
+	return nil
+}
+
+// commitCheckpoint records that it is whole. From then on a machine that is
+// suspended goes on from it, and its guest must not.
+func (cp *checkpoints) commitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest, t taken) error {
+	// This step ends when the view shows the change, which may be before its
+	// answer is here.
+	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), goOnTimeout)
+	defer cancel()
+	err := cp.change(bounded, c, func(c *argonv1.Checkpoint, now *argonv1.Machine) error {
+		if c.GetState() != cpTaking || c.GetServerId() != cp.ServerID || !reconcile.AssignedTo(now, cp.ServerID) || now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() {
+			return reconcile.ErrOvertaken
+		}
+		c.State, c.Taken, c.Pause = cpReady, timestamppb.New(t.stopped), durationpb.New(t.pause)
+		c.MemoryBytes, c.StoredBytes, c.PauseReason = t.totals.Raw, t.totals.Stored, t.mode.Reason
+		c.Platform = &argonv1.Platform{Acceleration: accelerationOf(g.acceleration), HypervisorVersion: t.platform.Version, MachineType: t.platform.Machine}
+		if !record.ForSuspend(c) {
+			return nil
+		}
+		if !record.ToSuspend(now) || now.GetRun().GetResume() != nil {
+			return reconcile.ErrOvertaken
+		}
+		now.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId()}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("record that the checkpoint is taken: %w", err)
+	}
+	if !record.ForSuspend(c) {
+		cp.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "checkpoint-taken",
+			fmt.Sprintf("checkpoint %s was taken; the machine stood still for %d ms", c.GetMeta().GetName(), t.pause.Milliseconds())))
+	}
+	return nil
+}
+
+// failCheckpoint records that one was not taken. A machine that was to be
+// suspended to it is wanted running again.
+func (cp *checkpoints) failCheckpoint(ctx context.Context, c *argonv1.Checkpoint, why error) error {
+	ctx, cancel := context.WithTimeout(ctx, goOnTimeout)
+	defer cancel()
+	var told *argonv1.Machine
+	err := cp.change(ctx, c, func(c *argonv1.Checkpoint, m *argonv1.Machine) error {
+		if c.GetState() != cpTaking {
+			return reconcile.ErrOvertaken
+		}
+		record.FailCheckpoint(c, m, why.Error())
+		told = m
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("record that the checkpoint was not taken: %w", err)
+	}
+	if told != nil {
+		cp.Emit(ctx, record.MachineEvent(told, argonv1.Severity_SEVERITY_WARNING, "checkpoint-failed",
+			fmt.Sprintf("checkpoint %s was not taken: %v", c.GetMeta().GetName(), why)))
+	}
+	return nil
+}
+
+// change changes a checkpoint and its machine together; m is nil if the machine
+// is gone.
+func (cp *checkpoints) change(ctx context.Context, c *argonv1.Checkpoint, change func(c *argonv1.Checkpoint, m *argonv1.Machine) error) error {
+	for {
+		now, err := cp.Store.Checkpoints.Get(ctx, c.GetMeta().GetId())
+		if err != nil {
+			return err
+		}
+		m, err := cp.Store.Machines.Get(ctx, c.GetMachineId())
+		if errors.Is(err, catalog.ErrNotFound) {
+			m, err = nil, nil
+		}
+		if err != nil {
+			return err
+		}
+		old := proto.CloneOf(m)
+		if err := change(now, m); err != nil {
+			return err
+		}
+		txn := cp.Store.Txn().Put(now)
+		if m != nil && !proto.Equal(old, m) {
+			txn.Put(m)
+		}
+		if err := txn.Commit(ctx); !errors.Is(err, catalog.ErrConflict) {
+			return err
+		}
+	}
+}

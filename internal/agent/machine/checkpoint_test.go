@@ -1,0 +1,105 @@
+package machine
+
+import (
+	"io"
+	"slices"
+	"strings"
+	"testing"
+	"testing/iotest"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+const (
+	cpFailed   = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED
+	forSuspend = argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND
+)
+
+const manual = argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL
+
+func TestNextForCheckpoint(t *testing.T) {
+	running := machineSeen{guests: []guestSeen{runningGuest()}, disks: disksSeen{ready: true, held: true}}
+	wantedNow := &argonv1.Checkpoint{State: cpWanted, Purpose: manual}
+	begun := &argonv1.Checkpoint{State: cpTaking, Purpose: manual, ServerId: "a", Epoch: 3}
+	toSuspend := &argonv1.Checkpoint{State: cpWanted, Purpose: forSuspend}
+	for _, tt := range []struct {
+		name   string
+		c      *argonv1.Checkpoint
+		m      *argonv1.Machine
+		seen   machineSeen
+		begun  bool
+		barred bool
+		want   checkpointStep
+	}{
+		{name: "wanted", c: wantedNow, m: placed(wantRunning), seen: running, want: take},
+		{name: "wanted, no lease", c: wantedNow, m: placed(wantRunning), seen: running, barred: true, want: letBe},
+		{name: "of a machine elsewhere", c: wantedNow, m: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: running, want: letBe},
+		{name: "no guest", c: wantedNow, m: placed(wantRunning), seen: machineSeen{}, want: letBe},
+		{name: "stops", c: wantedNow, m: placed(wantStopped), seen: running, want: letBe},
+		{name: "leaves", c: wantedNow, m: on(wantRunning, func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: running, want: letBe},
+		{name: "goes on from one", c: wantedNow, m: on(wantRunning, resumes("x")), seen: running, want: letBe},
+		{name: "under way", c: begun, m: placed(wantRunning), seen: running, begun: true, want: take},
+		{name: "begun by an earlier run", c: begun, m: placed(wantRunning), seen: running, want: abandon},
+		{name: "begun elsewhere", c: &argonv1.Checkpoint{State: cpTaking, ServerId: "b"}, m: placed(wantRunning), seen: running, want: letBe},
+		{name: "taken meanwhile", c: &argonv1.Checkpoint{State: cpReady, ServerId: "a"}, m: placed(wantRunning), seen: running, begun: true, want: letBe},
+		{name: "to be suspended", c: toSuspend, m: placed(wantSuspended), seen: running, want: take},
+		{name: "to be suspended, not any more", c: toSuspend, m: placed(wantRunning), seen: running, want: letBe},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			if got := nextForCheckpoint(tt.c, tt.m, "a", tt.seen, tt.begun, !tt.barred); got != tt.want {
+				t.Errorf("next is %v, want %v", got, tt.want)
+			}
+		})
+	}
+}
+
+// The guest of a machine that is being suspended, found standing still by a daemon
+// that does not know how that ended: it must not go on before the record says that
+// it was not saved.
+func TestFoundWhileItIsSuspended(t *testing.T) {
+	found := func(state argonv1.CheckpointState, wanted argonv1.DesiredState) machineStep {
+		g := &guest{guestSeen: runningGuest()}
+		standing(&g.guestSeen)
+		g.phase.is = arriving // as adopt has it
+		local := &machine{guests: map[uint64]*guest{3: g}}
+		a := newReconciler(reconcile.Env{ServerID: "a", Now: func() time.Time { return noon }}, Options{})
+		a.table.machines["m"], a.table.probe = local, &hypervisor.Probe{}
+		m := placed(wanted)
+		st := catalog.NewState()
+		st.Machines.Put("m", m)
+		st.Checkpoints.Put("c", &argonv1.Checkpoint{Meta: &argonv1.Meta{Id: "c"}, MachineId: "m", Purpose: forSuspend, State: state, ServerId: "a", Epoch: 3})
+		plan := a.jobs.NewPlan()
+		p := a.BeginPass(plan)
+		defer p.End()
+		plan.Begin(st, func(int64) bool { return true })
+		defer plan.End()
+		step, _ := nextForMachine(m, "a", p.seeMachine("machine/m", m, local), true, noon)
+		return step
+	}
+	if got := found(cpTaking, wantSuspended); got != rest {
+		t.Errorf("while it is being saved: %v", got)
+	}
+	if got := found(cpFailed, wantRunning); got != goOn {
+		t.Errorf("once it is given up: %v", got)
+	}
+}
+
+// Reading a large memory takes its time: that it goes on is told now and then.
+func TestReadingIsFollowed(t *testing.T) {
+	now, said := noon, []string(nil)
+	r := &followed{
+		Reader: iotest.OneByteReader(strings.NewReader("memory")), total: 6, told: noon,
+		now:  func() time.Time { now = now.Add(time.Second); return now },
+		tell: func(far string) { said = append(said, far) },
+	}
+	if got, err := io.ReadAll(r); err != nil || string(got) != "memory" {
+		t.Errorf("%q, %v", got, err)
+	}
+	if want := []string{"3 B of 6 B", "6 B of 6 B"}; !slices.Equal(said, want) {
+		t.Errorf("said %q, want %q", said, want)
+	}
+}

@@ -1,0 +1,62 @@
+package machine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// containerOf is what a copy of a program runs; nil for a machine.
+func containerOf(m *argonv1.Machine) *hypervisor.Container {
+	c := m.GetSpec().GetContainer()
+	if !record.IsContainer(m) {
+		return nil
+	}
+	is := &hypervisor.Container{
+		ImageID: c.GetImageId(), Command: c.GetCommand(), Arguments: c.GetArguments(), Environment: c.GetEnvironment(),
+		User: c.GetUser(), WorkDir: c.GetWorkDir(), ReadOnly: c.GetReadOnly(), Terminal: c.GetTerminal(),
+		LayerBytes: int64(c.GetWritableLayerBytes()), PidsLimit: c.GetPidsLimit(),
+	}
+	if h := c.GetHealth(); h != nil {
+		is.Health = &hypervisor.Health{HTTPPath: h.GetHttpPath(), Port: uint16(h.GetPort()), Command: h.GetCommand(), Every: h.GetInterval().AsDuration()}
+	}
+	for _, at := range c.GetMounts() {
+		is.Mounts = append(is.Mounts, hypervisor.Mount{Path: at.GetPath(), ReadOnly: at.GetReadOnly(), FileSystem: at.GetFileSystem()})
+	}
+	return is
+}
+
+// ender is a guest whose end has a code.
+type ender interface{ Code() int }
+
+// endTask writes down how a task of a job has ended: it is not started again by itself.
+func (rc *Reconciler) endTask(ctx context.Context, m *argonv1.Machine, g *guest) error {
+	end := &argonv1.TaskResult{Code: -1, Description: g.handle.Ended(), Time: timestamppb.New(rc.Now())}
+	if e, ok := g.handle.(ender); ok {
+		end.Code = int32(e.Code())
+	}
+	epoch := m.GetAssignment().GetEpoch()
+	_, err := rc.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
+		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
+			return reconcile.ErrOvertaken
+		}
+		m.InstanceOf.Result, m.Run.Desired = end, argonv1.DesiredState_DESIRED_STATE_STOPPED
+		observation{state: stateStopping, reason: end.GetDescription()}.apply(m, rc.ServerID, rc.Now())
+		return nil
+	})
+	if errors.Is(err, reconcile.ErrOvertaken) || errors.Is(err, catalog.ErrNotFound) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("record that the task has ended: %w", err)
+	}
+	return nil
+}

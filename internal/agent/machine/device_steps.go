@@ -1,0 +1,350 @@
+package machine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// This file gives guests that run the disks and network cards that are wanted, and
+// has them let go of others.
+//
+// The record says what a guest may have: a device is on it before the guest is given
+// it, and until the guest has let go of it. It changes only while nothing is made
+// after it: no migration is ordered, and no checkpoint is being taken; those begin
+// only if the guest has just what the record says. A volume is detached here only
+// when the record says that the guest has let go of it.
+
+// hotplug adds, removes and resizes the devices of running guests.
+type hotplug struct {
+	reconcile.Env
+	table    *guestTable
+	launcher *launcher
+	volumes  Volumes
+}
+
+const (
+	// letGoWithin is how long a guest has to let go of a device, and changeEvery
+	// how often it is asked. In ticks.
+	letGoWithin = 5
+	changeEvery = 10
+)
+
+// errChanging: what was to be made after a guest's devices has to wait.
+var errChanging = errors.New("its disks or network cards are being changed: try again in a moment")
+
+// changeGuest brings a guest's devices nearer to what is wanted. What can't be done now
+// is told in its status, and tried again.
+func (hp *hotplug) changeGuest(ctx context.Context, m *argonv1.Machine, g *guest) error {
+	select {
+	case g.changing <- struct{}{}:
+		defer func() { <-g.changing }()
+	default:
+		return reconcile.ErrOvertaken
+	}
+	removed, err := hp.changeDevices(ctx, m, g)
+	switch {
+	case errors.Is(err, reconcile.ErrOvertaken), ctx.Err() != nil:
+		return err
+	case errors.Is(err, hypervisor.ErrUnsupported) && record.Changing(m).None():
+		err = nil
+	}
+	hp.table.note(func() {
+		// One that was asked, and is to keep the device after all, may still let go of it.
+		g.hardware.clings = errors.Is(err, hypervisor.ErrHeld) || g.hardware.clings && !removed
+		g.hardware.asked, g.hardware.after, g.hardware.detail = err != nil || g.hardware.clings, time.Time{}, ""
+		if err != nil {
+			g.hardware.detail = strings.ReplaceAll(err.Error(), "\n", "; ")
+		}
+		if g.hardware.asked {
+			g.hardware.after = hp.Now().Add(changeEvery * hp.Tick)
+		}
+	})
+	if err != nil {
+		hp.Log.Warn("a guest's devices can't be changed now; it is tried again", "machine", m.GetMeta().GetName(), "err", err)
+	}
+	return nil
+}
+
+// changeDevices also reports whether the guest has let go of all that it was to.
+func (hp *hotplug) changeDevices(ctx context.Context, m *argonv1.Machine, g *guest) (removed bool, err error) {
+	m, err = hp.matchDevices(ctx, m, g)
+	if err != nil {
+		return false, err
+	}
+	var failed []error
+	c := record.Changing(m)
+	for _, d := range record.InForce(m).GetDisks() {
+		if slices.Contains(c.Detach, d.GetId()) {
+			failed = append(failed, hp.removeDevice(ctx, "disk "+hp.volumeName(d.GetId()), g.plugger.RemoveDisk, d))
+		}
+	}
+	for _, d := range record.InForce(m).GetNetworks() {
+		if slices.Contains(c.RemoveNICs, d.GetId()) {
+			failed = append(failed, hp.removeDevice(ctx, "network card "+d.GetId(), g.plugger.RemoveNetwork, d))
+		}
+	}
+	if len(c.Detach)+len(c.RemoveNICs) > 0 {
+		removed = errors.Join(failed...) == nil
+		if m, err = hp.matchDevices(ctx, m, g); err != nil {
+			return removed, err
+		}
+	}
+	for _, id := range c.Attach {
+		failed = append(failed, hp.giveDisk(ctx, m, g, id))
+	}
+	for _, mac := range c.AddNICs {
+		failed = append(failed, hp.giveNIC(ctx, m, g, mac))
+	}
+	return removed, errors.Join(append(failed, hp.resize(ctx, m, g))...)
+}
+
+// resizer is a guest that was started with room for more processors or memory; else nil.
+func (g *guest) resizer(h *argonv1.Hardware) hypervisor.Resizer {
+	if h.GetMaxCpus() == 0 && h.GetMaxMemoryBytes() == 0 {
+		return nil
+	}
+	r, _ := g.handle.(hypervisor.Resizer)
+	return r
+}
+
+// resize gives a guest the processors and the memory that it is to have, and records what it has then.
+func (hp *hotplug) resize(ctx context.Context, m *argonv1.Machine, g *guest) error {
+	r := g.resizer(record.InForce(m))
+	if r == nil {
+		if record.Changing(m).Resize {
+			return hypervisor.ErrUnsupported
+		}
+		return nil
+	}
+	cpus, memory := record.Resized(m)
+	waiting, enough := context.WithTimeout(ctx, letGoWithin*hp.Tick)
+	defer enough()
+	refused := r.Resize(waiting, hypervisor.Size{CPUs: int(cpus), MemoryBytes: int64(memory)})
+	bounded, cancel := answering(ctx, hp.Tick)
+	defer cancel()
+	has, err := r.Size(bounded)
+	if err != nil {
+		return err
+	}
+	_, err = hp.recordDevices(ctx, m, func(now *argonv1.Machine) error {
+		h := now.GetAssignment().GetActiveHardware()
+		if has == sizeOf(h) {
+			return catalog.ErrUnchanged
+		}
+		h.Cpus, h.MemoryBytes = uint32(has.CPUs), uint64(has.MemoryBytes)
+		return nil
+	})
+	return errors.Join(refused, err)
+}
+
+func sizeOf(h *argonv1.Hardware) hypervisor.Size {
+	return hypervisor.Size{CPUs: int(h.GetCpus()), MemoryBytes: int64(h.GetMemoryBytes())}
+}
+
+func (hp *hotplug) removeDevice(ctx context.Context, what string, remove func(context.Context, int) error, d *argonv1.Device) error {
+	ctx, cancel := context.WithTimeout(ctx, letGoWithin*hp.Tick)
+	defer cancel()
+	if err := remove(ctx, int(d.GetSlot())); err != nil {
+		return fmt.Errorf("%s: %w", what, err)
+	}
+	return nil
+}
+
+// devices are those that a guest has.
+func (g *guest) devices(ctx context.Context) (hypervisor.Devices, error) {
+	if g.plugger == nil {
+		return hypervisor.Devices{}, hypervisor.ErrUnsupported
+	}
+	return g.plugger.Devices(ctx)
+}
+
+func (hp *hotplug) volumeName(id string) string {
+	if v := hp.View.State().Volumes.Get(id); v != nil {
+		return v.GetMeta().GetName()
+	}
+	return id
+}
+
+// matchDevices takes what the guest does not have off its machine's record.
+func (hp *hotplug) matchDevices(ctx context.Context, m *argonv1.Machine, g *guest) (*argonv1.Machine, error) {
+	bounded, cancel := answering(ctx, hp.Tick)
+	defer cancel()
+	has, err := g.devices(bounded)
+	if err != nil {
+		return nil, err
+	}
+	return hp.recordDevices(ctx, m, func(now *argonv1.Machine) error {
+		h := record.InForce(now)
+		gone := func(slots []int) func(*argonv1.Device) bool {
+			return func(d *argonv1.Device) bool { return !slices.Contains(slots, int(d.GetSlot())) }
+		}
+		disks, nics := len(h.GetDisks()), len(h.GetNetworks())
+		h.Disks, h.Networks = slices.DeleteFunc(h.Disks, gone(has.Disks)), slices.DeleteFunc(h.Networks, gone(has.Networks))
+		released := slices.DeleteFunc(slices.Clone(now.GetRun().GetDetaching()), func(id string) bool {
+			return slices.ContainsFunc(h.GetDisks(), func(d *argonv1.Device) bool { return d.GetId() == id })
+		})
+		if len(h.GetDisks()) == disks && len(h.GetNetworks()) == nics && len(released) == 0 {
+			return catalog.ErrUnchanged
+		}
+		let := func(id string) bool { return slices.Contains(released, id) }
+		now.Assignment.ActiveHardware, now.Spec.VolumeIds, now.Run.Detaching = h, slices.DeleteFunc(now.GetSpec().GetVolumeIds(), let), slices.DeleteFunc(now.GetRun().GetDetaching(), let)
+		return nil
+	})
+}
+
+// recordDevices changes what a machine's record says of its guest's devices.
+func (hp *hotplug) recordDevices(ctx context.Context, m *argonv1.Machine, change func(*argonv1.Machine) error) (*argonv1.Machine, error) {
+	ctx, cancel := reconcile.WriteContext(ctx)
+	defer cancel()
+	now, err := hp.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
+		if !reconcile.AssignedTo(now, hp.ServerID) || now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() || now.GetAssignment().GetMigration() != nil || now.GetRun().GetResume() != nil {
+			return reconcile.ErrOvertaken
+		}
+		return change(now)
+	})
+	if errors.Is(err, catalog.ErrNotFound) {
+		return nil, reconcile.ErrOvertaken
+	}
+	if err != nil && !errors.Is(err, reconcile.ErrOvertaken) {
+		return nil, fmt.Errorf("record the devices of machine %s: %w", m.GetMeta().GetName(), err)
+	}
+	return now, err
+}
+
+// giveDisk gives a guest a disk, if the volume serves here.
+func (hp *hotplug) giveDisk(ctx context.Context, m *argonv1.Machine, g *guest, id string) error {
+	if _, serves, _ := hp.volumes.Disk(id, m.GetMeta().GetId()); !serves {
+		return nil
+	}
+	return hp.give(ctx, m, g, id, hypervisor.MaxDisks, diskList, func(ctx context.Context, d *argonv1.Device) error {
+		disk, err := hp.launcher.diskOf(m, d)
+		if err == nil {
+			err = g.plugger.AddDisk(ctx, disk)
+		}
+		if err != nil {
+			return fmt.Errorf("disk %s: %w", hp.volumeName(id), err)
+		}
+		return nil
+	})
+}
+
+func (hp *hotplug) giveNIC(ctx context.Context, m *argonv1.Machine, g *guest, mac string) error {
+	return hp.give(ctx, m, g, mac, hypervisor.MaxNetworks, nicList, func(ctx context.Context, d *argonv1.Device) error {
+		n, err := hp.launcher.connect(m, d)
+		if err != nil {
+			return err
+		}
+		defer closeDevices(n)
+		if err := g.plugger.AddNetwork(ctx, n); err != nil {
+			return fmt.Errorf("network card %s: %w", mac, err)
+		}
+		return nil
+	})
+}
+
+func diskList(h *argonv1.Hardware) *[]*argonv1.Device { return &h.Disks }
+
+func nicList(h *argonv1.Hardware) *[]*argonv1.Device { return &h.Networks }
+
+// give records a device, in the first place that is free, and gives it to the guest.
+func (hp *hotplug) give(ctx context.Context, m *argonv1.Machine, g *guest, id string, most int, list func(*argonv1.Hardware) *[]*argonv1.Device, add func(context.Context, *argonv1.Device) error) error {
+	var d *argonv1.Device
+	_, err := hp.recordDevices(ctx, m, func(now *argonv1.Machine) error {
+		c := record.Changing(now)
+		h := record.InForce(now)
+		devices := list(h)
+		slot := freeSlot(*devices, most)
+		switch {
+		case !slices.Contains(c.Attach, id) && !slices.Contains(c.AddNICs, id):
+			return reconcile.ErrOvertaken
+		case slot < 0:
+			return errors.New("no place on its guest's bus is free until the guest has let go of something")
+		}
+		d = &argonv1.Device{Id: id, Slot: uint32(slot)}
+		*devices = append(*devices, d)
+		now.Assignment.ActiveHardware = h
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	bounded, cancel := answering(ctx, hp.Tick)
+	defer cancel()
+	if err := add(bounded, d); err != nil {
+		_, match := hp.matchDevices(ctx, m, g)
+		return errors.Join(err, match)
+	}
+	return nil
+}
+
+// freeSlot is the first that no device has; -1: there is none.
+func freeSlot(devices []*argonv1.Device, most int) int {
+	for slot := range most {
+		if !slices.ContainsFunc(devices, func(d *argonv1.Device) bool { return int(d.GetSlot()) == slot }) {
+			return slot
+		}
+	}
+	return -1
+}
+
+// lockDevices keeps a guest's devices as they are until unlock, for what is made
+// after them: they are those of the record.
+func (hp *hotplug) lockDevices(ctx context.Context, m *argonv1.Machine, g *guest) (unlock func(), err error) {
+	select {
+	case g.changing <- struct{}{}:
+	default:
+		return nil, reconcile.ErrOvertaken
+	}
+	defer func() {
+		if err != nil {
+			<-g.changing
+		}
+	}()
+	now, err := hp.Store.Machines.Get(ctx, m.GetMeta().GetId())
+	if err != nil {
+		return nil, fmt.Errorf("look at the devices of machine %s: %w", m.GetMeta().GetName(), err)
+	}
+	h := record.InForce(now)
+	if !proto.Equal(h, record.InForce(m)) {
+		return nil, reconcile.ErrOvertaken // the view will show it soon
+	}
+	bounded, cancel := answering(ctx, hp.Tick)
+	defer cancel()
+	has, err := g.devices(bounded)
+	if errors.Is(err, hypervisor.ErrUnsupported) {
+		has, err = hypervisor.Devices{Disks: slotsOf(h.GetDisks()), Networks: slotsOf(h.GetNetworks())}, nil
+	}
+	size := sizeOf(h)
+	if r := g.resizer(h); r != nil && err == nil {
+		size, err = r.Size(bounded)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("ask the guest for its devices: %w", err)
+	}
+	if size != sizeOf(h) || !slices.Equal(has.Disks, slotsOf(h.GetDisks())) || len(h.GetNetworks()) > 0 && !slices.Equal(has.Networks, slotsOf(h.GetNetworks())) {
+		hp.table.note(func() { g.hardware.asked, g.hardware.after = true, time.Time{} })
+		return nil, errChanging
+	}
+	return func() { <-g.changing }, nil
+}
+
+func slotsOf(devices []*argonv1.Device) []int {
+	var list []int
+	for _, d := range devices {
+		list = append(list, int(d.GetSlot()))
+	}
+	slices.Sort(list)
+	return list
+}

@@ -1,0 +1,47 @@
+package machine
+
+import (
+	"cmp"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// seeDisks sums up the attachments that a machine's guest needs or uses.
+func (p *Pass) seeDisks(m *argonv1.Machine) disksSeen {
+	seen := disksSeen{ready: true}
+	for _, id := range p.disksOf(m) {
+		disk := p.volumes.DiskState(id, m.GetMeta().GetId())
+		seen.sizes = append(seen.sizes, p.plan.State.Volumes.Get(id).GetSizeBytes())
+		seen.ready = seen.ready && disk.Waits == ""
+		seen.held, seen.full = seen.held || disk.Held, seen.full || disk.Full
+		seen.waits, seen.over = cmp.Or(seen.waits, disk.Waits), cmp.Or(disk.Over, seen.over)
+	}
+	return seen
+}
+
+// disksOf are the volumes that a machine's guest has or is to be started with. What
+// a guest that runs is to be given is none of them yet.
+func (p *Pass) disksOf(m *argonv1.Machine) []string {
+	c := p.plan.State.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId())
+	switch local := p.rc.table.machines[m.GetMeta().GetId()]; {
+	case local != nil && len(local.guests) > 0 || reconcile.MigratesTo(m, p.rc.ServerID):
+		return record.AsStarted(m).GetSpec().GetVolumeIds()
+	case c != nil:
+		woken := proto.CloneOf(m)
+		woken.Assignment.ActiveHardware = record.HardwareAt(m, c)
+		return record.AsStarted(woken).GetSpec().GetVolumeIds()
+	}
+	return record.WantedDisks(m)
+}
+
+// spare reports whether a volume serves that a machine's guest is to be given.
+func (p *Pass) spare(m *argonv1.Machine) bool {
+	return slices.ContainsFunc(record.Changing(m).Attach, func(id string) bool {
+		return p.volumes.Serves(id, m.GetMeta().GetId())
+	})
+}

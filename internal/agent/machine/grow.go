@@ -1,0 +1,81 @@
+package machine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// growDisks tells a guest the sizes of its disks, and records each result for the machine's status.
+// One disk's failure does not keep the others from growing.
+func (hp *hotplug) growDisks(ctx context.Context, m *argonv1.Machine, g *guest, sizes []uint64) error {
+	select {
+	case g.changing <- struct{}{}:
+		defer func() { <-g.changing }()
+	default:
+		return reconcile.ErrOvertaken
+	}
+	var results []*argonv1.DiskSize
+	var failed error
+	for i, d := range record.InForce(m).GetDisks() {
+		disk, err := hp.launcher.diskOf(m, d)
+		hp.table.mu.Lock()
+		previous := g.hardware.reported
+		hp.table.mu.Unlock()
+		if err != nil {
+			return err
+		}
+		result := &argonv1.DiskSize{VolumeId: d.GetId(), SizeBytes: sizes[i]}
+		switch err := growDisk(ctx, g, disk, sizes[i]); {
+		case errors.Is(err, hypervisor.ErrUnsupported):
+			if needsGrowth(previous, result) {
+				result.Error = "the hypervisor cannot grow the disk until the machine is restarted"
+			}
+		case err != nil:
+			result.Error = strings.Join(strings.Fields(err.Error()), " ")
+			failed = errors.Join(failed, fmt.Errorf("grow volume %s in the guest: %w", d.GetId(), err))
+		}
+		results = append(results, result)
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	hp.table.note(func() {
+		if g.hardware.reported = results; failed == nil {
+			g.hardware.sizes = sizes
+		}
+	})
+	return failed
+}
+
+func growDisk(ctx context.Context, g *guest, disk hypervisor.Disk, size uint64) error {
+	grower, err := hypervisor.As[hypervisor.Grower](g.handle)
+	if err != nil {
+		return err
+	}
+	return grower.GrowDisk(ctx, disk, int64(size))
+}
+
+// needsGrowth reports whether, according to the previous results, the guest lacks part of a disk.
+func needsGrowth(previous []*argonv1.DiskSize, want *argonv1.DiskSize) bool {
+	return slices.ContainsFunc(previous, func(d *argonv1.DiskSize) bool {
+		return d.GetVolumeId() == want.GetVolumeId() && (d.GetSizeBytes() < want.GetSizeBytes() || d.GetError() != "")
+	})
+}
+
+// initialDiskSizes returns the sizes with which a guest starts. Reporting them from the beginning
+// saves a second status write after the first growDisks.
+func (l *launcher) initialDiskSizes(m *argonv1.Machine) (sizes []*argonv1.DiskSize) {
+	st := l.View.State()
+	for _, d := range record.InForce(m).GetDisks() {
+		sizes = append(sizes, &argonv1.DiskSize{VolumeId: d.GetId(), SizeBytes: st.Volumes.Get(d.GetId()).GetSizeBytes()})
+	}
+	return sizes
+}

@@ -1,0 +1,55 @@
+package machine
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/agenttest"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+type fakeNetworks func(networkID string) (*os.File, error)
+
+func (f fakeNetworks) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {
+	device, err := f(i.GetNetworkId())
+	return hypervisor.Network{Kind: hypervisor.Tap, MAC: i.GetMac(), Device: device}, err
+}
+
+func (f fakeNetworks) Release(*argonv1.Machine) error { return nil }
+
+// An interface that is in a network gets a device of this server, in its place on the
+// guest's bus; where one can't be had, those before it are let go of.
+func TestPlug(t *testing.T) {
+	var opened []*os.File
+	a := newReconciler(reconcile.Env{Log: agenttest.Logger()}, Options{Networks: fakeNetworks(func(id string) (*os.File, error) {
+		if id == "none" {
+			return nil, errors.New("it is not here")
+		}
+		f, err := os.Create(filepath.Join(t.TempDir(), "tap"))
+		opened = append(opened, f)
+		return f, err
+	})})
+	m := &argonv1.Machine{Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{Mac: "a"}, {Mac: "b", NetworkId: "shop"}, {Mac: "c", NetworkId: "none"}}}}
+	h := &argonv1.Hardware{Networks: []*argonv1.Device{{Id: "a"}, {Id: "b", Slot: 4}}}
+	var spec hypervisor.Spec
+	err := a.launcher.plug(&spec, m, h)
+	if err != nil || len(spec.Networks) != 2 || spec.Networks[0].Kind != hypervisor.UserMode || spec.Networks[1].Kind != hypervisor.Tap || spec.Networks[1].Slot != 4 {
+		t.Fatalf("it gets %+v, %v", spec.Networks, err)
+	}
+	closeDevices(spec.Networks...)
+	h.Networks = append(h.Networks, &argonv1.Device{Id: "c", Slot: 5})
+	spec = hypervisor.Spec{}
+	if err := a.launcher.plug(&spec, m, h); err == nil {
+		t.Error("it is started without one of its interfaces")
+	}
+	closeDevices(spec.Networks...)
+	for _, f := range opened {
+		if err := f.Close(); !errors.Is(err, os.ErrClosed) {
+			t.Errorf("a device stays open: %v", err)
+		}
+	}
+}

@@ -1,0 +1,142 @@
+package machine
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+)
+
+// This file says what a guest is made of.
+
+// launcher prepares the directory, ports, disks and NICs of a new guest, and releases them afterwards.
+type launcher struct {
+	reconcile.Env
+	table    *guestTable
+	volumes  Volumes
+	ports    Ports
+	networks Networks
+	dirs     Dirs
+	seeds    Seeds
+}
+
+// hardwareOn is what a guest is made of that boots now.
+func (l *launcher) hardwareOn(accel hypervisor.Acceleration) func(*argonv1.Machine) *argonv1.Hardware {
+	return func(m *argonv1.Machine) *argonv1.Hardware {
+		record.EndDetaching(m)
+		h := record.HardwareOf(m)
+		m.Run.BootOnce = argonv1.BootFrom_BOOT_FROM_UNSPECIFIED
+		for _, d := range h.GetDisks() {
+			is := l.View.State().Volumes.Get(d.GetId()).GetMedium()
+			h.CdDrive, h.FloppyDrive = h.CdDrive || is == argonv1.Medium_MEDIUM_CD, h.FloppyDrive || is == argonv1.Medium_MEDIUM_FLOPPY
+		}
+		if st := l.View.State(); accel == hypervisor.KVM {
+			record.SetProcessor(h, record.ProcessorNow(st.Cluster.GetSettings(), st.Servers.Values()), st.Servers.Get(l.ServerID))
+			h.CpuModel = st.Cluster.GetSettings().GetCpuModel()
+		}
+		return h
+	}
+}
+
+// spec is what the machine's guest is made of.
+func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hypervisor.Spec, error) {
+	dir, err := l.dirs.Make(g.id)
+	if err != nil {
+		return hypervisor.Spec{}, fmt.Errorf("make the guest's directory: %w", err)
+	}
+	ports, err := l.ports.Open(ctx, m, g.id)
+	if err != nil {
+		return hypervisor.Spec{}, fmt.Errorf("open its published ports: %w", err)
+	}
+	spec := hypervisor.Spec{
+		ID: g.id, Name: m.GetMeta().GetName(), CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()),
+		Acceleration: g.acceleration, Limits: limitsOf(m), Ports: ports, Dir: dir, Firmware: hypervisor.Firmware(record.Word(m.GetSpec().GetFirmware())),
+		Generation: m.GetRun().GetGenerationId(), Container: containerOf(m),
+	}
+	g.ports.set, g.secrets.told = portsOf(m), secretsOf(m)
+	g.hardware.reported = l.initialDiskSizes(m)
+	h := record.InForce(m)
+	spec.Model, spec.Processor = hardware.Guest(m.GetSpec().GetModel(), h), hypervisor.Processor(cmp.Or(h.GetCpuModel(), record.Word(h.GetCpuLevel())))
+	spec.Room = hypervisor.Room{CPUs: int(h.GetMaxCpus()), MemoryBytes: int64(h.GetMaxMemoryBytes()), BootMemoryBytes: int64(h.GetBootMemoryBytes())}
+	if m.GetSpec().GetCloudInit() != nil {
+		whole, err := l.Store.Whole(ctx, m)
+		if err != nil {
+			return hypervisor.Spec{}, err
+		}
+		if spec.Seed, err = l.seeds.Write(ctx, dir, whole); err != nil {
+			return hypervisor.Spec{}, err
+		}
+	}
+	if spec.Disks, err = l.disksOf(m, h); err != nil {
+		return hypervisor.Spec{}, err
+	}
+	// Last, as the devices that it opens are the caller's to close.
+	err = l.plug(&spec, m, h)
+	return spec, err
+}
+
+// disksOf are the disks that a machine's guest is made of.
+func (l *launcher) disksOf(m *argonv1.Machine, h *argonv1.Hardware) (disks []hypervisor.Disk, err error) {
+	for _, d := range h.GetDisks() {
+		disk, err := l.diskOf(m, d)
+		if err != nil {
+			return nil, err
+		}
+		if v := l.View.State().Volumes.Get(d.GetId()); record.IsContainer(m) && !record.Trusted(v) {
+			return nil, record.UntrustedError(v)
+		}
+		disks = append(disks, disk)
+	}
+	return disks, nil
+}
+
+// diskOf is a volume of a machine that is attached here, as its guest has it.
+func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Disk, error) {
+	disk, _, err := l.volumes.Disk(d.GetId(), m.GetMeta().GetId())
+	if err != nil {
+		return hypervisor.Disk{}, err
+	}
+	is := l.View.State().Volumes.Get(d.GetId())
+	disk.Slot, disk.Bus, disk.Bytes = int(d.GetSlot()), hardware.Disk(m.GetSpec(), is.GetMedium()), int64(is.GetFloppyBytes())
+	disk.Iothread = disk.Bus == hypervisor.VirtIO && hardware.Iothreads(m.GetSpec().GetModel())
+	return disk, nil
+}
+
+// announce writes that the machine is being started, right before it is: so
+// the record never shows a run that is over as if it went on, and a machine
+// that was moved or stopped in the meantime is not started. It also writes what the
+// guest is made of, as hardware says, and returns the machine as that.
+func (l *launcher) announce(ctx context.Context, id string, number uint64, hardware func(*argonv1.Machine) *argonv1.Hardware) (*argonv1.Machine, error) {
+	m, err := l.Store.Machines.Update(ctx, id, func(m *argonv1.Machine) error {
+		if !reconcile.AssignedTo(m, l.ServerID) || m.GetAssignment().GetEpoch() != number || !record.ToRunHere(m) {
+			return reconcile.ErrOvertaken
+		}
+		m.Assignment.ActiveHardware = hardware(m)
+		observation{state: stateStarting}.apply(m, l.ServerID, l.Now())
+		return nil
+	})
+	if errors.Is(err, catalog.ErrNotFound) {
+		return nil, reconcile.ErrOvertaken
+	}
+	if err != nil {
+		return nil, fmt.Errorf("announce the start: %w", err)
+	}
+	return record.AsStarted(m), nil
+}
+
+// clearAway removes what a guest leaves that does not run any more, or never did.
+func (l *launcher) clearAway(g *guest) {
+	l.ports.Close(g.id)
+	machineID, _, _ := parseGuestID(g.id)
+	l.dirs.Remove(g.id, machineID)
+	l.table.mu.Lock()
+	defer l.table.mu.Unlock()
+	l.table.consoles[machineID] = true
+}

@@ -1,0 +1,387 @@
+package machine
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// This file carries out what machine.go and status.go decide.
+
+// ErrNotHere: the machine has no guest on this server.
+var ErrNotHere = errors.New("the machine does not run on this server")
+
+// Guest is the machine's guest on this server, for its console. ErrNotHere if
+// there is none.
+func (rc *Reconciler) Guest(machineID string) (hypervisor.Guest, error) {
+	rc.table.mu.Lock()
+	defer rc.table.mu.Unlock()
+	if m := rc.table.machines[machineID]; m != nil {
+		for _, g := range m.guests {
+			if g.adopted && !g.exited {
+				return g.handle, nil
+			}
+		}
+	}
+	return nil, ErrNotHere
+}
+
+// forgetConsoles deletes what was kept of machines that are no more.
+func (p *Pass) forgetConsoles() {
+	for id := range p.rc.table.consoles {
+		if p.plan.State.Machines.Get(id) == nil && p.rc.table.machines[id] == nil {
+			p.rc.dirs.Forget(id)
+			delete(p.rc.table.consoles, id)
+		}
+	}
+}
+
+func (p *Pass) planMachines() {
+	rc := p.rc
+	p.forgetConsoles()
+	for m := range p.plan.State.MachinesOn(rc.ServerID) {
+		rc.table.machine(m.GetMeta().GetId())
+	}
+	for id, local := range rc.table.machines {
+		m := p.plan.State.Machines.Get(id)
+		if len(local.guests) == 0 && !reconcile.AssignedTo(m, rc.ServerID) && !reconcile.MigratesTo(m, rc.ServerID) {
+			delete(rc.table.machines, id)
+			continue
+		}
+		p.planMachine(id, m, local)
+	}
+	p.planStarts()
+}
+
+func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
+	rc, key := p.rc, "machine/"+id
+	if epoch := m.GetAssignment().GetEpoch(); reconcile.AssignedTo(m, rc.ServerID) && epoch != local.epoch {
+		local.epoch, local.restartAt = epoch, time.Time{}
+		p.plan.ResetBackoff(key)
+	}
+	seen := p.seeMachine(key, m, local)
+	if o, ok := observe(m, rc.ServerID, seen, p.plan.Allowed); ok && rc.differs(o, m, p.plan.Now) {
+		name := p.serverName()
+		p.plan.Add("status/"+id, reconcile.Job{Step: fmt.Sprint(o), Run: func(ctx context.Context) error { return rc.report(ctx, m, name, o) }})
+	}
+	p.planMigration(id, m, local)
+	p.planArrival(id, m, local)
+	step, epoch := nextForMachine(m, rc.ServerID, seen, p.plan.Allowed, p.plan.Now)
+	if step == rest {
+		return
+	}
+	key, j := p.machineJob(id, step, m, local.guests[epoch], seen)
+	j.Step = step.String() + " " + strconv.FormatUint(epoch, 10) + j.Step
+	if (step == start || step == restore) && p.plan.Running(key) == nil {
+		p.starts[id] = j
+		return
+	}
+	p.plan.Add(key, j)
+}
+
+// machineJob is what carries a step out, and its key. Its step is only what tells it
+// from others of the same name.
+func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *guest, seen machineSeen) (key string, j reconcile.Job) {
+	rc, key := p.rc, "machine/"+id
+	switch step {
+	case adopt:
+		j.Run = func(ctx context.Context) error { return rc.adopt(ctx, id, m, g) }
+	case start:
+		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.start(ctx, m) }
+	case pressPower:
+		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.pressPower(ctx, g) }
+	case pressAgain:
+		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.pressAgain(ctx, g) }
+	case kill:
+		why := seen.disks.over
+		if why == "" && g.isHalted(p.plan.Now) {
+			why = processHalted + ", and another takes its place"
+		}
+		j.Urgent = true
+		j.Run = func(ctx context.Context) error { return rc.kill(ctx, m, g, why) }
+	case resume:
+		j.Run = func(ctx context.Context) error { return rc.resume(ctx, m, g) }
+	case limit:
+		// A failure must not hold up what else there is to do.
+		key = "limits/" + id
+		j.Step = fmt.Sprint(limitsOf(m))
+		j.Run = func(ctx context.Context) error { return rc.limit(ctx, g, limitsOf(m)) }
+	case forward:
+		key = "ports/" + id
+		j.Step = fmt.Sprint(portsOf(m))
+		j.Run = func(ctx context.Context) error { return rc.forward(ctx, m, g) }
+	case inform:
+		key = "secrets/" + id
+		j.Step = secretsOf(m)
+		j.Run = func(ctx context.Context) error { return rc.inform(ctx, m, g) }
+	case grow:
+		key = "disks/" + id
+		sizes := seen.disks.sizes
+		j.Step = fmt.Sprint(sizes)
+		j.Run = func(ctx context.Context) error { return rc.hotplug.growDisks(ctx, m, g, sizes) }
+	case change:
+		key = "devices/" + id
+		c := record.Changing(m)
+		j.Step = fmt.Sprint(c)
+		j.Run = func(ctx context.Context) error { return rc.hotplug.changeGuest(ctx, m, g) }
+	case check:
+		c, st := p.plan.State.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId()), p.plan.State
+		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.check(ctx, st, m, c) }
+	case restore:
+		c := p.plan.State.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId())
+		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.restore(ctx, m, c) }
+	case receive:
+		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.migrations.receive(ctx, m) }
+	case announceIt:
+		j.Run = func(ctx context.Context) error { return rc.migrations.announceReceiver(ctx, m) }
+	case goOn:
+		j.Run = func(ctx context.Context) error { return rc.migrations.goOn(ctx, g) }
+	case reap:
+		allowed := p.plan.Allowed
+		j.Run = func(ctx context.Context) error { return rc.reap(ctx, m, g, allowed) }
+	}
+	return key, j
+}
+
+// seeMachine gathers what the decisions are made from.
+func (p *Pass) seeMachine(key string, m *argonv1.Machine, local *machine) machineSeen {
+	seen := machineSeen{doing: local.doing}
+	suspending := beingSuspended(p.plan.State, m)
+	for _, g := range local.guests {
+		g.noteStop(m, p.plan.Now)
+		if g.phase.is == restored && m.GetRun().GetResume() == nil {
+			_ = p.rc.table.turn(g, recordCounts, "") // which can be
+		}
+		one := g.guestSeen
+		one.suspending = suspending
+		seen.guests = append(seen.guests, one)
+	}
+	if seen.disks = p.seeDisks(m); p.rc.table.leaves(m.GetMeta().GetId()) {
+		seen.disks = disksSeen{waits: "they go to another server"} // as is wanted
+	}
+	seen.disks.spare = len(local.guests) > 0 && p.spare(m)
+	if why := p.lacks(m); why != "" && len(local.guests) == 0 {
+		seen.disks.ready, seen.disks.waits = false, cmp.Or(seen.disks.waits, why)
+	}
+	switch {
+	case seen.disks.waits == "" || len(local.guests) == 0:
+		local.waitingSince = time.Time{}
+	case local.waitingSince.IsZero():
+		local.waitingSince = p.plan.Now
+	}
+	if len(local.guests) > 0 && !seen.disks.full && p.plan.Now.Sub(local.waitingSince) < timeout {
+		seen.disks.waits = ""
+	}
+	if retryAt, err := p.plan.Failure(key); err != nil {
+		seen.failure, seen.retryAt = err.Error(), retryAt
+	}
+	if local.crashes > 0 && p.plan.Now.Before(local.restartAt) {
+		seen.failure, seen.retryAt = local.crash, local.restartAt
+	}
+	if running := p.plan.Running(key); running != nil && running.Waits {
+		seen.failure = "" // it is being started
+	}
+	return seen
+}
+
+// lacks says what this server does not have yet that a machine is run by; empty if nothing.
+func (p *Pass) lacks(m *argonv1.Machine) string {
+	if id := m.GetSpec().GetContainer().GetImageId(); record.IsContainer(m) {
+		if id != "" && !p.images.Has(id) {
+			return fmt.Sprintf("image %s is on its way here", cmp.Or(p.plan.State.Images.Get(id).GetMeta().GetName(), id))
+		}
+		return ""
+	}
+	_, failure := p.plan.Failure("probe")
+	if _, err := p.rc.accelerates(failure); errors.Is(err, errNotProbed) {
+		return err.Error()
+	}
+	return ""
+}
+
+// differs reports whether an observation would change the record.
+func (rc *Reconciler) differs(o observation, m *argonv1.Machine, now time.Time) bool {
+	probe := &argonv1.Machine{Assignment: &argonv1.Assignment{Epoch: m.GetAssignment().GetEpoch()}, Status: m.GetStatus()}
+	return o.apply(probe, rc.ServerID, now)
+}
+
+// report writes an observation to the machine's record, and tells of it. It does
+// neither if the record is not the one any more that the observation was made
+// from, in what an observation depends on: the epoch, what is wanted, and what
+// was observed before. A view that is behind shows a machine that has just powered
+// itself off as one to be started; and one that was stopped, and is being started
+// since, must not be called stopped any more: it would be given another server.
+func (rc *Reconciler) report(ctx context.Context, seen *argonv1.Machine, serverName string, o observation) error {
+	var old *argonv1.MachineStatus
+	m, err := rc.Store.Machines.Update(ctx, seen.GetMeta().GetId(), func(m *argonv1.Machine) error {
+		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != seen.GetAssignment().GetEpoch() || record.WantedHere(m) != record.WantedHere(seen) ||
+			!proto.Equal(m.GetStatus(), seen.GetStatus()) {
+			return reconcile.ErrOvertaken
+		}
+		old = m.GetStatus()
+		if !o.apply(m, rc.ServerID, rc.Now()) {
+			return reconcile.ErrOvertaken
+		}
+		return nil
+	})
+	if errors.Is(err, catalog.ErrNotFound) {
+		return reconcile.ErrOvertaken
+	}
+	if err != nil {
+		return fmt.Errorf("report that the machine is %v: %w", o.state, err)
+	}
+	rc.Emit(ctx, tell(m, old, serverName))
+	return nil
+}
+
+// adopt takes up a guest that was found running.
+func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, g *guest) error {
+	ctx, cancel := answering(ctx, rc.Tick)
+	defer cancel()
+	handle, err := g.by.Adopt(ctx, g.id)
+	if errors.Is(err, os.ErrNotExist) {
+		rc.table.mu.Lock()
+		defer rc.table.mu.Unlock()
+		delete(rc.table.machine(id).guests, g.epoch)
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("take up guest %s, which was found running: %w", g.id, err)
+	}
+	if m != nil {
+		if _, err := rc.ports.Open(ctx, m, g.id); err != nil {
+			rc.Log.Warn("published ports do not lead to the guest", "machine", m.GetMeta().GetName(), "err", err)
+		}
+	}
+	status, err := handle.Status(ctx)
+	if err != nil {
+		return fmt.Errorf("take up guest %s, which was found running: %w", g.id, err)
+	}
+	rc.table.mu.Lock()
+	g.found, g.limits.unknown, g.ports.unknown, g.secrets.unknown, g.hardware.asked, g.info = true, true, true, true, true, m.GetStatus().GetGuest()
+	g.hardware.reported = m.GetStatus().GetDiskSizes()
+	if status.State == hypervisor.Receiving || status.Reason == hypervisor.ByRequest {
+		_ = rc.table.turn(g, stateAwaited, "") // whoever made it stand still is gone
+	}
+	rc.table.mu.Unlock()
+	rc.table.take(ctx, g, handle, status)
+	return nil
+}
+
+// start starts the guest of a machine whose disks are all ready.
+func (rc *Reconciler) start(ctx context.Context, m *argonv1.Machine) error {
+	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
+	by, accel, err := rc.runs(m)
+	if err != nil {
+		return err
+	}
+	m, err = rc.launcher.announce(ctx, id, epoch, rc.launcher.hardwareOn(accel))
+	if err != nil {
+		return err
+	}
+	g := newGuest(GuestID(id, epoch), by, guestSeen{epoch: epoch, acceleration: accel, limits: limitsSeen{unknown: limitsOf(m) != hypervisor.Limits{}}})
+	spec, err := rc.launcher.spec(ctx, m, g)
+	defer closeDevices(spec.Networks...)
+	if err == nil {
+		var handle hypervisor.Guest
+		if handle, err = by.Start(ctx, spec); err == nil {
+			rc.table.take(ctx, g, handle, hypervisor.Status{State: hypervisor.Running, Unhealthy: spec.Container != nil && spec.Container.Health != nil})
+			rc.table.mu.Lock()
+			defer rc.table.mu.Unlock()
+			rc.table.machine(id).guests[epoch] = g
+			return nil
+		}
+	}
+	rc.launcher.clearAway(g)
+	return fmt.Errorf("start the guest: %w", err)
+}
+
+// runs is what runs a machine here, and on what.
+func (rc *Reconciler) runs(m *argonv1.Machine) (hypervisor.Hypervisor, hypervisor.Acceleration, error) {
+	if record.IsContainer(m) {
+		if rc.containers == nil {
+			return nil, "", errors.New("this server can't run copies of programs")
+		}
+		return rc.containers, hypervisor.Host, nil
+	}
+	probe, err := rc.probed()
+	if err != nil {
+		return nil, "", err
+	}
+	switch want := hypervisor.Acceleration(record.Word(m.GetSpec().GetAcceleration())); {
+	case want == hypervisor.TCG:
+		return rc.hypervisor, want, nil
+	case want == hypervisor.KVM && probe.Acceleration != hypervisor.KVM:
+		return nil, "", fmt.Errorf("the machine wants KVM, which this server can't give: %s", probe.Reason)
+	}
+	return rc.hypervisor, probe.Acceleration, nil
+}
+
+// limit gives a guest its limits. What this server or this guest can't have is
+// told in its status, and not tried again until it is wanted otherwise.
+func (rc *Reconciler) limit(ctx context.Context, g *guest, limits hypervisor.Limits) error {
+	detail := ""
+	limiter, err := hypervisor.As[hypervisor.Limiter](g.handle)
+	if err == nil {
+		err = limiter.SetLimits(ctx, limits)
+	}
+	switch {
+	case errors.Is(err, hypervisor.ErrUnsupported):
+		detail = err.Error()
+	case err != nil:
+		return fmt.Errorf("set its limits: %w", err)
+	}
+	rc.table.note(func() { g.limits.set, g.limits.unknown, g.limits.detail = limits, false, detail })
+	return nil
+}
+
+// forward gives a guest that runs the ports that are published now.
+func (rc *Reconciler) forward(ctx context.Context, m *argonv1.Machine, g *guest) error {
+	ports, err := rc.ports.Open(ctx, m, g.id)
+	if err == nil {
+		ctx, cancel := answering(ctx, rc.Tick)
+		defer cancel()
+		var publisher hypervisor.Publisher
+		if publisher, err = hypervisor.As[hypervisor.Publisher](g.handle); err == nil {
+			err = publisher.SetPorts(ctx, ports)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("publish its ports: %w", err)
+	}
+	rc.table.note(func() { g.ports.set, g.ports.unknown = portsOf(m), false })
+	return nil
+}
+
+// inform has a guest hear of the secrets that its record says.
+func (rc *Reconciler) inform(ctx context.Context, m *argonv1.Machine, g *guest) error {
+	ctx, cancel := answering(ctx, rc.Tick)
+	defer cancel()
+	listener, err := hypervisor.As[hypervisor.Listener](g.handle)
+	if err == nil {
+		err = listener.Tell(ctx, m.GetSpec().GetContainer().GetReloadSignal())
+	}
+	if err != nil {
+		return fmt.Errorf("tell it of its secrets: %w", err)
+	}
+	rc.table.note(func() { g.secrets = secretsSeen{told: secretsOf(m)} })
+	return nil
+}
+
+// answering is the time that a guest's hypervisor gets to answer. One that hangs must
+// not keep the guest from being ended: that is a step like this one.
+func answering(ctx context.Context, tick time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, answerWithin*tick)
+}

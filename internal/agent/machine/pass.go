@@ -1,0 +1,76 @@
+package machine
+
+import (
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/agent/volume"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// Pass is the Reconciler's part of one pass. It holds the Reconciler's lock from BeginPass to End.
+type Pass struct {
+	rc      *Reconciler
+	plan    *reconcile.Plan
+	volumes VolumeStates
+	images  ImageStates
+	// starts holds the start jobs that are subject to the start limit, by machine ID.
+	starts map[string]reconcile.Job
+}
+
+// BeginPass locks the Reconciler until End. See package agent for the lock order.
+func (rc *Reconciler) BeginPass(plan *reconcile.Plan) *Pass {
+	rc.table.mu.Lock()
+	return &Pass{rc: rc, plan: plan, starts: map[string]reconcile.Job{}}
+}
+
+// End unlocks the Reconciler.
+func (p *Pass) End() { p.rc.table.mu.Unlock() }
+
+// DesiredState returns the state that all reconcilers must use in this pass. That is st until
+// ShutDown is called, and from then on a copy in which every machine is ordered off this server.
+func (p *Pass) DesiredState(st *catalog.State) *catalog.State {
+	if p.rc.table.leaving {
+		return withNobodyHere(st, p.rc.ServerID)
+	}
+	return st
+}
+
+// Guests describes the guests on this server for the volume reconciler.
+func (p *Pass) Guests() volume.Guests {
+	guests := volume.Guests{Current: p.guestFates(), HandingOver: map[string]bool{}}
+	for id := range guests.Current {
+		if p.rc.table.leaves(id) {
+			guests.HandingOver[id] = true
+		}
+	}
+	return guests
+}
+
+// Plan adds the next jobs for each machine and checkpoint. The volumes must have been planned.
+func (p *Pass) Plan(volumes VolumeStates, images ImageStates) {
+	p.volumes, p.images = volumes, images
+	p.planProbe()
+	p.planMachines()
+	p.planCheckpoints()
+}
+
+// guestFates says for each machine that has guests here whether they may stay:
+// all are of the epoch that the catalog shows.
+func (p *Pass) guestFates() map[string]bool {
+	fates := map[string]bool{}
+	for id, local := range p.rc.table.machines {
+		m := p.plan.State.Machines.Get(id)
+		for epoch := range local.guests {
+			stays := reconcile.AssignedTo(m, p.rc.ServerID) && m.GetAssignment().GetEpoch() == epoch
+			if before, ok := fates[id]; ok {
+				stays = stays && before
+			}
+			fates[id] = stays
+		}
+	}
+	return fates
+}
+
+// serverName is what users call this server.
+func (p *Pass) serverName() string {
+	return p.plan.State.Servers.Get(p.rc.ServerID).GetMeta().GetName()
+}

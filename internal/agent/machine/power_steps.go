@@ -1,0 +1,76 @@
+package machine
+
+import (
+	"context"
+	"fmt"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// This file ends guests, and has them go on.
+
+func (rc *Reconciler) pressPower(ctx context.Context, g *guest) error {
+	ctx, cancel := answering(ctx, rc.Tick)
+	defer cancel()
+	if err := g.handle.PowerDown(ctx); err != nil {
+		return fmt.Errorf("press the power button: %w", err)
+	}
+	rc.table.mu.Lock()
+	defer rc.table.mu.Unlock()
+	g.stop.pressedAt = rc.Now()
+	return nil
+}
+
+func (rc *Reconciler) pressAgain(ctx context.Context, g *guest) error {
+	ctx, cancel := answering(ctx, rc.Tick)
+	defer cancel()
+	if err := g.handle.PressPower(ctx); err != nil {
+		return fmt.Errorf("press the power button again: %w", err)
+	}
+	rc.table.mu.Lock()
+	defer rc.table.mu.Unlock()
+	g.stop.pressedAgain = true
+	return nil
+}
+
+// kill ends a guest at once. restarts says why another is to take its place; empty
+// if none is.
+func (rc *Reconciler) kill(ctx context.Context, m *argonv1.Machine, g *guest, restarts string) error {
+	rc.table.mu.Lock()
+	// One that has powered itself off already ended by its own will.
+	g.killed = g.status.State != hypervisor.ShutDown
+	deaf := g.killed && !g.stop.since.IsZero() && !neverRan(g.guestSeen) && !m.GetRun().GetForceStop()
+	rc.table.mu.Unlock()
+	if err := g.handle.Kill(ctx); err != nil {
+		return fmt.Errorf("kill guest %s: %w", g.id, err)
+	}
+	if deaf {
+		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stop-forced", "it did not obey its power button in time, and was ended"))
+	}
+	if restarts != "" && reconcile.AssignedTo(m, rc.ServerID) && m.GetAssignment().GetEpoch() == g.epoch {
+		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-restarted", restarts))
+	}
+	return nil
+}
+
+func (rc *Reconciler) resume(ctx context.Context, m *argonv1.Machine, g *guest) error {
+	var after stop
+	rc.table.mu.Lock()
+	g.resumedAt = rc.Now()
+	if standsStill(g.guestSeen) {
+		if g.waitedSince.IsZero() {
+			g.waitedSince = g.resumedAt
+		}
+		after = stop{machine: m, since: g.waitedSince, forDisk: true}
+	}
+	rc.table.mu.Unlock()
+	ctx, cancel := answering(ctx, rc.Tick)
+	defer cancel()
+	if err := g.goOn(ctx, after); err != nil {
+		return fmt.Errorf("resume guest %s: %w", g.id, err)
+	}
+	return nil
+}

@@ -1,0 +1,83 @@
+package machine
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/agenttest"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/fake"
+)
+
+// What an agent records counts, and is told of, although the step is not planned
+// any more that records it: the view may be faster than the answer.
+func TestRecordedAlthoughTheStepEnds(t *testing.T) {
+	ended, cancel := context.WithCancel(context.Background())
+	cancel()
+	for name, c := range map[string]struct {
+		do     func(a *Reconciler, m *argonv1.Machine) error
+		reason string
+	}{
+		"a migration is declined": {func(a *Reconciler, m *argonv1.Machine) error { return a.migrations.decline(ended, m, "no room") }, "machine-migration-failed"},
+		"a checkpoint is refused": {func(a *Reconciler, m *argonv1.Machine) error {
+			return a.checkpoints.refuse(ended, m, errors.New("damaged"))
+		}, "machine-not-resumed"},
+		"a memory is used up": {func(a *Reconciler, m *argonv1.Machine) error {
+			handle, err := new(fake.Hypervisor).Start(ended, hypervisor.Spec{ID: "m-1"})
+			if err != nil {
+				return err
+			}
+			return a.checkpoints.consume(ended, m, &argonv1.Checkpoint{}, &guest{id: "m-1", handle: handle})
+		}, "machine-resumed"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := agenttest.NewCatalog(t)
+			m := &argonv1.Machine{
+				Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{
+					ServerId: "a", Epoch: 1, LastEpoch: 2,
+					Migration: &argonv1.Migration{Id: "i", ToServerId: "b", Epoch: 2},
+				}, Run: &argonv1.MachineRun{Desired: wantRunning, Resume: &argonv1.Resume{CheckpointId: "c"}},
+			}
+			if err := w.Store.Machines.Create(t.Context(), m); err != nil {
+				t.Fatal(err)
+			}
+			w.Until("known", func(st *catalog.State) bool { return st.Machines.Get("m") != nil })
+			a := newReconciler(w.Env("a"), Options{Ports: fakePorts{}, Dirs: fakeDirs{}})
+			if err := c.do(a, m); err != nil {
+				t.Fatal(err)
+			}
+			w.AwaitEvent("machine", "m", c.reason)
+		})
+	}
+}
+
+// An observation of what the record was is not written over what it is: a machine
+// that was stopped, and is being started since, is not stopped.
+func TestReportOfThePast(t *testing.T) {
+	w := agenttest.NewCatalog(t)
+	m := &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1}, Run: &argonv1.MachineRun{Desired: wantStopped},
+		Status: &argonv1.MachineStatus{State: stateStopping, ServerId: "a", Epoch: 1},
+	}
+	if err := w.Store.Machines.Create(t.Context(), m); err != nil {
+		t.Fatal(err)
+	}
+	seen := proto.CloneOf(m)
+	a := newReconciler(w.Env("a"), Options{})
+	// It was wanted running, was started, and is wanted stopped again.
+	if _, err := w.Store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
+		m.Status.State = stateRunning
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	if err := a.report(t.Context(), seen, "a", observation{state: stateStopped}); !errors.Is(err, reconcile.ErrOvertaken) {
+		t.Errorf("it is called stopped: %v", err)
+	}
+}

@@ -1,0 +1,199 @@
+package machine
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+const (
+	statePending  = argonv1.MachineState_MACHINE_STATE_PENDING
+	stateStarting = argonv1.MachineState_MACHINE_STATE_STARTING
+	stateRunning  = argonv1.MachineState_MACHINE_STATE_RUNNING
+	statePaused   = argonv1.MachineState_MACHINE_STATE_PAUSED
+	stateStopping = argonv1.MachineState_MACHINE_STATE_STOPPING
+	stateStopped  = argonv1.MachineState_MACHINE_STATE_STOPPED
+	stateFailed   = argonv1.MachineState_MACHINE_STATE_FAILED
+
+	stateSuspending = argonv1.MachineState_MACHINE_STATE_SUSPENDING
+	stateSuspended  = argonv1.MachineState_MACHINE_STATE_SUSPENDED
+)
+
+// observation is a machine's state as this server sees it.
+type observation struct {
+	state        argonv1.MachineState
+	reason       string
+	acceleration hypervisor.Acceleration
+	machineType  string
+	guest        *argonv1.GuestInfo
+	// limits says what of its limits can't be.
+	limits string
+	// devices says why its devices are not as wanted yet.
+	devices string
+	// unwell: it is asked how it is, and does not answer as it should.
+	unhealthy bool
+	// diskSizes are the sizes of the disks as announced to the guest.
+	diskSizes []*argonv1.DiskSize
+}
+
+// observe says how a machine that belongs here does. ok is false while
+// nothing can be said: a guest was found and has not answered yet, or the
+// server may not start anything and somebody else may know better.
+func observe(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool) (o observation, ok bool) {
+	if !reconcile.AssignedTo(m, serverID) {
+		return observation{}, false
+	}
+	if len(seen.guests) > 0 {
+		// One that has exited, or is of another epoch, is about to be
+		// forgotten or killed.
+		g := seen.guests[0]
+		if g.exited || g.epoch != m.GetAssignment().GetEpoch() || !g.adopted || inTransit(g) || beingSent(m, g) {
+			return observation{}, false
+		}
+		return observeGuest(m, g, seen.disks), true
+	}
+	switch {
+	case record.ToSuspend(m):
+		return observeSuspended(m, seen.disks)
+	case !record.ToRunHere(m) && seen.disks.held:
+		return observation{state: stateStopping, reason: whyStopped(m)}, true
+	case !record.ToRunHere(m):
+		return observation{state: stateStopped, reason: whyStopped(m)}, true
+	case !allowed:
+		return observation{}, false
+	case seen.failure != "":
+		return observation{state: stateFailed, reason: seen.failure}, true
+	}
+	return observation{state: stateStarting, reason: cmp.Or(seen.doing, seen.disks.waits)}, true
+}
+
+// observeSuspended says how a machine without a guest does that is to be
+// suspended. One whose memory is not in the store has lost it, and is about to be
+// wanted running again.
+func observeSuspended(m *argonv1.Machine, disks disksSeen) (o observation, ok bool) {
+	switch {
+	case m.GetRun().GetResume() == nil:
+		return observation{}, false
+	case disks.held:
+		return observation{state: stateSuspending}, true
+	}
+	return observation{state: stateSuspended}, true
+}
+
+// whyStopped keeps the reason of a stop until the next start.
+func whyStopped(m *argonv1.Machine) string {
+	if s := m.GetStatus(); s.GetState() == stateStopping || s.GetState() == stateStopped {
+		return s.GetReason()
+	}
+	return ""
+}
+
+func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation {
+	o := observation{state: stateRunning, acceleration: g.acceleration, machineType: g.machineType, guest: g.info, limits: g.limits.detail, devices: g.hardware.detail, unhealthy: g.status.Unhealthy}
+	o.diskSizes = g.hardware.reported
+	switch {
+	case record.ToSuspend(m):
+		o.state = stateSuspending
+	case g.isSaved():
+		// It stands still for a moment only.
+	case !record.ToRunHere(m) || !g.stop.pressedAt.IsZero():
+		o.state = stateStopping
+	case g.status.State == hypervisor.ShutDown:
+		o.state, o.reason = stateStopping, "powered off from inside"
+	case g.status.State == hypervisor.Halted:
+		o.state, o.reason = statePaused, processHalted
+	case g.status.State == hypervisor.Paused:
+		o.state, o.reason = statePaused, cmp.Or(disks.waits, string(g.status.Reason))
+	case disks.waits != "":
+		o.state, o.reason = statePaused, disks.waits
+	}
+	return o
+}
+
+// processHalted is why a guest is paused, and ended, that is hypervisor.Halted.
+const processHalted = "its process was stopped by a signal"
+
+// apply writes an observation into a machine's status and reports whether that
+// changed anything.
+func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) bool {
+	old := m.GetStatus()
+	next := &argonv1.MachineStatus{
+		State: o.state, ServerId: serverID, Epoch: m.GetAssignment().GetEpoch(), Reason: reconcile.Sanitize(o.reason),
+		Acceleration: accelerationOf(o.acceleration), MachineType: o.machineType, Starts: old.GetStarts(), Since: old.GetSince(),
+		Guest:        o.guest,
+		LimitsDetail: o.limits, DevicesDetail: o.devices, Unhealthy: o.unhealthy, DiskSizes: o.diskSizes,
+	}
+	if record.GuestIn(o.state) && next.Acceleration == argonv1.Acceleration_ACCELERATION_UNSPECIFIED {
+		next.Acceleration = old.GetAcceleration()
+	}
+	if record.GuestIn(o.state) && next.MachineType == "" {
+		next.MachineType = old.GetMachineType()
+	}
+	same := old.GetState() == next.State && old.GetUnhealthy() == o.unhealthy && old.GetServerId() == serverID && old.GetEpoch() == next.Epoch
+	if same && old.GetReason() == next.Reason && old.GetAcceleration() == next.Acceleration && proto.Equal(old.GetGuest(), next.Guest) &&
+		old.GetLimitsDetail() == o.limits && old.GetDevicesDetail() == o.devices && old.GetMachineType() == next.MachineType &&
+		slices.EqualFunc(old.GetDiskSizes(), o.diskSizes, func(a, b *argonv1.DiskSize) bool { return proto.Equal(a, b) }) {
+		return false
+	}
+	if !same {
+		next.Since = timestamppb.New(now)
+	}
+	if o.hasGuest() && (!record.GuestIn(old.GetState()) || old.GetEpoch() != next.Epoch) {
+		next.Starts++
+	}
+	m.Status = next
+	return true
+}
+
+// hasGuest reports whether a guest was seen. A machine that is told to stop before
+// its guest was started stops without one, as long as it has its disks.
+func (o observation) hasGuest() bool {
+	return record.GuestIn(o.state) && (o.state != stateStopping || o.acceleration != "")
+}
+
+// tell is the event that goes with a change of status; nil if none does.
+func tell(m *argonv1.Machine, old *argonv1.MachineStatus, serverName string) *argonv1.Event {
+	now := m.GetStatus()
+	if now.GetState() == old.GetState() && now.GetEpoch() == old.GetEpoch() {
+		switch {
+		case now.GetUnhealthy() && !old.GetUnhealthy():
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-unhealthy", "does not answer as it should")
+		case old.GetUnhealthy() && !now.GetUnhealthy():
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-well", "is well")
+		}
+		return nil
+	}
+	started := !record.GuestIn(old.GetState()) || old.GetEpoch() != now.GetEpoch()
+	switch now.GetState() {
+	case stateRunning:
+		if started {
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-started",
+				fmt.Sprintf("runs on %s (%s)", serverName, record.Word(now.GetAcceleration())))
+		}
+		if old.GetState() == statePaused {
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-unpaused", "goes on")
+		}
+	case statePaused:
+		if started { // its disk was not there at once
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-started",
+				fmt.Sprintf("runs on %s (%s), and stands still: %s", serverName, record.Word(now.GetAcceleration()), now.GetReason()))
+		}
+		return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-paused", "stands still: "+now.GetReason())
+	case stateSuspended:
+		return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-suspended", "its memory is in the store")
+	case stateStopped:
+		return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-stopped", cmp.Or(now.GetReason(), "stopped"))
+	case stateFailed:
+		return record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-failed", now.GetReason())
+	}
+	return nil
+}

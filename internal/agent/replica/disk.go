@@ -1,0 +1,216 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// This file keeps it in this server's record whether its disks can be used, and
+// deletes what had to be left on one that could not.
+
+// diskNotFound is the problem of a disk that the catalog records but this server has not found.
+const diskNotFound = "not found: connect it and run `argon disk add`, or run `argon disk rm` if it is lost"
+
+// diskUse is what is known of this server's disks. Reconciler.mu guards it.
+type diskUse struct {
+	leftovers map[Leftover]bool
+	// unrecorded counts, by the name of a disk that was given up, the replicas on it that the catalog does not know.
+	unrecorded map[string]int
+	// measured is when they were looked at last, usage what was found, and fill how full each was.
+	measured time.Time
+	usage    *argonv1.Usage
+	fill     map[string]fill
+}
+
+func (p *Pass) planDisk() {
+	rc := p.rc
+	server := p.plan.State.Servers.Get(rc.ServerID)
+	p.own = &argonv1.Server{Meta: server.GetMeta(), Disks: withObserved(p.plan.State, server, rc.space.Disks(), p.plan.Now)}
+	if server == nil {
+		return
+	}
+	if !sameDisks(server.GetDisks(), p.own.GetDisks()) {
+		p.plan.Add("disk", reconcile.Job{Step: "record disks", Run: rc.recordDisks})
+	}
+	for _, d := range p.own.GetDisks() {
+		if d.GetLeaving() && d.GetName() != "" && !anyReplicaOn(p.plan.State, rc.ServerID, d.GetName()) {
+			p.plan.Add("disk/"+d.GetName(), reconcile.Job{Step: "give up", Run: func(context.Context) error { return rc.giveUpDisk(d.GetName()) }})
+		}
+	}
+	for l := range rc.disk.leftovers {
+		if record.Works(record.Disk(p.own, l.Disk)) {
+			p.plan.Add(fmt.Sprintf("leftover/%s/%d", l.VolumeID, l.ReplicaID), reconcile.Job{Step: "delete", Run: func(context.Context) error { return rc.removeLeftover(l) }})
+		}
+	}
+}
+
+// ReplicaFound records that a replica exists on this server, as on a disk that has just been added.
+func (rc *Reconciler) ReplicaFound(volumeID string, replicaID uint32) {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	if !slices.Contains(rc.replicas[volumeID], replicaID) {
+		rc.replicas[volumeID] = append(rc.replicas[volumeID], replicaID)
+	}
+}
+
+// giveUpDisk stops using a disk on which no replica is recorded, and notes how many others it holds.
+func (rc *Reconciler) giveUpDisk(name string) error {
+	rc.mu.Lock()
+	count := 0
+	for volumeID, ids := range rc.replicas {
+		for _, id := range ids {
+			if rc.storage.Disk(volumeID, id) == name {
+				count++
+			}
+		}
+	}
+	rc.disk.unrecorded[name] = max(rc.disk.unrecorded[name], count)
+	rc.mu.Unlock()
+	return rc.space.GiveUp(name)
+}
+
+func anyReplicaOn(st *catalog.State, serverID, disk string) bool {
+	for _, r := range placement.ReplicasOn(st, serverID) {
+		if r.GetDisk() == disk {
+			return true
+		}
+	}
+	return false
+}
+
+// withObserved merges the observed disks with the operator's settings in the server's record. A recorded
+// disk that was not observed stays, as not found, until it is removed and no replica is recorded on it.
+func withObserved(st *catalog.State, s *argonv1.Server, observed []*argonv1.Disk, now time.Time) []*argonv1.Disk {
+	for _, d := range s.GetDisks() {
+		seen := slices.ContainsFunc(observed, func(o *argonv1.Disk) bool { return o.GetName() == d.GetName() })
+		if !seen && (!d.GetLeaving() || anyReplicaOn(st, s.GetMeta().GetId(), d.GetName())) {
+			missing := proto.CloneOf(d)
+			missing.Problem = diskNotFound
+			observed = append(observed, missing)
+		}
+	}
+	for _, d := range observed {
+		was := record.Disk(s, record.DiskName(d))
+		if was != nil {
+			d.Class, d.Leaving, d.Since = was.GetClass(), was.GetLeaving(), was.GetSince()
+		}
+		if was == nil || was.GetProblem() != d.GetProblem() {
+			d.Since = timestamppb.New(now)
+		}
+	}
+	return observed
+}
+
+func sameDisks(a, b []*argonv1.Disk) bool {
+	return slices.EqualFunc(a, b, func(a, b *argonv1.Disk) bool { return proto.Equal(a, b) })
+}
+
+func (rc *Reconciler) recordDisks(ctx context.Context) error {
+	var was *argonv1.Server
+	bounded, cancel := reconcile.WriteContext(ctx)
+	defer cancel()
+	is, err := rc.Store.Servers.Update(bounded, rc.ServerID, func(s *argonv1.Server) error {
+		was = proto.CloneOf(s)
+		if s.Disks = withObserved(rc.View.State(), s, rc.space.Disks(), rc.Now()); sameDisks(was.GetDisks(), s.GetDisks()) {
+			return reconcile.ErrOvertaken
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("record the state of the disks: %w", err)
+	}
+	rc.mu.Lock()
+	events := diskEvents(was, is, rc.disk.unrecorded)
+	rc.mu.Unlock()
+	for _, e := range events {
+		rc.Emit(ctx, e)
+	}
+	return nil
+}
+
+// diskEvents tell of disks that come, fail, are well again, and go.
+func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*argonv1.Event) {
+	tell := func(d *argonv1.Disk, severity argonv1.Severity, reason, what string) {
+		events = append(events, record.ServerEvent(is, severity, reason, record.DescribeDisk(d)+" "+what))
+	}
+	for _, d := range is.GetDisks() {
+		switch before := record.Disk(was, record.DiskName(d)); {
+		case record.Works(before) && !record.Works(d):
+			tell(d, argonv1.Severity_SEVERITY_ERROR, "disk-failed", "is not used any more: "+d.GetProblem()+"; its replicas are made elsewhere")
+		case !record.Works(before) && record.Works(d):
+			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-repaired", "works again")
+		case before == nil && d.GetName() != "":
+			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-added", "is used from now on")
+		}
+	}
+	for _, d := range was.GetDisks() {
+		switch n := unrecorded[d.GetName()]; {
+		case record.Disk(is, record.DiskName(d)) != nil:
+		case n > 0:
+			tell(d, argonv1.Severity_SEVERITY_WARNING, "disk-removed", fmt.Sprintf("is no longer used, but still holds replicas that the catalog does not know (%d): keep it if that data is needed", n))
+		default:
+			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-removed", "is given up, and can be pulled")
+		}
+	}
+	return events
+}
+
+// planChoice records the disk of a new replica before anything is made there: if the disk hangs, the leader
+// knows what to make anew. One that exists is from before this server had several, or the catalog was restored.
+func (p *Pass) planChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.Replica, exists bool) {
+	var name string
+	if exists {
+		name = p.rc.storage.Disk(v.GetMeta().GetId(), r.GetId())
+	} else {
+		name = disks.Choose(v)
+	}
+	if name == "" {
+		return // the leader has another one made elsewhere
+	}
+	p.plan.Add(replicaJob(v, r), reconcile.Job{Step: "choose disk", Run: func(ctx context.Context) error {
+		_, err := p.rc.updateReplica(ctx, v, r.GetId(), func(_ *argonv1.Volume, r *argonv1.Replica) error {
+			if !record.AwaitsDisk(r) {
+				return reconcile.ErrOvertaken
+			}
+			r.Disk = name
+			return nil
+		})
+		return err
+	}})
+}
+
+// leaveReplica takes a replica off the record that is to be deleted, though its
+// disk can't be used: its files are deleted when it can.
+func (rc *Reconciler) leaveReplica(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) error {
+	volumeID, replicaID := v.GetMeta().GetId(), r.GetId()
+	left := Leftover{volumeID, replicaID, record.DiskOf(r)}
+	if err := rc.storage.Leave(left); err != nil {
+		return fmt.Errorf("leave replica %d on a disk that failed: %w", replicaID, err)
+	}
+	rc.mu.Lock()
+	rc.replicas[volumeID] = slices.DeleteFunc(rc.replicas[volumeID], func(id uint32) bool { return id == replicaID })
+	rc.disk.leftovers[left] = true
+	rc.mu.Unlock()
+	return rc.strikeReplica(ctx, v, replicaID)
+}
+
+func (rc *Reconciler) removeLeftover(l Leftover) error {
+	if err := rc.storage.RemoveLeftover(l); err != nil {
+		return fmt.Errorf("delete replica %d, which was left on disk %s: %w", l.ReplicaID, l.Disk, err)
+	}
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	delete(rc.disk.leftovers, l)
+	return nil
+}

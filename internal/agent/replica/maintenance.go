@@ -1,0 +1,163 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	device "github.com/argon-cluster/argon/internal/volume"
+)
+
+// This file looks after what lies inside the replicas here: snapshots that the
+// record does not have any more, their space, and bases that are to be copied.
+
+// maintenanceStep is what to do next inside a replica.
+type maintenanceStep uint8
+
+const (
+	settled maintenanceStep = iota
+	// forgetSnapshots takes the names off those that the record does not have.
+	forgetSnapshots
+	// recordFlattened records that the replica does not read from its base.
+	recordFlattened
+	// copyBase copies what the replica still reads from its base.
+	copyBase
+	// compact gives back what deleted snapshots took.
+	compact
+)
+
+func (s maintenanceStep) String() string {
+	return [...]string{"rest", "forget snapshots", "record flattened", "copy base", "compact all"}[s]
+}
+
+// nextInside names the next step inside a replica, and the snapshots to forget:
+// those that lie here, that the record does not have, and that it has had. One
+// with an id that the record does not know of yet is newer than what is known
+// here.
+func nextInside(v *argonv1.Volume, r *argonv1.Replica, seen device.Inside) (step maintenanceStep, forget []uint32) {
+	for _, id := range seen.Snapshots {
+		recorded := slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return s.GetId() == id })
+		if !recorded && id < v.GetNextSnapshotId() {
+			forget = append(forget, id)
+		}
+	}
+	switch {
+	case v.GetRemoving() || record.BeingRemoved(r) || r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING:
+		return settled, nil
+	case len(forget) > 0:
+		return forgetSnapshots, forget
+	case r.GetBased() && !seen.Based:
+		return recordFlattened, nil
+	case v.GetBase().GetFlattening() && seen.Based:
+		return copyBase, nil
+	case seen.Compactable:
+		return compact, nil
+	}
+	return settled, nil
+}
+
+func (p *Pass) planMaintenance() {
+	rc := p.rc
+	for v, r := range placement.ReplicasOn(p.plan.State, rc.ServerID) {
+		if slices.Contains(rc.replicas[v.GetMeta().GetId()], r.GetId()) {
+			p.planInside(v, r)
+		}
+	}
+}
+
+func (p *Pass) planInside(v *argonv1.Volume, r *argonv1.Replica) {
+	rc, id := p.rc, v.GetMeta().GetId()
+	key := fmt.Sprintf("upkeep/%s/%d", id, r.GetId())
+	seen, err := rc.storage.Inside(id, r.GetId())
+	if err != nil {
+		return // it has just been removed
+	}
+	step, forget := nextInside(v, r, seen)
+	j := reconcile.Job{Step: step.String()}
+	switch step {
+	case settled:
+		return
+	case forgetSnapshots:
+		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.forgetSnapshots(ctx, id, r.GetId(), forget) }
+	case recordFlattened:
+		j.Run = func(ctx context.Context) error { return rc.recordFlattened(ctx, v, r.GetId()) }
+	case copyBase:
+		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.copyBase(ctx, v, r.GetId()) }
+	case compact:
+		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.compact(ctx, id, r.GetId()) }
+	}
+	p.plan.Add(key, j)
+}
+
+func (rc *Reconciler) compact(ctx context.Context, volumeID string, replicaID uint32) error {
+	return rc.gently(ctx, func() (bool, error) { return rc.storage.Compact(ctx, volumeID, replicaID) })
+}
+
+// forgetSnapshots does what it can: one that a clone here still reads, as long as
+// that can't be removed, must not hold up the others, nor what they took.
+func (rc *Reconciler) forgetSnapshots(ctx context.Context, volumeID string, replicaID uint32, ids []uint32) error {
+	var failed error
+	for _, id := range ids {
+		if err := rc.storage.Forget(volumeID, replicaID, id); err != nil {
+			failed = errors.Join(failed, fmt.Errorf("delete snapshot %d: %w", id, err))
+		}
+	}
+	if failed != nil {
+		failed = errors.Join(failed, rc.compact(ctx, volumeID, replicaID))
+	}
+	return failed
+}
+
+func (rc *Reconciler) copyBase(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
+	err := rc.gently(ctx, func() (bool, error) { return rc.storage.Flatten(ctx, v.GetMeta().GetId(), replicaID) })
+	if err != nil {
+		return fmt.Errorf("copy what replica %d needs of its base: %w", replicaID, err)
+	}
+	return rc.recordFlattened(ctx, v, replicaID)
+}
+
+func (rc *Reconciler) recordFlattened(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
+	_, err := rc.updateReplica(ctx, v, replicaID, func(_ *argonv1.Volume, r *argonv1.Replica) error {
+		if !r.GetBased() {
+			return reconcile.ErrOvertaken
+		}
+		r.Based = false
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("record that replica %d needs its base no more: %w", replicaID, err)
+	}
+	return nil
+}
+
+// gently does a long work step by step, one such work at a time on this
+// server. After each step it pauses for as long as the step took, so that half
+// of the disk's time at least is left to the guests.
+func (rc *Reconciler) gently(ctx context.Context, step func() (more bool, err error)) error {
+	select {
+	case rc.mover <- struct{}{}:
+		defer func() { <-rc.mover }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	for {
+		begun := rc.Now()
+		more, err := step()
+		if err != nil || !more {
+			return err
+		}
+		pause := time.NewTimer(min(max(rc.Now().Sub(begun), shortestRest), longestRest))
+		select {
+		case <-pause.C:
+		case <-ctx.Done():
+			pause.Stop()
+			return ctx.Err()
+		}
+	}
+}

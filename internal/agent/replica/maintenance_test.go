@@ -1,0 +1,111 @@
+package replica
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	device "github.com/argon-cluster/argon/internal/volume"
+)
+
+func TestNextInside(t *testing.T) {
+	const inSync = argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
+	flattening := &argonv1.Base{ImageId: "i", Flattening: true}
+	for _, tt := range []struct {
+		name   string
+		v      *argonv1.Volume
+		r      *argonv1.Replica
+		seen   device.Inside
+		want   maintenanceStep
+		forget []uint32
+	}{
+		{name: "nothing to do", r: &argonv1.Replica{State: inSync}},
+		{name: "something is left", r: &argonv1.Replica{State: inSync}, seen: device.Inside{Compactable: true}, want: compact},
+		{
+			name: "a snapshot was removed", v: &argonv1.Volume{NextSnapshotId: 4, Snapshots: []*argonv1.Snapshot{{Id: 2}}},
+			r: &argonv1.Replica{State: inSync}, seen: device.Inside{Snapshots: []uint32{1, 2, 3, 4}}, want: forgetSnapshots, forget: []uint32{1, 3},
+		},
+		{
+			name: "one that is newer than what is known", v: &argonv1.Volume{NextSnapshotId: 4},
+			r: &argonv1.Replica{State: inSync}, seen: device.Inside{Snapshots: []uint32{4, 5}},
+		},
+		{
+			name: "being removed as a whole", v: &argonv1.Volume{NextSnapshotId: 4, Removing: true},
+			r: &argonv1.Replica{State: inSync}, seen: device.Inside{Snapshots: []uint32{1}},
+		},
+		{name: "based, and stays so", v: &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.Inside{Based: true}},
+		{name: "to be flattened", v: &argonv1.Volume{Base: flattening}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.Inside{Based: true}, want: copyBase},
+		{name: "flattened, not recorded", v: &argonv1.Volume{Base: flattening}, r: &argonv1.Replica{State: inSync, Based: true}, want: recordFlattened},
+		{name: "emptied by a copy", v: &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, want: recordFlattened},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			if tt.v == nil {
+				tt.v = &argonv1.Volume{}
+			}
+			step, forget := nextInside(tt.v, tt.r, tt.seen)
+			if step != tt.want || !slices.Equal(forget, tt.forget) {
+				t.Errorf("next is %v %v, want %v %v", step, forget, tt.want, tt.forget)
+			}
+		})
+	}
+}
+
+func TestWorthTelling(t *testing.T) {
+	at := time.Unix(1000, 0)
+	usage := func(after time.Duration, used, free uint64) *argonv1.Usage {
+		return &argonv1.Usage{
+			Measured: timestamppb.New(at.Add(after)), FreeBytes: free,
+			Replicas: []*argonv1.ReplicaUsage{{VolumeId: "v", ReplicaId: 1, UsedBytes: used}},
+		}
+	}
+	known := usage(0, 1000, 1000)
+	for name, c := range map[string]struct {
+		now  *argonv1.Usage
+		want bool
+	}{
+		"the same":                 {usage(time.Second, 1000, 1000), false},
+		"little":                   {usage(time.Second, 1004, 1000), false},
+		"little, much later":       {usage(tellAtLeast, 1004, 1000), true},
+		"the same, much later":     {usage(tellAtLeast, 1000, 1000), false},
+		"little, a clock set back": {usage(-2*time.Hour, 1004, 1000), true},
+		"much":                     {usage(time.Second, 1010, 1000), true},
+		"less free":                {usage(time.Second, 1000, 900), true},
+		"a replica less":           {&argonv1.Usage{}, true},
+	} {
+		if got := worthTelling(known, c.now); got != c.want {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+	if !worthTelling(nil, known) {
+		t.Error("the first one is not told")
+	}
+}
+
+func TestFill(t *testing.T) {
+	s := &argonv1.Server{Meta: &argonv1.Meta{Id: "a", Name: "a"}, Roles: record.AllRoles()}
+	state := fillUnknown
+	for _, step := range []struct {
+		free   uint64
+		state  fill
+		reason string
+	}{
+		{50 * gib, roomy, ""},
+		{4 * gib, low, "disk-low"},
+		{4 * gib, low, ""},
+		{5*gib + gib/4, low, ""}, // at the border
+		{2 * gib, full, "disk-full"},
+		{4 * gib, low, ""},
+		{6 * gib, roomy, "disk-roomy"},
+	} {
+		u := &argonv1.Usage{FreeBytes: step.free, TotalBytes: 100 * gib, ReserveBytes: gib}
+		next := fillOf(u, 5*gib, state)
+		if e := fillEvent(s, "main", state, next, "x"); next != step.state || e.GetReason() != step.reason {
+			t.Errorf("%d GiB free: %v, event %q; want %v, %q", step.free/gib, next, e.GetReason(), step.state, step.reason)
+		}
+		state = next
+	}
+}

@@ -1,0 +1,137 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	device "github.com/argon-cluster/argon/internal/volume"
+)
+
+// Storage keeps this server's copies of volumes, of whichever store. See volume.Store
+// and volume.Layered for what has no comment here.
+type Storage interface {
+	List() map[string][]uint32
+	Create(spec device.ReplicaSpec) (device.Made, error)
+	Remove(volumeID string, replicaID uint32) error
+	// Disk names the disk that one lies on.
+	Disk(volumeID string, replicaID uint32) string
+	// Leave notes a leftover, and does not touch its disk. Leftovers are those that were
+	// noted, and RemoveLeftover deletes one.
+	Leave(Leftover) error
+	Leftovers() ([]Leftover, error)
+	RemoveLeftover(Leftover) error
+	device.Layered
+}
+
+// Leftover is a replica that is to be deleted when its disk can be used again.
+type Leftover struct {
+	VolumeID  string
+	ReplicaID uint32
+	Disk      string
+}
+
+// Space measures what lies on this server's disk.
+type Space interface {
+	// Measure lists replicas in the same order each time.
+	Measure() (*argonv1.Usage, error)
+	// Disks are where replicas lie, and whether that can be used now. It waits for
+	// nothing, and what it returns is the caller's.
+	Disks() []*argonv1.Disk
+	// GiveUp ends the use of one that was added. That there is none is no error.
+	GiveUp(name string) error
+}
+
+const (
+	// shortestRest and longestRest bound the pause after each step of a long
+	// work on the disk.
+	shortestRest = time.Millisecond
+	longestRest  = time.Second
+)
+
+// ImageRequester requests images that new replicas are based on.
+type ImageRequester interface {
+	// Request records that this server needs a copy of the image.
+	Request(ctx context.Context, imageID string) error
+}
+
+// ImageStates describes this server's images during a pass.
+type ImageStates interface {
+	// Has reports whether an image is completely stored on this server.
+	Has(imageID string) bool
+	// Fetchable reports whether another live server has a complete copy of an image.
+	Fetchable(image *argonv1.Image) bool
+}
+
+// Reconciler manages this server's replicas and disks. Its methods are safe for concurrent use.
+type Reconciler struct {
+	reconcile.Env
+	storage Storage
+	space   Space
+	images  ImageRequester
+	// mover is a semaphore that admits one flattening or compaction at a time.
+	mover chan struct{}
+
+	// mu guards the fields below.
+	mu       sync.Mutex
+	replicas map[string][]uint32 // by volume ID
+	disk     diskUse
+}
+
+// New returns a Reconciler. Call Scan before the first pass.
+func New(env reconcile.Env, storage Storage, space Space, images ImageRequester) *Reconciler {
+	return &Reconciler{
+		Env: env, storage: storage, space: space, images: images,
+		mover:    make(chan struct{}, 1),
+		replicas: map[string][]uint32{},
+		disk:     diskUse{leftovers: map[Leftover]bool{}, unrecorded: map[string]int{}},
+	}
+}
+
+// Scan discovers the replicas that are already stored, and those that await deletion.
+func (rc *Reconciler) Scan() error {
+	replicas := rc.storage.List()
+	leftovers, err := rc.storage.Leftovers()
+	if err != nil {
+		return fmt.Errorf("list replicas that are to be deleted: %w", err)
+	}
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	if replicas != nil {
+		rc.replicas = replicas
+	}
+	for _, l := range leftovers {
+		rc.disk.leftovers[l] = true
+	}
+	return nil
+}
+
+// Pass is the Reconciler's part of one pass. It holds the Reconciler's lock from BeginPass to End.
+type Pass struct {
+	rc     *Reconciler
+	plan   *reconcile.Plan
+	images ImageStates
+	// own holds this server's disks as planDisk observed them.
+	own *argonv1.Server
+}
+
+// BeginPass locks the Reconciler until End. See package agent for the lock order.
+func (rc *Reconciler) BeginPass(plan *reconcile.Plan) *Pass {
+	rc.mu.Lock()
+	return &Pass{rc: rc, plan: plan}
+}
+
+// End unlocks the Reconciler.
+func (p *Pass) End() { p.rc.mu.Unlock() }
+
+// Plan adds the next job for each disk and replica.
+func (p *Pass) Plan(images ImageStates) {
+	p.images = images
+	p.planDisk()
+	p.planReplicas()
+	p.planMaintenance()
+	p.planUsage()
+}

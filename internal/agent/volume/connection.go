@@ -1,0 +1,123 @@
+package volume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	device "github.com/argon-cluster/argon/internal/volume"
+)
+
+// Connection is a volume that a user has attached on this server.
+type Connection struct {
+	rc         *Reconciler
+	id         string
+	attachment Attachment
+	once       sync.Once
+}
+
+// Disk is where the volume is served.
+func (c *Connection) Disk() hypervisor.Disk { return c.attachment.Disk() }
+
+// Device is the volume itself.
+func (c *Connection) Device() device.Device { return c.attachment.Device() }
+
+// LocalDevice is what the connection leads to.
+func (c *Connection) LocalDevice() (device.Device, error) {
+	dev, ok := c.attachment.(device.Device)
+	if !ok {
+		return nil, fmt.Errorf("volume %s is not attached here itself", c.id)
+	}
+	return dev, nil
+}
+
+// Done is closed when the attachment is over.
+func (c *Connection) Done() <-chan struct{} { return c.attachment.Done() }
+
+// Err is why it is over.
+func (c *Connection) Err() error { return c.attachment.Err() }
+
+// Close ends the connection; the volume is detached once nobody uses it.
+func (c *Connection) Close() {
+	c.once.Do(func() {
+		c.rc.mu.Lock()
+		defer c.rc.mu.Unlock()
+		c.rc.volume(c.id).connections--
+		c.rc.jobs.Wake()
+	})
+}
+
+// Connect attaches a volume on this server for a user and returns once it
+// serves. Several users may have it connected here at once. It fails when a
+// machine or another server uses the volume.
+func (rc *Reconciler) Connect(ctx context.Context, volumeID string) (*Connection, error) {
+	rc.mu.Lock()
+	rc.volume(volumeID).connections++
+	rc.mu.Unlock()
+	c := &Connection{rc: rc, id: volumeID}
+	rc.jobs.Wake()
+	late := time.NewTimer(connectionEnds)
+	defer late.Stop()
+	patient := true
+	for {
+		passed := rc.jobs.Passed()
+		rc.mu.Lock()
+		ready, err := rc.connected(c)
+		if err != nil && patient && rc.connectedElsewhere(volumeID) {
+			err = nil
+		}
+		rc.mu.Unlock()
+		if err == nil && reconcile.Closed(ready) {
+			return c, nil
+		}
+		if err != nil {
+			c.Close()
+			return nil, err
+		}
+		select {
+		case <-passed:
+		case <-ready:
+		case <-late.C:
+			patient = false
+		case <-ctx.Done():
+			c.Close()
+			return nil, fmt.Errorf("connect volume: %w", ctx.Err())
+		}
+	}
+}
+
+// connectionEnds is how long a connection waits for one on another server: that may have
+// been closed a moment ago, and be about to be detached.
+const connectionEnds = 5 * time.Second
+
+func (rc *Reconciler) connectedElsewhere(volumeID string) bool {
+	at := rc.View.State().Volumes.Get(volumeID).GetAttachment()
+	return at.GetConnected() && at.GetServerId() != rc.ServerID
+}
+
+// connected looks whether a connection has its attachment. The channel is
+// closed when it serves.
+func (rc *Reconciler) connected(c *Connection) (ready <-chan struct{}, err error) {
+	st := rc.View.State()
+	v, local := st.Volumes.Get(c.id), rc.volume(c.id)
+	switch {
+	case v == nil:
+		return nil, fmt.Errorf("connect volume %s: %w", c.id, catalog.ErrNotFound)
+	case inUse(st, v):
+		return nil, fmt.Errorf("volume %s is used by machine %s: stop the machine first",
+			v.GetMeta().GetName(), machinesOf(st, c.id)[0].GetMeta().GetName())
+	case local.why != "" && !rc.jobs.Running("volume/"+c.id):
+		// While it is tried again, why it failed before says nothing: who left
+		// then would end the attempt, each time.
+		return nil, errors.New(local.why)
+	case local.attachment == nil || local.ending || !v.GetAttachment().GetConnected():
+		return nil, nil
+	}
+	c.attachment = local.attachment
+	return c.attachment.Ready(), nil
+}

@@ -1,0 +1,140 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	device "github.com/argon-cluster/argon/internal/volume"
+)
+
+// This file contains the queries that agent/machine makes about the disks of its guests.
+
+// DiskState describes a volume as the disk of one machine.
+type DiskState struct {
+	// Held reports whether this server has an attachment of the volume for the machine.
+	Held bool
+	// Waits explains why the volume does not serve requests. It is empty if the volume is ready.
+	Waits string
+	// Full reports whether the volume waits for free space.
+	Full bool
+	// Over explains why a running guest cannot continue with the volume. It is empty if it can.
+	Over string
+}
+
+// DiskState returns the state of a volume as the disk of a machine. Call it after Plan.
+func (p *Pass) DiskState(volumeID, machineID string) DiskState {
+	v := p.rc.volumes[volumeID]
+	name := cmp.Or(p.plan.State.Volumes.Get(volumeID).GetMeta().GetName(), volumeID)
+	switch {
+	case v == nil:
+		return DiskState{Waits: fmt.Sprintf("volume %s does not exist any more", name)}
+	case v.attachment == nil || v.attached.use < forMachine || v.attached.machineID != machineID:
+		s := DiskState{Waits: cmp.Or(v.why, fmt.Sprintf("volume %s is being attached", name))}
+		if v.afresh {
+			s.Over = ErrStartAfresh.Error()
+		}
+		return s
+	case v.ending:
+		// By us: a guest that goes on all the same gets it again.
+		return DiskState{Held: true, Waits: fmt.Sprintf("volume %s is being detached", name)}
+	case reconcile.Closed(v.attachment.Done()):
+		over := fmt.Sprintf("volume %s: %v", name, cmp.Or(v.attachment.Err(), errEnded))
+		return DiskState{Held: true, Waits: over, Over: over}
+	}
+	switch st := v.attachment.Status(); {
+	case st.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_FULL:
+		return DiskState{Held: true, Full: true, Waits: fmt.Sprintf("volume %s is full: %s", name, st.GetDetail())}
+	case st.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_WAITING || !reconcile.Closed(v.attachment.Ready()):
+		return DiskState{Held: true, Waits: fmt.Sprintf("volume %s waits %s", name, st.GetDetail())}
+	}
+	return DiskState{Held: true}
+}
+
+// Serves reports whether a volume is attached for a machine, has become ready, and is not ending.
+func (p *Pass) Serves(volumeID, machineID string) bool {
+	v := p.rc.volumes[volumeID]
+	return v != nil && v.attachment != nil && v.attached.use == forMachine && v.attached.machineID == machineID &&
+		!v.ending && !reconcile.Closed(v.attachment.Done()) && reconcile.Closed(v.attachment.Ready())
+}
+
+// AttachedForMachine reports whether a volume is attached for a machine. A standby does not count.
+func (p *Pass) AttachedForMachine(volumeID string) bool {
+	v := p.rc.volumes[volumeID]
+	return v != nil && v.attachment != nil && v.attached.use == forMachine
+}
+
+// Disk returns the endpoint of a machine's volume, and whether the volume has become ready. It returns
+// reconcile.ErrOvertaken if this server has no attachment or standby of the volume for that machine.
+func (rc *Reconciler) Disk(volumeID, machineID string) (disk hypervisor.Disk, ready bool, err error) {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	v := rc.volumes[volumeID]
+	if v == nil || v.attachment == nil || v.attached.machineID != machineID {
+		return hypervisor.Disk{}, false, reconcile.ErrOvertaken
+	}
+	return v.attachment.Disk(), reconcile.Closed(v.attachment.Ready()), nil
+}
+
+// Instant joins a group snapshot of attached volumes. See Driver.Instant.
+func (rc *Reconciler) Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
+	return rc.driver.Instant(ctx, group, volumes, stop)
+}
+
+var errEnded = errors.New("the attachment has ended")
+
+// Flush makes what a machine has written to its disks durable.
+func (rc *Reconciler) Flush(ctx context.Context, disks []string) error {
+	flushed := make(chan error, len(disks))
+	for _, id := range disks {
+		rc.mu.Lock()
+		dev, ok := rc.volume(id).attachment.(device.Device)
+		rc.mu.Unlock()
+		if !ok {
+			return fmt.Errorf("volume %s is not attached here any more", id)
+		}
+		dev.Submit(&device.Request{Op: device.OpFlush, Done: func(err error) { flushed <- err }})
+	}
+	for range disks {
+		select {
+		case err := <-flushed:
+			if err != nil {
+				return fmt.Errorf("flush the disks: %w", err)
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// AwaitDetached waits until no disk of the machine is attached here. Each must
+// have been left clean: the other server then finds all that was written.
+func (rc *Reconciler) AwaitDetached(ctx context.Context, disks []string) error {
+	for {
+		passed, held := rc.jobs.Passed(), false
+		rc.mu.Lock()
+		var unclean error
+		for _, id := range disks {
+			v := rc.volume(id)
+			held = held || v.attachment != nil
+			unclean = errors.Join(unclean, v.unclean)
+		}
+		rc.mu.Unlock()
+		switch {
+		case unclean != nil:
+			return fmt.Errorf("let go of its disks: %w", unclean)
+		case !held:
+			return nil
+		}
+		select {
+		case <-passed:
+		case <-ctx.Done():
+			return fmt.Errorf("let go of its disks: %w", ctx.Err())
+		}
+	}
+}

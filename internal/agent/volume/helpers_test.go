@@ -1,0 +1,26 @@
+package volume
+
+import (
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+const (
+	wantRunning = argonv1.DesiredState_DESIRED_STATE_RUNNING
+	wantStopped = argonv1.DesiredState_DESIRED_STATE_STOPPED
+	wantRemoved = argonv1.DesiredState_DESIRED_STATE_REMOVED
+)
+
+// placed is a machine on server a with epoch 3.
+func placed(wanted argonv1.DesiredState) *argonv1.Machine {
+	return &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: "m", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wanted}, Spec: &argonv1.MachineSpec{StopTimeout: durationpb.New(10 * time.Second)},
+	}
+}

@@ -1,0 +1,61 @@
+package volume
+
+import (
+	"sync"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+)
+
+const (
+	// detachTimeout is how long a volume may take to be flushed everywhere
+	// before it is given up unclean.
+	detachTimeout = 30 * time.Second
+	// shutdownTimeout is the same when the daemon ends.
+	shutdownTimeout = 5 * time.Second
+	// yieldTime is how long a server leaves a volume alone that it made way
+	// with: time enough for the user's server to attach it.
+	yieldTime = 10 * time.Second
+)
+
+// Reconciler manages this server's volume attachments. Its methods are safe for concurrent use.
+type Reconciler struct {
+	reconcile.Env
+	jobs   *reconcile.Runner
+	driver Driver
+
+	// mu guards volumes and the fields of its entries.
+	mu      sync.Mutex
+	volumes map[string]*volume // by volume ID
+}
+
+// New returns a Reconciler with no attachments.
+func New(env reconcile.Env, jobs *reconcile.Runner, driver Driver) *Reconciler {
+	return &Reconciler{Env: env, jobs: jobs, driver: driver, volumes: map[string]*volume{}}
+}
+
+// Guests describes the guests on this server during a pass. Both maps are keyed by machine ID.
+type Guests struct {
+	// Current has an entry for each machine with a guest on this server. The value reports whether
+	// all its guests have the assigned epoch. Either way, the machine's volumes stay attached until
+	// the entry is gone.
+	Current map[string]bool
+	// HandingOver holds the machines whose guest is paused for the last step of a live migration.
+	// Their volumes are detached although the guest still exists.
+	HandingOver map[string]bool
+}
+
+// Pass is the Reconciler's part of one pass. It holds the Reconciler's lock from BeginPass to End.
+type Pass struct {
+	rc   *Reconciler
+	plan *reconcile.Plan
+}
+
+// BeginPass locks the Reconciler until End. See package agent for the lock order.
+func (rc *Reconciler) BeginPass(plan *reconcile.Plan) *Pass {
+	rc.mu.Lock()
+	return &Pass{rc: rc, plan: plan}
+}
+
+// End unlocks the Reconciler.
+func (p *Pass) End() { p.rc.mu.Unlock() }

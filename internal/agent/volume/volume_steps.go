@@ -1,0 +1,368 @@
+package volume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	device "github.com/argon-cluster/argon/internal/volume"
+)
+
+// This file carries out what volume.go decides.
+
+// volume is what is known here of a volume's attachment.
+type volume struct {
+	attached   demand
+	attachment Attachment // nil if not attached
+	watched    bool
+	// ending: it is being detached, and nobody else's any more.
+	ending bool
+	// why it is not attached although it should be.
+	why string
+	// afresh: attaching it again was refused because the running guest must
+	// end first.
+	afresh      bool
+	connections int
+	// unclean is how detaching it failed last; nil once it is attached anew.
+	unclean error
+	// yielded is when it made way for a user on another server.
+	yielded time.Time
+	// blockedSince is when a machine here began to wait for a confined server to release it.
+	blockedSince time.Time
+	// reported is when its status was written down last.
+	reported time.Time
+}
+
+// volume finds or makes the entry of a volume. The caller holds mu.
+func (rc *Reconciler) volume(id string) *volume {
+	v := rc.volumes[id]
+	if v == nil {
+		v = &volume{}
+		rc.volumes[id] = v
+	}
+	return v
+}
+
+func (v *volume) see(now time.Time) volumeSeen {
+	s := volumeSeen{attached: v.attached, connections: v.connections, yields: now.Sub(v.yielded) < yieldTime}
+	if v.attachment != nil {
+		s.ready, s.over = reconcile.Closed(v.attachment.Ready()), reconcile.Closed(v.attachment.Done())
+	}
+	return s
+}
+
+// releaseTimeout is how long a confined server has to end its maintenance of a volume that a machine
+// needs. Taking the volume over is safe at any time, but costs a resync.
+const releaseTimeout = 30 * time.Second
+
+// releaseOverdue tracks how long a confined server has kept the volume from a machine here, and
+// reports whether that has lasted for releaseTimeout.
+func (v *volume) releaseOverdue(st *catalog.State, rec *argonv1.Volume, serverID string, want demand, now time.Time) bool {
+	a := rec.GetAttachment()
+	if want.use != forMachine || a.GetServerId() == serverID || !record.Revocable(a, st.Servers.Get(a.GetServerId())) {
+		v.blockedSince = time.Time{}
+		return false
+	}
+	if v.blockedSince.IsZero() {
+		v.blockedSince = now
+	}
+	return now.Sub(v.blockedSince) >= releaseTimeout
+}
+
+// Plan adds the next job for each volume that is attached, or may have to be attached, on this server.
+func (p *Pass) Plan(guests Guests) {
+	rc := p.rc
+	concerned := p.ownVolumes()
+	for id := range concerned {
+		rc.volume(id)
+	}
+	for id, local := range rc.volumes {
+		v := p.plan.State.Volumes.Get(id)
+		if !concerned[id] && local.attachment == nil && local.connections == 0 {
+			delete(rc.volumes, id)
+			continue
+		}
+		p.planVolume(id, v, local, guests)
+	}
+}
+
+// ownVolumes are the ids of those that this server may have to attach: it has a
+// replica of them, or a machine that they are disks of.
+func (p *Pass) ownVolumes() map[string]bool {
+	ids := map[string]bool{}
+	for v := range p.plan.State.VolumesOn(p.rc.ServerID) {
+		ids[v.GetMeta().GetId()] = true
+	}
+	for m := range p.plan.State.MachinesOn(p.rc.ServerID) {
+		for _, id := range m.GetSpec().GetVolumeIds() {
+			ids[id] = ids[id] || p.plan.State.Volumes.Has(id)
+		}
+	}
+	return ids
+}
+
+func (p *Pass) planVolume(id string, v *argonv1.Volume, local *volume, guests Guests) {
+	rc, key := p.rc, "volume/"+id
+	seen := local.see(p.plan.Now)
+	for _, m := range machinesOf(p.plan.State, id) {
+		seen.leaves = seen.leaves || guests.HandingOver[m.GetMeta().GetId()]
+	}
+	want := demandFor(p.plan.State, v, rc.ServerID, seen, guests.Current)
+	seen.overdue = local.releaseOverdue(p.plan.State, v, rc.ServerID, want, p.plan.Now)
+	var step volumeStep
+	step, local.why = nextForVolume(p.plan.State, v, rc.ServerID, seen, want, guests.Current, p.plan.Allowed)
+	j := reconcile.Job{Step: fmt.Sprint(step, want)}
+	switch step {
+	case leave:
+		if local.attachment != nil && local.attached.use != forArrival {
+			p.reportVolume(id, local)
+			p.planConnected(v, local)
+		}
+		return
+	case standBy:
+		size := int64(v.GetSizeBytes())
+		j.Run = func(ctx context.Context) error { return rc.standBy(ctx, id, size, want) }
+	case askFor:
+		j.Run = func(ctx context.Context) error { return rc.askForVolume(ctx, id) }
+	case attach:
+		if local.afresh && want.guestRuns {
+			return // the guest is killed first
+		}
+		if _, err := p.plan.Failure(key); err != nil {
+			local.why = err.Error()
+		}
+		local.afresh = false
+		req := AttachRequest{AttachRequest: device.AttachRequest{
+			Store: v.GetStore(), VolumeID: id, MachineID: want.machineID, Epoch: v.GetEpoch(), GuestRuns: want.guestRuns,
+		}, ForCopy: record.IsContainer(p.plan.State.Machines.Get(want.machineID))}
+		if local.attached.use == forArrival {
+			req.Standby = local.attachment
+		}
+		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.attach(ctx, req, want) }
+	case detach:
+		if by := v.GetAttachment().GetRequestedBy(); by != "" && by != rc.ServerID {
+			local.yielded = p.plan.Now
+		}
+		users := local.connections
+		j.Run = func(ctx context.Context) error { return rc.detach(ctx, id, local, users) }
+	case drop:
+		j.Run = func(context.Context) error { return rc.drop(id, local) }
+	case letGo:
+		epoch := v.GetEpoch()
+		j.Run = func(ctx context.Context) error { return rc.letGo(ctx, id, epoch) }
+	}
+	p.plan.Add(key, j)
+}
+
+// letGo takes an attachment that nobody has any more off the record of a volume
+// that is being removed, so that no other can follow.
+func (rc *Reconciler) letGo(ctx context.Context, id string, epoch uint64) error {
+	_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+		if !v.GetRemoving() || v.GetEpoch() != epoch || v.GetAttachment().GetServerId() != rc.ServerID {
+			return reconcile.ErrOvertaken
+		}
+		v.Attachment = nil
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("let go of a volume that is being removed: %w", err)
+	}
+	return nil
+}
+
+func (rc *Reconciler) attach(ctx context.Context, req AttachRequest, want demand) error {
+	attachment, err := rc.driver.Attach(ctx, req)
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	local := rc.volume(req.VolumeID)
+	if err != nil {
+		local.afresh = errors.Is(err, ErrStartAfresh)
+		return fmt.Errorf("attach the volume: %w", err)
+	}
+	local.attachment, local.attached, local.unclean = attachment, want, nil
+	local.watched, local.reported = false, time.Time{}
+	return nil
+}
+
+// standBy makes the socket of a volume whose machine is on its way here.
+func (rc *Reconciler) standBy(ctx context.Context, id string, size int64, want demand) error {
+	attachment, err := rc.driver.StandBy(ctx, id, want.machineID, size)
+	if err != nil {
+		return fmt.Errorf("make the volume's socket: %w", err)
+	}
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	local := rc.volume(id)
+	local.attachment, local.attached, local.watched = attachment, want, false
+	return nil
+}
+
+// detach ends an attachment clean. If that takes too long, because replicas do
+// not answer, it ends unclean, and whoever attaches next finds out what is
+// equal. A user who came after it was decided may stay: it is decided anew.
+func (rc *Reconciler) detach(ctx context.Context, id string, local *volume, users int) error {
+	rc.mu.Lock()
+	again := local.connections > users
+	local.ending = !again
+	rc.mu.Unlock()
+	if again {
+		return nil
+	}
+	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), detachTimeout)
+	defer cancel()
+	// At the daemon's end it may take a moment more to end clean.
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(shutdownTimeout, cancel) })()
+	err := local.attachment.Detach(limited)
+	rc.mu.Lock()
+	local.unclean = err
+	rc.mu.Unlock()
+	rc.jobs.Wake()
+	rc.forget(local)
+	if err != nil {
+		rc.Log.Warn("a volume was not detached clean", "volume", id, "err", err)
+	}
+	return nil
+}
+
+// drop forgets an attachment that is over.
+func (rc *Reconciler) drop(id string, local *volume) error {
+	err := local.attachment.Err()
+	local.attachment.Abandon()
+	rc.forget(local)
+	if err != nil {
+		rc.Log.Warn("a volume's attachment has ended", "volume", id, "err", err)
+	}
+	return nil
+}
+
+// forget takes an attachment that is over off the books. The leader clears its
+// status.
+func (rc *Reconciler) forget(local *volume) {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	local.attachment, local.attached, local.ending = nil, demand{}, false
+}
+
+// DetachAll ends all attachments at the end of the daemon, so that the next
+// run need not copy anything. Guests that go on wait for it.
+func (rc *Reconciler) DetachAll(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, shutdownTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	rc.mu.Lock()
+	for id, v := range rc.volumes {
+		if attachment := v.attachment; attachment != nil {
+			wg.Go(func() {
+				if err := attachment.Detach(ctx); err != nil {
+					rc.Log.Warn("a volume was not detached clean", "volume", id, "err", err)
+				}
+			})
+		}
+	}
+	rc.mu.Unlock()
+	wg.Wait()
+}
+
+// Watch asks for a pass when an attachment serves or is over.
+func (p *Pass) Watch(ctx context.Context) {
+	rc := p.rc
+	for _, v := range rc.volumes {
+		if v.attachment == nil || v.watched {
+			continue
+		}
+		v.watched = true
+		attachment := v.attachment
+		rc.jobs.Go(func() {
+			ready := attachment.Ready()
+			for {
+				select {
+				case <-ready:
+					ready = nil
+				case <-attachment.Done():
+					rc.jobs.Wake()
+					return
+				case <-ctx.Done():
+					return
+				}
+				rc.jobs.Wake()
+			}
+		})
+	}
+}
+
+// reportVolume writes down what the holder sees, when it has changed.
+func (p *Pass) reportVolume(id string, local *volume) {
+	rc := p.rc
+	now := local.attachment.Status()
+	now.VolumeId = id
+	old := p.plan.State.VolumeStatus.Get(id)
+	now.Updated = old.GetUpdated()
+	if proto.Equal(old, now) {
+		return
+	}
+	onlyProgress := old.GetCondition() == now.GetCondition() && len(old.GetResyncs()) == len(now.GetResyncs())
+	if onlyProgress && p.plan.Now.Sub(local.reported) < reconcile.ProgressInterval {
+		return
+	}
+	now.Updated = timestamppb.New(p.plan.Now)
+	p.plan.Add("volume-status/"+id, reconcile.Job{Step: "report", Run: func(ctx context.Context) error {
+		rc.mu.Lock()
+		local.reported = rc.Now()
+		rc.mu.Unlock()
+		if err := rc.Store.PutVolumeStatus(ctx, now); err != nil {
+			return fmt.Errorf("report the volume's status: %w", err)
+		}
+		return nil
+	}})
+}
+
+// planConnected keeps it in the record whether a user has the volume here: that
+// keeps others from what a user would not expect. A volume that is being rolled
+// back is nobody's until that is done.
+func (p *Pass) planConnected(v *argonv1.Volume, local *volume) {
+	rc, at := p.rc, v.GetAttachment()
+	want := local.connections > 0
+	if at.GetServerId() != rc.ServerID || at.GetMachineId() != "" || at.GetConnected() == want || want && v.GetRollbackTo() != 0 {
+		return
+	}
+	id, epoch := v.GetMeta().GetId(), v.GetEpoch()
+	p.plan.Add("volume-connected/"+id, reconcile.Job{Step: "record", Run: func(ctx context.Context) error {
+		_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+			if v.GetEpoch() != epoch || v.GetAttachment() == nil || want && v.GetRollbackTo() != 0 {
+				return reconcile.ErrOvertaken
+			}
+			v.Attachment.Connected = want
+			return nil
+		})
+		if err != nil {
+			return fmt.Errorf("record that the volume is connected: %w", err)
+		}
+		return nil
+	}})
+}
+
+// askForVolume asks the server that has a volume attached for upkeep to make
+// way for a user here.
+func (rc *Reconciler) askForVolume(ctx context.Context, id string) error {
+	_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+		at := v.GetAttachment()
+		if at == nil || at.GetConnected() || at.GetMachineId() != "" || at.GetRequestedBy() == rc.ServerID {
+			return reconcile.ErrOvertaken
+		}
+		at.RequestedBy = rc.ServerID
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("ask for the volume: %w", err)
+	}
+	return nil
+}

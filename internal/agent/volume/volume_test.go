@@ -1,0 +1,365 @@
+package volume
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// threeServers is a cluster of the servers a, b and c; c has no lease. Volume
+// v lies on a and b, and is at rest.
+func threeServers() (*catalog.State, *argonv1.Volume) {
+	st := catalog.NewState()
+	for _, id := range []string{"a", "b", "c"} {
+		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles()})
+	}
+	st.Leases.Put("a", &argonv1.Lease{})
+	st.Leases.Put("b", &argonv1.Lease{})
+	v := &argonv1.Volume{
+		Meta: &argonv1.Meta{Id: "v", Name: "data"}, Epoch: 4, Clean: true,
+		Replicas: []*argonv1.Replica{
+			{Id: 1, ServerId: "b", State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC},
+			{Id: 2, ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC},
+		},
+	}
+	st.Volumes.Put("v", v)
+	return st, v
+}
+
+func withDisk(m *argonv1.Machine) *argonv1.Machine {
+	m.Spec.VolumeIds = []string{"v"}
+	return m
+}
+
+func TestNextForVolume(t *testing.T) {
+	forM := demand{use: forMachine, machineID: "m"}
+	attachedElsewhere := func(server, machine string) func(*catalog.State, *argonv1.Volume) {
+		return func(st *catalog.State, v *argonv1.Volume) {
+			st.Machines.Put("m", withDisk(placed(wantRunning)))
+			v.Attachment, v.Clean = &argonv1.Attachment{ServerId: server, MachineId: machine, Connected: machine == ""}, false
+		}
+	}
+	tests := []struct {
+		name   string
+		change func(*catalog.State, *argonv1.Volume)
+		seen   volumeSeen
+		guests map[string]bool
+		barred bool
+		want   demand
+		step   volumeStep
+		why    string
+	}{
+		{name: "nobody wants it", change: func(*catalog.State, *argonv1.Volume) {}},
+		{
+			name: "its machine is placed here", want: forM, step: attach,
+			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
+		},
+		{
+			name: "not without a lease", want: forM, barred: true, why: "waits for its lease",
+			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
+		},
+		{
+			name:   "its machine is stopped",
+			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantStopped))) },
+		},
+		{
+			name: "it is being removed, and an earlier run had it",
+			change: func(_ *catalog.State, v *argonv1.Volume) {
+				v.Removing, v.Attachment = true, &argonv1.Attachment{ServerId: "a"}
+			},
+			step: letGo,
+		},
+		{
+			name: "it is being removed, and another server has it",
+			change: func(_ *catalog.State, v *argonv1.Volume) {
+				v.Removing, v.Attachment = true, &argonv1.Attachment{ServerId: "b"}
+			},
+		},
+		{
+			name: "its machine is stopping", want: demand{use: forMachine, machineID: "m", guestRuns: true}, step: attach,
+			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantStopped))) },
+			guests: map[string]bool{"m": true},
+		},
+		{
+			name:   "not for a guest that is killed",
+			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
+			guests: map[string]bool{"m": false},
+		},
+		{
+			name: "a guest keeps it until it is gone", want: forM,
+			change: func(*catalog.State, *argonv1.Volume) {},
+			seen:   volumeSeen{attached: forM}, guests: map[string]bool{"m": false},
+		},
+		{
+			name: "also without a lease", want: forM, barred: true,
+			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
+			seen:   volumeSeen{attached: forM}, guests: map[string]bool{"m": true},
+		},
+		{
+			name: "the guest is gone, the machine stopped", step: detach,
+			change: func(st *catalog.State, v *argonv1.Volume) {
+				st.Machines.Put("m", withDisk(placed(wantStopped)))
+				v.Attachment = &argonv1.Attachment{ServerId: "a", MachineId: "m"}
+			},
+			seen: volumeSeen{attached: forM},
+		},
+		{
+			name: "over, the guest goes first", want: forM,
+			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
+			seen:   volumeSeen{attached: forM, over: true}, guests: map[string]bool{"m": true},
+		},
+		{
+			name: "over", want: forM, step: drop,
+			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
+			seen:   volumeSeen{attached: forM, over: true},
+		},
+		{name: "taken from our own crashed run", want: forM, step: attach, change: attachedElsewhere("a", "m")},
+		{name: "taken from a lost server", want: forM, step: attach, change: attachedElsewhere("c", "")},
+		{name: "taken from where the machine was", want: forM, step: attach, change: attachedElsewhere("b", "m")},
+		{name: "not from another's connection", want: forM, change: attachedElsewhere("b", ""), why: "volume data is attached on server b"},
+		{name: "not from another machine", want: forM, change: attachedElsewhere("b", "x"), why: "volume data is attached on server b"},
+		{
+			name: "no replica in sync", want: forM, why: "no replica in sync",
+			change: func(st *catalog.State, v *argonv1.Volume) {
+				st.Machines.Put("m", withDisk(placed(wantRunning)))
+				for _, r := range v.Replicas {
+					r.State = argonv1.ReplicaState_REPLICA_STATE_CREATING
+				}
+			},
+		},
+		{
+			name: "being removed", want: forM, why: "is being removed",
+			change: func(st *catalog.State, v *argonv1.Volume) {
+				st.Machines.Put("m", withDisk(placed(wantRunning)))
+				v.Removing = true
+			},
+		},
+		{
+			name: "connected", want: demand{use: forConnection}, step: attach,
+			change: func(*catalog.State, *argonv1.Volume) {}, seen: volumeSeen{connections: 1},
+		},
+		{
+			name: "connected elsewhere", want: demand{use: forConnection}, why: "attached on server b",
+			change: attachedNowhere(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "b", Connected: true} }),
+			seen:   volumeSeen{connections: 1},
+		},
+		{
+			name: "attached elsewhere for upkeep: it is asked for", want: demand{use: forConnection}, step: askFor,
+			change: attachedNowhere(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "b"} }),
+			seen:   volumeSeen{connections: 1},
+		},
+		{
+			name: "attached for upkeep, wanted elsewhere", step: detach,
+			change: attachedNowhere(func(v *argonv1.Volume) {
+				v.Attachment, v.Clean = &argonv1.Attachment{ServerId: "a", RequestedBy: "b"}, false
+				v.Scrub = &argonv1.Scrub{Requested: 1}
+			}),
+			seen: volumeSeen{attached: demand{use: forMaintenance}, ready: true},
+		},
+		{
+			name: "the last user went", step: detach,
+			change: attachedNowhere(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "a"} }),
+			seen:   volumeSeen{attached: demand{use: forConnection}},
+		},
+		{
+			name: "attached for upkeep, a user comes", want: demand{use: forConnection},
+			change: attachedNowhere(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "a"} }),
+			seen:   volumeSeen{attached: demand{use: forMaintenance}, connections: 1},
+		},
+		{
+			name: "attached for upkeep, a machine comes", want: forM, step: detach,
+			change: func(st *catalog.State, v *argonv1.Volume) {
+				st.Machines.Put("m", withDisk(placed(wantRunning)))
+				v.Attachment = &argonv1.Attachment{ServerId: "a"}
+			},
+			seen: volumeSeen{attached: demand{use: forMaintenance}},
+		},
+		{
+			name: "attached for upkeep, a machine comes elsewhere", step: detach,
+			change: func(st *catalog.State, v *argonv1.Volume) {
+				m := withDisk(placed(wantRunning))
+				m.Assignment.ServerId = "b"
+				st.Machines.Put("m", m)
+				v.Attachment = &argonv1.Attachment{ServerId: "a"}
+				v.Replicas[0].State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
+			},
+			seen: volumeSeen{attached: demand{use: forMaintenance}},
+		},
+		{
+			name: "a migrated guest releases a disk that is still on standby", step: detach,
+			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", placed(wantRunning)) },
+			seen:   volumeSeen{attached: demand{use: forArrival, machineID: "m"}},
+			guests: map[string]bool{"m": true},
+		},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			st, v := threeServers()
+			tt.change(st, v)
+			st.Relink()
+			want := demandFor(st, v, "a", tt.seen, tt.guests)
+			if want != tt.want {
+				t.Errorf("wanted for %+v, want %+v", want, tt.want)
+			}
+			step, why := nextForVolume(st, v, "a", tt.seen, want, tt.guests, !tt.barred)
+			if step != tt.step || !strings.Contains(why, tt.why) || (why == "") != (tt.why == "") {
+				t.Errorf("next is %v (%q), want %v (%q)", step, why, tt.step, tt.why)
+			}
+		})
+	}
+}
+
+func attachedNowhere(change func(*argonv1.Volume)) func(*catalog.State, *argonv1.Volume) {
+	return func(_ *catalog.State, v *argonv1.Volume) { change(v) }
+}
+
+func TestWhoKeepsUp(t *testing.T) {
+	restored := func(_ *catalog.State, v *argonv1.Volume) {
+		v.Clean, v.DesiredReplicas, v.EqualBefore, v.Generation = false, 2, 7, 7+record.RestoreGap
+	}
+	behind := func(st *catalog.State, v *argonv1.Volume) {
+		st.Leases.Put("c", &argonv1.Lease{})
+		v.Replicas = append(v.Replicas, &argonv1.Replica{Id: 3, ServerId: "c", State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC})
+	}
+	tests := []struct {
+		name   string
+		change func(*catalog.State, *argonv1.Volume)
+		want   string // the one server that does
+	}{
+		{"nothing to repair", func(*catalog.State, *argonv1.Volume) {}, ""},
+		{"one is behind: the lowest in sync", behind, "b"},
+		{"one is behind, the lowest is away", func(st *catalog.State, v *argonv1.Volume) {
+			behind(st, v)
+			st.Leases.Delete("b")
+		}, "a"},
+		{"the one behind is away", func(st *catalog.State, v *argonv1.Volume) {
+			behind(st, v)
+			st.Leases.Delete("c")
+		}, ""},
+		{"left unclean", func(_ *catalog.State, v *argonv1.Volume) { v.Clean = false }, "b"},
+		{"never attached", func(_ *catalog.State, v *argonv1.Volume) { v.Clean, v.Epoch = false, 0 }, ""},
+		{"restored", restored, ""},
+		{"restored, with a surplus replica", func(st *catalog.State, v *argonv1.Volume) {
+			restored(st, v)
+			v.DesiredReplicas = 1
+		}, "b"},
+		{"restored, and a server was removed", func(st *catalog.State, v *argonv1.Volume) {
+			restored(st, v)
+			st.Servers.Delete("a")
+		}, "b"},
+		{"restored long ago, left unclean", func(st *catalog.State, v *argonv1.Volume) {
+			restored(st, v)
+			v.EqualBefore = v.GetGeneration()
+		}, "b"},
+		{"its holder is lost", func(_ *catalog.State, v *argonv1.Volume) {
+			v.Clean, v.Attachment = false, &argonv1.Attachment{ServerId: "c"}
+		}, "b"},
+		{"its holder is alive: it alone", func(_ *catalog.State, v *argonv1.Volume) {
+			v.Clean, v.Attachment = false, &argonv1.Attachment{ServerId: "a"}
+		}, "a"},
+		{"a machine uses it", func(st *catalog.State, v *argonv1.Volume) {
+			behind(st, v)
+			st.Machines.Put("m", withDisk(placed(wantRunning)))
+		}, ""},
+		{"a machine without a server does not use it", func(st *catalog.State, v *argonv1.Volume) {
+			behind(st, v)
+			m := withDisk(placed(wantRunning))
+			m.Assignment.ServerId = ""
+			st.Machines.Put("m", m)
+		}, "b"},
+		{"a snapshot was asked for", func(_ *catalog.State, v *argonv1.Volume) {
+			v.Snapshots = []*argonv1.Snapshot{{State: argonv1.SnapshotState_SNAPSHOT_STATE_READY}, {State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING}}
+		}, "b"},
+		{"all snapshots are taken", func(_ *catalog.State, v *argonv1.Volume) {
+			v.Snapshots = []*argonv1.Snapshot{{State: argonv1.SnapshotState_SNAPSHOT_STATE_READY}}
+		}, ""},
+		{"to be rolled back", func(_ *catalog.State, v *argonv1.Volume) { v.RollbackTo = 1 }, "b"},
+		{"to grow", func(_ *catalog.State, v *argonv1.Volume) { v.DesiredSizeBytes = 1 }, "b"},
+		{"has grown", func(_ *catalog.State, v *argonv1.Volume) { v.DesiredSizeBytes, v.SizeBytes = 1, 1 }, ""},
+		{"to be scrubbed", func(_ *catalog.State, v *argonv1.Volume) { v.Scrub = &argonv1.Scrub{Requested: 2, Finished: 1} }, "b"},
+		{"to be scrubbed, never attached", func(_ *catalog.State, v *argonv1.Volume) {
+			v.Scrub, v.Epoch, v.Clean = &argonv1.Scrub{Requested: 1}, 0, false
+		}, "b"},
+		{"never attached, and a replica is still made", func(_ *catalog.State, v *argonv1.Volume) {
+			v.Scrub, v.Epoch, v.Clean = &argonv1.Scrub{Requested: 1}, 0, false
+			v.Replicas[1].State = argonv1.ReplicaState_REPLICA_STATE_CREATING
+		}, ""},
+		{"being removed", func(_ *catalog.State, v *argonv1.Volume) { v.Clean, v.Removing = false, true }, ""},
+		{"nothing in sync", func(_ *catalog.State, v *argonv1.Volume) {
+			v.Clean = false
+			for _, r := range v.Replicas {
+				r.State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
+			}
+		}, ""},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			st, v := threeServers()
+			tt.change(st, v)
+			for _, id := range []string{"a", "b", "c"} {
+				if got := keepsUp(st, v, id, volumeSeen{}); got != (id == tt.want) {
+					t.Errorf("server %s keeps it up: %v, want %q to", id, got, tt.want)
+				}
+			}
+		})
+	}
+}
+
+// Once attached for upkeep, a volume is let go when the attachment has served
+// and all that live are equal.
+func TestMaintenanceEnds(t *testing.T) {
+	const behind, inSync = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
+	st, v := threeServers()
+	v.Attachment, v.Clean = &argonv1.Attachment{ServerId: "a"}, false
+	for _, tt := range []struct {
+		ready bool
+		state argonv1.ReplicaState
+		want  bool
+	}{
+		{false, behind, true},
+		{false, inSync, true},
+		{true, behind, true},
+		{true, inSync, false},
+	} {
+		v.Replicas[0].State = tt.state
+		seen := volumeSeen{attached: demand{use: forMaintenance}, ready: tt.ready}
+		if got := keepsUp(st, v, "a", seen); got != tt.want {
+			t.Errorf("ready %v, %v: holds on: %v, want %v", tt.ready, tt.state, got, tt.want)
+		}
+	}
+}
+
+func TestMachineTakesVolumeFromConfinedServer(t *testing.T) {
+	forM := demand{use: forMachine, machineID: "m"}
+	for _, tt := range []struct {
+		name        string
+		confined    bool
+		attachment  *argonv1.Attachment
+		want        demand
+		first, late volumeStep
+	}{
+		{"maintenance", true, &argonv1.Attachment{ServerId: "b"}, forM, askFor, attach},
+		{"a claimed connection", true, &argonv1.Attachment{ServerId: "b", Connected: true}, forM, leave, attach},
+		{"another machine", true, &argonv1.Attachment{ServerId: "b", MachineId: "other"}, forM, leave, leave},
+		{"no machine waits", true, &argonv1.Attachment{ServerId: "b"}, demand{use: forConnection}, askFor, askFor},
+		{"a voter's maintenance", false, &argonv1.Attachment{ServerId: "b"}, forM, askFor, askFor},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			st, v := threeServers()
+			record.SetRole(st.Servers.Get("b"), record.RoleVote, !tt.confined)
+			v.Attachment = tt.attachment
+			var local volume
+			for i, want := range []volumeStep{tt.first, tt.late} {
+				now := time.Unix(1, 0).Add(time.Duration(i) * releaseTimeout)
+				seen := volumeSeen{overdue: local.releaseOverdue(st, v, "a", tt.want, now)}
+				if step, why := nextForVolume(st, v, "a", seen, tt.want, nil, true); step != want {
+					t.Errorf("pass %d: next is %v (%q), want %v", i, step, why, want)
+				}
+			}
+		})
+	}
+}
