@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
@@ -18,25 +17,7 @@ const (
 	wantRemoved = argonv1.DesiredState_DESIRED_STATE_REMOVED
 )
 
-// placed is a machine on server a with epoch 3.
-func placed(wanted argonv1.DesiredState) *argonv1.Machine {
-	return &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "m", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wanted}, Spec: &argonv1.MachineSpec{StopTimeout: durationpb.New(10 * time.Second)},
-	}
-}
-
-// on is a machine that is placed here, with changes.
-func on(wanted argonv1.DesiredState, changes ...func(*argonv1.Machine)) *argonv1.Machine {
-	m := placed(wanted)
-	for _, change := range changes {
-		change(m)
-	}
-	return m
-}
-
 const wantSuspended = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
-
-func checked(m *argonv1.Machine) { m.Run.Resume.Verified = true }
 
 // TestOthersChangesAreNoWork: what a machine of another server does is nothing to an
 // agent, and what its own does is.

@@ -15,7 +15,6 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 const (
 	wantRunning = argonv1.DesiredState_DESIRED_STATE_RUNNING
 	wantStopped = argonv1.DesiredState_DESIRED_STATE_STOPPED
-	wantRemoved = argonv1.DesiredState_DESIRED_STATE_REMOVED
 )
 
 // placed is a machine on server a with epoch 3.
