@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster/dataport"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/rpc"
 )
@@ -41,6 +42,23 @@ func (s *server) Readdress(ctx context.Context, address string) error {
 		return err
 	}
 	s.Log.Info("this daemon ends for one at another address", "address", address)
+	s.restart() // calls under way, this one too, are let finish
+	return nil
+}
+
+// SetDataAddress implements rpc.Local: by the restart all others connect anew.
+func (s *server) SetDataAddress(ctx context.Context, address string) error {
+	if err := dataport.CheckAddress(ctx, address, s.Address); err != nil {
+		return err
+	}
+	_, err := s.member.Store().Servers.Update(ctx, s.member.ID(), func(r *argonv1.Server) error {
+		r.DataAddress = address
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("write this server's record: %w", err)
+	}
+	s.Log.Info("this daemon ends for one with another data address", "address", address)
 	s.restart() // calls under way, this one too, are let finish
 	return nil
 }

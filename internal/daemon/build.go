@@ -5,14 +5,9 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
-	"io"
-	"io/fs"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"time"
 
@@ -20,19 +15,26 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
-	"github.com/argon-cluster/argon/internal/agent/machine"
+	"github.com/argon-cluster/argon/internal/agent/app"
+	"github.com/argon-cluster/argon/internal/agent/guestfiles"
+	"github.com/argon-cluster/argon/internal/agent/imagestore"
+	"github.com/argon-cluster/argon/internal/agent/meter"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
+	agentnetwork "github.com/argon-cluster/argon/internal/agent/network"
+	"github.com/argon-cluster/argon/internal/agent/secrets"
 	"github.com/argon-cluster/argon/internal/agent/serverstatus"
+	"github.com/argon-cluster/argon/internal/agent/storage"
 	"github.com/argon-cluster/argon/internal/agent/transport"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/app/container"
-	"github.com/argon-cluster/argon/internal/app/services"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/dataport"
 	"github.com/argon-cluster/argon/internal/cluster/lease"
-	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/controller"
+	"github.com/argon-cluster/argon/internal/control/leadership"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/boottime"
@@ -44,6 +46,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/fabric"
 	"github.com/argon-cluster/argon/internal/network/publish"
 	"github.com/argon-cluster/argon/internal/rpc"
+	"github.com/argon-cluster/argon/internal/rpc/backend"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/local"
@@ -52,35 +55,37 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
+// meetTimeout is how long a volume may pause while it waits for the other volumes of a group snapshot.
+const meetTimeout = 5 * time.Second
+
 // memberParts are those of a server that is part of a cluster.
 type memberParts struct {
-	serverID string
-	store    *catalog.Store
-	view     *catalog.View
-	observer *controller.Observer
-	events   *catalog.EventQueue
-	images   *image.Store
-	replicas *replica.Disks
-	disks    *disks
-	peers    *peers
-	volumes  *volumes
-	ports    *network.Ports
-	networks *networks
-	closed   *publish.Closed
+	serverID  string
+	store     *catalog.Store
+	view      *catalog.View
+	observer  *controller.Observer
+	events    *catalog.EventQueue
+	images    *image.Store
+	replicas  *replica.Disks
+	appImages imagestore.Apps
+	disks     *storage.Disks
+	peers     *peer.Clients
+	mirror    *mirror.Store
+	ports     *network.Ports
+	networks  *agentnetwork.Reconciler
+	closed    *publish.Closed
 	// transport brings guests' states to other servers.
 	transport *transport.Transport
 	agent     *agent.Agent
 	// containers run copies of programs; nil: none.
 	containers *container.Engine
-	contract   *services.Contract
-	messages   *bus.Mesh
-	secrets    *secret.Keys
+	apps       *app.Services
+	appEtcd    func(context.Context) (*clientv3.Client, error)
+	secrets    *secrets.Manager
 	gate       *lease.Gate
-	data       *dataPort
+	data       *dataport.Port
 	// dataAddress is where the data port is served, too; empty: nowhere else.
 	dataAddress string
-	// hasConfinedCertificate is cluster.Member.Confined.
-	hasConfinedCertificate func() bool
 }
 
 // build makes the parts of a member whose catalog is open. Nothing runs yet.
@@ -96,41 +101,42 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	if err != nil {
 		return nil, err
 	}
-	m.dataAddress, m.hasConfinedCertificate = own.GetDataAddress(), s.member.Confined
+	m.dataAddress = own.GetDataAddress()
 	m.view = catalog.NewView(m.store, s.Log).From(catalog.Source{
-		ServerID: id, Whole: s.holdsWhole,
-		Follow: func(ctx context.Context, at *argonv1.Server) catalog.Stream { return m.peers.follow(ctx, at) },
+		ServerID: id, Whole: s.candidate().HoldsWhole,
+		Follow: func(ctx context.Context, at *argonv1.Server) catalog.Stream { return m.peers.Follow(ctx, at) },
 	})
 	m.observer = controller.NewObserver(m.view, time.Now)
 	m.events = catalog.NewEventQueue(id, m.store.Events, s.Log)
 	m.closed = publish.NewClosed(func() string { return cmp.Or(m.view.State().Servers.Get(id).GetMeta().GetName(), id) }, m.events)
-	m.peers = &peers{
-		server: func(id string) *argonv1.Server { return m.view.State().Servers.Get(id) },
-		config: s.member.ClientTLS,
-		links:  dataLinks{now: time.Now},
-	}
-	m.secrets = &secret.Keys{Dir: secret.Dir(s.paths.dir), Ask: m.askSecretKey}
-	apps, err := newAppImages(s.paths, m.settings)
+	m.peers = peer.NewClients(func(id string) *argonv1.Server { return m.view.State().Servers.Get(id) }, s.member.ClientTLS)
+	m.secrets = secrets.New(id, secret.Dir(s.paths.dir), m.store, m.view, m.peers, s.Log)
+	downloads := &http.Client{Transport: fetch.NewTransport(func() fetch.Policy { return imagestore.ImportPolicy(m.view.State()) })}
+	m.appImages, err = imagestore.NewApps(imagestore.AppOptions{
+		Dir: s.paths.apps(), Spool: s.paths.spool(), Kernels: []string{s.paths.kernel(), "/"}, Transport: downloads.Transport,
+		Settings: func() *argonv1.Settings { return m.view.State().Cluster.GetSettings() },
+	})
 	if err != nil {
 		return nil, err
 	}
-	apps.transport = fetch.NewTransport(func() fetch.Policy { return importPolicy(m.view.State()) })
-	downloads := &http.Client{Transport: apps.transport}
-	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), HTTP: downloads, Free: host.FreeIn, Apps: apps, Log: s.Log}); err != nil {
+	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), HTTP: downloads, Free: host.FreeIn, Apps: m.appImages, Log: s.Log}); err != nil {
 		return nil, err
 	}
-	if m.disks, err = s.openDisks(ctx, clusterID, own, m.images); err != nil {
+	m.disks, err = storage.OpenDisks(ctx, storage.DiskOptions{
+		Host: s.disks, ClusterID: clusterID, Server: own, LocalDir: localDir, ImagePath: m.images.Path, Log: s.Log,
+	})
+	if err != nil {
 		return nil, err
 	}
-	m.replicas = &m.disks.replicas
+	m.replicas = m.disks.Replicas()
 	guestPorts := publish.NewGuests(id)
 	m.ports = s.newPorts(m, guestPorts)
-	m.networks = newNetworks(id, s.Address, s.paths.wireguardKey(), m.view, s.nics, s.Log)
+	m.networks = agentnetwork.New(id, s.Address, s.paths.wireguardKey(), m.view, s.nics, s.Log)
 	served := metrics.NewVolumes(m.view.State)
 	meeting := &mirror.Meeting{Timeout: meetTimeout}
 	store := &mirror.Store{
-		ServerID: id, ClusterID: clusterID, Replicas: m.replicas, Connect: m.peers.dialData,
-		Catalog: volumeRecords{m.store}, View: volumeView{m.view}, Group: meeting, Note: volumeNotes(m.events, m.view), Log: s.Log,
+		ServerID: id, ClusterID: clusterID, Replicas: m.replicas, Connect: m.peers.DialData,
+		Catalog: storage.Records{Store: m.store}, View: storage.View{View: m.view}, Group: meeting, Note: storage.Notes(m.events, m.view), Log: s.Log,
 		Servers: func() int { return m.view.State().Servers.Len() }, // whoever attaches knows the volume from there
 	}
 	files, err := s.openLocal(m)
@@ -138,12 +144,11 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		return nil, errors.Join(err, m.replicas.Close())
 	}
 	stores := volume.Stores{argonv1.VolumeStore_VOLUME_STORE_MIRROR: store, argonv1.VolumeStore_VOLUME_STORE_LOCAL: files}
-	m.volumes = &volumes{
-		stores: stores, mirror: store, meeting: meeting, paths: s.paths, log: s.Log,
-		sockets: &sockets{keeper: s.keeper, owner: s.users.Of, log: s.Log},
-		ending:  func() bool { return ctx.Err() != nil },
-		metrics: served,
-	}
+	m.mirror = store
+	volumes := storage.NewVolumes(storage.Options{
+		Stores: stores, Meeting: meeting, Socket: s.paths.nbd, FDStore: s.keeper, Owner: s.users.Of, Metrics: served,
+		Ending: func() bool { return ctx.Err() != nil }, Log: s.Log,
+	})
 	var copies hypervisor.Hypervisor
 	if s.runner != nil {
 		if copies, m.containers, err = s.newContainers(m); err != nil {
@@ -153,24 +158,25 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.transport = s.newTransport(m)
 	m.agent = agent.New(agent.Options{
 		ServerID: id, Store: m.store, View: m.view, Gate: m.gate,
-		Volumes:    m.volumes,
-		Replicas:   replicas{stores, store, m.replicas, s.paths.leftovers()},
-		Space:      space{m.disks, stores, s.paths.images(), s.workloads(m)},
-		Images:     imageCopies{m.images, m.replicas, m.peers, s.paths, s.Log},
+		Volumes:    volumes,
+		Replicas:   storage.NewReplicas(stores, store, m.disks, s.paths.leftovers()),
+		Space:      storage.NewSpace(m.disks, stores, s.paths.images(), s.newMeter(m, served)),
+		Images:     imagestore.Store{Images: m.images, Apps: m.appImages, Replicas: m.replicas, Peers: m.peers, Log: s.Log},
 		Ports:      guestPorts,
 		Networks:   m.networks,
-		Dirs:       guestDirs{s.paths},
-		Seeds:      seeds{m.secretsOf},
+		Dirs:       s.paths.guestDirs(),
+		Seeds:      guestfiles.Seeds{Secrets: m.secrets.Resolve},
 		Hypervisor: s.Hypervisor, Containers: copies,
 		Transport: m.transport,
 		Passed:    s.metrics.Passed, StartLimit: s.StartLimit,
 		Now: time.Now, Log: s.Log,
 	})
-	m.volumes.agent = m.agent
-	m.disks.found = m.agent.ReplicaFound
-	wanted := func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, m.view) }
-	m.contract = &services.Contract{Keys: wanted, Log: s.Log}
-	m.messages = s.newMesh(m, clusterID, wanted)
+	m.disks.OnFound(m.agent.ReplicaFound)
+	m.appEtcd = func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, m.view) }
+	m.apps = app.NewServices(app.Options{
+		ServerID: id, ClusterID: clusterID, Address: s.Address, View: m.view, Peers: m.peers, Keys: m.secrets.Keys(), Etcd: m.appEtcd,
+		PeerTLS: s.member.PeerTLS, Pending: s.member.Pending(), HasConfinedCertificate: s.member.Confined, Log: s.Log,
+	})
 	m.data = s.newDataPort(m, clusterID)
 	s.metrics.Add(served, metrics.Parts{
 		ServerID: id, State: m.view.State, Behind: m.view.Behind,
@@ -192,7 +198,7 @@ func (s *server) newPorts(m *memberParts, guestPorts *publish.Guests) *network.P
 			return m.view.State().Machines.Get(machineID).GetSpec().GetLimits().GetNetworkBytesPerSecond()
 		},
 		Dial: func(ctx context.Context, serverID string) (net.Conn, error) {
-			return m.peers.dialData(ctx, serverID, network.ALPN)
+			return m.peers.DialData(ctx, serverID, network.ALPN)
 		},
 		Busy: m.closed.Busy,
 		Log:  s.Log,
@@ -203,18 +209,22 @@ func (s *server) newPorts(m *memberParts, guestPorts *publish.Guests) *network.P
 func (s *server) newTransport(m *memberParts) *transport.Transport {
 	return transport.New(transport.Options{
 		Dial: func(ctx context.Context, serverID string) (net.Conn, error) {
-			return m.peers.dialData(ctx, serverID, transport.ALPN)
+			return m.peers.DialData(ctx, serverID, transport.ALPN)
 		},
 		Awaits: func(ctx context.Context, from, guestID string) error { return m.agent.Awaits(ctx, from, guestID) },
 		Dir:    s.paths.machine, Log: s.Log,
 	})
 }
 
-func (s *server) workloads(m *memberParts) *workloads {
+func (s *server) candidate() leadership.Candidate {
+	return leadership.Candidate{Member: s.member, SmallCluster: s.smallCluster}
+}
+
+func (s *server) newMeter(m *memberParts, volumes *metrics.Volumes) *meter.Meter {
 	if s.guests == nil {
 		return nil
 	}
-	return &workloads{serverID: m.serverID, runner: s.guests, state: m.view.State, volumes: m.volumes.metrics}
+	return meter.New(m.serverID, s.guests, m.view.State, volumes)
 }
 
 // newReport makes what keeps this server's record true.
@@ -232,14 +242,14 @@ func (s *server) newReport(m *memberParts) *serverstatus.Reporter {
 				Capacity: capacity, Used: used, Version: s.Version(),
 				Containment: s.Containment, Confinement: s.Confinement, NoOutboundReason: s.ClosedNetwork,
 				ClosedPorts: m.closed.List(), DirectoryProblem: s.ballast.Problem(),
-				Bridges: m.networks.bridges(),
-				Nics:    m.networks.listNICs(), Encryption: m.networks.encryption(),
-				HostAddresses: hostAddresses(s.Log),
+				Bridges: m.networks.Bridges(),
+				Nics:    m.networks.NICs(), Encryption: m.networks.Encryption(),
+				HostAddresses: agentnetwork.HostAddresses(s.Log),
 				BusyPercent:   busy, CpuLevel: processor, CpuName: called,
 			}
-			record.SetCapability(observed, record.CapNetworks, m.networks.known())
-			record.SetCapability(observed, record.CapVLANs, m.networks.vlans() == nil)
-			record.SetCapability(observed, record.CapContainers, s.runner != nil && appsPossible() == nil)
+			record.SetCapability(observed, record.CapNetworks, m.networks.Supported())
+			record.SetCapability(observed, record.CapVLANs, m.networks.SupportsVLANs())
+			record.SetCapability(observed, record.CapContainers, s.runner != nil && app.Possible() == nil)
 			record.SetCapability(observed, record.CapTPM, tpm.Possible())
 			return observed, errors.Join(err, busyErr)
 		},
@@ -250,8 +260,8 @@ func (s *server) newReport(m *memberParts) *serverstatus.Reporter {
 // close ends what does not end by itself.
 func (m *memberParts) close(log *slog.Logger) {
 	m.transport.Close()
-	m.messages.Close()
-	m.peers.close()
+	m.apps.Close()
+	m.peers.Close()
 	if err := m.replicas.Close(); err != nil {
 		log.Warn("closing the replicas", "err", err)
 	}
@@ -263,7 +273,7 @@ func (m *memberParts) renewed(ctx context.Context, s *server) func(time.Duration
 		if err := s.Guard.SetDeadline(ctx, until); err != nil {
 			s.Log.Error("the guard was not told of the lease", "err", err)
 		}
-		m.networks.renewed(until)
+		m.networks.LeaseRenewed(until)
 		if left, held := m.gate.Renewed(until); held {
 			s.metrics.LeaseRenewed(left)
 		}
@@ -273,110 +283,47 @@ func (m *memberParts) renewed(ctx context.Context, s *server) func(time.Duration
 func (s *server) openLocal(m *memberParts) (*local.Store, error) {
 	return local.Open(local.Options{
 		ServerID: s.member.ID(), FS: layer.OS{}, Dir: s.paths.local(), RunDir: filepath.Dir(s.paths.nbd("x")), ReserveBytes: host.KeepFree,
-		Catalog: volumeRecords{m.store}, View: volumeView{m.view}, Note: volumeNotes(m.events, m.view), Log: s.Log,
+		Catalog: storage.Records{Store: m.store}, View: storage.View{View: m.view}, Note: storage.Notes(m.events, m.view), Log: s.Log,
 	})
 }
 
-// anyIncarnation is one of so many that none comes twice, with room to grow.
-func anyIncarnation() uint64 { return rand.Uint64N(1<<63-1) + 1 }
-
 // newDataPort leads what other servers send to the replicas and to the guests.
-func (s *server) newDataPort(m *memberParts, clusterID string) *dataPort {
+func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
 	replicas := func(ctx context.Context, conn *tls.Conn, serverID string) {
 		server := m.view.State().Servers.Get(serverID)
 		peer := mirror.Peer{ServerID: serverID, MayInspect: server != nil && !record.Confined(server)}
-		if err := m.volumes.mirror.Serve(ctx, conn, peer); err != nil {
+		if err := m.mirror.Serve(ctx, conn, peer); err != nil {
 			s.Log.Debug("a holder's connection ended", "server", serverID, "err", err)
 		}
 	}
-	serve := map[string]func(context.Context, *tls.Conn, string){
+	serve := map[string]dataport.Handler{
 		transport.ALPN: m.transport.Serve,
 		network.ALPN:   func(ctx context.Context, conn *tls.Conn, _ string) { m.ports.ServeTunnel(ctx, conn) },
 		wire.Protocol:  replicas,
 		bus.ALPN: func(ctx context.Context, conn *tls.Conn, serverID string) {
-			if err := m.serveMessageTunnel(ctx, conn, serverID); err != nil {
+			if err := m.apps.ServeTunnel(ctx, conn, serverID); err != nil {
 				s.Log.Debug("NATS tunnel ended", "server", serverID, "err", err)
 			}
 		},
 	}
-	return &dataPort{
-		config:  s.member.ServerTLS(tls.RequireAndVerifyClientCert, wire.Protocol, network.ALPN, transport.ALPN, bus.ALPN),
-		allow:   m.allow,
-		barred:  m.barred,
-		limited: func(serverID string) bool { return limitedServer(m.view.State(), serverID) },
-		pending: s.member.Pending(),
-		serve:   serve,
-		log:     s.Log,
-	}
-}
-
-// allow is allowServer by what the catalog says now, where the view may be behind:
-// the peer may have joined a moment ago.
-func (m *memberParts) allow(ctx context.Context, state tls.ConnectionState) (string, error) {
-	id, err := allowServer(m.view.State(), state)
-	if err == nil {
-		return id, nil
-	}
-	if err := m.view.Sync(ctx); err != nil {
-		return "", fmt.Errorf("looking whether the peer is a server of this cluster: %w", err)
-	}
-	return allowServer(m.view.State(), state)
-}
-
-// barred is allowServer for a peer that the view has known.
-func (m *memberParts) barred(state tls.ConnectionState) (bool, <-chan struct{}) {
-	changed := m.view.Changed()
-	_, err := allowServer(m.view.State(), state)
-	return err != nil, changed
-}
-
-// allowServer refuses whoever is not a server of this cluster any more.
-func allowServer(st *catalog.State, state tls.ConnectionState) (string, error) {
-	id, err := pki.PeerIdentity(state)
-	if err != nil {
-		return "", err
-	}
-	if st == nil {
-		return "", errors.New("the catalog was not read yet")
-	}
-	s := st.Servers.Get(id.ID)
-	if id.Kind != pki.KindServer || s == nil || s.GetCertificateSerial() != id.Serial {
-		return "", fmt.Errorf("%s is not a server of this cluster", id.ID)
-	}
-	return id.ID, nil
+	return dataport.New(dataport.Options{
+		TLS:  s.member.ServerTLS(tls.RequireAndVerifyClientCert, wire.Protocol, network.ALPN, transport.ALPN, bus.ALPN),
+		View: m.view, Pending: s.member.Pending(), Handlers: serve, Log: s.Log,
+	})
 }
 
 // rpcParts are what the API's handlers get to see.
 func (s *server) rpcParts(m *memberParts) *rpc.Parts {
 	return &rpc.Parts{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
-		Members: s.member.Admin(), Images: m.images, Disks: m.disks, Volumes: m.volumes,
-		Consoles: consoles{m.agent, s.paths}, Guests: guests{m.agent}, Copies: copies{m.containers, m.agent, func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, m.view) }, m.view}, Peers: m.peers, Route: fabric.Route, Secrets: m.secrets,
-		RunID: s.member.Lease.RunID, HasKeys: func(ctx context.Context, id string) (bool, error) {
+		Members: s.member.Admin(), Images: m.images, Disks: m.disks, Peers: m.peers, Route: fabric.Route, Secrets: m.secrets.Keys(),
+		Volumes:  backend.Volumes{Agent: m.agent, Mirror: m.mirror},
+		Consoles: backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
+		Guests:   backend.Guests{Agent: m.agent},
+		Copies:   backend.Instances{Engine: m.containers, Agent: m.agent, Etcd: m.appEtcd, View: m.view},
+		RunID:    s.member.Lease.RunID, HasKeys: func(ctx context.Context, id string) (bool, error) {
 			return s.member.Membership.HasKeys(ctx, m.view, id)
 		},
-		Now: time.Now, Log: s.Log, SignCertificate: m.signCertificate,
+		Now: time.Now, Log: s.Log, SignCertificate: m.apps.SignCertificate,
 	}
-}
-
-// consoles opens the consoles of this server's guests; see rpc.Consoles.
-type consoles struct {
-	agent *agent.Agent
-	paths paths
-}
-
-// Kept implements rpc.Consoles.
-func (c consoles) Kept(machineID string) ([]byte, error) {
-	return os.ReadFile(c.paths.console(machineID))
-}
-
-func (c consoles) Open(ctx context.Context, machineID string) (io.ReadWriteCloser, error) {
-	g, err := c.agent.Guest(machineID)
-	if errors.Is(err, machine.ErrNotHere) {
-		return nil, fs.ErrNotExist
-	}
-	if err != nil {
-		return nil, err
-	}
-	return g.Console(ctx)
 }

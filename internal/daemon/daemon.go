@@ -16,8 +16,11 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
+	agentnetwork "github.com/argon-cluster/argon/internal/agent/network"
+	"github.com/argon-cluster/argon/internal/agent/storage"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/dataport"
 	"github.com/argon-cluster/argon/internal/cluster/discovery"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
@@ -27,7 +30,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/rpc"
-	hostdisks "github.com/argon-cluster/argon/internal/volume/disks"
+	"github.com/argon-cluster/argon/internal/volume/disks"
 )
 
 // Options are what a server is started with.
@@ -64,7 +67,7 @@ type Options struct {
 	// users are whom guests run as, and keeper keeps sockets; without them, the
 	// daemon's user, and nobody.
 	users  confine.Users
-	keeper keeper
+	keeper storage.FDStore
 	// runner runs copies of programs, guests all that runs here; nil: this server runs none.
 	runner, guests proc.Runner
 	Log            *slog.Logger
@@ -141,7 +144,7 @@ func Run(ctx context.Context, o Options) error {
 	}
 	err = s.run(ctx)
 	if errors.Is(err, identity.ErrRemoved) {
-		err = errors.Join(err, s.nics.Release(), clearNetworks(s.member.ID(), o.Log))
+		err = errors.Join(err, s.nics.Release(), agentnetwork.Clear(s.member.ID(), o.Log))
 	}
 	return err
 }
@@ -154,7 +157,7 @@ type server struct {
 	// What the host has, and how it does.
 	resources host.Resources
 	busy      host.Busy
-	disks     *hostdisks.Disks
+	disks     *disks.Disks
 	ballast   *host.Ballast
 	metrics   *metrics.Server
 	nics      *hostnic.NICs
@@ -337,7 +340,7 @@ func (s *server) noteMember() {
 // Init implements rpc.Local.
 func (s *server) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.InitResponse, error) {
 	return configure(ctx, s, req.GetAddress(), "", func(address string) (*argonv1.InitResponse, error) {
-		if err := checkDataAddress(ctx, req.GetDataAddress(), cmp.Or(address, s.Address)); err != nil {
+		if err := dataport.CheckAddress(ctx, req.GetDataAddress(), cmp.Or(address, s.Address)); err != nil {
 			return nil, err
 		}
 		req.Address = address
@@ -348,7 +351,7 @@ func (s *server) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.I
 // Join implements rpc.Local.
 func (s *server) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.JoinResponse, error) {
 	return configure(ctx, s, req.GetOwnAddress(), req.GetAddress(), func(address string) (*argonv1.JoinResponse, error) {
-		if err := checkDataAddress(ctx, req.GetDataAddress(), cmp.Or(address, s.Address)); err != nil {
+		if err := dataport.CheckAddress(ctx, req.GetDataAddress(), cmp.Or(address, s.Address)); err != nil {
 			return nil, err
 		}
 		req.OwnAddress = address

@@ -1,11 +1,8 @@
-// Package daemon is the composition root: it builds a server's parts, starts
-// and stops them in order, and translates between the interfaces that they
-// were written against.
+// Package daemon is the composition root of a server. It constructs the components, opens the listeners,
+// and starts and stops everything in dependency order.
 //
-// What lives here: the order of things, listening, the dispatch of the data
-// port, adapters. What must not: rules. If something here decides more than
-// which part talks to which, it belongs into a part.
+// It contains no rules, reconcile loops or adapters; those belong to the components.
 //
-// A server that is not part of a cluster serves only Init, Join and Status, on
-// its unix socket; once it is, the rest starts in the same process.
+// A server that has not joined a cluster serves only Init, Join and Status on its Unix socket. After
+// Init or Join, the remaining components start in the same process.
 package daemon

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/argon-cluster/argon/internal/agent/app"
 	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
@@ -52,7 +53,7 @@ func RunUnderGuard(ctx context.Context, o Options, qemuBinary string) error {
 	if o.ClosedNetwork != "" {
 		o.Log.Warn("guests open no connections of their own, or they would reach what listens on this host's loopback addresses: " + o.ClosedNetwork)
 	}
-	copies, machines := proc.Split(g, ofCopies)
+	copies, machines := proc.Split(g, app.ProcessPrefix)
 	runs := qemu.New(qemu.Options{
 		Binary: qemuBinary, Runner: o.users.Runner(machines, machine.MachineOf), Dir: p.machine, Credential: o.users.Credential(),
 		SpoolDir: p.spool(), TPM: []string{"/proc/self/exe", "tpm"}, NoWayOut: o.ClosedNetwork != "", Log: o.Log,

@@ -4,8 +4,7 @@ import (
 	"crypto/tls"
 	"net/http"
 
-	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/dataport"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/rpc"
@@ -17,14 +16,7 @@ const (
 	maxAPIConnections = 1024
 	maxAPIRequests    = 4096
 	maxAPIBytes       = 256 << 20
-	// maxDataConnections covers replicas, NATS tunnels and forwarded ports.
-	maxDataConnections = 8192
 )
-
-// limitedServer reports whether a server is confined or has no record.
-func limitedServer(st *catalog.State, serverID string) bool {
-	return st == nil || !st.Servers.Has(serverID) || record.Confined(st.Servers.Get(serverID))
-}
 
 // newAPIServer returns the HTTP server of the API port.
 func (s *server) newAPIServer(handler http.Handler) *http.Server {
@@ -47,17 +39,5 @@ func (s *server) limitedPeer(state tls.ConnectionState) (serverID string, limite
 		return "", false
 	}
 	p := s.Parts()
-	return id.ID, p == nil || limitedServer(p.View.State(), id.ID)
-}
-
-// withinLimit runs serve, unless the server is limited and has too many connections to the data port.
-func (d *dataPort) withinLimit(serverID string, serve func()) bool {
-	if d.limited(serverID) {
-		if !d.connections.Acquire(serverID, 1, maxDataConnections) {
-			return false
-		}
-		defer d.connections.Release(serverID, 1)
-	}
-	serve()
-	return true
+	return id.ID, p == nil || dataport.Limited(p.View.State(), id.ID)
 }

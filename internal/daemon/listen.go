@@ -14,19 +14,16 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 )
 
 const (
 	// headerTimeout bounds how long the head of a request may take.
 	headerTimeout = 10 * time.Second
-	idleTimeout   = 2 * time.Minute
 	// closeTimeout bounds how long calls under way may go on when the server
 	// stops.
 	closeTimeout = 2 * time.Second
-	// pingAfter is how long a connection may be silent before it is asked
-	// whether it is still there; pingTimeout is how long the answer may take.
-	pingAfter   = 10 * time.Second
-	pingTimeout = 5 * time.Second
 )
 
 // listenTCP says what a port in use means.
@@ -101,9 +98,9 @@ func newHTTPServer(h http.Handler, logger *slog.Logger) *http.Server {
 	return &http.Server{
 		Handler:           h,
 		Protocols:         &protocols,
-		HTTP2:             &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: pingTimeout},
+		HTTP2:             &http.HTTP2Config{SendPingTimeout: peer.PingAfter, PingTimeout: peer.PingTimeout},
 		ReadHeaderTimeout: headerTimeout,
-		IdleTimeout:       idleTimeout,
+		IdleTimeout:       peer.IdleTimeout,
 		ErrorLog:          log.New(quiet{logger}, "", 0),
 	}
 }

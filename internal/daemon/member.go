@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/control/controller"
+	"github.com/argon-cluster/argon/internal/control/keyrotation"
 )
 
 // runMember runs what only a member of a cluster has. The order of the end is
@@ -38,8 +39,9 @@ func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	base.Go(func() error { return m.events.Run(below) })
 	base.Go(func() error { return m.gate.Run(below, m.view) })
 	base.Go(func() error { return s.member.Lease.Keep(below, m.view, s.limitLease(below, m), m.renewed(below, s)) })
-	base.Go(func() error { return m.networks.answerWhile(below) })
-	base.Go(func() error { return s.serveData(below, m, data) })
+	base.Go(func() error { return m.networks.RunFloatingIPs(below) })
+	listen := func(address string) (net.Listener, error) { return listenTCP(below, "data", address, s.DataPort) }
+	base.Go(func() error { return m.data.Serve(below, data, m.dataAddress, listen) })
 	base.Go(func() error { return s.disks.Run(below) })
 
 	above, endAbove := context.WithCancel(below)
@@ -81,7 +83,7 @@ func (s *server) holdLease(ctx context.Context, m *memberParts) {
 // usual length, and the kernel that this server answers for their addresses no longer.
 func (s *server) limitLease(ctx context.Context, m *memberParts) func(time.Duration) error {
 	return func(until time.Duration) error {
-		return errors.Join(s.Guard.LimitDeadline(ctx, until), m.networks.addresses.Limit(until))
+		return errors.Join(s.Guard.LimitDeadline(ctx, until), m.networks.LimitLease(until))
 	}
 }
 
@@ -98,20 +100,20 @@ func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 	for _, loop := range []func(context.Context) error{
 		m.agent.Run,
 		m.ports.Run,
-		m.networks.run,
-		m.networks.runNICs,
+		m.networks.Run,
+		m.networks.RunNICs,
 		m.observer.Run,
 		m.agent.Arrive,
-		func(ctx context.Context) error { return m.keepSecretKey(ctx, s.Log) },
+		m.secrets.Run,
 		func(ctx context.Context) error { return s.member.Membership.Run(ctx, m.view) },
 		func(ctx context.Context) error { return s.member.Maintenance.Run(ctx, m.view) },
 		func(ctx context.Context) error { return s.member.Backups.Run(ctx, m.view) },
 		func(ctx context.Context) error { return s.member.Renewer.Run(ctx, m.view) },
 		s.member.WatchSuccession,
-		func(ctx context.Context) error { return m.revalidateRoutes(ctx, s.Log) },
+		m.apps.Run,
 		s.newReport(m).Run,
 		func(ctx context.Context) error {
-			return s.leadWhole(ctx, m.view, func(ctx context.Context) error { return s.lead(ctx, m) })
+			return s.candidate().Run(ctx, m.view, func(ctx context.Context) error { return s.lead(ctx, m) })
 		},
 	} {
 		g.Go(func() error { return ignoreCancel(loop(ctx)) })
@@ -123,11 +125,12 @@ func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 func (s *server) lead(ctx context.Context, m *memberParts) error {
 	defer s.metrics.Lead(func() int { return len(s.Parts().Warnings(ctx)) })()
 	g, ctx := errgroup.WithContext(ctx)
+	rotator := keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}
 	g.Go(func() error { return s.member.Membership.Lead(ctx, m.view) })
 	g.Go(func() error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) })
 	g.Go(func() error { return s.member.Issuer.LeadCAs(ctx, m.view) })
 	g.Go(func() error { return s.member.Discovery.LeadIntroductions(ctx, m.view) })
-	g.Go(func() error { return m.leadSecretKey(ctx, s.Log) })
+	g.Go(func() error { return rotator.Run(ctx) })
 	g.Go(func() error {
 		return controller.Run(ctx, controller.Options{
 			ServerID: s.member.ID(), Store: s.member.Store(), Observer: m.observer,

@@ -6,10 +6,9 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/hypervisor/qemu"
+	"github.com/argon-cluster/argon/internal/agent/guestfiles"
 )
 
 // maxSocketPath is what a unix socket's address holds, less one for the end.
@@ -33,21 +32,14 @@ func (p paths) volumes() string      { return filepath.Join(p.dir, "volumes") }
 func (p paths) local() string        { return filepath.Join(p.volumes(), localDir) }
 func (p paths) spool() string        { return filepath.Join(p.dir, "spool") }
 func (p paths) kernel() string       { return filepath.Join(p.dir, "kernel") }
-func (p paths) consoles() string     { return filepath.Join(p.dir, "consoles") }
+func (p paths) apps() string         { return filepath.Join(p.dir, "apps") }
 func (p paths) nics() string         { return filepath.Join(p.dir, "cards.json") }
 func (p paths) leftovers() string    { return filepath.Join(p.dir, "leftovers") }
 func (p paths) wireguardKey() string { return filepath.Join(p.dir, "wireguard.key") }
-func (p paths) console(machineID string) string {
-	return filepath.Join(p.consoles(), filepath.Base(machineID))
-}
 
-// container is where a copy's containers are, and program where an image is unpacked for them.
-func (p paths) container(copyID string) string {
-	return filepath.Join(p.dir, "containers", filepath.Base(copyID))
-}
-func (p paths) app(imageID string) string { return filepath.Join(p.dir, "apps", imageID) }
+func (p paths) guestDirs() guestfiles.Dirs { return guestfiles.Dirs{Dir: p.dir, RunDir: p.runDir} }
 
-func (p paths) machine(guestID string) string { return filepath.Join(p.runDir, "machines", guestID) }
+func (p paths) machine(guestID string) string { return p.guestDirs().Guest(guestID) }
 
 func (p paths) nbd(volumeID string) string {
 	return filepath.Join(p.runDir, "volumes", volumeID+".nbd")
@@ -85,53 +77,4 @@ func (p paths) lock() (*os.File, error) {
 		return nil, fmt.Errorf("locking the directory %s: %w", p.dir, err)
 	}
 	return f, nil
-}
-
-// guestDirs keeps the directories of guests; see agent/machine.Dirs.
-type guestDirs struct{ paths }
-
-func (d guestDirs) Make(guestID string) (string, error) {
-	dir := d.machine(guestID)
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return "", fmt.Errorf("making the guest's directory: %w", err)
-	}
-	// An interrupted start can leave the directory with the guest's user, who must not be able to
-	// rename the files that the daemon is about to write there.
-	if err := errors.Join(os.Lchown(dir, os.Geteuid(), os.Getegid()), os.Chmod(dir, 0o700)); err != nil {
-		return "", fmt.Errorf("reclaim guest directory: %w", err)
-	}
-	return dir, nil
-}
-
-// keptConsole is how much is kept of what a guest's console printed, in bytes.
-const keptConsole = 64 << 10
-
-// Remove keeps the end of the console's log. That it can't, on a disk that is full,
-// loses a log and nothing else.
-func (d guestDirs) Remove(guestID, machineID string) {
-	dir := d.machine(guestID)
-	if log, err := qemu.ConsoleLog(dir); err == nil && len(log) > 0 && os.MkdirAll(d.consoles(), 0o700) == nil {
-		_ = renameio.WriteFile(d.console(machineID), log[max(0, len(log)-keptConsole):], 0o600)
-	}
-	_ = os.RemoveAll(dir)
-}
-
-// Kept implements agent/machine.Dirs.
-func (d guestDirs) Kept() []string {
-	var ids []string
-	for _, dir := range []string{d.consoles(), filepath.Dir(d.container("x"))} {
-		entries, _ := os.ReadDir(dir)
-		for _, e := range entries {
-			if e.IsDir() || dir == d.consoles() {
-				ids = append(ids, e.Name())
-			}
-		}
-	}
-	return ids
-}
-
-// Forget implements agent/machine.Dirs.
-func (d guestDirs) Forget(machineID string) {
-	_ = os.Remove(d.console(machineID))
-	_ = os.RemoveAll(d.container(machineID))
 }

@@ -12,12 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	agentnetwork "github.com/argon-cluster/argon/internal/agent/network"
 	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/cluster/certs"
 	"github.com/argon-cluster/argon/internal/cluster/discovery"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/host"
-	hostdisks "github.com/argon-cluster/argon/internal/volume/disks"
+	"github.com/argon-cluster/argon/internal/volume/disks"
 )
 
 // This file: what a server has before it serves, and how it waits for what it lacks.
@@ -27,7 +28,7 @@ type ground struct {
 	paths     paths
 	lock      *os.File
 	resources host.Resources
-	disks     *hostdisks.Disks
+	disks     *disks.Disks
 	ballast   *host.Ballast
 	member    *cluster.Member
 	// started is the address that the server was started with; empty if it was
@@ -46,7 +47,7 @@ func stand(ctx context.Context, o *Options) (*ground, error) {
 		g.paths.make,
 		func() (err error) { g.lock, err = g.paths.lock(); return err },
 		func() (err error) { g.resources, err = host.FindResources(g.paths.volumes()); return err },
-		func() (err error) { g.disks, err = hostdisks.OpenDisks(ctx, g.paths.volumes(), o.Log); return err },
+		func() (err error) { g.disks, err = disks.OpenDisks(ctx, g.paths.volumes(), o.Log); return err },
 		func() (err error) { g.ballast, err = host.OpenBallast(o.Dir, o.Log); return err },
 		func() error { return hasRoom(o.Dir, g.ballast) },
 		func() (err error) { g.member, err = o.open(g); return err },
@@ -81,9 +82,9 @@ func (o *Options) open(g *ground) (*cluster.Member, error) {
 		Dir: o.Dir, Address: o.Address,
 		Ports:    identity.Ports{API: o.APIPort, Data: o.DataPort, Peer: o.PeerPort, Etcd: o.EtcdPort},
 		Capacity: capacity, Version: o.Version, NoRoom: g.ballast.Short, Log: o.Log,
-		Networks:      func(address string) bool { return networksPossible(address) == nil },
-		HostAddresses: func() []string { return hostAddresses(o.Log) },
-		Encryption:    func() *argonv1.Encryption { return encryption(g.paths.wireguardKey(), o.Log) },
+		Networks:      func(address string) bool { return agentnetwork.Possible(address) == nil },
+		HostAddresses: func() []string { return agentnetwork.HostAddresses(o.Log) },
+		Encryption:    func() *argonv1.Encryption { return agentnetwork.Encryption(g.paths.wireguardKey(), o.Log) },
 	})
 }
 

@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,14 +12,13 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"net/url"
-	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 )
 
 // This file: a server that holds only its own part of the catalog has calls that need
@@ -128,7 +126,7 @@ type anyVoter struct{ p *Parts }
 // whatever became of it.
 func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 	err := errors.New("none is known")
-	for _, s := range VotersFor(v.p.View.State(), v.p.View.ToldBy()) {
+	for _, s := range peer.VotersFor(v.p.View.State(), v.p.View.ToldBy()) {
 		var base *url.URL
 		var there http.RoundTripper
 		if base, there, err = v.p.Peers.API(s.GetMeta().GetId()); err != nil {
@@ -154,24 +152,6 @@ func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 		}
 	}
 	return nil, err
-}
-
-// VotersFor returns the live voters, in the order in which a server asks them. First comes
-// the one that tells it the catalog: it answers now, and each server has chosen its own.
-// A witness, which keeps no data, comes last.
-func VotersFor(st *catalog.State, toldBy string) []*argonv1.Server {
-	voters := slices.DeleteFunc(st.Voters(), func(s *argonv1.Server) bool { return !st.Leases.Has(s.GetMeta().GetId()) })
-	rank := func(s *argonv1.Server) int {
-		switch {
-		case s.GetWitness():
-			return 2
-		case s.GetMeta().GetId() != toldBy:
-			return 1
-		}
-		return 0
-	}
-	slices.SortStableFunc(voters, func(a, b *argonv1.Server) int { return cmp.Compare(rank(a), rank(b)) })
-	return voters
 }
 
 // askedAt is the server that a caller has asked.

@@ -1,0 +1,64 @@
+package app
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"net"
+	"os"
+	"slices"
+
+	"github.com/argon-cluster/argon/internal/app/bus"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/containerdriver"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// This file: what a bus gets that other programs don't.
+
+// giveBus gives it Argon's own program, and sockets by which it serves all accounts.
+func (s *Services) giveBus(to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error) error {
+	self, err := os.Executable()
+	if err != nil {
+		return fmt.Errorf("find Argon's own program: %w", err)
+	}
+	to.Mounts = append(to.Mounts, container.Mount{Source: self, Target: bus.App, ReadOnly: true})
+	to.Ports[bus.LinkPort] = bus.LinkName
+	sockets[bus.LinkName] = s.messages.ServeLinks
+	sockets[bus.AccountsName] = func(ctx context.Context, l net.Listener) error { return s.messages.ServeAccounts(ctx, l, s.accounts) }
+	return nil
+}
+
+// accounts are whose messages there are, again each time that they are others.
+func (s *Services) accounts(ctx context.Context) iter.Seq[[]string] {
+	return func(yield func([]string) bool) {
+		feed := s.view.Feed()
+		defer feed.Close()
+		for last := []string(nil); ctx.Err() == nil; {
+			changed := s.view.Changed()
+			st, changes := feed.Take()
+			if ofApps(changes) {
+				list := apps.Accounts(st)
+				if !slices.Equal(list, last) && !yield(list) {
+					return
+				}
+				last = list
+			}
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+// ofApps reports whether a program may have changed.
+func ofApps(c catalog.Changes) bool {
+	for r := range c.Refs {
+		if r.Kind == catalog.KindApp {
+			return true
+		}
+	}
+	return c.All
+}

@@ -1,0 +1,93 @@
+package app
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/credential"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
+	"github.com/argon-cluster/argon/internal/control/keyrotation"
+	"github.com/argon-cluster/argon/internal/network/dhcp"
+)
+
+// signTimeout bounds one voter's answer to a request for a certificate.
+const signTimeout = 3 * time.Second
+
+// renewCertificate replaces the certificate in a copy's directory, and returns the time of the next
+// renewal. A confined server does not have the programs' CA, so it asks a voter to sign.
+func (s *Services) renewCertificate(ctx context.Context, dir, copyID string) (time.Time, error) {
+	if s.isConfined() {
+		return credential.RenewWith(dir, time.Now(), func(publicKey []byte) (credential.Signed, error) {
+			return s.signAtVoter(ctx, copyID, publicKey)
+		})
+	}
+	ca, owner, err := s.caFor(copyID)
+	if err != nil {
+		return time.Time{}, err
+	}
+	return ca.Renew(dir, owner, time.Now())
+}
+
+func (s *Services) signAtVoter(ctx context.Context, copyID string, publicKey []byte) (signed credential.Signed, err error) {
+	err = peer.TryVoters(s.view.State(), func(voter *argonv1.Server) error {
+		ctx, cancel := context.WithTimeout(ctx, signTimeout)
+		defer cancel()
+		req := &argonv1.SignAppCertificateRequest{MachineId: copyID, PublicKey: publicKey}
+		res, err := s.peers.AppsAt(voter).SignAppCertificate(ctx, connect.NewRequest(req))
+		if err == nil {
+			signed = credential.Signed{Certificate: res.Msg.GetCertificate(), CA: res.Msg.GetCaCertificate()}
+		}
+		return err
+	})
+	return signed, err
+}
+
+// SignCertificate implements rpc.Parts.SignCertificate.
+func (s *Services) SignCertificate(copyID string, publicKey []byte) (credential.Signed, error) {
+	ca, owner, err := s.caFor(copyID)
+	if err != nil {
+		return credential.Signed{}, err
+	}
+	return ca.Sign(owner, publicKey, time.Now())
+}
+
+// caFor returns the programs' CA, and the identity of a copy according to the catalog.
+func (s *Services) caFor(copyID string) (*credential.CA, credential.Owner, error) {
+	st := s.view.State()
+	c := st.Machines.Get(copyID)
+	if c.GetInstanceOf() == nil {
+		return nil, credential.Owner{}, fmt.Errorf("copy %s does not exist", copyID)
+	}
+	seed, err := keyrotation.AppCASeed(s.keys, st.Cluster)
+	if err != nil {
+		return nil, credential.Owner{}, fmt.Errorf("load the programs' CA: %w", err)
+	}
+	ca, err := credential.Derive(seed, st.Cluster.GetId())
+	return ca, ownerOf(st, c), err
+}
+
+// ownerOf returns the names and addresses for the certificate of a copy.
+func ownerOf(st *catalog.State, c *argonv1.Machine) credential.Owner {
+	owner := credential.Owner{App: c.GetInstanceOf().GetApp(), Copy: int(c.GetInstanceOf().GetNumber())}
+	for _, name := range []string{owner.App, c.GetMeta().GetName()} {
+		owner.Names = append(owner.Names, name)
+		for _, i := range c.GetSpec().GetNetworks() {
+			network := st.Networks.Get(i.GetNetworkId()).GetMeta().GetName()
+			owner.Names = append(owner.Names, name+"."+network+"."+dhcp.Domain)
+		}
+	}
+	for _, i := range c.GetSpec().GetNetworks() {
+		for _, text := range i.GetAddresses() {
+			if a, err := netip.ParseAddr(text); err == nil {
+				owner.Addresses = append(owner.Addresses, a)
+			}
+		}
+	}
+	return owner
+}

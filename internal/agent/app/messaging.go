@@ -1,0 +1,86 @@
+package app
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/bus"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/dataport"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+)
+
+// This file decides which servers may carry which NATS accounts (docs/decisions/0069).
+
+// revalidatePause is the least time between two checks of the NATS routes.
+const revalidatePause = time.Second
+
+func (s *Services) newMesh(o Options) *bus.Mesh {
+	return bus.NewMesh(bus.MeshOptions{
+		ServerID: o.ServerID, ClusterID: o.ClusterID, Address: o.Address, TLS: o.PeerTLS, Keys: o.Etcd, Log: o.Log,
+		AllowPeer: func(state tls.ConnectionState) error { return allowRoute(s.view.State(), state) },
+		Confined:  s.isConfined,
+		Pending:   o.Pending,
+		DialVoter: func(ctx context.Context) (conn net.Conn, err error) {
+			err = peer.TryVoters(s.view.State(), func(voter *argonv1.Server) error {
+				tunnel, err := s.peers.DialData(ctx, voter.GetMeta().GetId(), bus.ALPN)
+				if err == nil {
+					conn = tunnel
+				}
+				return err
+			})
+			return conn, err
+		},
+	})
+}
+
+// isConfined reports whether this server's record or its certificate confines it. The two differ
+// for a moment after a change of roles.
+func (s *Services) isConfined() bool {
+	return s.hasConfinedCertificate() || record.Confined(s.view.State().Servers.Get(s.serverID))
+}
+
+// allowRoute rejects a removed or confined server as a peer of the NATS mesh.
+func allowRoute(st *catalog.State, state tls.ConnectionState) error {
+	id, err := dataport.AllowServer(st, state)
+	if err == nil && record.Confined(st.Servers.Get(id)) {
+		return fmt.Errorf("server %s is a non-voting server", id)
+	}
+	return err
+}
+
+// Run closes NATS routes when a server is removed or becomes confined.
+func (s *Services) Run(ctx context.Context) error {
+	for {
+		changed := s.view.ChangedAmong(catalog.KindServer)
+		if err := s.messages.Revalidate(); err != nil {
+			s.log.Warn("stopped the nats-server; its clients will reconnect", "err", err)
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+		if err := backoff.Sleep(ctx, revalidatePause); err != nil {
+			return err
+		}
+	}
+}
+
+// ServeTunnel serves a NATS connection that a confined server tunnels for a container.
+func (s *Services) ServeTunnel(ctx context.Context, conn net.Conn, serverID string) error {
+	return s.messages.ServeTunnel(ctx, conn, func(ctx context.Context, copyID string) (string, <-chan struct{}) {
+		changed := s.view.ChangedAmong(catalog.KindMachine)
+		account := apps.AccountOn(s.view.State(), copyID, serverID)
+		if account == "" && s.view.Sync(ctx) == nil { // the assignment may be newer than the view
+			account = apps.AccountOn(s.view.State(), copyID, serverID)
+		}
+		return account, changed
+	})
+}

@@ -1,0 +1,146 @@
+package app
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/bus"
+	"github.com/argon-cluster/argon/internal/app/containerdriver"
+	"github.com/argon-cluster/argon/internal/app/credential"
+	"github.com/argon-cluster/argon/internal/app/services"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/host/nofollow"
+)
+
+// Options configures Services.
+type Options struct {
+	ServerID, ClusterID string
+	// Address is the address at which other servers reach this server.
+	Address string
+	View    *catalog.View
+	Peers   *peer.Clients
+	// Keys decrypts the seed of the app CA.
+	Keys *secret.Keys
+	// Etcd returns a client of the app etcd, and starts that etcd if necessary.
+	Etcd func(context.Context) (*clientv3.Client, error)
+	// PeerTLS and Pending secure the NATS routes between servers; see bus.MeshOptions.
+	PeerTLS func() *tls.Config
+	Pending *peerlimit.Pending
+	// HasConfinedCertificate reports whether this server's certificate is that of a confined server.
+	HasConfinedCertificate func() bool
+	Log                    *slog.Logger
+}
+
+// Services provides the cluster services to the app instances on this server.
+type Services struct {
+	serverID               string
+	view                   *catalog.View
+	peers                  *peer.Clients
+	keys                   *secret.Keys
+	contract               *services.Contract
+	messages               *bus.Mesh
+	hasConfinedCertificate func() bool
+	log                    *slog.Logger
+}
+
+// NewServices returns Services. The caller must call Run and, at the end, Close.
+func NewServices(o Options) *Services {
+	s := &Services{
+		serverID: o.ServerID, view: o.View, peers: o.Peers, keys: o.Keys, hasConfinedCertificate: o.HasConfinedCertificate,
+		contract: &services.Contract{Keys: o.Etcd, Log: o.Log}, log: o.Log,
+	}
+	s.messages = s.newMesh(o)
+	return s
+}
+
+// Close stops this server's NATS server.
+func (s *Services) Close() { s.messages.Close() }
+
+// ServeInstance gives a copy of a program what the cluster has for it, on a socket in its container.
+func (s *Services) ServeInstance(_ context.Context, guestDir, copyID string) (containerdriver.Service, error) {
+	st := s.view.State()
+	c := st.Machines.Get(copyID)
+	if c.GetInstanceOf() == nil {
+		return containerdriver.Service{}, fmt.Errorf("nothing is known of copy %s", copyID)
+	}
+	who := identify(st, c)
+	dir := filepath.Join(guestDir, "argon")
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return containerdriver.Service{}, err
+	}
+	client := bus.Client{CopyID: copyID, Account: apps.Account(who.App, c.GetSpec().GetContainer())}
+	sockets := map[string]func(context.Context, net.Listener) error{
+		services.SocketName: func(ctx context.Context, l net.Listener) error { return s.contract.Serve(ctx, l, who) },
+		bus.SocketName:      func(ctx context.Context, l net.Listener) error { return s.messages.Serve(ctx, l, client) },
+	}
+	service := containerdriver.Service{
+		Dir: dir, Path: services.Dir, Environment: who.Environment(),
+		Ports: map[uint16]string{services.LocalPort: services.SocketName, bus.LocalPort: bus.SocketName},
+	}
+	if c.GetSpec().GetContainer().GetBus() {
+		if err := s.giveBus(&service, sockets); err != nil {
+			return containerdriver.Service{}, err
+		}
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var serving sync.WaitGroup
+	log := s.log.With("app", who.App, "instance", who.Index)
+	serving.Go(credential.Keep(ctx, dir, log, func(ctx context.Context) (time.Time, error) { return s.renewCertificate(ctx, dir, copyID) }))
+	service.End = func() { cancel(); serving.Wait() }
+	for name, serve := range sockets {
+		socket, err := openTo(filepath.Join(dir, name))
+		if err != nil {
+			service.End()
+			return containerdriver.Service{}, err
+		}
+		serving.Go(func() { // until the copy ends
+			if err := serve(ctx, socket); err != nil && ctx.Err() == nil {
+				log.Error("stopped serving a socket of the container; restart the program", "socket", name, "err", err)
+			}
+		})
+	}
+	return service, nil
+}
+
+// identify says what a copy is told about itself.
+func identify(st *catalog.State, c *argonv1.Machine) services.Instance {
+	on := st.Servers.Get(c.GetAssignment().GetServerId())
+	who := services.Instance{
+		AppID: c.GetInstanceOf().GetAppId(), App: c.GetInstanceOf().GetApp(), Index: int(c.GetInstanceOf().GetNumber()),
+		Epoch: c.GetAssignment().GetEpoch(), Server: on.GetMeta().GetName(), Zone: on.GetZone(),
+	}
+	if g := st.Apps.Get(who.AppID); g != nil {
+		who.Copies = len(apps.Places(st, g))
+	}
+	return who
+}
+
+// openTo makes a socket that every process may use which finds it.
+func openTo(path string) (net.Listener, error) {
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // the last daemon's
+		return nil, err
+	}
+	socket, err := net.Listen("unix", path)
+	if err != nil {
+		return nil, err
+	}
+	if err := nofollow.ChmodSocket(path, 0o666); err != nil {
+		return nil, errors.Join(err, socket.Close())
+	}
+	return socket, nil
+}

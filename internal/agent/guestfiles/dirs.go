@@ -1,0 +1,82 @@
+package guestfiles
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/google/renameio/v2"
+
+	"github.com/argon-cluster/argon/internal/hypervisor/qemu"
+)
+
+// Dirs keeps the directories of guests; see agent/machine.Dirs.
+type Dirs struct {
+	// Dir is the server's data directory, and RunDir its directory for sockets.
+	Dir, RunDir string
+}
+
+// Guest returns the directory that holds a guest's sockets and temporary files.
+func (d Dirs) Guest(guestID string) string { return filepath.Join(d.RunDir, "machines", guestID) }
+
+// Container returns the directory that holds the containers and logs of an app instance.
+func (d Dirs) Container(instanceID string) string {
+	return filepath.Join(d.Dir, "containers", filepath.Base(instanceID))
+}
+
+func (d Dirs) consoles() string { return filepath.Join(d.Dir, "consoles") }
+
+func (d Dirs) console(machineID string) string {
+	return filepath.Join(d.consoles(), filepath.Base(machineID))
+}
+
+// Make implements agent/machine.Dirs.
+func (d Dirs) Make(guestID string) (string, error) {
+	dir := d.Guest(guestID)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return "", fmt.Errorf("making the guest's directory: %w", err)
+	}
+	// An interrupted start can leave the directory with the guest's user, who must not be able to
+	// rename the files that the daemon is about to write there.
+	if err := errors.Join(os.Lchown(dir, os.Geteuid(), os.Getegid()), os.Chmod(dir, 0o700)); err != nil {
+		return "", fmt.Errorf("reclaim guest directory: %w", err)
+	}
+	return dir, nil
+}
+
+// keptConsole is how much is kept of what a guest's console printed, in bytes.
+const keptConsole = 64 << 10
+
+// Remove keeps the end of the console's log. That it can't, on a disk that is full,
+// loses a log and nothing else.
+func (d Dirs) Remove(guestID, machineID string) {
+	dir := d.Guest(guestID)
+	if log, err := qemu.ConsoleLog(dir); err == nil && len(log) > 0 && os.MkdirAll(d.consoles(), 0o700) == nil {
+		_ = renameio.WriteFile(d.console(machineID), log[max(0, len(log)-keptConsole):], 0o600)
+	}
+	_ = os.RemoveAll(dir)
+}
+
+// Kept implements agent/machine.Dirs.
+func (d Dirs) Kept() []string {
+	var ids []string
+	for _, dir := range []string{d.consoles(), filepath.Dir(d.Container("x"))} {
+		entries, _ := os.ReadDir(dir)
+		for _, e := range entries {
+			if e.IsDir() || dir == d.consoles() {
+				ids = append(ids, e.Name())
+			}
+		}
+	}
+	return ids
+}
+
+// Forget implements agent/machine.Dirs.
+func (d Dirs) Forget(machineID string) {
+	_ = os.Remove(d.console(machineID))
+	_ = os.RemoveAll(d.Container(machineID))
+}
+
+// ConsoleLog returns the end of the console log of the machine's last guest on this server.
+func (d Dirs) ConsoleLog(machineID string) ([]byte, error) { return os.ReadFile(d.console(machineID)) }

@@ -1,0 +1,55 @@
+package guestfiles
+
+import (
+	"context"
+	"path/filepath"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/secrets"
+	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
+	"github.com/argon-cluster/argon/internal/image/seed"
+)
+
+// Seeds makes the disks for guests' first boot; see agent/machine.Seeds.
+type Seeds struct {
+	// Secrets are those that a machine's program finds.
+	Secrets func(context.Context, *argonv1.Machine) (secrets.Resolved, error)
+}
+
+// Write implements agent/machine.Seeds.
+func (s Seeds) Write(ctx context.Context, dir string, m *argonv1.Machine) (string, error) {
+	if m.GetSpec().GetContainer() != nil {
+		resolved, err := s.Secrets(ctx, m)
+		if err != nil {
+			return "", err
+		}
+		m = proto.CloneOf(m)
+		if m.Spec.CloudInit.UserData, err = orderFor(m.GetSpec().GetContainer(), resolved).UserData(); err != nil {
+			return "", err
+		}
+	}
+	files, err := seed.Files(m)
+	if err != nil {
+		return "", err
+	}
+	path := filepath.Join(dir, "seed.iso")
+	return path, seed.Write(path, files)
+}
+
+// orderFor is what a machine's user says of it, with the secrets that it finds.
+func orderFor(c *argonv1.Container, resolved secrets.Resolved) initconfig.Order {
+	o := initconfig.Order{
+		Command: c.GetCommand(), Arguments: c.GetArguments(), Env: slices.Concat(c.GetEnvironment(), resolved.Variables),
+		User: c.GetUser(), WorkDir: c.GetWorkDir(),
+	}
+	for _, m := range c.GetMounts() {
+		o.Mounts = append(o.Mounts, initconfig.Mount{Path: m.GetPath(), ReadOnly: m.GetReadOnly(), FileSystem: m.GetFileSystem()})
+	}
+	for _, f := range resolved.Files {
+		o.Files = append(o.Files, initconfig.File{Path: f.Target, Data: f.Data})
+	}
+	return o
+}

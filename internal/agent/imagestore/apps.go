@@ -1,0 +1,127 @@
+package imagestore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/container/rootfs"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/bootdisk"
+	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
+)
+
+// Apps implements image.Programs.
+type Apps struct {
+	// dir holds one unpacked tree for each image; spool holds temporary files.
+	dir, spool string
+	// kernels are where one for machines is looked for.
+	kernels []string
+	// settings returns the cluster's current settings.
+	settings func() *argonv1.Settings
+	// transport makes all requests to registries.
+	transport http.RoundTripper
+}
+
+// AppOptions configures Apps.
+type AppOptions struct {
+	// Dir holds the unpacked images, and Spool temporary files.
+	Dir, Spool string
+	// Kernels lists the directories to search for a kernel for boot disks.
+	Kernels []string
+	// Settings returns the cluster's current settings.
+	Settings func() *argonv1.Settings
+	// Transport makes all requests to registries.
+	Transport http.RoundTripper
+}
+
+// NewApps returns Apps, after removing the files of interrupted imports.
+func NewApps(o AppOptions) (Apps, error) {
+	images := Apps{dir: o.Dir, spool: o.Spool, kernels: o.Kernels, settings: o.Settings, transport: o.Transport}
+	left, err := filepath.Glob(filepath.Join(images.spool, treePrefix+"*"))
+	for _, dir := range left {
+		err = errors.Join(err, os.RemoveAll(dir))
+	}
+	return images, err
+}
+
+// treePrefix begins the names of directories that images are unpacked to for as long as disks are
+// made of them.
+const treePrefix = "tree-"
+
+// Disk implements image.Programs.
+func (p Apps) Disk(ctx context.Context, archive string, disk *os.File) (err error) {
+	if os.Geteuid() != 0 {
+		return errors.New("this server does not run as root: it can't give a program's files their owners")
+	}
+	kernel, err := bootdisk.FindKernel(p.kernels...)
+	if err != nil {
+		return err
+	}
+	dir, err := os.MkdirTemp(p.spool, treePrefix)
+	if err != nil {
+		return fmt.Errorf("unpacking the image: %w", err)
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	tree, err := unpackImage(ctx, archive, filepath.Join(dir, "image"), p.spool, p.settings())
+	if err != nil {
+		return err
+	}
+	return bootdisk.Make(ctx, disk, bootdisk.Contents{Kernel: kernel, Tree: tree.Root, Order: orderOf(tree.Config)})
+}
+
+// orderOf is what an image says of how it is run.
+func orderOf(c v1.Config) initconfig.Order {
+	return initconfig.Order{
+		Command: c.Entrypoint, Arguments: c.Cmd, Env: c.Env, User: c.User, WorkDir: c.WorkingDir, StopSignal: c.StopSignal,
+	}
+}
+
+func (p Apps) path(imageID string) string { return filepath.Join(p.dir, imageID) }
+
+// Unpacked is an image that lies here, unpacked once. Without an id it is empty: what runs Argon's
+// own program has that mounted.
+func (p Apps) Unpacked(ctx context.Context, images *image.Store, id string) (rootfs.Tree, error) {
+	dir := p.path(id)
+	if t, err := rootfs.Open(dir); err == nil {
+		return t, nil
+	}
+	if err := os.MkdirAll(p.path(""), 0o700); err != nil {
+		return rootfs.Tree{}, err
+	}
+	if id == "" {
+		root := p.path("empty")
+		return rootfs.Tree{Root: root}, os.MkdirAll(root, 0o755)
+	}
+	return unpackImage(ctx, images.Path(id), dir, p.spool, p.settings())
+}
+
+// Pack implements image.Programs.
+func (p Apps) Pack(path, name string, w io.Writer) error {
+	limit, err := newUnpackLimit(p.settings(), p.spool)
+	if err != nil {
+		return err
+	}
+	img, err := rootfs.Load(path, rootfs.LoadOptions{Name: name, Spool: p.spool, MaxSpoolBytes: limit.bytes})
+	if err != nil {
+		return limit.explain(err)
+	}
+	defer img.Close()
+	return img.Write(w)
+}
+
+// Pull implements image.Programs.
+func (p Apps) Pull(ctx context.Context, reference string, w io.Writer) error {
+	img, err := rootfs.Pull(ctx, reference, p.transport)
+	if err != nil {
+		return err
+	}
+	return img.Write(w)
+}

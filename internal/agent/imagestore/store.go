@@ -1,0 +1,82 @@
+package imagestore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/volume/replica"
+)
+
+// Store is this server's store of images as the agent sees it.
+type Store struct {
+	Images   *image.Store
+	Apps     Apps
+	Replicas *replica.Disks
+	Peers    *peer.Clients
+	Log      *slog.Logger
+}
+
+// List implements agent/image.Storage.
+func (c Store) List(context.Context) ([]string, error) { return c.Images.List() }
+
+// Has implements agent/image.Storage.
+func (c Store) Has(_ context.Context, imageID string) (bool, error) {
+	return c.Images.Has(imageID)
+}
+
+// Remove implements agent/image.Storage. What replicas here still read stays.
+func (c Store) Remove(_ context.Context, imageID string) error {
+	return c.Replicas.RemoveImage(imageID, func() error {
+		return errors.Join(c.Images.Remove(imageID), os.RemoveAll(c.Apps.path(imageID)))
+	})
+}
+
+// Fetch implements agent/image.Storage: the first server that has the image whole is
+// enough.
+func (c Store) Fetch(ctx context.Context, i *argonv1.Image, from []*argonv1.Server, progress func(copied, checked int64)) error {
+	err := errors.New("no server that has it is alive")
+	for _, s := range from {
+		if err = c.fetchFrom(ctx, i, s, progress); err == nil || ctx.Err() != nil {
+			return err
+		}
+		c.Log.Warn("an image could not be copied from a server", "image", i.GetMeta().GetName(), "server", s.GetMeta().GetName(), "err", err)
+	}
+	return fmt.Errorf("copying image %s: %w", i.GetMeta().GetName(), err)
+}
+
+func (c Store) fetchFrom(ctx context.Context, i *argonv1.Image, s *argonv1.Server, progress func(copied, checked int64)) error {
+	images, err := c.Peers.Images(s.GetMeta().GetId())
+	if err != nil {
+		return err
+	}
+	stream, err := images.FetchImage(ctx, connect.NewRequest(&argonv1.FetchImageRequest{Id: i.GetMeta().GetId()}))
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	next := func() (image.Piece, error) {
+		if !stream.Receive() {
+			if err := stream.Err(); err != nil {
+				return image.Piece{}, err
+			}
+			return image.Piece{}, io.EOF
+		}
+		return image.Piece{Offset: int64(stream.Msg().GetOffset()), Data: stream.Msg().GetData()}, nil
+	}
+	return c.Images.Fetch(ctx, i.GetMeta().GetId(), int64(i.GetSizeBytes()), i.GetSha256(), next, func(p image.Progress) {
+		if p.Phase == "checking" {
+			progress(p.Total, p.Done)
+		} else {
+			progress(p.Done, 0)
+		}
+	})
+}

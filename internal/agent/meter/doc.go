@@ -1,0 +1,5 @@
+// Package meter measures the CPU, memory, network and disk usage of the workloads on this server.
+//
+// The agent publishes the measurements, and package placement acts on them. Prometheus metrics belong
+// to package metrics.
+package meter

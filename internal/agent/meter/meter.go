@@ -1,0 +1,95 @@
+package meter
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/app"
+	"github.com/argon-cluster/argon/internal/agent/machine"
+	"github.com/argon-cluster/argon/internal/agent/metrics"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/proc"
+	"github.com/argon-cluster/argon/internal/network/hostnic"
+	"github.com/argon-cluster/argon/internal/network/layout"
+)
+
+// Meter measures what runs here. nil: nothing does.
+type Meter struct {
+	serverID string
+	runner   proc.Runner
+	state    func() *catalog.State
+	volumes  *metrics.Volumes
+
+	work            host.Work
+	network, writes host.Rates
+}
+
+// New returns a Meter for the workloads that runner lists.
+func New(serverID string, runner proc.Runner, state func() *catalog.State, volumes *metrics.Volumes) *Meter {
+	return &Meter{serverID: serverID, runner: runner, state: state, volumes: volumes}
+}
+
+// workTimeout bounds how long it is waited for the list of what runs.
+const workTimeout = time.Second
+
+// Measure returns the recent average usage of each running workload.
+func (w *Meter) Measure() ([]*argonv1.WorkloadUsage, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), workTimeout)
+	defer cancel()
+	running, err := w.runner.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	pids := map[string]int{}
+	for _, r := range running {
+		pids[machine.MachineOf(strings.TrimPrefix(r.ID, app.ProcessPrefix))] = r.PID
+	}
+	used, err := cgroup.Used(pids)
+	if err != nil {
+		return nil, err
+	}
+	devices, err := hostnic.Carried()
+	if err != nil {
+		return nil, err
+	}
+	return w.usage(time.Now(), used, devices), nil
+}
+
+// usage makes averages of what was counted for each workload, and for each network device.
+func (w *Meter) usage(now time.Time, used map[string]cgroup.Use, devices map[string]uint64) (list []*argonv1.WorkloadUsage) {
+	worked, carried, written := map[string]time.Duration{}, map[string]uint64{}, map[string]uint64{}
+	for id, u := range used {
+		worked[id] = u.CPU
+		spec := w.state().Machines.Get(id).GetSpec()
+		for _, i := range spec.GetNetworks() {
+			carried[id] += devices[layout.TapName(id, i.GetMac())]
+		}
+		for _, volumeID := range spec.GetVolumeIds() {
+			written[id] += w.volumes.Written(volumeID)
+		}
+	}
+	percent, network, writes := w.work.Percent(now, worked), w.network.PerSecond(now, carried), w.writes.PerSecond(now, written)
+	for _, id := range slices.Sorted(maps.Keys(percent)) {
+		list = append(list, &argonv1.WorkloadUsage{
+			MachineId: id, CpuPercent: percent[id], MemoryBytes: used[id].MemoryBytes,
+			NetworkBytesPerSecond: uint64(network[id]), WrittenBytesPerSecond: uint64(writes[id]),
+		})
+	}
+	return list
+}
+
+// LinkSpeed is the speed of the card that has the server's address; 0 if that is not known.
+func (w *Meter) LinkSpeed() uint64 {
+	for _, c := range w.state().Servers.Get(w.serverID).GetNics() {
+		if c.GetOwn() {
+			return hostnic.Speed(c.GetName())
+		}
+	}
+	return 0
+}

@@ -1,0 +1,57 @@
+package network
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/network/hostnic"
+	"github.com/argon-cluster/argon/internal/network/layout"
+)
+
+// This file has what a server does with its host's network cards: some become a part of
+// Bridges, by which machines are in the network that the server is in.
+
+// RunNICs keeps the bridges of network cards until ctx ends. They stay then.
+func (n *Reconciler) RunNICs(ctx context.Context) error {
+	if n.possible() != nil {
+		return nil
+	}
+	return n.nics.Run(ctx, n.wantedNICs)
+}
+
+func (n *Reconciler) wantedNICs() (hostnic.Wanted, <-chan struct{}) {
+	changed, st := n.view.ChangedAmong(catalog.KindNetwork, catalog.KindServer), n.view.State()
+	w := hostnic.Wanted{Bridges: layout.NICBridges(st)}
+	if len(w.Bridges) == 0 {
+		return w, changed
+	}
+	for s := range st.Servers.Values() {
+		if s.GetMeta().GetId() != n.serverID {
+			w.Others = append(w.Others, net.JoinHostPort(s.GetAddress(), strconv.Itoa(int(s.GetApiPort()))))
+		}
+	}
+	slices.Sort(w.Others)
+	return w, changed
+}
+
+// NICs is what this server's record says of its network cards.
+func (n *Reconciler) NICs() (list []*argonv1.HostNic) {
+	if n.possible() != nil {
+		return nil
+	}
+	own, _ := netip.ParseAddr(n.view.State().Servers.Get(n.serverID).GetAddress())
+	nics, err := hostnic.List(own)
+	if err != nil {
+		n.log.Warn("this host's network cards are not known", "err", err)
+		return n.view.State().Servers.Get(n.serverID).GetNics()
+	}
+	for _, c := range nics {
+		list = append(list, &argonv1.HostNic{Name: c.Name, Own: c.Own, Problem: n.nics.Problem(c.Name)})
+	}
+	return list
+}

@@ -1,0 +1,308 @@
+package network
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/boottime"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/network/advertise"
+	"github.com/argon-cluster/argon/internal/network/bgp"
+	"github.com/argon-cluster/argon/internal/network/dhcp"
+	"github.com/argon-cluster/argon/internal/network/dns"
+	"github.com/argon-cluster/argon/internal/network/fabric"
+	"github.com/argon-cluster/argon/internal/network/filter"
+	"github.com/argon-cluster/argon/internal/network/gateway"
+	"github.com/argon-cluster/argon/internal/network/hostnic"
+	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/network/wireguard"
+)
+
+// Reconciler is this server's part of the networks of machines; see agent/machine.Networks.
+type Reconciler struct {
+	serverID  string
+	view      *catalog.View
+	log       *slog.Logger
+	fabric    *fabric.Fabric
+	services  []*gateway.Set
+	addresses *filter.Addresses
+	// lease is until when this server holds its own; longer has something when the kernel is to
+	// be told.
+	lease  atomic.Int64
+	longer chan struct{}
+	// speaker tells routers what the kernel answers for.
+	speaker *bgp.Speaker
+	// hop is by which address of this host they get there.
+	hop func(layout.Address) netip.Addr
+	// possible says why this host can't have any, and vlans why none that are VLANs.
+	possible, vlans func() error
+	// hasIPv6 reports whether this host's kernel can do IPv6.
+	hasIPv6 func() bool
+	nics    *hostnic.NICs
+	// encryption is by what it encrypts for others.
+	encryption func() *argonv1.Encryption
+
+	mu sync.Mutex
+	// feed says what is new since state, which list was made of, or could have been.
+	feed  *catalog.Feed
+	state *catalog.State
+	list  []layout.Network
+	// released: see answerable.
+	released map[string]string
+	// routers are to be told of the addresses of served, which the kernel has.
+	routers []layout.Router
+	served  []layout.Network
+}
+
+// New returns the Reconciler of the server at address. key is the path of its WireGuard private key.
+func New(serverID, address, key string, view *catalog.View, nics *hostnic.NICs, log *slog.Logger) *Reconciler {
+	n := &Reconciler{
+		serverID: serverID, view: view, log: log, feed: view.Feed(), nics: nics, vlans: sync.OnceValue(fabric.VLANsPossible),
+		services: []*gateway.Set{
+			gateway.New(dhcp.Begin), gateway.New(dhcp.Begin6), gateway.New(advertise.Begin), gateway.New(dns.Begin),
+			gateway.NewAt(layout.Network.Asking, dhcp.BeginAt),
+		},
+		addresses: filter.NewAddresses(boottime.Now), longer: make(chan struct{}, 1), speaker: bgp.New(address, log), hop: fabric.Hop, released: map[string]string{},
+		possible: sync.OnceValue(func() error {
+			err := Possible(address)
+			if err != nil {
+				log.Info("this server can't have machines that are in networks", "err", err)
+			}
+			return err
+		}),
+		hasIPv6: sync.OnceValue(func() bool {
+			if fabric.HasIPv6() {
+				return true
+			}
+			log.Info("this host's kernel does without IPv6: machines here have their IPv4 addresses only")
+			return false
+		}),
+	}
+	n.encryption = sync.OnceValue(func() *argonv1.Encryption { return Encryption(key, log) })
+	encrypts := wireguard.New(wireguard.Options{ServerID: serverID, Key: key, Process: []string{"/proc/self/exe", "tunnel"}})
+	n.fabric = fabric.New(fabric.Options{
+		ServerID: serverID, Address: address, Networks: n.now,
+		Protect: filter.Apply, Encrypt: encrypts.Equal, Lead: n.addresses.Apply, Serve: n.serve, Log: log,
+		Protected: func() bool { return filter.Stands() && n.addresses.Stand() && encrypts.Stands() },
+	})
+	return n
+}
+
+// Possible says why a server at an address can't have machines that are in networks.
+func Possible(address string) error {
+	a, err := netip.ParseAddr(address)
+	switch {
+	case err != nil:
+		return fmt.Errorf("others reach this server by a name: give it an IP address with --address: %w", err)
+	case a.IsLoopback():
+		return fmt.Errorf("the address %s does not leave this host: networks lead to other servers", a)
+	}
+	return fabric.Possible(filter.Apply)
+}
+
+// Clear takes away what a server that is in no cluster any more has made for networks.
+func Clear(serverID string, log *slog.Logger) error {
+	nothing := func([]layout.Network) error { return nil }
+	return fabric.New(fabric.Options{
+		ServerID: serverID, Networks: func() ([]layout.Network, <-chan struct{}) { return nil, nil },
+		Protect: filter.Apply, Protected: filter.Stands, Lead: filter.NewAddresses(boottime.Now).Apply,
+		Encrypt: nothing, Serve: nothing, Log: log,
+	}).Clear()
+}
+
+// HostAddresses are what this server's record says that its host has.
+func HostAddresses(log *slog.Logger) []string {
+	list, err := fabric.HostAddresses()
+	if err != nil {
+		log.Warn("this host's addresses are not known", "err", err)
+	}
+	return list
+}
+
+// Encryption is what this server's record says of how it encrypts; nil: it can't.
+func Encryption(key string, log *slog.Logger) *argonv1.Encryption {
+	if os.Geteuid() != 0 {
+		return nil // it has no networks either
+	}
+	private, err := wireguard.Key(key)
+	if err == nil && !fabric.HasIPv6() {
+		err = errors.New("its kernel does without IPv6")
+	}
+	if err != nil {
+		log.Warn("this server can't have machines that are in encrypted networks", "err", err)
+		return nil
+	}
+	return &argonv1.Encryption{PublicKey: private.PublicKey().String(), InKernel: fabric.HasWireGuard()}
+}
+
+// now are the networks that this server has a part in, and what is closed when the catalog
+// has changed.
+func (n *Reconciler) now() ([]layout.Network, <-chan struct{}) {
+	changed := n.view.Changed()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	st, changes := n.feed.Take()
+	if list, concerned := n.follow(st, changes); concerned {
+		n.list = list
+		for i, l := range n.list {
+			if l.HasIPv6() && !n.hasIPv6() {
+				n.list[i] = l.WithoutIPv6()
+			}
+		}
+		n.list = answerable(n.list, n.released)
+		n.routers = layout.Routers(st, n.serverID)
+		n.wake()
+	}
+	n.state = st
+	return n.list, changed
+}
+
+// follow is what this server knows of its networks after changes. Most are nothing to it, and those
+// of single machines take as long as they are many: networks may have very many members. The caller
+// holds mu.
+func (n *Reconciler) follow(st *catalog.State, c catalog.Changes) (list []layout.Network, concerned bool) {
+	anew := c.All || n.state == nil && len(c.Refs) > 0
+	var machines []layout.Change
+	for r := range c.Refs {
+		switch r.Kind {
+		case catalog.KindNetwork, catalog.KindFirewallRule:
+			anew = true
+		case catalog.KindServer:
+			anew = anew || layout.ChangedByServer(n.state.Servers.Get(r.ID), st.Servers.Get(r.ID))
+			concerned = concerned || r.ID == n.serverID // it may have a way to another router
+		case catalog.KindFloatingIP:
+			concerned = true
+		case catalog.KindMachine:
+			if anew {
+				continue
+			}
+			if change := (layout.Change{Was: n.state.Machines.Get(r.ID), Is: st.Machines.Get(r.ID)}); layout.ChangedBy(n.list, n.serverID, change.Was, change.Is) {
+				machines, concerned = append(machines, change), true
+			}
+		}
+	}
+	switch {
+	case anew:
+		return layout.Of(st, n.serverID), true
+	case concerned:
+		return layout.After(n.list, st, n.serverID, machines), true
+	}
+	return nil, false
+}
+
+// Run keeps them until ctx ends. What machines need to talk to each other stays then, for
+// the next daemon.
+func (n *Reconciler) Run(ctx context.Context) error {
+	defer n.feed.Close()
+	err := n.fabric.Run(ctx)
+	return errors.Join(err, n.answer(nil))
+}
+
+// Supported is what this server's record says of networks: that it can have machines in them. A
+// witness has none, and has to know of networks only.
+func (n *Reconciler) Supported() bool {
+	if n.view.State().Servers.Get(n.serverID).GetWitness() {
+		return true
+	}
+	return n.possible() == nil
+}
+
+// Bridges are those that machines here can be connected to.
+func (n *Reconciler) Bridges() []string {
+	if n.possible() != nil {
+		return nil
+	}
+	list, err := fabric.Bridges()
+	if err != nil {
+		n.log.Warn("this host's bridges are not known", "err", err)
+		return n.view.State().Servers.Get(n.serverID).GetBridges()
+	}
+	return append(list, n.nics.Made()...)
+}
+
+// SupportsVLANs reports whether this host can attach machines to VLANs.
+func (n *Reconciler) SupportsVLANs() bool { return n.vlans() == nil }
+
+// Encryption returns this server's WireGuard settings, or nil if it cannot encrypt traffic.
+func (n *Reconciler) Encryption() *argonv1.Encryption { return n.encryption() }
+
+// answer has machines in these networks find their addresses and each other.
+func (n *Reconciler) answer(list []layout.Network) error {
+	var failed []error
+	for _, l := range n.services {
+		failed = append(failed, l.Update(list))
+	}
+	return errors.Join(failed...)
+}
+
+// Plug implements agent/machine.Networks.
+func (n *Reconciler) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {
+	if record.IsContainer(m) {
+		is, err := n.plugCopy(m, i)
+		is.MTU = n.mtu(i)
+		return is, err
+	}
+	tap, err := n.fabric.Tap(i.GetNetworkId(), m.GetMeta().GetId(), i.GetMac())
+	is := hypervisor.Network{Kind: hypervisor.Tap, MAC: i.GetMac(), MTU: n.mtu(i), Device: tap}
+	return is, err
+}
+
+// mtu is what an interface is told; 0: nothing, as all hosts in its network know it.
+func (n *Reconciler) mtu(i *argonv1.NetworkInterface) int {
+	switch spec := n.view.State().Networks.Get(i.GetNetworkId()).GetSpec(); {
+	case spec.GetBridged() != nil:
+		return 0
+	case spec.GetOverlay().GetEncrypted():
+		return layout.EncryptedMTU
+	}
+	return layout.MTU
+}
+
+// plugCopy makes the end of an interface of a copy of a program.
+func (n *Reconciler) plugCopy(m *argonv1.Machine, i *argonv1.NetworkInterface) (is hypervisor.Network, err error) {
+	is = hypervisor.Network{Kind: hypervisor.Cable, MAC: i.GetMac()}
+	network := n.view.State().Networks.Get(i.GetNetworkId())
+	is.Domain = network.GetMeta().GetName() + "." + dhcp.Domain
+	lan := network.GetSpec().GetBridged()
+	for _, text := range slices.Concat(network.GetSpec().GetOverlay().GetSubnets(), lan.GetSubnets()) {
+		p, err := netip.ParsePrefix(text)
+		if err != nil {
+			return is, fmt.Errorf("network %s: %w", network.GetMeta().GetName(), err)
+		}
+		if p.Addr().Is6() && !n.hasIPv6() {
+			continue
+		}
+		for _, text := range i.GetAddresses() {
+			if a, err := netip.ParseAddr(text); err == nil && p.Contains(a) {
+				is.Addresses = append(is.Addresses, netip.PrefixFrom(a, p.Bits()))
+			}
+		}
+		switch {
+		case lan != nil:
+		case p.Addr().Is6():
+			is.Gateways = append(is.Gateways, ipam.Link)
+		default:
+			is.Gateways = append(is.Gateways, ipam.Gateway(p))
+		}
+		if lan == nil && !is.Resolver.IsValid() {
+			is.Resolver = ipam.Gateway(p)
+		}
+	}
+	if a, err := netip.ParseAddr(lan.GetGateway()); err == nil {
+		is.Gateways = append(is.Gateways, a)
+	}
+	is.End, err = n.fabric.Cable(i.GetNetworkId(), m.GetMeta().GetId(), i.GetMac())
+	is.Drop = func() { n.fabric.DropCable(is.End) }
+	return is, err
+}

@@ -1,0 +1,239 @@
+package secrets
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+)
+
+// This file distributes the secret encryption keys to the servers that may vote, and gives workloads
+// their secrets. A confined server has no key: it asks a voter for each value (docs/decisions/0067).
+
+const (
+	// keyAskTime is how long another server may take to answer with a key.
+	keyAskTime = 5 * time.Second
+	// keyServersAsked bounds how many are asked: any of them should have it.
+	keyServersAsked = 10
+)
+
+var keyPauses = backoff.Pauses{First: time.Second, Longest: time.Minute}
+
+// Manager owns a server's secret encryption keys.
+type Manager struct {
+	serverID string
+	store    *catalog.Store
+	view     *catalog.View
+	peers    *peer.Clients
+	keys     *secret.Keys
+	log      *slog.Logger
+}
+
+// New returns a Manager that stores its keys in dir.
+func New(serverID, dir string, store *catalog.Store, view *catalog.View, peers *peer.Clients, log *slog.Logger) *Manager {
+	m := &Manager{serverID: serverID, store: store, view: view, peers: peers, log: log}
+	m.keys = &secret.Keys{Dir: dir, Ask: m.askSecretKey}
+	return m
+}
+
+// Keys returns the key store. It fetches a missing key from other servers.
+func (m *Manager) Keys() *secret.Keys { return m.keys }
+
+// keyGoal is the part of the catalog that decides which encryption keys a server has.
+type keyGoal struct {
+	cluster  *argonv1.Cluster
+	confined bool
+	// onVoter is set on a confined server once a voter has the keys, so that no last copy is deleted.
+	onVoter bool
+}
+
+func keyGoalOf(st *catalog.State, serverID string) keyGoal {
+	goal := keyGoal{cluster: st.Cluster, confined: record.Confined(st.Servers.Get(serverID))}
+	goal.onVoter = goal.confined && slices.ContainsFunc(st.Voters(), func(s *argonv1.Server) bool {
+		return s.GetSecretKeyId() == secret.Newest(st.Cluster)
+	})
+	return goal
+}
+
+// Run keeps this server's encryption keys in line with the cluster's record, and deletes
+// them if the server is confined. The first server of a cluster generates the first key.
+func (m *Manager) Run(ctx context.Context) error {
+	var followed keyGoal
+	for failures := 0; ; {
+		changed := m.view.Changed()
+		goal := keyGoalOf(m.view.State(), m.serverID)
+		if c := goal.cluster; c.GetSecretKeyId() == "" || goal != followed {
+			if err := m.followSecretKey(ctx, goal); err != nil {
+				if failures++; failures == 1 {
+					m.log.Warn("cannot update the secret encryption keys; retrying", "key", c.GetSecretKeyId(), "next", c.GetNextSecretKeyId(), "err", err)
+				}
+				if err := keyPauses.Wait(ctx, failures); err != nil {
+					return err
+				}
+				continue
+			}
+			followed, failures = goal, 0
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// followSecretKey fetches and deletes keys to meet the goal, and records the newest key that this
+// server has.
+func (m *Manager) followSecretKey(ctx context.Context, goal keyGoal) error {
+	c := goal.cluster
+	switch {
+	case goal.onVoter:
+		return m.keys.ForgetAll()
+	case goal.confined:
+		return nil
+	case c.GetSecretKeyId() == "":
+		return m.makeSecretKey(ctx)
+	}
+	needed, forgotten := secret.Needed(c)
+	var err error
+	for _, id := range needed {
+		_, failed := m.keys.Get(ctx, id)
+		err = errors.Join(err, failed)
+	}
+	for _, id := range forgotten {
+		err = errors.Join(err, m.keys.Forget(id))
+	}
+	newest := secret.Newest(c)
+	if err != nil || m.view.State().Servers.Get(m.serverID).GetSecretKeyId() == newest {
+		return err
+	}
+	_, err = m.store.Servers.Update(ctx, m.serverID, func(s *argonv1.Server) error {
+		if s.GetSecretKeyId() == newest {
+			return catalog.ErrUnchanged
+		}
+		s.SecretKeyId = newest
+		return nil
+	})
+	return err
+}
+
+// makeSecretKey makes the cluster's first, if nobody else has by now.
+func (m *Manager) makeSecretKey(ctx context.Context) error {
+	made, err := m.keys.Make()
+	if err != nil {
+		return err
+	}
+	c, err := m.store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.SecretKeyId = cmp.Or(c.GetSecretKeyId(), made) })
+	if err != nil { // it may be the one all the same
+		return err
+	}
+	if c.GetSecretKeyId() != made {
+		return m.keys.Forget(made)
+	}
+	return nil
+}
+
+// askSecretKey asks servers that live for a key, voters first.
+func (m *Manager) askSecretKey(ctx context.Context, id string) ([]byte, error) {
+	st := m.view.State()
+	var alive []*argonv1.Server
+	for serverID, s := range st.Servers.All() {
+		if st.Leases.Has(serverID) {
+			alive = append(alive, s)
+		}
+	}
+	rank := func(s *argonv1.Server) int {
+		if s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER {
+			return 0
+		}
+		return 1
+	}
+	slices.SortStableFunc(alive, func(a, b *argonv1.Server) int { return cmp.Compare(rank(a), rank(b)) })
+	why := secret.ErrNoKey
+	for _, s := range alive[:min(len(alive), keyServersAsked)] {
+		key, err := m.askOneForKey(ctx, s, id)
+		if err == nil {
+			return key, nil
+		}
+		if connect.CodeOf(err) != connect.CodeNotFound {
+			why = errors.Join(why, fmt.Errorf("server %s: %w", s.GetMeta().GetName(), err))
+		}
+	}
+	return nil, why
+}
+
+func (m *Manager) askOneForKey(ctx context.Context, s *argonv1.Server, id string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, keyAskTime)
+	defer cancel()
+	res, err := m.peers.SecretsAt(s).FetchSecretKey(ctx, connect.NewRequest(&argonv1.FetchSecretKeyRequest{Id: id}))
+	if err != nil {
+		return nil, err
+	}
+	return res.Msg.GetKey(), nil
+}
+
+// Resolved is what a program finds of the secrets that it uses.
+type Resolved struct {
+	Variables []string // NAME=VALUE
+	Files     []container.File
+}
+
+// Resolve opens those that a copy of a program, or a machine of one, uses.
+func (m *Manager) Resolve(ctx context.Context, of *argonv1.Machine) (f Resolved, err error) {
+	for _, use := range of.GetSpec().GetContainer().GetSecrets() {
+		value, err := m.secretValue(ctx, of, use)
+		switch {
+		case err != nil:
+			return f, err
+		case use.GetVariable() == "":
+			f.Files = append(f.Files, container.File{Target: use.GetPath(), Data: value, Mode: 0o400})
+		case bytes.IndexByte(value, 0) >= 0:
+			return f, fmt.Errorf("secret %s has a zero byte, which no variable can have: use a file", use.GetName())
+		default:
+			f.Variables = append(f.Variables, use.GetVariable()+"="+string(value))
+		}
+	}
+	return f, nil
+}
+
+// secretValue decrypts a secret that a machine uses. A confined server asks a voter to.
+func (m *Manager) secretValue(ctx context.Context, of *argonv1.Machine, use *argonv1.SecretRef) ([]byte, error) {
+	st := m.view.State()
+	if record.Confined(st.Servers.Get(m.serverID)) {
+		return m.fetchSecretValue(ctx, st, &argonv1.FetchSecretValueRequest{MachineId: of.GetMeta().GetId(), Name: use.GetName(), Version: use.GetVersion()})
+	}
+	s := catalog.Named(&st.Secrets, use.GetName())
+	if s == nil {
+		return nil, fmt.Errorf("secret %s does not exist", use.GetName())
+	}
+	return m.keys.Open(ctx, s, cmp.Or(use.GetVersion(), secret.Latest(s)))
+}
+
+// fetchSecretValue asks each live voter in turn, starting with the one that serves this server's view.
+func (m *Manager) fetchSecretValue(ctx context.Context, st *catalog.State, req *argonv1.FetchSecretValueRequest) ([]byte, error) {
+	err := errors.New("no voter is alive")
+	for _, voter := range peer.VotersFor(st, m.view.ToldBy()) {
+		bounded, cancel := context.WithTimeout(ctx, keyAskTime)
+		res, failed := m.peers.SecretsAt(voter).FetchSecretValue(bounded, connect.NewRequest(req))
+		cancel()
+		if failed == nil {
+			return res.Msg.GetValue(), nil
+		}
+		err = fmt.Errorf("server %s: %w", voter.GetMeta().GetName(), failed)
+	}
+	return nil, fmt.Errorf("fetch secret %s from a voter: %w", req.GetName(), err)
+}

@@ -1,0 +1,117 @@
+package storage
+
+import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/fstest"
+
+	"go.uber.org/goleak"
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/volume/disks"
+	"github.com/argon-cluster/argon/internal/volume/layer"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+	"github.com/argon-cluster/argon/internal/volume/replica"
+)
+
+// mounted returns a data directory, and its volume directory with a 64 MiB file system mounted there.
+func mounted(t *testing.T) (dir, volumes string) {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("mounting needs root")
+	}
+	dir = t.TempDir()
+	volumes = filepath.Join(dir, "volumes")
+	must(t, os.Mkdir(volumes, 0o700))
+	must(t, unix.Mount("none", volumes, "tmpfs", 0, "size=64m"))
+	t.Cleanup(func() { _ = unix.Unmount(volumes, unix.MNT_DETACH) })
+	return dir, volumes
+}
+
+// What a server has is what lies where its volumes do.
+func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
+	dir, volumes := mounted(t)
+	has, err := host.FindResources(volumes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	capacity, _, err := has.Measure()
+	if err != nil || capacity.GetDiskBytes() != 64<<20 {
+		t.Errorf("the capacity is %v, %v", capacity, err)
+	}
+	store, err := replica.Open(replica.Options{FS: layer.OS{}, Dir: volumes, ClusterID: "c", BootID: "b", Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	d, err := disks.OpenDisks(t.Context(), volumes, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	u, err := Space{&Disks{host: d}, &mirror.Store{Replicas: store}, dir, nil}.Measure()
+	if err != nil || u.GetDisks()[0].GetTotalBytes() != 64<<20 || d.All()[0].State().GetProblem() != "" {
+		t.Errorf("%v is measured of %v, %v", u, d.All()[0].State(), err)
+	}
+}
+
+// failingFS answers syncs with an I/O error while that is set.
+type failingFS struct {
+	layer.OS
+	fails *bool
+}
+
+type failingFile struct {
+	layer.File
+	fails *bool
+}
+
+func (f failingFS) Open(name string, create bool) (layer.File, error) {
+	file, err := f.OS.Open(name, create)
+	return failingFile{file, f.fails}, err
+}
+
+func (f failingFile) Sync() error {
+	if *f.fails {
+		return unix.EIO
+	}
+	return nil
+}
+
+// One replica's I/O error takes its disk out of use, unless that is the only one.
+func TestReplicaBlamesItsDisk(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for list, only := range map[string]bool{`{}`: true, `{"disks": [{"name": "d1", "root": "/nowhere"}]}`: false} {
+		dir, log, fails := t.TempDir(), slog.New(slog.DiscardHandler), false
+		must(os.CopyFS(dir, fstest.MapFS{"volumes": {Mode: os.ModeDir}, "disks/list.json": {Data: []byte(list)}}))
+		all, err := disks.OpenDisks(t.Context(), filepath.Join(dir, "volumes"), log)
+		must(err)
+		d := &Disks{host: all, options: replica.Options{FS: failingFS{fails: &fails}, ClusterID: "c", BootID: "b", Log: log}}
+		must(d.open(all.All()[0]))
+		store := d.replicas.Drop("main")
+		_, err = store.Create(replica.CreateSpec{VolumeID: "v", ReplicaID: 1, Size: 1 << 20})
+		must(err)
+		r, err := store.Get("v", 1)
+		must(err)
+		fails = true
+		if _, _, err := r.Seal(1); err == nil || (d.Disks()[0].GetProblem() == "") != only {
+			t.Errorf("with %s, after %v: %v", list, err, d.Disks()[0])
+		}
+		_ = store.Close() // it has failed
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

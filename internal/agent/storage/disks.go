@@ -1,0 +1,131 @@
+package storage
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/volume/disks"
+	"github.com/argon-cluster/argon/internal/volume/layer"
+	"github.com/argon-cluster/argon/internal/volume/replica"
+)
+
+// Disks are this server's, each with a store of replicas.
+type Disks struct {
+	host     *disks.Disks
+	replicas replica.Disks
+	options  replica.Options
+	// found is told of the replicas on a disk that is added, before the disk becomes visible.
+	found func(volumeID string, replicaID uint32)
+}
+
+// DiskOptions configures OpenDisks.
+type DiskOptions struct {
+	Host      *disks.Disks
+	ClusterID string
+	// Server is this server's record.
+	Server *argonv1.Server
+	// LocalDir names the directory of local volumes, which the replica store must leave alone.
+	LocalDir string
+	// ImagePath returns the path of a base image.
+	ImagePath func(imageID string) string
+	Log       *slog.Logger
+}
+
+// OpenDisks fails only for the main disk: any other is one of several.
+func OpenDisks(ctx context.Context, o DiskOptions) (*Disks, error) {
+	boot, err := bootID()
+	if err != nil {
+		return nil, err
+	}
+	d := &Disks{host: o.Host, options: replica.Options{
+		FS: layer.OS{}, Other: o.LocalDir, ClusterID: o.ClusterID, BootID: boot,
+		ReserveBytes: host.KeepFree, Images: o.ImagePath, Number: anyIncarnation, Log: o.Log,
+	}}
+	o.Host.Claim(ctx, disks.Owner{ClusterID: o.ClusterID, ServerID: o.Server.GetMeta().GetId()}, o.Server.GetDisks())
+	all := o.Host.All()
+	if err := d.open(all[0]); err != nil {
+		return nil, err
+	}
+	for _, disk := range all[1:] {
+		d.openOrLose(disk)
+	}
+	return d, nil
+}
+
+// anyIncarnation is one of so many that none comes twice, with room to grow.
+func anyIncarnation() uint64 { return rand.Uint64N(1<<63-1) + 1 }
+
+// Replicas returns the replica stores of all disks.
+func (d *Disks) Replicas() *replica.Disks { return &d.replicas }
+
+// OnFound registers a function that is called for each replica on a disk that is added later. It
+// must be called before the first Add.
+func (d *Disks) OnFound(found func(volumeID string, replicaID uint32)) { d.found = found }
+
+func (d *Disks) open(disk *disks.Disk) error {
+	options := d.options
+	options.Dir = disk.Path()
+	options.Failed = func() {
+		if len(d.host.All()) > 1 { // the only one is needed, if only to make that replica anew
+			disk.Failed()
+		}
+	}
+	store, err := replica.Open(options)
+	if err != nil {
+		return err
+	}
+	disk.UsedBy(store.Suspend, store.Resume, store.Owes)
+	d.replicas.Add(disk.Name(), store)
+	if d.found != nil {
+		for _, r := range store.List() {
+			d.found(r.VolumeID, r.ReplicaID)
+		}
+	}
+	return nil
+}
+
+func (d *Disks) openOrLose(disk *disks.Disk) {
+	if disk.Missing() {
+		return
+	}
+	if err := d.open(disk); err != nil {
+		disk.Lose(err.Error())
+	}
+}
+
+// Inspect implements rpc.Disks. It refuses a disk whose replicas would shadow those of another disk here.
+func (d *Disks) Inspect(ctx context.Context, path string) (*argonv1.AddDiskResponse, error) {
+	found, err := d.host.Inspect(ctx, path)
+	for _, r := range found.GetReplicas() {
+		if other := d.replicas.Of(r.GetVolumeId(), r.GetReplicaId()); other != "" && other != found.GetDisk() {
+			return nil, fmt.Errorf("replica %d of volume ID %s is also on disk %s: if this is that disk, restart the server; otherwise add it to another server", r.GetReplicaId(), r.GetVolumeId(), other)
+		}
+	}
+	return found, err
+}
+
+// Add implements rpc.Disks.
+func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1.Disk) (*argonv1.AddDiskResponse, error) {
+	return d.host.Add(ctx, path, class, recorded, d.openOrLose)
+}
+
+// Disks implements agent/replica.Space.
+func (d *Disks) Disks() (list []*argonv1.Disk) {
+	for _, disk := range d.host.All() {
+		list = append(list, disk.State())
+	}
+	return list
+}
+
+// GiveUp implements agent/replica.Space.
+func (d *Disks) GiveUp(name string) error {
+	return d.host.GiveUp(name, func() {
+		if store := d.replicas.Drop(name); store != nil {
+			_ = store.Close() // nothing there is needed
+		}
+	})
+}

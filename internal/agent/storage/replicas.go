@@ -1,0 +1,159 @@
+package storage
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/meter"
+	agentreplica "github.com/argon-cluster/argon/internal/agent/replica"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/replica"
+)
+
+// bootID names this boot of the kernel.
+func bootID() (string, error) {
+	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil {
+		return "", fmt.Errorf("finding out which boot this is: %w", err)
+	}
+	return strings.TrimSpace(string(b)), nil
+}
+
+// Replicas is what lies on this server's disk of volumes, as the agent sees it.
+type Replicas struct {
+	volume.Store
+	volume.Layered
+	disks *replica.Disks
+	// leftovers is a directory, on another disk if there is one, with an empty file for each: VOLUME.REPLICA.DISK,
+	// or VOLUME.REPLICA for the main disk.
+	leftovers string
+}
+
+// NewReplicas returns an implementation of agentreplica.Storage. It records the replicas that are waiting
+// to be deleted in the directory leftovers.
+func NewReplicas(store volume.Store, layered volume.Layered, disks *Disks, leftovers string) Replicas {
+	return Replicas{store, layered, disks.Replicas(), leftovers}
+}
+
+// Disk implements agentreplica.Storage. Local volumes are all on the main one.
+func (r Replicas) Disk(volumeID string, replicaID uint32) string {
+	return cmp.Or(r.disks.Of(volumeID, replicaID), record.MainDisk)
+}
+
+func (r Replicas) note(l agentreplica.Leftover) string {
+	name := fmt.Sprintf("%s.%d", l.VolumeID, l.ReplicaID)
+	if l.Disk != record.MainDisk {
+		name += "." + l.Disk
+	}
+	return filepath.Join(r.leftovers, name)
+}
+
+// Leave implements agentreplica.Storage.
+func (r Replicas) Leave(l agentreplica.Leftover) error {
+	if err := os.WriteFile(r.note(l), nil, 0o600); err != nil {
+		return fmt.Errorf("noting a replica that is to be deleted: %w", err)
+	}
+	return nil
+}
+
+// Leftovers implements agentreplica.Storage.
+func (r Replicas) Leftovers() (list []agentreplica.Leftover, err error) {
+	entries, err := os.ReadDir(r.leftovers)
+	if err != nil {
+		return nil, fmt.Errorf("looking for replicas that are to be deleted: %w", err)
+	}
+	for _, e := range entries {
+		volumeID, rest, _ := strings.Cut(e.Name(), ".")
+		number, disk, _ := strings.Cut(rest, ".")
+		if id, err := strconv.ParseUint(number, 10, 32); err == nil {
+			list = append(list, agentreplica.Leftover{VolumeID: volumeID, ReplicaID: uint32(id), Disk: cmp.Or(disk, record.MainDisk)})
+		}
+	}
+	return list, nil
+}
+
+// RemoveLeftover implements agentreplica.Storage.
+func (r Replicas) RemoveLeftover(l agentreplica.Leftover) error {
+	if err := r.Remove(l.VolumeID, l.ReplicaID); err != nil {
+		return err
+	}
+	if err := os.Remove(r.note(l)); err != nil {
+		return fmt.Errorf("noting that a replica was deleted: %w", err)
+	}
+	return nil
+}
+
+// Space measures this server's disk; see agentreplica.Space.
+type Space struct {
+	disks  *Disks
+	store  volume.Store
+	images string // their directory
+	work   *meter.Meter
+}
+
+// NewSpace returns an implementation of agentreplica.Space. images is the directory of the image store.
+// work is nil on a server that runs no workloads.
+func NewSpace(disks *Disks, store volume.Store, images string, work *meter.Meter) Space {
+	return Space{disks, store, images, work}
+}
+
+// Disks implements agentreplica.Space.
+func (s Space) Disks() []*argonv1.Disk { return s.disks.Disks() }
+
+// GiveUp implements agentreplica.Space.
+func (s Space) GiveUp(name string) error { return s.disks.GiveUp(name) }
+
+// Measure implements agentreplica.Space.
+func (s Space) Measure() (*argonv1.Usage, error) {
+	u := &argonv1.Usage{ReserveBytes: host.KeepFree, Disks: s.disks.host.Measure()}
+	list := s.store.List()
+	for _, volumeID := range slices.Sorted(maps.Keys(list)) {
+		for _, id := range slices.Sorted(slices.Values(list[volumeID])) {
+			used, err := s.store.Used(volumeID, id)
+			if err != nil {
+				continue // removed meanwhile
+			}
+			u.Replicas = append(u.Replicas, &argonv1.ReplicaUsage{
+				VolumeId: volumeID, ReplicaId: id, UsedBytes: used.Bytes, SnapshotBytes: used.Snapshots, FlattenedBytes: used.Flattened,
+			})
+		}
+	}
+	var err error
+	if s.work != nil {
+		u.LinkBytesPerSecond = s.work.LinkSpeed()
+		if u.Workloads, err = s.work.Measure(); err != nil {
+			return nil, err
+		}
+	}
+	u.ImagesBytes, err = diskUsage(s.images)
+	return u, err
+}
+
+// diskUsage is what the files of a directory take on the disk.
+func diskUsage(dir string) (uint64, error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return 0, fmt.Errorf("measuring the images: %w", err)
+	}
+	var sum uint64
+	for _, e := range entries {
+		info, err := e.Info()
+		if err != nil {
+			continue // removed meanwhile
+		}
+		if st, ok := info.Sys().(*syscall.Stat_t); ok {
+			sum += uint64(st.Blocks) * 512
+		}
+	}
+	return sum, nil
+}

@@ -1,0 +1,102 @@
+package storage
+
+import (
+	"context"
+	"sync"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/metrics"
+	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/nbd"
+	"github.com/argon-cluster/argon/internal/volume/standby"
+)
+
+// standbyAttachment is a volume's socket before the volume is attached here. See
+// agentvolume.Driver.
+type standbyAttachment struct {
+	disk    hypervisor.Disk
+	device  *standby.Device
+	nbd     *nbd.Server
+	stopNBD context.CancelFunc
+	shown   *metrics.Volume
+	forget  func()
+	ready   chan struct{}
+	done    chan struct{}
+	once    sync.Once
+}
+
+// StandBy implements agentvolume.Driver.
+func (v *Volumes) StandBy(ctx context.Context, volumeID, machineID string, size int64) (agentvolume.Attachment, error) {
+	path := v.socket(volumeID)
+	ln, err := v.sockets.listen(ctx, path, machineID)
+	if err != nil {
+		return nil, err
+	}
+	shown := v.metrics.Open(volumeID)
+	s := &standbyAttachment{
+		disk: diskOf(volumeID, path), device: standby.New(size), shown: shown, forget: v.forget(ctx, path, shown),
+		ready: make(chan struct{}), done: make(chan struct{}),
+	}
+	close(s.ready)
+	serving, stop := context.WithCancel(context.Background())
+	s.stopNBD = stop
+	s.nbd, err = nbd.Serve(serving, nbd.Options{
+		Listener: ln, Device: s.device, Export: volumeID, Took: shown.Took, Wrote: shown.Wrote, Log: v.log.With("volume", volumeID),
+	})
+	if err != nil {
+		stop()
+		shown.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// become hands what waits, and the clients, over to an attachment.
+func (s *standbyAttachment) become(m volume.Attachment) *attachment {
+	s.device.Give(m)
+	s.shown.Attach(m)
+	return newAttachment(m, s.nbd, s.stopNBD, s.disk, func() {
+		s.device.Close()
+		s.forget()
+	})
+}
+
+// Disk implements agentvolume.Attachment.
+func (s *standbyAttachment) Disk() hypervisor.Disk { return s.disk }
+
+// Device implements agentvolume.Attachment.
+func (s *standbyAttachment) Device() volume.Device { return s.device }
+
+// Ready implements agentvolume.Attachment.
+func (s *standbyAttachment) Ready() <-chan struct{} { return s.ready }
+
+// Done implements agentvolume.Attachment.
+func (s *standbyAttachment) Done() <-chan struct{} { return s.done }
+
+// Err implements agentvolume.Attachment.
+func (s *standbyAttachment) Err() error { return nil }
+
+// Detach implements agentvolume.Attachment: what waits is for nobody any more.
+func (s *standbyAttachment) Detach(context.Context) error {
+	s.Abandon()
+	return nil
+}
+
+// Abandon implements agentvolume.Attachment.
+func (s *standbyAttachment) Abandon() {
+	s.once.Do(func() {
+		s.stopNBD()
+		s.device.Close()
+		// Its only error is about the socket's end, which is its own to log.
+		_ = s.nbd.Close()
+		s.forget()
+		close(s.done)
+	})
+}
+
+// Status implements agentvolume.Attachment.
+func (s *standbyAttachment) Status() *argonv1.VolumeStatus {
+	return &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
+}

@@ -1,0 +1,142 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/metrics"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+)
+
+// Volumes attaches volumes on this server and serves them on unix sockets.
+type Volumes struct {
+	stores volume.Store
+	socket func(volumeID string) string
+	// meeting is where volumes of a machine wait that are snapshotted together.
+	meeting *mirror.Meeting
+	sockets *sockets
+	metrics *metrics.Volumes
+	// ending reports whether the daemon is about to end.
+	ending func() bool
+	log    *slog.Logger
+}
+
+// Options configures Volumes.
+type Options struct {
+	Stores volume.Store
+	// Meeting synchronizes the volumes of a group snapshot. The mirror store must use the same one.
+	Meeting *mirror.Meeting
+	// Socket returns the path of a volume's NBD socket.
+	Socket func(volumeID string) string
+	// FDStore keeps the sockets open while the daemon restarts. It may be nil.
+	FDStore FDStore
+	// Owner returns the user ID that owns a machine's sockets, or 0 for the daemon's user.
+	Owner   func(machineID string) uint32
+	Metrics *metrics.Volumes
+	// Ending reports whether the daemon is shutting down.
+	Ending func() bool
+	Log    *slog.Logger
+}
+
+// NewVolumes returns an implementation of agentvolume.Driver.
+func NewVolumes(o Options) *Volumes {
+	return &Volumes{
+		stores: o.Stores, meeting: o.Meeting, socket: o.Socket, metrics: o.Metrics, ending: o.Ending, log: o.Log,
+		sockets: &sockets{keeper: o.FDStore, owner: o.Owner, log: o.Log},
+	}
+}
+
+// Attach implements agentvolume.Driver.
+func (v *Volumes) Attach(ctx context.Context, req agentvolume.AttachRequest) (agentvolume.Attachment, error) {
+	m, err := v.stores.Attach(ctx, req.AttachRequest)
+	if errors.Is(err, volume.ErrDeposed) {
+		return nil, fmt.Errorf("%w: %w", reconcile.ErrOvertaken, err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if waits, ok := req.Standby.(*standbyAttachment); ok {
+		return waits.become(m), nil
+	}
+	a, err := v.serve(ctx, m, req)
+	if err != nil {
+		m.Abandon()
+		return nil, err
+	}
+	return a, nil
+}
+
+// serve serves an attachment on the volume's socket.
+func (v *Volumes) serve(ctx context.Context, m volume.Attachment, req agentvolume.AttachRequest) (*attachment, error) {
+	path := v.socket(req.VolumeID)
+	ln, err := v.sockets.listen(ctx, path, req.MachineID)
+	if err != nil {
+		return nil, err
+	}
+	shown := v.metrics.Open(req.VolumeID)
+	disk := diskOf(req.VolumeID, path)
+	// A local volume waits for nothing that comes back by itself but room.
+	disk.ShowErrors = req.Store == argonv1.VolumeStore_VOLUME_STORE_LOCAL
+	a, err := serveNBD(m, disk, disk.ShowErrors || req.ForCopy, ln, shown, v.forget(ctx, path, shown), v.log)
+	if err != nil {
+		shown.Close()
+	}
+	return a, err
+}
+
+// forget is what is done about a socket when its attachment is over.
+func (v *Volumes) forget(ctx context.Context, path string, shown *metrics.Volume) func() {
+	return func() {
+		shown.Close()
+		// The guest of a daemon that ends runs on, and finds its disk again.
+		if !v.ending() {
+			v.sockets.drop(context.WithoutCancel(ctx), path)
+		}
+	}
+}
+
+// Instant implements agentvolume.Driver.
+func (v *Volumes) Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
+	return v.meeting.Instant(ctx, group, volumes, stop)
+}
+
+// Notes tells the operator of volumes.
+func Notes(events *catalog.EventQueue, view *catalog.View) func(string, volume.Note) {
+	return func(volumeID string, n volume.Note) {
+		events.Put(&argonv1.Event{
+			Severity: n.Severity, Kind: "volume", SubjectId: volumeID,
+			SubjectName: view.State().Volumes.Get(volumeID).GetMeta().GetName(),
+			Reason:      n.Reason, Message: n.Message,
+		})
+	}
+}
+
+// Records is the catalog as an attachment sees it.
+type Records struct{ *catalog.Store }
+
+// UpdateVolume implements mirror.Catalog.
+func (r Records) UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error) {
+	return r.Volumes.Update(ctx, id, change)
+}
+
+// GetVolume implements mirror.Catalog.
+func (r Records) GetVolume(ctx context.Context, id string) (*argonv1.Volume, error) {
+	return r.Volumes.Get(ctx, id)
+}
+
+// View is the cluster as an attachment sees it.
+type View struct{ *catalog.View }
+
+// Volume implements mirror.View.
+func (v View) Volume(id string) *argonv1.Volume { return v.State().Volumes.Get(id) }
+
+// ServerAlive implements mirror.View.
+func (v View) ServerAlive(id string) bool { return placement.Alive(v.State(), id) }

@@ -1,0 +1,69 @@
+package dataport
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+)
+
+// maxDataConnections limits the connections of one confined server (docs/decisions/0066). It covers
+// replicas, NATS tunnels and forwarded ports.
+const maxDataConnections = 8192
+
+// allow is AllowServer by what the catalog says now, where the view may be behind:
+// the peer may have joined a moment ago.
+func allow(ctx context.Context, view *catalog.View, state tls.ConnectionState) (string, error) {
+	id, err := AllowServer(view.State(), state)
+	if err == nil {
+		return id, nil
+	}
+	if err := view.Sync(ctx); err != nil {
+		return "", fmt.Errorf("looking whether the peer is a server of this cluster: %w", err)
+	}
+	return AllowServer(view.State(), state)
+}
+
+// barred is AllowServer for a peer that the view has known.
+func barred(view *catalog.View, state tls.ConnectionState) (bool, <-chan struct{}) {
+	changed := view.Changed()
+	_, err := AllowServer(view.State(), state)
+	return err != nil, changed
+}
+
+// AllowServer refuses whoever is not a server of this cluster any more.
+func AllowServer(st *catalog.State, state tls.ConnectionState) (string, error) {
+	id, err := pki.PeerIdentity(state)
+	if err != nil {
+		return "", err
+	}
+	if st == nil {
+		return "", errors.New("the catalog was not read yet")
+	}
+	s := st.Servers.Get(id.ID)
+	if id.Kind != pki.KindServer || s == nil || s.GetCertificateSerial() != id.Serial {
+		return "", fmt.Errorf("%s is not a server of this cluster", id.ID)
+	}
+	return id.ID, nil
+}
+
+// Limited reports whether a server is confined or has no record.
+func Limited(st *catalog.State, serverID string) bool {
+	return st == nil || !st.Servers.Has(serverID) || record.Confined(st.Servers.Get(serverID))
+}
+
+// withinLimit runs serve, unless the server is limited and has too many connections to the data port.
+func (d *Port) withinLimit(serverID string, serve func()) bool {
+	if d.limited(serverID) {
+		if !d.connections.Acquire(serverID, 1, maxDataConnections) {
+			return false
+		}
+		defer d.connections.Release(serverID, 1)
+	}
+	serve()
+	return true
+}

@@ -1,0 +1,21 @@
+package dataport
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestCheckDataAddress(t *testing.T) {
+	for address, says := range map[string]string{
+		"":          "",
+		"eth1":      "give an IP address",
+		"127.0.0.1": "other servers can reach",
+		"10.0.0.1":  "is the server's ordinary one",
+		"192.0.2.1": "is not an address of this host",
+	} {
+		err := CheckAddress(t.Context(), address, "10.0.0.1")
+		if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
+			t.Errorf("%q: %v, want %q", address, err, says)
+		}
+	}
+}

@@ -1,0 +1,212 @@
+package peer
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"strconv"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/cork"
+)
+
+// Timeouts of connections between servers. Both ends use them.
+const (
+	// HandshakeTimeout bounds connecting and the TLS handshake.
+	HandshakeTimeout = 5 * time.Second
+	// IdleTimeout is how long an unused API connection stays open.
+	IdleTimeout = 2 * time.Minute
+	// PingAfter is how long a connection may be silent before it is asked
+	// whether it is still there; PingTimeout is how long the answer may take.
+	PingAfter   = 10 * time.Second
+	PingTimeout = 5 * time.Second
+)
+
+// maxPeerResponse bounds one message from another server after decompression, in bytes. That server
+// may be confined. Streams carry at most 1 MiB of data in a message.
+const maxPeerResponse = 8 << 20
+
+// Clients reaches the other servers, with this server's certificate. Safe for
+// concurrent use.
+type Clients struct {
+	// server finds a server's record; nil when there is none.
+	server func(id string) *argonv1.Server
+	// config is for connections to one server: it accepts only that server's
+	// certificate.
+	config func(serverID string, protocols ...string) *tls.Config
+	links  dataLinks
+
+	mu      sync.Mutex
+	clients map[string]*peerClient
+}
+
+// NewClients returns clients for the servers that the function server finds by ID. config returns
+// the TLS configuration that authenticates one server.
+func NewClients(server func(id string) *argonv1.Server, config func(serverID string, protocols ...string) *tls.Config) *Clients {
+	return &Clients{server: server, config: config, links: dataLinks{now: time.Now}}
+}
+
+// peerClient is a server's API.
+type peerClient struct {
+	url  string
+	http *http.Client
+}
+
+// api finds or makes the client of a server's API.
+func (p *Clients) api(serverID string) (*peerClient, error) {
+	s := p.server(serverID)
+	if s == nil {
+		return nil, fmt.Errorf("server %s is not part of the cluster", serverID)
+	}
+	return p.apiOf(s), nil
+}
+
+// apiOf is that of a server whose record is known.
+func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
+	serverID := s.GetMeta().GetId()
+	at := "https://" + net.JoinHostPort(s.GetAddress(), strconv.Itoa(int(s.GetApiPort())))
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if c := p.clients[serverID]; c != nil && c.url == at {
+		return c
+	}
+	var protocols http.Protocols
+	protocols.SetHTTP2(true)
+	dialer := net.Dialer{Timeout: HandshakeTimeout}
+	c := &peerClient{url: at, http: &http.Client{Transport: client.EndWithContext(&http.Transport{
+		DialContext:         dialer.DialContext,
+		TLSClientConfig:     p.config(serverID),
+		TLSHandshakeTimeout: HandshakeTimeout,
+		IdleConnTimeout:     IdleTimeout,
+		Protocols:           &protocols,
+		HTTP2:               &http.HTTP2Config{SendPingTimeout: PingAfter, PingTimeout: PingTimeout},
+	})}}
+	// A redirect to an http URL would leave TLS, and could reach this server's loopback interface.
+	c.http.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	if p.clients == nil {
+		p.clients = map[string]*peerClient{}
+	}
+	p.clients[serverID] = c
+	return c
+}
+
+// API implements rpc.Peers.
+func (p *Clients) API(serverID string) (*url.URL, http.RoundTripper, error) {
+	c, err := p.api(serverID)
+	if err != nil {
+		return nil, nil, err
+	}
+	base, err := url.Parse(c.url)
+	return base, c.http.Transport, err
+}
+
+// Follow begins to follow the catalog at a server; see catalog.Source.
+func (p *Clients) Follow(ctx context.Context, at *argonv1.Server) catalog.Stream {
+	c := p.apiOf(at)
+	return argonv1connect.NewCatalogServiceClient(c.http, c.url).FollowCatalog(ctx)
+}
+
+// Machines implements rpc.Peers.
+func (p *Clients) Machines(serverID string) (argonv1connect.MachineServiceClient, error) {
+	c, err := p.api(serverID)
+	if err != nil {
+		return nil, err
+	}
+	return argonv1connect.NewMachineServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
+}
+
+// Apps implements rpc.Peers.
+func (p *Clients) Apps(serverID string) (argonv1connect.AppServiceClient, error) {
+	c, err := p.api(serverID)
+	if err != nil {
+		return nil, err
+	}
+	return argonv1connect.NewAppServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
+}
+
+// Volumes implements rpc.Peers.
+func (p *Clients) Volumes(serverID string) (argonv1connect.VolumeServiceClient, error) {
+	c, err := p.api(serverID)
+	if err != nil {
+		return nil, err
+	}
+	return argonv1connect.NewVolumeServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
+}
+
+// Servers implements rpc.Peers.
+func (p *Clients) Servers(serverID string) (argonv1connect.ServerServiceClient, error) {
+	c, err := p.api(serverID)
+	if err != nil {
+		return nil, err
+	}
+	return argonv1connect.NewServerServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
+}
+
+// Images implements rpc.Peers.
+func (p *Clients) Images(serverID string) (argonv1connect.ImageServiceClient, error) {
+	c, err := p.api(serverID)
+	if err != nil {
+		return nil, err
+	}
+	return argonv1connect.NewImageServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
+}
+
+// SecretsAt returns a client for the secret service of s.
+func (p *Clients) SecretsAt(s *argonv1.Server) argonv1connect.SecretServiceClient {
+	c := p.apiOf(s)
+	return argonv1connect.NewSecretServiceClient(c.http, c.url)
+}
+
+// AppsAt returns a client for the app service of s.
+func (p *Clients) AppsAt(s *argonv1.Server) argonv1connect.AppServiceClient {
+	c := p.apiOf(s)
+	return argonv1connect.NewAppServiceClient(c.http, c.url)
+}
+
+// DialData connects to a server's data port for one of the protocols, the first
+// that the server knows.
+func (p *Clients) DialData(ctx context.Context, serverID string, protocols ...string) (*tls.Conn, error) {
+	s := p.server(serverID)
+	if s == nil {
+		return nil, fmt.Errorf("server %s is not part of the cluster", serverID)
+	}
+	return p.links.connect(ctx, s, func(address string, timeout time.Duration) (*tls.Conn, error) {
+		return p.dialDataAt(ctx, s, address, timeout, protocols...)
+	})
+}
+
+// dialDataAt is DialData at one address, which may take so long to answer.
+func (p *Clients) dialDataAt(ctx context.Context, s *argonv1.Server, address string, timeout time.Duration, protocols ...string) (*tls.Conn, error) {
+	dialer := net.Dialer{Timeout: timeout}
+	nc, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(address, strconv.Itoa(int(s.GetDataPort()))))
+	if err != nil {
+		return nil, fmt.Errorf("connecting to the data port of server %s: %w", s.GetMeta().GetName(), err)
+	}
+	conn := tls.Client(cork.New(nc), p.config(s.GetMeta().GetId(), protocols...))
+	ctx, cancel := context.WithTimeout(ctx, HandshakeTimeout)
+	defer cancel()
+	if err := conn.HandshakeContext(ctx); err != nil {
+		return nil, errors.Join(fmt.Errorf("connecting to the data port of server %s: %w", s.GetMeta().GetName(), err), conn.Close())
+	}
+	return conn, nil
+}
+
+// Close ends idle connections.
+func (p *Clients) Close() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, c := range p.clients {
+		c.http.CloseIdleConnections()
+	}
+}

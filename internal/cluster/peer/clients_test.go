@@ -1,0 +1,77 @@
+package peer
+
+import (
+	"context"
+	"crypto/tls"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"testing"
+
+	"connectrpc.com/connect"
+	"go.uber.org/goleak"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+func TestPeersLimitResponses(t *testing.T) {
+	p := peersOf(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// The zeros are compressed to a few kilobytes.
+		connect.NewUnaryHandler(r.URL.Path, func(context.Context, *connect.Request[argonv1.FetchImageRequest]) (*connect.Response[argonv1.FetchImageResponse], error) {
+			return connect.NewResponse(&argonv1.FetchImageResponse{Data: make([]byte, 9<<20)}), nil
+		}).ServeHTTP(w, r)
+	}))
+	// The constructors fail only for an unknown server.
+	machines, _ := p.Machines("s")
+	apps, _ := p.Apps("s")
+	volumes, _ := p.Volumes("s")
+	servers, _ := p.Servers("s")
+	images, _ := p.Images("s")
+	ctx := t.Context()
+	for name, err := range map[string]error{
+		"machines": errorOf(machines.ListMachines(ctx, connect.NewRequest(&argonv1.ListMachinesRequest{}))),
+		"apps":     errorOf(apps.ListApps(ctx, connect.NewRequest(&argonv1.ListAppsRequest{}))),
+		"volumes":  errorOf(volumes.ListVolumes(ctx, connect.NewRequest(&argonv1.ListVolumesRequest{}))),
+		"servers":  errorOf(servers.ListServers(ctx, connect.NewRequest(&argonv1.ListServersRequest{}))),
+		"images":   errorOf(images.ListImages(ctx, connect.NewRequest(&argonv1.ListImagesRequest{}))),
+	} {
+		if connect.CodeOf(err) != connect.CodeResourceExhausted {
+			t.Errorf("%s: got %v, want the response refused for its size", name, err)
+		}
+	}
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+// A compromised server must not make its peers send requests to their own loopback interface.
+func TestPeersFollowNoRedirects(t *testing.T) {
+	internal := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the redirect was followed") }))
+	defer internal.Close()
+	p := peersOf(t, http.RedirectHandler(internal.URL, http.StatusSeeOther))
+	servers, _ := p.Servers("s")
+	if _, err := servers.ListServers(t.Context(), connect.NewRequest(&argonv1.ListServersRequest{})); err == nil {
+		t.Error("the call succeeded")
+	}
+}
+
+// peersOf returns peers for which handler serves the API of every server.
+func peersOf(t *testing.T, handler http.Handler) *Clients {
+	api := httptest.NewUnstartedServer(handler)
+	api.EnableHTTP2 = true
+	api.StartTLS()
+	t.Cleanup(api.Close)
+	at := netip.MustParseAddrPort(api.Listener.Addr().String())
+	p := &Clients{
+		server: func(string) *argonv1.Server {
+			return &argonv1.Server{Address: at.Addr().String(), ApiPort: uint32(at.Port()), Roles: record.AllRoles()}
+		},
+		config: func(string, ...string) *tls.Config {
+			return api.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
+		},
+	}
+	t.Cleanup(p.Close)
+	return p
+}
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

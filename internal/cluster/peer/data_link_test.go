@@ -1,0 +1,72 @@
+package peer
+
+import (
+	"crypto/tls"
+	"errors"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// Each step is a connection; what it tries is told, and what it gets is the last.
+func TestDataLinks(t *testing.T) {
+	type step struct {
+		after time.Duration
+		// link is what the tries at the data address end with.
+		link []error
+		want string
+	}
+	silent, refused := os.ErrDeadlineExceeded, syscall.ECONNREFUSED
+	for _, tt := range []struct {
+		name, address string
+		steps         []step
+	}{
+		{"none", "", []step{{0, nil, "ordinary"}}},
+		{"answers", "link", []step{{0, []error{nil}, "link"}, {0, []error{nil}, "link"}}},
+		{"is silent, and is left alone for a while", "link", []step{
+			{0, []error{silent}, "link ordinary"},
+			{silentFor - 1, nil, "ordinary"},
+			{1, []error{nil}, "link"},
+		}},
+		{"refuses, and is tried each time", "link", []step{
+			{0, []error{refused, refused}, "link ordinary link"},
+			{0, []error{nil}, "link"},
+		}},
+		{"of a server that starts", "link", []step{{0, []error{refused, nil}, "link ordinary link"}}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			now := time.Now()
+			l := &dataLinks{now: func() time.Time { return now }}
+			s := &argonv1.Server{Address: "ordinary", DataAddress: tt.address, Roles: record.AllRoles()}
+			for i, step := range tt.steps {
+				now = now.Add(step.after)
+				var tried []string
+				var last *tls.Conn
+				answers := slices.Clone(step.link)
+				got, err := l.connect(t.Context(), s, func(address string, _ time.Duration) (*tls.Conn, error) {
+					tried = append(tried, address)
+					if address == "link" {
+						err := answers[0]
+						if answers = answers[1:]; err != nil {
+							return nil, err
+						}
+					}
+					here, there := net.Pipe()
+					t.Cleanup(func() { _ = errors.Join(here.Close(), there.Close()) })
+					last = tls.Client(here, &tls.Config{MinVersion: tls.VersionTLS13})
+					return last, nil
+				})
+				if err != nil || got != last || strings.Join(tried, " ") != step.want {
+					t.Errorf("connection %d: tried %v, want %s; the last one: %v; %v", i, tried, step.want, got == last, err)
+				}
+			}
+		})
+	}
+}

@@ -1,0 +1,126 @@
+package keyrotation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/credential"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+)
+
+// This file: the leader has another key take the place of that which secrets are sealed with, if
+// somebody wants that (secret.RotationOf).
+
+// Rotator advances a key rotation. Only the leader runs it.
+type Rotator struct {
+	Store *catalog.Store
+	View  *catalog.View
+	Keys  *secret.Keys
+	Log   *slog.Logger
+}
+
+var keyPauses = backoff.Pauses{First: time.Second, Longest: time.Minute}
+
+// Run does one step after the other.
+func (m Rotator) Run(ctx context.Context) error {
+	for failures := 0; ; {
+		changed := m.View.ChangedAmong(catalog.KindCluster, catalog.KindServer, catalog.KindSecret)
+		st := m.View.State()
+		r := secret.RotationOf(st.Cluster, st.Servers.Values(), st.Secrets.Values())
+		if err := m.stepSecretKey(ctx, st, r); err != nil {
+			if failures++; failures == 1 {
+				m.Log.Warn("the key of secrets can't be changed; trying again", "err", err)
+			}
+			if err := keyPauses.Wait(ctx, failures); err != nil {
+				return err
+			}
+			continue
+		}
+		failures = 0
+		select {
+		case <-changed: // if only by the step
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+func (m Rotator) stepSecretKey(ctx context.Context, st *catalog.State, r secret.Rotation) error {
+	switch r.Step {
+	case secret.Switch:
+		return m.switchSecretKey(ctx, st.Cluster)
+	case secret.Reseal:
+		var err error
+		for _, s := range r.Old {
+			err = errors.Join(err, m.reseal(ctx, st.Cluster, s.GetMeta().GetId()))
+		}
+		return err
+	case secret.Forget:
+		return m.forgetSecretKey(ctx, st.Cluster.GetFormerSecretKeyId())
+	}
+	return nil
+}
+
+func (m Rotator) switchSecretKey(ctx context.Context, c *argonv1.Cluster) error {
+	next := c.GetNextSecretKeyId()
+	seed, err := AppCASeed(m.Keys, c)
+	if err != nil {
+		return err
+	}
+	ca, err := m.Keys.Seal(ctx, next, ofCA, seed)
+	if err != nil {
+		return err
+	}
+	_, err = m.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { secret.SwitchTo(c, next, ca) })
+	return err
+}
+
+func (m Rotator) reseal(ctx context.Context, c *argonv1.Cluster, secretID string) error {
+	_, err := m.Store.Secrets.Update(ctx, secretID, func(s *argonv1.Secret) error {
+		return m.Keys.Reseal(ctx, c.GetFormerSecretKeyId(), c.GetSecretKeyId(), s)
+	})
+	if errors.Is(err, catalog.ErrNotFound) { // it was removed
+		return nil
+	}
+	return err
+}
+
+// forgetSecretKey looks at the secrets as they are now: none can be sealed with the former key any
+// more (catalog.Txn.SealedBy), but the view may not show the last one that was.
+func (m Rotator) forgetSecretKey(ctx context.Context, former string) error {
+	all, err := m.Store.Secrets.List(ctx)
+	if err != nil {
+		return err
+	}
+	for _, s := range all {
+		for _, v := range s.GetValues() {
+			if v.GetKeyId() == former {
+				return fmt.Errorf("secret %s was sealed with the former key just now", s.GetMeta().GetName())
+			}
+		}
+	}
+	_, err = m.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { secret.EndWith(c, former) })
+	return err
+}
+
+// ofCA is what the programs' authority is sealed as.
+const ofCA = "programs' authority"
+
+// AppCASeed is what the programs' authority is computed from. It stays the same when the key of
+// secrets does not: programs trust it for as long as they run.
+func AppCASeed(keys *secret.Keys, c *argonv1.Cluster) ([]byte, error) {
+	if c.GetAppsCa() != nil {
+		return keys.Unseal(c.GetAppsCa(), ofCA)
+	}
+	key, err := keys.Own(c.GetSecretKeyId()) // secrets.Manager.Run fetches it
+	if err != nil {
+		return nil, err
+	}
+	return credential.Seed(key)
+}

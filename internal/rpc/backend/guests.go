@@ -1,0 +1,72 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+
+	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/machine"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// Guests are those of this server as the API sees them; see rpc.Guests.
+type Guests struct{ Agent *agent.Agent }
+
+// find finds a machine's guest, as far as it can what T says.
+func find[T any](g Guests, machineID string) (can T, err error) {
+	guest, err := g.Agent.Guest(machineID)
+	if errors.Is(err, machine.ErrNotHere) {
+		return can, fs.ErrNotExist
+	}
+	if err != nil {
+		return can, err
+	}
+	return hypervisor.As[T](guest)
+}
+
+// Display implements rpc.Guests.
+func (g Guests) Display(ctx context.Context, machineID string) (io.ReadWriteCloser, error) {
+	guest, err := find[hypervisor.Screen](g, machineID)
+	if err != nil {
+		return nil, err
+	}
+	return guest.Display(ctx)
+}
+
+// Screenshot implements rpc.Guests.
+func (g Guests) Screenshot(ctx context.Context, machineID string) ([]byte, error) {
+	guest, err := find[hypervisor.Screen](g, machineID)
+	if err != nil {
+		return nil, err
+	}
+	return guest.Screenshot(ctx)
+}
+
+// Freeze implements rpc.Guests.
+func (g Guests) Freeze(ctx context.Context, machineID string) error {
+	guest, err := find[hypervisor.Freezer](g, machineID)
+	if err != nil {
+		return err
+	}
+	return guest.Freeze(ctx)
+}
+
+// Thaw implements rpc.Guests.
+func (g Guests) Thaw(ctx context.Context, machineID string) error {
+	guest, err := find[hypervisor.Freezer](g, machineID)
+	if err != nil {
+		return err
+	}
+	return guest.Thaw(ctx)
+}
+
+// Reset implements rpc.Guests.
+func (g Guests) Reset(ctx context.Context, machineID string) error {
+	guest, err := find[hypervisor.Guest](g, machineID)
+	if err != nil {
+		return err
+	}
+	return guest.Reset(ctx)
+}

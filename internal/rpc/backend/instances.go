@@ -1,0 +1,63 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/machine"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/containerdriver"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+	"github.com/argon-cluster/argon/internal/host/logfile"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// Instances implements rpc.Copies.
+type Instances struct {
+	Engine *container.Engine
+	Agent  *agent.Agent
+	// Etcd returns a client of the app etcd.
+	Etcd func(context.Context) (*clientv3.Client, error)
+	View *catalog.View
+}
+
+// ForgetApp implements rpc.Copies.
+func (c Instances) ForgetApp(ctx context.Context, appID string) error {
+	if c.View.State().Cluster.GetAppEtcd() == nil {
+		return nil // no program has any
+	}
+	etcd, err := c.Etcd(ctx)
+	if err != nil {
+		return err
+	}
+	return appetcd.Remove(ctx, etcd, appID)
+}
+
+// ReadLog implements rpc.Copies.
+func (c Instances) ReadLog(ctx context.Context, copyID string, q logfile.Query, send func(container.Line) error) error {
+	if c.Engine == nil {
+		return fs.ErrNotExist
+	}
+	return c.Engine.ReadLog(ctx, copyID, q, send)
+}
+
+// Exec implements rpc.Copies.
+func (c Instances) Exec(ctx context.Context, copyID string, o container.ExecOptions) (container.Exit, error) {
+	g, err := c.Agent.Guest(copyID)
+	if errors.Is(err, machine.ErrNotHere) {
+		return container.Exit{}, fs.ErrNotExist
+	}
+	if err != nil {
+		return container.Exit{}, err
+	}
+	inside, err := hypervisor.As[containerdriver.Executor](g)
+	if err != nil {
+		return container.Exit{}, err
+	}
+	return inside.Exec(ctx, o)
+}

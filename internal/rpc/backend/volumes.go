@@ -1,0 +1,95 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent"
+	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/rpc"
+	"github.com/argon-cluster/argon/internal/volume/layer"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+	"github.com/argon-cluster/argon/internal/volume/wire"
+)
+
+// Volumes implements rpc.Volumes.
+type Volumes struct {
+	Agent  *agent.Agent
+	Mirror *mirror.Store
+}
+
+const inspectTimeout = 5 * time.Second
+
+// Connect implements rpc.Volumes.
+func (v Volumes) Connect(ctx context.Context, volumeID string) (rpc.Connection, error) {
+	c, err := v.Agent.Connect(ctx, volumeID)
+	if err != nil {
+		return nil, err
+	}
+	return connection{c}, nil
+}
+
+type connection struct{ *agentvolume.Connection }
+
+// URI implements rpc.Connection; see the NBD project's doc/uri.md.
+func (c connection) URI() string { return nbdURI(c.Disk()) }
+
+func nbdURI(d hypervisor.Disk) string {
+	u := url.URL{
+		Scheme: "nbd+unix", Path: "/" + d.Export,
+		RawQuery: url.Values{"socket": {d.Socket}}.Encode(),
+	}
+	return "nbd+unix://" + u.EscapedPath() + "?" + u.RawQuery
+}
+
+// Inspect implements rpc.Volumes. It seals the replica in the epoch that it has
+// seen already, which changes nothing but that a holder of that epoch has to
+// begin a new session.
+func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Replica) (rpc.ReplicaFacts, error) {
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
+	defer cancel()
+	epoch := vol.GetEpoch()
+	link, info, err := v.Mirror.Dial(ctx, vol, r, epoch)
+	var sealed *wire.SealedError
+	if errors.As(err, &sealed) {
+		epoch = sealed.Epoch
+		link, info, err = v.Mirror.Dial(ctx, vol, r, epoch)
+	}
+	if err != nil {
+		return rpc.ReplicaFacts{}, fmt.Errorf("replica %d: %w", r.GetId(), err)
+	}
+	link.Close(false)
+	return rpc.ReplicaFacts{Incarnation: info.Incarnation, Sealed: epoch, Whole: info.Health == wire.Good}, nil
+}
+
+// OpenSnapshot implements rpc.Volumes.
+func (v Volumes) OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (rpc.SnapshotView, error) {
+	rep, err := v.Mirror.Replicas.Get(volumeID, replicaID)
+	if err != nil {
+		return nil, err
+	}
+	view, err := rep.OpenSnapshot(snapshotID)
+	if err != nil {
+		return nil, err
+	}
+	return snapshotView{view}, nil
+}
+
+// snapshotView is a snapshot in the words of a stream.
+type snapshotView struct{ *layer.View }
+
+// ReadAt implements stream.Snapshot: what is damaged is not handed out.
+func (v snapshotView) ReadAt(p []byte, off int64) error { return v.ReadVerified(p, off) }
+
+// Changed implements stream.Snapshot.
+func (v snapshotView) Changed(since uint64, off, n, grain int64, bits []byte) error {
+	if since == 0 {
+		return v.HasData(off, n, grain, bits)
+	}
+	return v.View.Changed(since, off, n, grain, bits)
+}
