@@ -20,21 +20,20 @@ type Options struct {
 	ServerID string
 	Store    *catalog.Store
 	// View must be running.
-	View       *catalog.View
-	Gate       Gate
-	Volumes    volume.Driver
-	Replicas   replica.Storage
-	Space      replica.Space
-	Images     image.Storage
-	Ports      machine.Ports
-	Networks   machine.Networks
-	Dirs       machine.Dirs
-	Seeds      machine.Seeds
-	Hypervisor hypervisor.Hypervisor
-	// Containers runs copies of programs, as Hypervisor runs machines. nil: this server runs none.
-	Containers hypervisor.Hypervisor
-	Transport  machine.Transport
-	Now        func() time.Time
+	View     *catalog.View
+	Gate     Gate
+	Volumes  volume.Driver
+	Replicas replica.Storage
+	Space    replica.Space
+	Images   image.Storage
+	Ports    machine.Ports
+	Networks machine.Networks
+	Dirs     machine.Dirs
+	Seeds    machine.Seeds
+	// Hypervisors holds the drivers that run this server's workloads.
+	Hypervisors hypervisor.Registry
+	Transport   machine.Transport
+	Now         func() time.Time
 	// Tick bounds how long something waits that only time brings about, and
 	// is how often guests are asked how they do. 0: a second.
 	Tick time.Duration
@@ -85,7 +84,7 @@ func New(o Options) *Agent {
 	a.volumes = volume.New(env, a.jobs, o.Volumes)
 	a.machines = machine.New(env, a.jobs, machine.Options{
 		Volumes: a.volumes, Ports: o.Ports, Networks: o.Networks, Dirs: o.Dirs, Seeds: o.Seeds,
-		Hypervisor: o.Hypervisor, Containers: o.Containers, Transport: o.Transport, StartLimit: o.StartLimit,
+		Hypervisors: o.Hypervisors, Transport: o.Transport, StartLimit: o.StartLimit,
 	})
 	a.shutdown = shutdown.New(env, a.machines)
 	return a

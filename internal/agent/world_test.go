@@ -262,7 +262,7 @@ func (h *host) start() {
 	h.agent = New(Options{
 		ServerID: h.id, Store: store, View: view, Gate: &fakeGate{view: view, id: h.id},
 		Volumes: &fakeVolumes{host: h, store: store, crashed: h.crashed}, Replicas: (*fakeReplicas)(h), Space: (*fakeSpace)(h), Images: (*fakeImages)(h),
-		Ports: fakePorts{}, Networks: releases{h}, Dirs: fakeDirs{}, Seeds: fakeSeeds{}, Hypervisor: runs, Transport: fakeTransport{h}, Now: time.Now, Tick: h.tick, StartLimit: w.startLimit,
+		Ports: fakePorts{}, Networks: releases{h}, Dirs: fakeDirs{}, Seeds: fakeSeeds{}, Hypervisors: hypervisor.NewRegistry(runs), Transport: fakeTransport{h}, Now: time.Now, Tick: h.tick, StartLimit: w.startLimit,
 		Passed: func(time.Duration) { h.passes.Add(1) }, Log: agenttest.Logger().With("server", h.id),
 	})
 	h.stop, h.done = cancel, make(chan struct{})

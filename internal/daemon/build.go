@@ -143,7 +143,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	if err != nil {
 		return nil, errors.Join(err, m.replicas.Close())
 	}
-	stores := volume.Stores{argonv1.VolumeStore_VOLUME_STORE_MIRROR: store, argonv1.VolumeStore_VOLUME_STORE_LOCAL: files}
+	stores := volume.NewRegistry(store, files)
 	m.mirror = store
 	volumes := storage.NewVolumes(storage.Options{
 		Stores: stores, Meeting: meeting, Socket: s.paths.nbd, FDStore: s.keeper, Owner: s.users.Of, Metrics: served,
@@ -158,17 +158,17 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.transport = s.newTransport(m)
 	m.agent = agent.New(agent.Options{
 		ServerID: id, Store: m.store, View: m.view, Gate: m.gate,
-		Volumes:    volumes,
-		Replicas:   storage.NewReplicas(stores, store, m.disks, s.paths.leftovers()),
-		Space:      storage.NewSpace(m.disks, stores, s.paths.images(), s.newMeter(m, served)),
-		Images:     imagestore.Store{Images: m.images, Apps: m.appImages, Replicas: m.replicas, Peers: m.peers, Log: s.Log},
-		Ports:      guestPorts,
-		Networks:   m.networks,
-		Dirs:       s.paths.guestDirs(),
-		Seeds:      guestfiles.Seeds{Secrets: m.secrets.Resolve},
-		Hypervisor: s.Hypervisor, Containers: copies,
-		Transport: m.transport,
-		Passed:    s.metrics.Passed, StartLimit: s.StartLimit,
+		Volumes:     volumes,
+		Replicas:    storage.NewReplicas(stores, store, m.disks, s.paths.leftovers()),
+		Space:       storage.NewSpace(m.disks, stores, s.paths.images(), s.newMeter(m, served)),
+		Images:      imagestore.Store{Images: m.images, Apps: m.appImages, Replicas: m.replicas, Peers: m.peers, Log: s.Log},
+		Ports:       guestPorts,
+		Networks:    m.networks,
+		Dirs:        s.paths.guestDirs(),
+		Seeds:       guestfiles.Seeds{Secrets: m.secrets.Resolve},
+		Hypervisors: hypervisor.NewRegistry(s.Hypervisor, copies),
+		Transport:   m.transport,
+		Passed:      s.metrics.Passed, StartLimit: s.StartLimit,
 		Now: time.Now, Log: s.Log,
 	})
 	m.disks.OnFound(m.agent.ReplicaFound)

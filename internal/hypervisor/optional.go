@@ -43,6 +43,8 @@ func As[T any](of any) (T, error) {
 
 // Capabilities are what a hypervisor's guests can be made of.
 type Capabilities struct {
+	// Kinds are the kinds of workload that the driver runs.
+	Kinds    []Kind
 	Disks    []DiskKind
 	Networks []NetworkKind
 }

@@ -53,7 +53,7 @@ func (h *host) start(ctx context.Context) func(time.Duration) {
 	view := catalog.NewView(h.store, log).From(catalog.Source{ServerID: h.id, Whole: func(*catalog.State) bool { return false }, Follow: h.call})
 	h.view = view
 	a := agent.New(agent.Options{
-		ServerID: h.id, Store: h.store, View: view, Gate: gate, Hypervisor: watched{&h.guests, h.server},
+		ServerID: h.id, Store: h.store, View: view, Gate: gate, Hypervisors: hypervisor.NewRegistry(watched{&h.guests, h.server}),
 		Volumes: h, Replicas: &h.replicas, Space: bare{}, Images: noImages{}, Ports: bare{}, Networks: bare{}, Dirs: bare{},
 		Seeds: bare{}, Transport: noWay{}, StartLimit: jobsAtOnce, Now: h.w.Now, Log: log,
 	})

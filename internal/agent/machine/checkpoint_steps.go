@@ -28,11 +28,11 @@ import (
 // checkpoints takes checkpoints and restores guests from them.
 type checkpoints struct {
 	reconcile.Env
-	table      *guestTable
-	launcher   *launcher
-	hotplug    *hotplug
-	volumes    Volumes
-	hypervisor hypervisor.Hypervisor
+	table    *guestTable
+	launcher *launcher
+	hotplug  *hotplug
+	volumes  Volumes
+	drivers  hypervisor.Registry
 }
 
 func (p *Pass) planCheckpoints() {

@@ -308,13 +308,22 @@ func (rc *Reconciler) start(ctx context.Context, m *argonv1.Machine) error {
 	return fmt.Errorf("start the guest: %w", err)
 }
 
+// kindOf returns the kind of a workload in the terms of package hypervisor.
+func kindOf(m *argonv1.Machine) hypervisor.Kind {
+	if record.IsContainer(m) {
+		return hypervisor.KindContainer
+	}
+	return hypervisor.KindVM
+}
+
 // runs is what runs a machine here, and on what.
 func (rc *Reconciler) runs(m *argonv1.Machine) (hypervisor.Hypervisor, hypervisor.Acceleration, error) {
+	driver := rc.drivers.For(kindOf(m))
+	if driver == nil {
+		return nil, "", fmt.Errorf("this server has no driver that can run a %s", kindOf(m))
+	}
 	if record.IsContainer(m) {
-		if rc.containers == nil {
-			return nil, "", errors.New("this server can't run copies of programs")
-		}
-		return rc.containers, hypervisor.Host, nil
+		return driver, hypervisor.Host, nil
 	}
 	probe, err := rc.probed()
 	if err != nil {
@@ -322,11 +331,11 @@ func (rc *Reconciler) runs(m *argonv1.Machine) (hypervisor.Hypervisor, hyperviso
 	}
 	switch want := hypervisor.Acceleration(record.Word(m.GetSpec().GetAcceleration())); {
 	case want == hypervisor.TCG:
-		return rc.hypervisor, want, nil
+		return driver, want, nil
 	case want == hypervisor.KVM && probe.Acceleration != hypervisor.KVM:
 		return nil, "", fmt.Errorf("the machine wants KVM, which this server can't give: %s", probe.Reason)
 	}
-	return rc.hypervisor, probe.Acceleration, nil
+	return driver, probe.Acceleration, nil
 }
 
 // limit gives a guest its limits. What this server or this guest can't have is

@@ -23,13 +23,13 @@ import (
 // migrations runs the source and target sides of live migrations.
 type migrations struct {
 	reconcile.Env
-	table      *guestTable
-	launcher   *launcher
-	hotplug    *hotplug
-	volumes    Volumes
-	networks   Networks
-	transport  Transport
-	hypervisor hypervisor.Hypervisor
+	table     *guestTable
+	launcher  *launcher
+	hotplug   *hotplug
+	volumes   Volumes
+	networks  Networks
+	transport Transport
+	drivers   hypervisor.Registry
 }
 
 // planMigration plans the steps of the server that a machine runs on.
@@ -310,7 +310,7 @@ func progressOf(t hypervisor.Transfer) *argonv1.MigrationProgress {
 // If that fails, the machine stays where it is.
 func (mg *migrations) receive(ctx context.Context, m *argonv1.Machine) error {
 	id, number := m.GetMeta().GetId(), m.GetAssignment().GetMigration().GetEpoch()
-	g := newGuest(GuestID(id, number), mg.hypervisor, guestSeen{
+	g := newGuest(GuestID(id, number), mg.drivers.For(kindOf(m)), guestSeen{
 		epoch: number, acceleration: hypervisor.Acceleration(record.Word(m.GetStatus().GetAcceleration())),
 		limits: limitsSeen{unknown: limitsOf(m) != hypervisor.Limits{}},
 	})
@@ -319,7 +319,7 @@ func (mg *migrations) receive(ctx context.Context, m *argonv1.Machine) error {
 	if err == nil {
 		spec.Machine = m.GetStatus().GetMachineType()
 		var receiver hypervisor.Receiver
-		if receiver, err = hypervisor.As[hypervisor.Receiver](mg.hypervisor); err == nil {
+		if receiver, err = hypervisor.As[hypervisor.Receiver](g.by); err == nil {
 			g.handle, err = receiver.Receive(ctx, spec)
 		}
 	}

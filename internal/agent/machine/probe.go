@@ -27,7 +27,11 @@ func (p *Pass) planProbe() {
 }
 
 func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Server) error {
-	probe, err := rc.hypervisor.Probe(ctx)
+	driver := rc.drivers.For(hypervisor.KindVM)
+	if driver == nil {
+		return errors.New("probe acceleration: no driver runs virtual machines")
+	}
+	probe, err := driver.Probe(ctx)
 	if err != nil {
 		return fmt.Errorf("find out what runs guests here: %w", err)
 	}

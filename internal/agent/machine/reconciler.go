@@ -34,15 +34,14 @@ const (
 
 // Options holds the dependencies of a Reconciler.
 type Options struct {
-	Volumes    Volumes
-	Ports      Ports
-	Networks   Networks
-	Dirs       Dirs
-	Seeds      Seeds
-	Hypervisor hypervisor.Hypervisor
-	// Containers runs copies of programs, as Hypervisor runs machines. nil: this server runs none.
-	Containers hypervisor.Hypervisor
-	Transport  Transport
+	Volumes  Volumes
+	Ports    Ports
+	Networks Networks
+	Dirs     Dirs
+	Seeds    Seeds
+	// Hypervisors holds the drivers that run this server's workloads.
+	Hypervisors hypervisor.Registry
+	Transport   Transport
 	// StartLimit is the number of guests that may boot at the same time. Zero means no limit.
 	StartLimit int
 }
@@ -53,8 +52,7 @@ type Reconciler struct {
 	jobs       *reconcile.Runner
 	ports      Ports
 	dirs       Dirs
-	hypervisor hypervisor.Hypervisor
-	containers hypervisor.Hypervisor
+	drivers    hypervisor.Registry
 	startLimit int
 
 	table       *guestTable
@@ -71,14 +69,14 @@ func New(env reconcile.Env, jobs *reconcile.Runner, o Options) *Reconciler {
 	l := &launcher{Env: env, table: t, volumes: o.Volumes, ports: o.Ports, networks: o.Networks, dirs: o.Dirs, seeds: o.Seeds}
 	hp := &hotplug{Env: env, table: t, launcher: l, volumes: o.Volumes}
 	return &Reconciler{
-		Env: env, jobs: jobs, ports: o.Ports, dirs: o.Dirs, hypervisor: o.Hypervisor, containers: o.Containers, startLimit: o.StartLimit,
+		Env: env, jobs: jobs, ports: o.Ports, dirs: o.Dirs, drivers: o.Hypervisors, startLimit: o.StartLimit,
 		table: t, launcher: l, hotplug: hp,
 		monitor: &monitor{Env: env, table: t},
 		migrations: &migrations{
 			Env: env, table: t, launcher: l, hotplug: hp,
-			volumes: o.Volumes, networks: o.Networks, transport: o.Transport, hypervisor: o.Hypervisor,
+			volumes: o.Volumes, networks: o.Networks, transport: o.Transport, drivers: o.Hypervisors,
 		},
-		checkpoints: &checkpoints{Env: env, table: t, launcher: l, hotplug: hp, volumes: o.Volumes, hypervisor: o.Hypervisor},
+		checkpoints: &checkpoints{Env: env, table: t, launcher: l, hotplug: hp, volumes: o.Volumes, drivers: o.Hypervisors},
 	}
 }
 
@@ -107,7 +105,7 @@ func (rc *Reconciler) LastStart(machineID string) time.Time {
 // Scan discovers the guests that are already running. It replaces the result of an earlier Scan, and must
 // not be called after the first pass.
 func (rc *Reconciler) Scan(ctx context.Context) error {
-	guests, err := rc.listGuests(ctx)
+	guests, err := rc.drivers.Guests(ctx)
 	if err != nil {
 		return fmt.Errorf("list guests: %w", err)
 	}
@@ -127,24 +125,6 @@ func (rc *Reconciler) Scan(ctx context.Context) error {
 		rc.table.consoles[id] = true
 	}
 	return nil
-}
-
-// listGuests names the guests that run here, with what runs them.
-func (rc *Reconciler) listGuests(ctx context.Context) (map[string]hypervisor.Hypervisor, error) {
-	all := map[string]hypervisor.Hypervisor{}
-	for _, by := range []hypervisor.Hypervisor{rc.hypervisor, rc.containers} {
-		if by == nil {
-			continue
-		}
-		ids, err := by.List(ctx)
-		if err != nil {
-			return nil, err
-		}
-		for _, id := range ids {
-			all[id] = by
-		}
-	}
-	return all, nil
 }
 
 // Awaits returns why no guest here waits for a state that another server sends; nil:

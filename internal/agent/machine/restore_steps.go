@@ -187,13 +187,13 @@ func (cp *checkpoints) restore(ctx context.Context, m *argonv1.Machine, c *argon
 		return err
 	}
 	accel := hypervisor.Acceleration(record.Word(c.GetPlatform().GetAcceleration()))
-	g := newGuest(GuestID(id, number), cp.hypervisor, guestSeen{epoch: number, acceleration: accel, phase: guestPhase{restored, c.GetMeta().GetId()}})
+	g := newGuest(GuestID(id, number), cp.drivers.For(kindOf(m)), guestSeen{epoch: number, acceleration: accel, phase: guestPhase{restored, c.GetMeta().GetId()}})
 	spec, err := cp.launcher.spec(ctx, m, g)
 	defer closeDevices(spec.Networks...)
 	if err == nil {
 		spec.Machine = c.GetPlatform().GetMachineType()
 		err = cp.withMemory(ctx, m, c, "read", func(r io.Reader) error {
-			restorer, err := hypervisor.As[hypervisor.Restorer](cp.hypervisor)
+			restorer, err := hypervisor.As[hypervisor.Restorer](g.by)
 			if err == nil {
 				g.handle, err = restorer.Restore(ctx, spec, r)
 			}

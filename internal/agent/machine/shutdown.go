@@ -25,7 +25,7 @@ func (rc *Reconciler) ShutDown(ctx context.Context) {
 	defer tick.Stop()
 	for {
 		rc.jobs.Wake()
-		guests, err := rc.listGuests(ctx)
+		guests, err := rc.drivers.Guests(ctx)
 		if err == nil && len(guests) == 0 {
 			return
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
@@ -84,7 +85,7 @@ func (v *Volumes) serve(ctx context.Context, m volume.Attachment, req agentvolum
 	shown := v.metrics.Open(req.VolumeID)
 	disk := diskOf(req.VolumeID, path)
 	// A local volume waits for nothing that comes back by itself but room.
-	disk.ShowErrors = req.Store == argonv1.VolumeStore_VOLUME_STORE_LOCAL
+	disk.ShowErrors = !driver.ForStore(req.Store).MasksErrors
 	a, err := serveNBD(m, disk, disk.ShowErrors || req.ForCopy, ln, shown, v.forget(ctx, path, shown), v.log)
 	if err != nil {
 		shown.Close()

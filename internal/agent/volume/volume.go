@@ -9,6 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file decides who attaches a volume, and when: functions without
@@ -168,7 +169,7 @@ func barred(st *catalog.State, v *argonv1.Volume, serverID string, want demand, 
 	if !record.AnyInSync(v) {
 		return fmt.Sprintf("volume %s has no replica in sync yet", name)
 	}
-	if home := record.Home(v); home != "" && home != serverID {
+	if home := driver.Home(v); home != "" && home != serverID {
 		return fmt.Sprintf("volume %s is local to server %s, and can be attached there only", name, st.Servers.Get(home).GetMeta().GetName())
 	}
 	a := v.GetAttachment()

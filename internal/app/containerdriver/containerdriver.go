@@ -58,7 +58,10 @@ func (h *Hypervisor) Probe(context.Context) (hypervisor.Probe, error) {
 
 // Capabilities implements hypervisor.Hypervisor.
 func (h *Hypervisor) Capabilities() hypervisor.Capabilities {
-	return hypervisor.Capabilities{Disks: []hypervisor.DiskKind{hypervisor.NBD}, Networks: []hypervisor.NetworkKind{hypervisor.Cable}}
+	return hypervisor.Capabilities{
+		Kinds: []hypervisor.Kind{hypervisor.KindContainer},
+		Disks: []hypervisor.DiskKind{hypervisor.NBD}, Networks: []hypervisor.NetworkKind{hypervisor.Cable},
+	}
 }
 
 // Start implements hypervisor.Hypervisor.

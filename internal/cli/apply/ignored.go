@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/apply"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // ignoredFields returns warnings about the creation-only fields (see onlyNew) of documents whose
@@ -47,7 +48,7 @@ func addIf(list *[]string, field string, condition bool) {
 func (p *State) volumeCreationFields(want *argonv1.CreateVolumeRequest) (f creationFields) {
 	v := p.volumes[want.GetName()]
 	addIf(&f.different, "image", p.otherImage(v, want.GetImage()))
-	addIf(&f.different, "on", want.GetOn() != "" && want.GetOn() != p.names["server "+record.Home(v)])
+	addIf(&f.different, "on", want.GetOn() != "" && want.GetOn() != p.names["server "+driver.Home(v)])
 	addIf(&f.different, "trust", want.GetTrust() && !record.Trusted(v))
 	addIf(&f.unknown, "snapshotVolume", want.GetSnapshotVolume() != "")
 	addIf(&f.unknown, "snapshot", want.GetSnapshot() != "")
@@ -65,7 +66,7 @@ func (p *State) machineCreationFields(have, want *argonv1.CreateMachineRequest) 
 	addIf(&f.different, "storage", otherStorage(disk, want.GetStorage()))
 	for _, mount := range want.GetVolumes() {
 		v := p.volumes[mount.GetName()]
-		addIf(&f.different, "volumes.local", mount.GetLocal() && !record.Local(v))
+		addIf(&f.different, "volumes.local", mount.GetLocal() && driver.Of(v).Replication)
 		addIf(&f.different, "volumes.storage", otherStorage(v, mount.GetStorage()))
 		addIf(&f.unknown, "volumes.fileSystem", mount.GetFileSystem() != "")
 	}

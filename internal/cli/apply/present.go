@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/apply"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file: what there is in the cluster, as `argon apply` compares it with files.
@@ -104,7 +105,7 @@ func (p *State) readVolumes(ctx context.Context, c *client.Client) error {
 		v := view.GetVolume()
 		p.add("volume", v.GetMeta(), &argonv1.CreateVolumeRequest{
 			Name: v.GetMeta().GetName(), SizeBytes: v.GetSizeBytes(), Replicas: v.GetDesiredReplicas(),
-			Store: cmp.Or(v.GetStore(), argonv1.VolumeStore_VOLUME_STORE_MIRROR), Storage: v.GetStorage(),
+			Store: cmp.Or(v.GetStore(), driver.Default), Storage: v.GetStorage(),
 			DeletionProtection: v.GetMeta().GetDeletionProtection(),
 			Labels:             v.GetMeta().GetLabels(),
 		})

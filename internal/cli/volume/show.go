@@ -113,7 +113,7 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 	type view = *argonv1.VolumeView
 	return []output.Column[view]{
 		{Name: "store", Value: func(v view) output.Cell {
-			if record.Local(v.GetVolume()) {
+			if v.GetVolume().GetStore() == argonv1.VolumeStore_VOLUME_STORE_LOCAL {
 				return output.Plain("local: no snapshots; what uses it can't leave its server, and is lost with it")
 			}
 			return output.Plain("mirror")

@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	snapshotcmd "github.com/argon-cluster/argon/internal/cli/snapshot"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // NewCommand returns the "argon volume" command.
@@ -83,7 +84,7 @@ snapshots, and ties the machine that has it to the server.`,
 		if req.Store, known = record.FromWord[argonv1.VolumeStore](store); !known || store == "" {
 			return command.Usagef(cmd, "--store %q: mirror and local are possible", store)
 		}
-		if req.GetStore() == argonv1.VolumeStore_VOLUME_STORE_LOCAL && !cmd.Flags().Changed("replicas") {
+		if !driver.ForStore(req.GetStore()).Replication && !cmd.Flags().Changed("replicas") {
 			req.Replicas = 1
 		}
 		return cmp.Or(command.Exclusive(cmd, "image", "snapshot"), cliflag.CheckReplicas(cmd, req.GetReplicas()))

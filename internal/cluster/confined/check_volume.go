@@ -6,6 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 const (
@@ -85,7 +86,7 @@ func (c checker) attach(was, is, next *argonv1.Volume) error {
 	}
 	next.Epoch, next.Clean = was.GetEpoch()+1, false
 	next.Attachment = &argonv1.Attachment{ServerId: c.caller, MachineId: machineID, Since: is.GetAttachment().GetSince()}
-	if !record.Local(was) {
+	if driver.Of(was).Generations {
 		if next.Generation++; record.Clean(was) {
 			next.EqualBefore = next.Generation
 		}

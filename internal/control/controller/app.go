@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file keeps programs' copies: as many as there should be, and what their program is now.
@@ -129,7 +130,7 @@ func (p *Planner) notFor(g *argonv1.App, place apps.Place) (ids []string) {
 	has := map[string]bool{}
 	for m := range p.st.CopiesOf(g.GetMeta().GetId()) {
 		for _, id := range m.GetSpec().GetVolumeIds() {
-			has[record.Home(p.st.Volumes.Get(id))] = true
+			has[driver.Home(p.st.Volumes.Get(id))] = true
 		}
 	}
 	for id, s := range p.st.Servers.All() {

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // webApp is called web, with three copies.
@@ -322,7 +323,7 @@ func TestCopyVolumes(t *testing.T) {
 		if v == nil {
 			t.Fatalf("there is no volume %s: %v", name, r.Apps.Get("g"))
 		}
-		homes = append(homes, record.Home(v))
+		homes = append(homes, driver.Home(v))
 		next := proto.CloneOf(v)
 		next.Replicas[0].State = inSync
 		r.Volumes.Put(v.GetMeta().GetId(), next)
@@ -369,7 +370,7 @@ func TestLocalVolumesEverywhere(t *testing.T) {
 	r.Servers.Put("d", &argonv1.Server{Meta: meta("d"), Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapContainers}, Capacity: b.GetCapacity()})
 	r.alive("d")
 	r.pass(time.Second)
-	if v := catalog.Named(&r.Volumes, "data-3"); record.Home(v) != "d" {
+	if v := catalog.Named(&r.Volumes, "data-3"); driver.Home(v) != "d" {
 		t.Errorf("the new server's copy has %v: %v", v, r.copies())
 	}
 	r.Servers.Put("b", b)

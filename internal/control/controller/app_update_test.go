@@ -12,7 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // settle lets the planner run, completes the new replicas, and lets the copies start.
@@ -122,8 +122,8 @@ func TestUpdateAddsVolumes(t *testing.T) {
 			if g := r.Apps.Get("g"); second == nil || !uses(m, first) || !uses(m, second) || g.GetUpdating() || g.GetProblem() != "" {
 				t.Fatalf("program: %v\ncopy: %v", g, m)
 			}
-			if record.Home(first) != record.Home(second) {
-				t.Errorf("the local volumes of one copy are on %s and %s", record.Home(first), record.Home(second))
+			if driver.Home(first) != driver.Home(second) {
+				t.Errorf("the local volumes of one copy are on %s and %s", driver.Home(first), driver.Home(second))
 			}
 		})
 	}

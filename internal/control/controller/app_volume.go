@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file creates and grows the volumes of programs' copies.
@@ -59,7 +60,7 @@ func (p *Planner) discardVolumes(a Action) {
 // All of them must be on one server, or the copy could run nowhere.
 func (p *Planner) localHome(g *argonv1.App, number uint32) string {
 	for _, v := range g.GetSpec().GetVolumes() {
-		if home := record.Home(catalog.Named(&p.st.Volumes, apps.VolumeName(v, number))); home != "" {
+		if home := driver.Home(catalog.Named(&p.st.Volumes, apps.VolumeName(v, number))); home != "" {
 			return home
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file looks after volumes' snapshots and bases, and has them scrubbed.
@@ -107,7 +108,7 @@ func (p *Planner) scrub(v *argonv1.Volume) {
 func (p *Planner) scrubDue(v *argonv1.Volume) bool {
 	settings := p.st.Cluster.GetSettings()
 	p.turns.Delete(v.GetMeta().GetId())
-	if settings.GetScrubOff() || v.GetEpoch() == 0 || record.Local(v) || record.ScrubPending(v) || !scrubable(p.st, v) {
+	if settings.GetScrubOff() || v.GetEpoch() == 0 || !driver.Of(v).Scrub || record.ScrubPending(v) || !scrubable(p.st, v) {
 		return false
 	}
 	last := v.GetScrub().GetFinishedAt()

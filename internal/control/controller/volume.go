@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 const (
@@ -141,7 +142,7 @@ func (p *Planner) callOff(v *argonv1.Volume) {
 // The old ones stay until the new ones are in sync: one that returns in time
 // may still be the better copy.
 func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
-	if record.Local(v) {
+	if !driver.Of(v).Replication {
 		return nil // it never has another one
 	}
 	var stay []string

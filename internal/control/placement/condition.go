@@ -9,6 +9,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // condition is what a server must have for a workload, as far as that is no question of room.
@@ -29,7 +30,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		return nil, "", err
 	}
 	if local != nil {
-		home := record.Home(local)
+		home := driver.Home(local)
 		none := tiedTo(st, local)
 		if !Runs(st, home) {
 			none = fmt.Errorf("%w, which takes no machine now", none)

@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // Demand is what a workload asks of the server that is to run it.
@@ -283,7 +284,7 @@ func lacks(s *argonv1.Server, bridges []string) (n int) {
 // local to another; nil if it can.
 func Reach(st *catalog.State, volumeIDs []string, serverID string) error {
 	v, err := tied(st, volumeIDs)
-	if err != nil || v == nil || record.Home(v) == serverID {
+	if err != nil || v == nil || driver.Home(v) == serverID {
 		return err
 	}
 	return tiedTo(st, v)
@@ -295,8 +296,8 @@ func tied(st *catalog.State, volumeIDs []string) (*argonv1.Volume, error) {
 	var to *argonv1.Volume
 	for _, id := range volumeIDs {
 		v := st.Volumes.Get(id)
-		switch home := record.Home(v); {
-		case home == "" || home == record.Home(to):
+		switch home := driver.Home(v); {
+		case home == "" || home == driver.Home(to):
 		case to != nil:
 			return nil, fmt.Errorf("its local volumes %s and %s lie on different servers", to.GetMeta().GetName(), v.GetMeta().GetName())
 		default:
@@ -307,7 +308,7 @@ func tied(st *catalog.State, volumeIDs []string) (*argonv1.Volume, error) {
 }
 
 func tiedTo(st *catalog.State, v *argonv1.Volume) error {
-	home := record.Home(v)
+	home := driver.Home(v)
 	return fmt.Errorf("its disk %s is local to server %s", v.GetMeta().GetName(), cmp.Or(st.Servers.Get(home).GetMeta().GetName(), home))
 }
 

@@ -8,6 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file chooses among the disks of one server. The leader chooses the server, and that the disk
@@ -59,7 +60,7 @@ func (d *Disks) Choose(v *argonv1.Volume) (name string) {
 		d.promised[name] += v.GetSizeBytes()
 		d.coming[name] += CopyBytes(d.st, v)
 	}()
-	if record.Local(v) {
+	if !driver.Of(v).DataDisks {
 		return record.MainDisk
 	}
 	least := math.Inf(1)
@@ -121,7 +122,7 @@ func NextShift(st *catalog.State, serverID string) (best Shift, known bool) {
 			return Shift{}, false
 		}
 		from, bytes := record.DiskUsage(usage, record.DiskOf(r)), measured.GetUsedBytes()
-		if bytes < leastRoom || record.Local(v) || v.GetBase().GetVolumeId() != "" || ParentNeeded(st, v.GetMeta().GetId(), r) {
+		if bytes < leastRoom || !driver.Of(v).DataDisks || v.GetBase().GetVolumeId() != "" || ParentNeeded(st, v.GetMeta().GetId(), r) {
 			continue
 		}
 		for _, d := range s.GetDisks() {

@@ -9,6 +9,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // ShutdownRisk is something that would become unavailable if a server were switched off.
@@ -105,7 +106,7 @@ func (c shutdownCheck) quorumAdvice(voters []string) string {
 }
 
 func (c shutdownCheck) volume(v *argonv1.Volume) []ShutdownRisk {
-	if v.GetRemoving() || record.Local(v) {
+	if v.GetRemoving() || !driver.Of(v).Replication {
 		return nil
 	}
 	here, resyncing := false, ""

@@ -8,6 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // Stranded lists the volumes whose replicas have to leave a disk, and have nowhere to go. They need room together,
@@ -38,7 +39,7 @@ type rehearsal struct {
 
 // move takes the room for another replica of a volume, and reports whether it has a place or needs none.
 func (t rehearsal) move(v *argonv1.Volume) bool {
-	if record.Local(v) {
+	if !driver.Of(v).Replication {
 		return false
 	}
 	want := More(t.st, v, 1)

@@ -39,7 +39,10 @@ func (h *Hypervisor) Probe(context.Context) (hypervisor.Probe, error) {
 
 // Capabilities implements hypervisor.Hypervisor.
 func (h *Hypervisor) Capabilities() hypervisor.Capabilities {
-	return hypervisor.Capabilities{Disks: []hypervisor.DiskKind{hypervisor.NBD}, Networks: []hypervisor.NetworkKind{hypervisor.UserMode}}
+	return hypervisor.Capabilities{
+		Kinds: []hypervisor.Kind{hypervisor.KindVM},
+		Disks: []hypervisor.DiskKind{hypervisor.NBD}, Networks: []hypervisor.NetworkKind{hypervisor.UserMode},
+	}
 }
 
 // Start implements hypervisor.Hypervisor.

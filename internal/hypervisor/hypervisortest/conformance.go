@@ -130,6 +130,9 @@ func (r *run) lives(g hypervisor.Guest) {
 // refuses: what is not among the capabilities is refused, and nothing is left.
 func (r *run) refuses() {
 	has := r.h.Capabilities()
+	if len(has.Kinds) == 0 {
+		r.Error("the driver lists no kind of workload, so a registry would never select it")
+	}
 	for _, kind := range []hypervisor.DiskKind{hypervisor.NBD, hypervisor.RBD, hypervisor.Path, hypervisor.CD} {
 		if spec := r.Spec("x"); !slices.Contains(has.Disks, kind) {
 			spec.Disks[0].Kind = kind

@@ -117,6 +117,7 @@ var incoming = []string{"-incoming", "defer"}
 
 // capabilities are what commandLine and device.go can make.
 var capabilities = hypervisor.Capabilities{
+	Kinds: []hypervisor.Kind{hypervisor.KindVM},
 	Disks: []hypervisor.DiskKind{hypervisor.NBD}, Networks: []hypervisor.NetworkKind{hypervisor.UserMode, hypervisor.Tap},
 }
 

@@ -104,6 +104,9 @@ func (s *Store) file(volumeID string, id uint32) string {
 	return path.Join(s.opts.Dir, fmt.Sprintf("%s.%d", volumeID, id))
 }
 
+// Name implements volume.NamedStore.
+func (s *Store) Name() argonv1.VolumeStore { return argonv1.VolumeStore_VOLUME_STORE_LOCAL }
+
 // List implements volume.Store.
 func (s *Store) List() map[string][]uint32 {
 	s.mu.Lock()

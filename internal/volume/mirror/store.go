@@ -45,6 +45,9 @@ var (
 	_ Dialer         = (*Store)(nil)
 )
 
+// Name implements volume.NamedStore.
+func (s *Store) Name() argonv1.VolumeStore { return argonv1.VolumeStore_VOLUME_STORE_MIRROR }
+
 // List implements volume.Store.
 func (s *Store) List() map[string][]uint32 {
 	list := map[string][]uint32{}

@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // replicas are those that may leave a server. Only volumes with all that they
@@ -19,7 +20,7 @@ func (b *balance) replicas(from string) (found []chance) {
 	for v := range b.st.VolumesOn(from) {
 		b.spent += thingEffort
 		i := slices.IndexFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == from })
-		if i < 0 || !healthy(v) || record.Local(v) || b.begun[v.GetMeta().GetId()] {
+		if i < 0 || !healthy(v) || !driver.Of(v).Replication || b.begun[v.GetMeta().GetId()] {
 			continue
 		}
 		r := v.GetReplicas()[i]

@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // Place is for one copy.
@@ -71,7 +72,7 @@ func Places(st *catalog.State, g *argonv1.App) []Place {
 // ofAnother reports whether a copy of this number would need a volume that lies on another server.
 func ofAnother(st *catalog.State, g *argonv1.App, number uint32, serverID string) bool {
 	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
-		home := record.Home(catalog.Named(&st.Volumes, VolumeName(v, number)))
+		home := driver.Home(catalog.Named(&st.Volumes, VolumeName(v, number)))
 		return home != "" && home != serverID
 	})
 }

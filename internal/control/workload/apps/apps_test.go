@@ -37,8 +37,8 @@ func app(t *testing.T, spec string) *argonv1.App {
 // data-1, which is local to b, and data-2, which the machine "other" uses.
 func testState(t *testing.T) *catalog.State {
 	st := catalog.NewState()
-	st.Servers.Put("a", parse[argonv1.Server](t, `meta {id: "a" name: "a"} zone: "east" apps: true`))
-	st.Servers.Put("b", parse[argonv1.Server](t, `meta {id: "b" name: "b" labels {key: "disk" value: "fast"}} zone: "west" apps: true`))
+	st.Servers.Put("a", parse[argonv1.Server](t, `meta {id: "a" name: "a"} zone: "east" roles: [ROLE_COMPUTE, ROLE_STORE, ROLE_VOTE] capabilities: CAPABILITY_CONTAINERS`))
+	st.Servers.Put("b", parse[argonv1.Server](t, `meta {id: "b" name: "b" labels {key: "disk" value: "fast"}} zone: "west" roles: [ROLE_COMPUTE, ROLE_STORE, ROLE_VOTE] capabilities: CAPABILITY_CONTAINERS`))
 	st.Networks.Put("n", parse[argonv1.Network](t, `meta {id: "n" name: "default"} spec {overlay {subnets: "10.7.0.0/24"}}`))
 	st.Volumes.Put("v1", parse[argonv1.Volume](t, `meta {id: "v1" name: "data-1"} store: VOLUME_STORE_LOCAL replicas {server_id: "b"}`))
 	st.Volumes.Put("v2", parse[argonv1.Volume](t, `meta {id: "v2" name: "data-2"}`))
@@ -89,7 +89,7 @@ func TestBecome(t *testing.T) {
 		volumes {name: "data-{instance}" path: "/data" read_only: true}`)
 	before := proto.CloneOf(g)
 	newCopy := func(number int) *argonv1.Machine {
-		return parse[argonv1.Machine](t, fmt.Sprintf(`meta {id: "c"} instance_of {number: %d} spec {networks {network_id: "n" addresses: "10.7.0.77"}}`, number))
+		return parse[argonv1.Machine](t, fmt.Sprintf(`meta {id: "c"} kind: WORKLOAD_KIND_CONTAINER instance_of {number: %d} spec {networks {network_id: "n" addresses: "10.7.0.77"}}`, number))
 	}
 	m := newCopy(1)
 	if err := Become(st, g, m); err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/hypervisor/checkpoint"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file says what a checkpoint is made of in the records, and what it needs.
@@ -79,7 +80,7 @@ type CheckpointIDs struct{ Checkpoint, Memory string }
 func NewCheckpoint(st *catalog.State, m *argonv1.Machine, name string, purpose argonv1.CheckpointPurpose, ids CheckpointIDs, now time.Time) (*argonv1.Checkpoint, *argonv1.Volume, error) {
 	if purpose != argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND {
 		for _, id := range m.GetSpec().GetVolumeIds() {
-			if v := st.Volumes.Get(id); record.Local(v) {
+			if v := st.Volumes.Get(id); !driver.Of(v).Snapshots {
 				return nil, nil, fmt.Errorf("its disk %s is local, and so has no snapshots", v.GetMeta().GetName())
 			}
 		}

@@ -1,0 +1,93 @@
+package volume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/volume/driver"
+)
+
+// NamedStore is a Store that can be registered.
+type NamedStore interface {
+	Store
+	// Name returns the value by which a volume's record selects the store.
+	Name() argonv1.VolumeStore
+}
+
+// Registry combines the stores of one server into a single Store. It routes each request to the
+// store that the volume's record names, or to the default store. It is immutable.
+type Registry struct {
+	stores map[argonv1.VolumeStore]Store
+}
+
+var _ Store = Registry{}
+
+// NewRegistry returns a registry of the given stores, which must have different names.
+func NewRegistry(stores ...NamedStore) Registry {
+	r := Registry{stores: map[argonv1.VolumeStore]Store{}}
+	for _, s := range stores {
+		r.stores[s.Name()] = s
+	}
+	return r
+}
+
+func (r Registry) named(name argonv1.VolumeStore) (Store, error) {
+	if name == argonv1.VolumeStore_VOLUME_STORE_UNSPECIFIED {
+		name = driver.Default
+	}
+	if store := r.stores[name]; store != nil {
+		return store, nil
+	}
+	return nil, fmt.Errorf("this server's Argon has no store %s: upgrade it", name)
+}
+
+// List implements Store.
+func (r Registry) List() map[string][]uint32 {
+	all := map[string][]uint32{}
+	for _, store := range r.stores {
+		maps.Copy(all, store.List())
+	}
+	return all
+}
+
+// Create implements Store.
+func (r Registry) Create(spec ReplicaSpec) (Made, error) {
+	store, err := r.named(spec.Store)
+	if err != nil {
+		return Made{}, err
+	}
+	return store.Create(spec)
+}
+
+// Remove implements Store. What could not be opened is in no list, and is deleted too.
+func (r Registry) Remove(volumeID string, replicaID uint32) error {
+	for _, store := range r.stores {
+		if err := store.Remove(volumeID, replicaID); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Used implements Store.
+func (r Registry) Used(volumeID string, replicaID uint32) (u Used, err error) {
+	err = errors.New("this server has no store")
+	for _, store := range r.stores {
+		if u, err = store.Used(volumeID, replicaID); err == nil {
+			break
+		}
+	}
+	return u, err
+}
+
+// Attach implements Store.
+func (r Registry) Attach(ctx context.Context, req AttachRequest) (Attachment, error) {
+	store, err := r.named(req.Store)
+	if err != nil {
+		return nil, err
+	}
+	return store.Attach(ctx, req)
+}
