@@ -569,7 +569,7 @@ func (m *Member) Confined() bool {
 func (m *Member) Pending() *peerlimit.Pending { return m.confinement.Pending }
 
 // Removed is closed when a voter has refused this server as one that was removed; nil unless the member runs.
-// RunVoters sees to that, but needs a view, which such a server may never get.
+// Manager.Run sees to that, but needs a view, which such a server may never get.
 func (m *Member) Removed() <-chan struct{} {
 	if p, err := m.running(); err == nil {
 		return p.Credentials.Removed.Done

@@ -18,7 +18,7 @@ const (
 )
 
 // padLog appends one empty entry to the raft log for each logBytesPerEntry of a request. Every
-// member keeps the last etcdCatchUpEntries in memory whatever their size, so large requests would
+// member keeps the last CatchUpEntries in memory whatever their size, so large requests would
 // otherwise hold gigabytes (docs/decisions/0069). It must run before the request, which a client
 // can cancel after it has been proposed.
 func padLog(ctx context.Context, server *etcdserver.EtcdServer, request any) error {

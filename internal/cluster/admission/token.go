@@ -41,6 +41,7 @@ type Token struct {
 	Fingerprint [sha256.Size]byte
 }
 
+// NewToken generates a token that pins the CA with the given fingerprint.
 func NewToken(fingerprint [sha256.Size]byte) Token {
 	t := Token{secret: make([]byte, tokenSecretBytes), Fingerprint: fingerprint}
 	id := make([]byte, tokenIDBytes)
@@ -51,6 +52,7 @@ func NewToken(fingerprint [sha256.Size]byte) Token {
 	return t
 }
 
+// String returns the token's text, which includes its secret.
 func (t Token) String() string {
 	return strings.Join([]string{
 		tokenVersion, t.id,

@@ -117,7 +117,7 @@ func LoadCA(ctx context.Context, p *etcd.Session, certPEM string) (*pki.CA, erro
 }
 
 // Renew signs a new certificate for another server, for the key that it has: the voter's
-// side of KeepCertificate. A certificate that has ended is as good as another:
+// side of Renewer.Run. A certificate that has ended is as good as another:
 // while a server is in the records it belongs to the cluster, however long it was off.
 func (i *Issuer) Renew(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error) {
 	p, err := i.Session()

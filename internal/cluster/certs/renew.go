@@ -93,7 +93,7 @@ func (r *Renewer) Run(ctx context.Context, view *catalog.View) error {
 		if wait == 0 && st != nil {
 			err := r.Renew(ctx)
 			if err == nil {
-				err = r.UpdateRecord(ctx, p, st) // if it fails, RunVoters does it at the next change
+				err = r.UpdateRecord(ctx, p, st) // if it fails, Manager.Run does it at the next change
 			}
 			if !trouble.Report(ctx, err) {
 				failures, told = 0, false

@@ -52,6 +52,7 @@ func (k *AppClient) Current() *clientv3.Client {
 	return k.client
 }
 
+// Close closes the client, if one was created.
 func (k *AppClient) Close() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -86,6 +87,7 @@ func RequestAppEtcd(ctx context.Context, store *catalog.Store, st *catalog.State
 	return err
 }
 
+// DoesNotVote reports whether a server is currently not a voter of the catalog etcd.
 func DoesNotVote(s *argonv1.Server) bool {
 	return s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER
 }

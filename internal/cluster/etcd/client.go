@@ -28,7 +28,7 @@ type refusalObserver struct{ creds *pki.Credentials }
 // server that has just lost the vote role to use the typed calls.
 var ErrConfined = status.Error(codes.PermissionDenied, "a server without the vote role has no direct access to the catalog's etcd")
 
-// noteConfinement is a grpc.StreamClientInterceptor that notices errConfined.
+// noteConfinement is a grpc.StreamClientInterceptor that notices ErrConfined.
 func (o refusalObserver) noteConfinement(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	stream, err := open(ctx, desc, cc, method, opts...)
 	if err != nil {
@@ -92,7 +92,7 @@ func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64
 // ErrRemovedServer is that refusal.
 var ErrRemovedServer = status.Error(codes.PermissionDenied, identity.ErrRemoved.Error())
 
-// noteRemoval is a grpc.UnaryClientInterceptor that notices errDismissed and errConfined, whoever in this server has asked.
+// noteRemoval is a grpc.UnaryClientInterceptor that notices ErrRemovedServer and ErrConfined, whoever in this server has asked.
 func (o refusalObserver) noteRemoval(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	err := invoke(ctx, method, req, reply, cc, opts...)
 	if errors.Is(err, ErrRemovedServer) {

@@ -13,7 +13,7 @@ import (
 )
 
 // Member is this server's place among the members of one etcd. There are two: the one that
-// keeps the catalog, and the one that keeps what programs do (keys.go).
+// keeps the catalog, and the one that keeps what programs do (apps.go).
 type Member struct {
 	log *slog.Logger
 	// Its own lock, since stopping takes time.
@@ -60,6 +60,7 @@ func (s *Member) begin(ctx context.Context, c Config) error {
 	return nil
 }
 
+// Stop stops etcd if it is running, and keeps its data.
 func (s *Member) Stop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -36,7 +36,7 @@ const (
 	etcdOps = 2048
 	// etcdHistory is how long old revisions are kept for watches that lag.
 	etcdHistory = "10m"
-	// etcdSnapshotEntries and etcdCatchUpEntries bound the part of the log
+	// etcdSnapshotEntries and CatchUpEntries bound the part of the log
 	// that etcd keeps in memory.
 	etcdSnapshotEntries = 5000
 	CatchUpEntries      = 1000

@@ -75,6 +75,7 @@ func StartStandalone(ctx context.Context, dir, name, peer string, forced bool) (
 	}
 }
 
+// Close closes the client and stops etcd.
 func (e *Standalone) Close() error {
 	err := e.Client.Close()
 	e.Server.Stop()

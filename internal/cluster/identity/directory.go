@@ -42,13 +42,22 @@ type Server struct {
 // Dir is what this package keeps on disk.
 type Dir string
 
+// Path returns the path of a file in the directory.
 func (d Dir) Path(name string) string { return filepath.Join(string(d), name) }
-func (d Dir) CAFile() string          { return d.Path("ca.pem") }
-func (d Dir) CertFile() string        { return d.Path("server.pem") }
-func (d Dir) KeyFile() string         { return d.Path("server.key") }
-func (d Dir) identityFile() string    { return d.Path("server.json") }
-func (d Dir) CatalogData() string     { return d.Path("etcd") }
-func (d Dir) unfinished() string      { return d.Path("unfinished") }
+
+// CAFile returns the path of the trusted CA certificates.
+func (d Dir) CAFile() string { return d.Path("ca.pem") }
+
+// CertFile returns the path of the server's certificate.
+func (d Dir) CertFile() string { return d.Path("server.pem") }
+
+// KeyFile returns the path of the server's private key.
+func (d Dir) KeyFile() string      { return d.Path("server.key") }
+func (d Dir) identityFile() string { return d.Path("server.json") }
+
+// CatalogData returns the data directory of the catalog etcd.
+func (d Dir) CatalogData() string { return d.Path("etcd") }
+func (d Dir) unfinished() string  { return d.Path("unfinished") }
 
 // Load reads who this server is; nil if it is not part of a cluster.
 func (d Dir) Load() (*Server, *pki.Credentials, error) {
@@ -82,6 +91,7 @@ func (d Dir) checkUnconfigured() error {
 	return nil
 }
 
+// Exists reports whether path exists. It does not follow a symbolic link.
 func Exists(path string) bool {
 	_, err := os.Lstat(path)
 	return err == nil
@@ -188,8 +198,10 @@ func (d Dir) Sync() error {
 
 const TimeFormat = "20060102T150405Z"
 
+// Backups returns the directory of the periodic catalog backups.
 func (d Dir) Backups() string { return d.Path("catalog-copies") }
 
+// NewServer returns the identity of server s in cluster c, without any endpoints.
 func NewServer(c *argonv1.Cluster, s *argonv1.Server) *Server {
 	return &Server{
 		Schema:    identitySchema,
@@ -203,6 +215,7 @@ func NewServer(c *argonv1.Cluster, s *argonv1.Server) *Server {
 	}
 }
 
+// AppData returns the data directory of the app etcd with the given ID.
 func (d Dir) AppData(id string) string { return filepath.Join(d.Path("keys"), id) }
 
 // ErrUnconfigured: init or join comes first.
@@ -214,6 +227,7 @@ var ErrRemoved = errors.New("this server was removed from its cluster")
 // ErrLayout: another version of argon has to be installed.
 var ErrLayout = errors.New("is not for this version of argon")
 
+// RecoveryDir returns the working directory of a recovery or rejoin.
 func (d Dir) RecoveryDir() string { return d.Path("recovering") }
 
 // Certify gives a server a key and its certificate by an authority, in a directory.
@@ -244,6 +258,8 @@ func (d Dir) SaveSuccessions(c *argonv1.Cluster) error {
 	return d.Write(successionFile, []byte(strings.Join(c.GetSuccessionCertificatesPem(), "")), 0o644)
 }
 
+// SupersededFile returns the path of the marker that is written when the cluster was recovered
+// without this server.
 func (d Dir) SupersededFile() string { return d.Path("superseded") }
 
 // CheckSuperseded refuses a directory whose server was found to be superseded.

@@ -47,6 +47,7 @@ func SelectEndpoints(servers []*argonv1.Server) []Endpoint {
 	return append(voters, others...)
 }
 
+// EndpointOf returns the endpoint in a server's record.
 func EndpointOf(s *argonv1.Server) Endpoint {
 	return Endpoint{
 		ServerID: s.GetMeta().GetId(), Name: s.GetMeta().GetName(), Address: s.GetAddress(),
@@ -85,6 +86,7 @@ func MergeEndpoint(known []Endpoint, news Endpoint) (all []Endpoint, changed boo
 	return all, true
 }
 
+// Proto converts the endpoint to its API form.
 func (w Endpoint) Proto() *argonv1.ServerEndpoint {
 	return &argonv1.ServerEndpoint{
 		ServerId: w.ServerID, Name: w.Name, Address: w.Address, Voter: w.Votes,
@@ -92,6 +94,7 @@ func (w Endpoint) Proto() *argonv1.ServerEndpoint {
 	}
 }
 
+// EndpointFromProto converts an endpoint from its API form.
 func EndpointFromProto(w *argonv1.ServerEndpoint) Endpoint {
 	return Endpoint{
 		ServerID: w.GetServerId(), Name: w.GetName(), Address: w.GetAddress(), Votes: w.GetVoter(),
@@ -99,10 +102,12 @@ func EndpointFromProto(w *argonv1.ServerEndpoint) Endpoint {
 	}
 }
 
+// HTTPSURL returns the https URL of a host and port.
 func HTTPSURL(host string, port int) url.URL {
 	return url.URL{Scheme: "https", Host: net.JoinHostPort(host, strconv.Itoa(port))}
 }
 
+// URL is HTTPSURL as a string.
 func URL(host string, port int) string {
 	u := HTTPSURL(host, port)
 	return u.String()
@@ -124,6 +129,7 @@ func (id *Server) Self() Endpoint {
 	return Endpoint{ServerID: id.ServerID, Name: id.ServerName, Address: id.Address, Ports: id.Ports}
 }
 
+// APIAddress returns the host and port of the server's API.
 func (w Endpoint) APIAddress() string { return net.JoinHostPort(w.Address, strconv.Itoa(w.Ports.API)) }
 
 // Ports are those of a server, on its one address.
@@ -134,6 +140,7 @@ type Ports struct {
 	Etcd int `json:"etcd"`
 }
 
+// SetAddress sets the address and ports in a server's record.
 func SetAddress(s *argonv1.Server, address string, ports Ports) {
 	s.Address = address
 	s.ApiPort, s.DataPort, s.PeerPort, s.EtcdPort = uint32(ports.API), uint32(ports.Data), uint32(ports.Peer), uint32(ports.Etcd)

@@ -23,6 +23,7 @@ func (d Dir) identityParts() []string {
 	return []string{"etcd", "keys", "ca.pem", "server.pem", "server.key", successionFile, "superseded", "server.json"}
 }
 
+// Write atomically replaces a file in the directory.
 func (d Dir) Write(name string, data []byte, mode os.FileMode) error {
 	if err := renameio.WriteFile(d.Path(name), data, mode); err != nil {
 		return fmt.Errorf("write to the server's directory: %w", err)

@@ -56,7 +56,7 @@ const (
 // Lead runs fn while this server is the elected leader, again and again, until
 // ctx ends. fn's context ends promptly when another server takes the lead, at the
 // latest when this one's lease may have ended; fn must then return soon. Two may
-// run for a moment, so what fn writes must be guarded by revisions. KeepLease must
+// run for a moment, so what fn writes must be guarded by revisions. Holder.Keep must
 // be running.
 func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) error {
 	p, err := e.Session()

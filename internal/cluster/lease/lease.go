@@ -139,7 +139,7 @@ func spread(servers, tries int) time.Duration {
 // outlive the daemon.
 //
 // A lease takes the place of the one before it, which may have been longer
-// (HoldLease, or view tells of another lease time). Before that, limit, if it is not nil, is called with the instant
+// (Hold, or view tells of another lease time). Before that, limit, if it is not nil, is called with the instant
 // that guests may run until from then on. If it fails, nothing is changed.
 func (h *Holder) Keep(ctx context.Context, view *catalog.View, limit func(until time.Duration) error, onRenewed func(until time.Duration)) error {
 	p, err := h.Session()
@@ -159,7 +159,7 @@ func (h *Holder) Keep(ctx context.Context, view *catalog.View, limit func(until 
 	return nil
 }
 
-// Tenant is a server whose lease KeepLeaseOf holds.
+// Tenant is a server whose lease KeepFor holds.
 type Tenant struct {
 	ServerID string
 	// Client and Store are of the cluster's catalog.
@@ -173,7 +173,7 @@ type Tenant struct {
 	Log      *slog.Logger
 }
 
-// KeepFor is KeepLease for a server that is no Member, as a simulated one. onRenewed
+// KeepFor is Holder.Keep for a server that is no Member, as a simulated one. onRenewed
 // is told instants on boottime.Now's clock.
 func KeepFor(ctx context.Context, t Tenant, onRenewed func(until time.Duration)) {
 	typed := func() *confined.Client { return t.Typed }
@@ -190,7 +190,7 @@ func KeepFor(ctx context.Context, t Tenant, onRenewed func(until time.Duration))
 // Hold makes this server's lease last for so long at least from now on,
 // without anybody who renews it: for the time in which one daemon takes the place
 // of another. If none does, the others wait that much longer before they take
-// over. Call it at the end of KeepLease's time; it tells onRenewed the same.
+// over. Call it at the end of Holder.Keep's time; it tells onRenewed the same.
 func (h *Holder) Hold(ctx context.Context, d time.Duration, onRenewed func(until time.Duration)) error {
 	p, err := h.Session()
 	if err != nil {

@@ -97,7 +97,7 @@ func (k *leaseKeeper) renew(ctx context.Context, id clientv3.LeaseID) error {
 	}
 }
 
-// A server lets voters send it away (steer.go) looksAround times for one renewal, and looksAroundLate times once
+// A server lets voters send it away (etcd/steer.go) looksAround times for one renewal, and looksAroundLate times once
 // half its lease is over. Then its link to the leader is most likely cut.
 const looksAround, looksAroundLate = 8, 3
 

@@ -8,7 +8,7 @@ import (
 )
 
 // This file decides what is done so that the catalog has room: functions on
-// values, without effects. Who carries the steps out is in run_upkeep.go.
+// values, without effects. Who carries the steps out is in runner.go.
 
 const (
 	// defragLimit is how much there may be in the catalog, in bytes, for a voter

@@ -316,7 +316,7 @@ func (u *upkeeper) sweepNow(ctx context.Context, st *catalog.State) error {
 	return u.sweep(ctx, st)
 }
 
-// CatalogUsage is how large the catalog is, and may become.
+// CatalogLoad is how large the catalog is, and may become.
 func (r *Runner) CatalogLoad(ctx context.Context) (*argonv1.CatalogUsage, error) {
 	p, err := r.Session()
 	if err != nil {

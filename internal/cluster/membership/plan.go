@@ -11,7 +11,7 @@ import (
 )
 
 // This file decides who votes: functions on values, without effects. Who
-// carries the steps out is in lead_voters.go and own_voter.go.
+// carries the steps out is in leader.go and manager.go.
 
 // electorate is all that the decision about voters rests on.
 type electorate struct {

@@ -62,6 +62,7 @@ func caTemplate(serial *big.Int, clusterID string, now time.Time) *x509.Certific
 	}
 }
 
+// NewCA generates a self-signed CA for a cluster.
 func NewCA(clusterID string, now time.Time) (*CA, error) {
 	key, err := newKey()
 	if err != nil {
@@ -248,6 +249,7 @@ func SerialOf(cert *x509.Certificate) string { return cert.SerialNumber.Text(16)
 // FingerprintOf is what a token pins: SHA-256 of the certificate.
 func FingerprintOf(cert *x509.Certificate) [sha256.Size]byte { return sha256.Sum256(cert.Raw) }
 
+// EncodeCertificate returns a certificate in PEM form.
 func EncodeCertificate(cert *x509.Certificate) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})
 }
@@ -268,6 +270,7 @@ func ParseCertificates(b []byte) ([]*x509.Certificate, error) {
 	return all, nil
 }
 
+// ParseCertificate parses the first PEM block of b as a certificate.
 func ParseCertificate(b []byte) (*x509.Certificate, error) {
 	block, _ := pem.Decode(b)
 	if block == nil || block.Type != "CERTIFICATE" {
@@ -276,6 +279,7 @@ func ParseCertificate(b []byte) (*x509.Certificate, error) {
 	return x509.ParseCertificate(block.Bytes)
 }
 
+// EncodeKey returns a private key in PKCS #8 PEM form.
 func EncodeKey(key crypto.Signer) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
@@ -300,6 +304,7 @@ func parseKey(b []byte) (crypto.Signer, error) {
 	return signer, nil
 }
 
+// SamePublicKey reports whether two public keys are equal.
 func SamePublicKey(a, b any) bool {
 	k, ok := a.(interface{ Equal(crypto.PublicKey) bool })
 	return ok && k.Equal(b)
@@ -314,6 +319,7 @@ func CAIDs(all []*x509.Certificate) []string {
 	return ids
 }
 
+// SameCAs reports whether two lists have the same CA IDs, in any order.
 func SameCAs(a, b []string) bool {
 	return slices.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b)))
 }

@@ -37,6 +37,7 @@ type Bundle struct {
 	Successions [][]byte
 }
 
+// NewCredentials parses the trusted CAs and a server's certificate and key, all in PEM form.
 func NewCredentials(casPEM, certPEM, keyPEM []byte) (*Credentials, error) {
 	trusted, err := ParseCertificates(casPEM)
 	if err != nil {
@@ -56,6 +57,8 @@ func NewCredentials(casPEM, certPEM, keyPEM []byte) (*Credentials, error) {
 	return c, nil
 }
 
+// NewBundle verifies a server's certificate against the trusted CAs at the given time, and builds
+// the chain that the server presents.
 func NewBundle(own tls.Certificate, trusted []*x509.Certificate, successions [][]byte, at time.Time) (*Bundle, error) {
 	who, err := VerifyServerAt(own.Leaf, at, trusted...)
 	if err != nil {

@@ -87,6 +87,8 @@ type Signal struct {
 	Done chan struct{}
 }
 
+// NewSignal returns a Signal that has not fired.
 func NewSignal() *Signal { return &Signal{Done: make(chan struct{})} }
 
+// Notify closes Done. Further calls have no effect.
 func (v *Signal) Notify() { v.once.Do(func() { close(v.Done) }) }

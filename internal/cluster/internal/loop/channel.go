@@ -5,6 +5,7 @@ import (
 	"sync"
 )
 
+// IsClosed reports whether c is closed. Nothing must ever be sent on c.
 func IsClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:
