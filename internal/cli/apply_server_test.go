@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/rpc"
@@ -31,10 +32,10 @@ type apiServer struct {
 
 	t     *testing.T
 	dir   string
-	parts *rpc.Parts
+	parts *ops.Parts
 }
 
-func (s *apiServer) Parts() *rpc.Parts { return s.parts }
+func (s *apiServer) Parts() *ops.Parts { return s.parts }
 
 func (s *apiServer) Condition() (argonv1.ClusterState, string) {
 	return argonv1.ClusterState_CLUSTER_STATE_READY, ""
@@ -73,7 +74,7 @@ func startAPIServer(t *testing.T) *apiServer {
 	view := catalog.NewView(store, log)
 	images, err := image.NewStore(image.Options{Dir: filepath.Join(t.TempDir(), "images"), Log: log})
 	s.must(err)
-	s.parts = &rpc.Parts{
+	s.parts = &ops.Parts{
 		ServerID: "s1", Store: store, View: view, Ledgers: placement.NewLedgers(view), Images: images, Now: time.Now, Log: log,
 		Lost: func() map[string]time.Time { return nil },
 	}

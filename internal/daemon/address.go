@@ -7,12 +7,12 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster/dataport"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
-	"github.com/argon-cluster/argon/internal/rpc"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // Introduce implements rpc.Local.
-func (s *server) Introduce(who rpc.Caller, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
-	if who.Kind != rpc.Server {
+func (s *server) Introduce(who ops.Caller, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
+	if who.Kind != ops.Server {
 		return nil, fmt.Errorf("%s is no server", who.ID)
 	}
 	return s.member.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: who.ID, Serial: who.Serial, Confined: who.ConfinedCert}, req)

@@ -35,6 +35,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/control/leadership"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/boottime"
@@ -313,10 +314,10 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
 }
 
 // rpcParts are what the API's handlers get to see.
-func (s *server) rpcParts(m *memberParts) *rpc.Parts {
-	return &rpc.Parts{
+func (s *server) rpcParts(m *memberParts) *ops.Parts {
+	return &ops.Parts{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
-		Members: s.member.Admin(), Images: m.images, Disks: m.disks, Peers: m.peers, Route: fabric.Route, Secrets: m.secrets.Keys(),
+		Members: s.member.Admin(), Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, Secrets: m.secrets.Keys(),
 		Volumes:  backend.Volumes{Agent: m.agent, Mirror: m.mirror},
 		Consoles: backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
 		Guests:   backend.Guests{Agent: m.agent},

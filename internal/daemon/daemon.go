@@ -24,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/discovery"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/host/proc/confine"
@@ -174,7 +175,8 @@ type server struct {
 	// configuring lets one Init or Join at a time through.
 	configuring sync.Mutex
 	mu          sync.Mutex
-	parts       *rpc.Parts
+	parts       *ops.Parts
+	peers       rpc.Peers
 }
 
 // run listens on every port first, so that one in use is told at the start;
@@ -247,17 +249,17 @@ func (s *server) publicTLS() *tls.Config {
 }
 
 // identify says who a TLS connection is from.
-func (s *server) identify(state tls.ConnectionState) (rpc.Caller, error) {
+func (s *server) identify(state tls.ConnectionState) (ops.Caller, error) {
 	id, err := pki.PeerIdentity(state)
 	if err != nil {
-		return rpc.Caller{}, err
+		return ops.Caller{}, err
 	}
-	c := rpc.Caller{Kind: rpc.Client, ID: id.ID, Serial: id.Serial, Expires: id.Expires, ConfinedCert: id.Confined}
+	c := ops.Caller{Kind: ops.Client, ID: id.ID, Serial: id.Serial, Expires: id.Expires, ConfinedCert: id.Confined}
 	switch id.Kind {
 	case pki.KindServer:
-		c.Kind = rpc.Server
+		c.Kind = ops.Server
 	case pki.KindMonitor:
-		c.Kind = rpc.Monitor
+		c.Kind = ops.Monitor
 	}
 	return c, nil
 }
@@ -272,10 +274,17 @@ func (s *server) LogDir() string { return LogDir(s.paths.dir) }
 func (s *server) Metrics() http.Handler { return s.metrics.Handler(s.member.RunsEtcd) }
 
 // Parts implements rpc.Local.
-func (s *server) Parts() *rpc.Parts {
+func (s *server) Parts() *ops.Parts {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.parts
+}
+
+// Peers implements rpc.Local.
+func (s *server) Peers() rpc.Peers {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.peers
 }
 
 const waitsForQuorum = "waits for a majority of the cluster's voters: start the others"

@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/control/keyrotation"
+	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
 
 // runMember runs what only a member of a cluster has. The order of the end is
@@ -93,7 +94,7 @@ func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 		return ignoreCancel(err)
 	}
 	s.mu.Lock()
-	s.parts = s.rpcParts(m)
+	s.parts, s.peers = s.rpcParts(m), m.peers
 	s.mu.Unlock()
 	close(s.ready)
 	g, ctx := errgroup.WithContext(ctx)
@@ -123,7 +124,7 @@ func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 
 // lead runs what only the leader does.
 func (s *server) lead(ctx context.Context, m *memberParts) error {
-	defer s.metrics.Lead(func() int { return len(s.Parts().Warnings(ctx)) })()
+	defer s.metrics.Lead(func() int { return len(clusterops.Warnings(ctx, s.Parts())) })()
 	g, ctx := errgroup.WithContext(ctx)
 	rotator := keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}
 	g.Go(func() error { return s.member.Membership.Lead(ctx, m.view) })

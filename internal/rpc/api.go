@@ -7,10 +7,12 @@ import (
 
 	"connectrpc.com/connect"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
 // MaxMessage bounds one message, in bytes. Streams carry images in pieces of
@@ -20,12 +22,22 @@ const MaxMessage = 4 << 20
 // vncPath is where browsers open a machine's display.
 const vncPath = "/vnc"
 
+// Local is the server that the API runs on. It is safe for concurrent use.
+type Local interface {
+	ops.Local
+	// Metrics returns the handler for metrics scrapes.
+	Metrics() http.Handler
+	// Peers returns the connections to other servers. It is called only after Parts has returned
+	// a non-nil value.
+	Peers() Peers
+}
+
 // API answers every call of this server's API. Safe for concurrent use.
 type API struct {
 	local Local
 	log   *slog.Logger
 
-	freezes *freezes
+	freezer *volumeops.Freezer
 	// backups has the IDs of the confined servers that are receiving a copy of the catalog.
 	backups sync.Map
 	// followers counts the FollowCatalog streams of each confined server.
@@ -34,7 +46,7 @@ type API struct {
 
 // New makes the API of a server.
 func New(local Local, log *slog.Logger) *API {
-	return &API{local: local, log: log, freezes: &freezes{limit: freezeLimit, held: map[string]chan struct{}{}}}
+	return &API{local: local, log: log, freezer: volumeops.NewFreezer()}
 }
 
 // Handler is the API for [ForSocket] or [ForTLS].
@@ -45,45 +57,27 @@ func (a *API) Handler() http.Handler {
 		connect.WithReadMaxBytes(MaxMessage),
 		protolimit.Default.ConnectOption(),
 	}
-	mux.Handle(argonv1connect.NewClusterServiceHandler(clusterService{a}, options...))
-	mux.Handle(argonv1connect.NewServerServiceHandler(serverService{a}, options...))
-	mux.Handle(argonv1connect.NewImageServiceHandler(imageService{a}, options...))
-	mux.Handle(argonv1connect.NewVolumeServiceHandler(volumeService{a}, options...))
-	mux.Handle(argonv1connect.NewSnapshotServiceHandler(snapshotService{a}, options...))
-	mux.Handle(argonv1connect.NewMachineServiceHandler(machineService{a}, options...))
-	mux.Handle(argonv1connect.NewCheckpointServiceHandler(checkpointService{a}, options...))
-	mux.Handle(argonv1connect.NewNetworkServiceHandler(networkService{a}, options...))
-	mux.Handle(argonv1connect.NewFloatingIPServiceHandler(addressService{a}, options...))
-	mux.Handle(argonv1connect.NewFirewallServiceHandler(firewallService{a}, options...))
-	mux.Handle(argonv1connect.NewAppServiceHandler(appService{a}, options...))
-	mux.Handle(argonv1connect.NewSecretServiceHandler(secretService{a}, options...))
-	mux.Handle(argonv1connect.NewEventServiceHandler(eventService{a}, options...))
-	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogService{a}, options...))
+	mux.Handle(argonv1connect.NewClusterServiceHandler(clusterHandler{a}, options...))
+	mux.Handle(argonv1connect.NewServerServiceHandler(serverHandler{a}, options...))
+	mux.Handle(argonv1connect.NewImageServiceHandler(imageHandler{a}, options...))
+	mux.Handle(argonv1connect.NewVolumeServiceHandler(volumeHandler{a}, options...))
+	mux.Handle(argonv1connect.NewSnapshotServiceHandler(snapshotHandler{a}, options...))
+	mux.Handle(argonv1connect.NewMachineServiceHandler(machineHandler{a}, options...))
+	mux.Handle(argonv1connect.NewCheckpointServiceHandler(checkpointHandler{a}, options...))
+	mux.Handle(argonv1connect.NewNetworkServiceHandler(networkHandler{a}, options...))
+	mux.Handle(argonv1connect.NewFloatingIPServiceHandler(floatingIPHandler{a}, options...))
+	mux.Handle(argonv1connect.NewFirewallServiceHandler(firewallHandler{a}, options...))
+	mux.Handle(argonv1connect.NewAppServiceHandler(appHandler{a}, options...))
+	mux.Handle(argonv1connect.NewSecretServiceHandler(secretHandler{a}, options...))
+	mux.Handle(argonv1connect.NewEventServiceHandler(eventHandler{a}, options...))
+	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogHandler{a}, options...))
 	mux.HandleFunc("GET "+vncPath, a.webDisplay)
 	mux.HandleFunc("GET "+metricsPath, a.metrics)
 	mux.Handle("/debug/pprof/", a.profiles())
-	mux.HandleFunc("GET "+installPath+"{token}", a.installScript)
-	mux.HandleFunc("GET "+installPath+"{token}/argon", a.installApp)
+	mux.HandleFunc("GET "+clusterops.InstallPath+"{token}", a.installScript)
+	mux.HandleFunc("GET "+clusterops.InstallPath+"{token}/argon", a.installApp)
 	return a.whileAuthorized(a.throughVoter(mux))
 }
 
-// parts are those of a member, or the error for who calls a server that is
-// none.
-func (a *API) parts() (*Parts, error) {
-	p := a.local.Parts()
-	if p == nil {
-		return nil, unconfigured(a.local)
-	}
-	return p, nil
-}
-
-func unconfigured(l Local) error {
-	state, detail := l.Condition()
-	if state == argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED {
-		return failure(reasonNoCluster, "this server is not part of a cluster: run `argon init` or `argon join`")
-	}
-	if detail == "" {
-		detail = "this server is still starting: try again"
-	}
-	return failure(reasonUnavailable, "%s", detail)
-}
+// parts returns the components of a cluster member, or an error if this server is not one yet.
+func (a *API) parts() (*ops.Parts, error) { return ops.MemberParts(a.local) }

@@ -24,15 +24,17 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/api/errcode"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/volume"
 )
-
-const inSync = argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
@@ -43,7 +45,7 @@ type world struct {
 	etcd  *catalogtest.Etcd
 	store *catalog.Store
 	view  *catalog.View
-	parts *Parts
+	parts *ops.Parts
 	local *fakeLocal
 
 	cluster  argonv1connect.ClusterServiceClient
@@ -64,16 +66,24 @@ type world struct {
 // fakeLocal is a server whose parts a test sets.
 type fakeLocal struct {
 	mu    sync.Mutex
-	parts *Parts
+	parts *ops.Parts
+	peers Peers
 	logs  string
 	// first is the server that Init makes a cluster of.
 	first *argonv1.Server
 }
 
-func (l *fakeLocal) Parts() *Parts {
+func (l *fakeLocal) Parts() *ops.Parts {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.parts
+}
+
+func (l *fakeLocal) Peers() Peers { return l.peers }
+
+// setPeers sets how the server reaches other servers.
+func (w *world) setPeers(peers Peers) {
+	w.local.peers, w.parts.Peers = peers, ForwardTo(peers, w.parts.ServerID)
 }
 
 func (l *fakeLocal) Condition() (argonv1.ClusterState, string) {
@@ -91,7 +101,7 @@ func (l *fakeLocal) Join(context.Context, *argonv1.JoinRequest) (*argonv1.JoinRe
 	return &argonv1.JoinResponse{}, nil
 }
 
-func (l *fakeLocal) Introduce(who Caller, _ *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
+func (l *fakeLocal) Introduce(who ops.Caller, _ *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
 	return &argonv1.IntroduceResponse{Self: &argonv1.ServerEndpoint{ServerId: who.ID}}, nil
 }
 
@@ -139,7 +149,7 @@ func newWorld(t *testing.T) *world {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.parts = &Parts{
+	w.parts = &ops.Parts{
 		ServerID: "A", Store: w.store, View: w.view, Ledgers: placement.NewLedgers(w.view), Images: images,
 		Members: fakeMembers{}, Volumes: &fakeVolumes{}, Consoles: fakeConsoles{}, Guests: &fakeGuests{}, Now: time.Now, Log: log,
 		Lost:    func() map[string]time.Time { return nil },
@@ -238,14 +248,14 @@ func (w *world) agentsPass(ctx context.Context, st *catalog.State) {
 func carryOut(v *argonv1.Volume) {
 	var all []uint32
 	for _, r := range v.GetReplicas() {
-		if r.GetState() == creating {
-			r.State, r.Based = inSync, v.GetBase() != nil
+		if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING {
+			r.State, r.Based = opstest.InSync, v.GetBase() != nil
 		}
 		all = append(all, r.GetId())
 	}
 	for _, s := range v.GetSnapshots() {
-		if s.GetState() == beingTaken {
-			s.State, s.ReplicaIds = taken, all
+		if s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING {
+			s.State, s.ReplicaIds = argonv1.SnapshotState_SNAPSHOT_STATE_READY, all
 		}
 	}
 	v.SizeBytes = max(v.GetSizeBytes(), v.GetDesiredSizeBytes())
@@ -298,24 +308,24 @@ func (fakeMembers) CatalogLoad(context.Context) (*argonv1.CatalogUsage, error) {
 type fakeVolumes struct {
 	err    error
 	closed chan struct{}
-	facts  ReplicaFacts
+	facts  ops.ReplicaFacts
 	// disks are what volumes hold, and snapshots what those held, by their ids.
 	disks     map[string]*fakeDisk
 	snapshots map[string]fakeView
 }
 
-func (f *fakeVolumes) Connect(_ context.Context, volumeID string) (Connection, error) {
+func (f *fakeVolumes) Connect(_ context.Context, volumeID string) (ops.Connection, error) {
 	if f.err != nil {
 		return nil, f.err
 	}
 	return fakeConnection{f.closed, f.disks[volumeID]}, nil
 }
 
-func (f *fakeVolumes) Inspect(context.Context, *argonv1.Volume, *argonv1.Replica) (ReplicaFacts, error) {
+func (f *fakeVolumes) Inspect(context.Context, *argonv1.Volume, *argonv1.Replica) (ops.ReplicaFacts, error) {
 	return f.facts, f.err
 }
 
-func (f *fakeVolumes) OpenSnapshot(volumeID string, _, snapshotID uint32) (SnapshotView, error) {
+func (f *fakeVolumes) OpenSnapshot(volumeID string, _, snapshotID uint32) (ops.SnapshotView, error) {
 	v, ok := f.snapshots[fmt.Sprint(volumeID, "/", snapshotID)]
 	if !ok {
 		return nil, os.ErrNotExist
@@ -435,7 +445,7 @@ func TestUnconfigured(t *testing.T) {
 	const says = "argon init"
 	_, err = call(t, w.machines.ListMachines, &argonv1.ListMachinesRequest{})
 	wantError(t, err, connect.CodeFailedPrecondition, says)
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: mib})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: ops.MiB})
 	wantError(t, err, connect.CodeFailedPrecondition, says)
 	stream := w.images.ImportImage(t.Context())
 	_ = stream.Send(&argonv1.ImportImageRequest{})
@@ -450,16 +460,16 @@ func TestUnconfigured(t *testing.T) {
 func TestVolumes(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
-	res, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 10 * mib})
+	res, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 10 * ops.MiB})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if v := res.GetVolume(); v.GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY || len(v.GetVolume().GetReplicas()) != 2 || len(res.GetWarnings()) > 0 {
 		t.Errorf("got %v", res)
 	}
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 10 * mib})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 10 * ops.MiB})
 	wantError(t, err, connect.CodeAlreadyExists, "data")
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", SizeBytes: 10 * mib, Replicas: 4})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", SizeBytes: 10 * ops.MiB, Replicas: 4})
 	wantError(t, err, connect.CodeInvalidArgument, "replicas")
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", Image: "none"})
 	wantError(t, err, connect.CodeNotFound, "none")
@@ -474,7 +484,7 @@ func TestVolumes(t *testing.T) {
 	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "thin"})
 	w.must(err)
 
-	degraded, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "three", SizeBytes: mib, Replicas: 3})
+	degraded, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "three", SizeBytes: ops.MiB, Replicas: 3})
 	if err != nil || len(degraded.GetWarnings()) != 1 || degraded.GetVolume().GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED {
 		t.Errorf("with too few servers: %v, %v", degraded, err)
 	}
@@ -493,7 +503,7 @@ func TestVolumes(t *testing.T) {
 func TestConnect(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: mib})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
 	w.must(err)
 	fake := &fakeVolumes{closed: make(chan struct{})}
 	w.parts.Volumes = fake
@@ -516,9 +526,9 @@ func TestConnect(t *testing.T) {
 func TestPromote(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: mib})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
 	w.must(err)
-	fake := &fakeVolumes{facts: ReplicaFacts{Incarnation: 9, Sealed: 41, Whole: true}}
+	fake := &fakeVolumes{facts: ops.ReplicaFacts{Incarnation: 9, Sealed: 41, Whole: true}}
 	w.parts.Volumes = fake
 	res, err := call(t, w.volumes.PromoteReplica, &argonv1.PromoteReplicaRequest{Volume: "data", Server: "b", AcceptLoss: true})
 	w.must(err)
@@ -527,7 +537,7 @@ func TestPromote(t *testing.T) {
 		t.Errorf("epoch %d, attached %v", v.GetEpoch(), v.GetAttachment())
 	}
 	for _, r := range v.GetReplicas() {
-		if want := r.GetServerId() == "B"; (r.GetState() == inSync) != want || want && r.GetIncarnation() != 9 {
+		if want := r.GetServerId() == "B"; (r.GetState() == opstest.InSync) != want || want && r.GetIncarnation() != 9 {
 			t.Errorf("replica %v", r)
 		}
 	}
@@ -537,4 +547,35 @@ func TestPromote(t *testing.T) {
 	fake.err = errors.New("connection refused")
 	_, err = call(t, w.volumes.PromoteReplica, &argonv1.PromoteReplicaRequest{Volume: "data", Server: "a", AcceptLoss: true})
 	wantError(t, err, connect.CodeUnavailable, "connection refused")
+}
+
+// wantError fails unless err has the code and the words; code 0: no error.
+// wantError is for errors of handlers: they have a reason.
+func wantError(t *testing.T, err error, code connect.Code, says string) {
+	t.Helper()
+	if opErr := (*ops.Error)(nil); errors.As(err, &opErr) { // not through a handler
+		err = toConnect(opErr)
+	}
+	if reason := client.DetailOf(err).GetReason(); code != 0 && errcode.FromReason(reason) != code {
+		t.Errorf("%v: its reason is %v", err, reason)
+	}
+	wantCode(t, err, code, says)
+}
+
+func wantCode(t *testing.T, err error, code connect.Code, says string) {
+	t.Helper()
+	if code == 0 {
+		if err != nil {
+			t.Errorf("got %v", err)
+		}
+		return
+	}
+	var coded *connect.Error
+	if !errors.As(err, &coded) || coded.Code() != code || !strings.Contains(coded.Message(), says) {
+		t.Errorf("got %v, want %v with %q", err, code, says)
+		return
+	}
+	if strings.Contains(coded.Message(), "\n") {
+		t.Errorf("more than one line: %q", coded.Message())
+	}
 }

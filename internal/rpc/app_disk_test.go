@@ -6,6 +6,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -15,12 +16,12 @@ func TestAppDisk(t *testing.T) {
 	w := newWorld(t)
 	for name, format := range map[string]image.Format{"app-disk": image.AppDisk, "debian": image.QCOW2, "app": image.App} {
 		w.must(w.store.Images.Create(t.Context(), &argonv1.Image{
-			Meta: &argonv1.Meta{Id: name, Name: name}, SourceFormat: string(format), SizeBytes: mib,
+			Meta: &argonv1.Meta{Id: name, Name: name}, SourceFormat: string(format), SizeBytes: ops.MiB,
 			Copies: []*argonv1.ImageCopy{{ServerId: "GONE", Ready: true}},
 		}))
 	}
 	for says, spec := range map[string]*argonv1.MachineSpec{
-		"both need 128 MiB": {MemoryBytes: 64 * mib},
+		"both need 128 MiB": {MemoryBytes: 64 * ops.MiB},
 		"BIOS only":         {Firmware: argonv1.Firmware_FIRMWARE_UEFI},
 	} {
 		_, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "app-disk", Spec: spec})

@@ -11,12 +11,13 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
 // talking are copies that print where they are.
 type talking struct {
-	Copies
+	ops.Copies
 	at string
 }
 
@@ -45,7 +46,8 @@ func TestFollowCopies(t *testing.T) {
 	there.ServerID, there.Copies = "B", talking{at: "b"}
 	b := &world{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, slog.New(slog.DiscardHandler)).Handler()))
-	w.parts.Copies, w.parts.Peers = talking{at: "a"}, appPeer{apps: b.apps}
+	w.parts.Copies = talking{at: "a"}
+	w.setPeers(appPeer{apps: b.apps})
 	g := &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 1}}
 	w.must(w.store.Apps.Create(t.Context(), g))
 	copyOn := func(id, server string, number uint32) *argonv1.Machine {

@@ -7,6 +7,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops/appops"
 )
 
 func specWithCommand(command string) *argonv1.AppSpec {
@@ -16,7 +17,7 @@ func specWithCommand(command string) *argonv1.AppSpec {
 func TestRollbackSkipsFailedRevisions(t *testing.T) {
 	w := newWorld(t)
 	withKeys(w)
-	for _, failures := range []int{2, keptRevisions + 2} {
+	for _, failures := range []int{2, appops.KeptRevisions + 2} {
 		name := fmt.Sprint("db", failures)
 		created, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: name, Spec: specWithCommand("good")})
 		w.must(err)
@@ -33,7 +34,7 @@ func TestRollbackSkipsFailedRevisions(t *testing.T) {
 		res, err := call(t, w.apps.RollBackApp, &argonv1.RollBackAppRequest{Name: name})
 		w.must(err)
 		g := res.GetApp().GetApp()
-		if got := g.GetSpec().GetTemplate().GetContainer().GetCommand()[0]; got != "good" || g.GetProblem() != "" || len(g.GetHistory()) > keptRevisions {
+		if got := g.GetSpec().GetTemplate().GetContainer().GetCommand()[0]; got != "good" || g.GetProblem() != "" || len(g.GetHistory()) > appops.KeptRevisions {
 			t.Errorf("after %d failed updates: command %q, problem %q, %d revisions kept", failures, got, g.GetProblem(), len(g.GetHistory()))
 		}
 	}
@@ -65,11 +66,11 @@ func TestCopyOnLostServerIsNotCounted(t *testing.T) {
 	})
 	w.must(w.view.Sync(t.Context()))
 	st := w.view.State().Clone()
-	if got := appView(st, g).GetHealthy(); got != 1 {
+	if got := appops.AppView(st, g).GetHealthy(); got != 1 {
 		t.Errorf("%d healthy copies, want 1", got)
 	}
 	st.Leases.Delete("A")
-	if got := appView(st, g).GetHealthy(); got != 0 {
+	if got := appops.AppView(st, g).GetHealthy(); got != 0 {
 		t.Errorf("%d healthy copies after the server's lease expired, want 0", got)
 	}
 }

@@ -20,12 +20,13 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 func dbSpec() *argonv1.AppSpec {
 	return &argonv1.AppSpec{
 		Singleton: true, Instances: 1, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app"}},
-		Volumes: []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: 8 * mib}},
+		Volumes: []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: 8 * ops.MiB}},
 	}
 }
 
@@ -34,7 +35,7 @@ func worldWithApp(t *testing.T) (w *world, volumeID string) {
 	w = newWorld(t)
 	withKeys(w)
 	w.agents()
-	volume, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 8 * mib})
+	volume, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 8 * ops.MiB})
 	w.must(err)
 	volumeID = volume.GetVolume().GetVolume().GetMeta().GetId()
 	app, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "db", Spec: dbSpec()})
@@ -42,12 +43,12 @@ func worldWithApp(t *testing.T) (w *world, volumeID string) {
 	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "db"}, Kind: record.KindContainer,
 		InstanceOf: &argonv1.InstanceOf{AppId: app.GetApp().GetApp().GetMeta().GetId(), App: "db", Number: 1, Revision: 1},
-		Spec:       &argonv1.MachineSpec{MemoryBytes: 64 * mib, VolumeIds: []string{volumeID}, Container: &argonv1.Container{ImageId: "I"}},
+		Spec:       &argonv1.MachineSpec{MemoryBytes: 64 * ops.MiB, VolumeIds: []string{volumeID}, Container: &argonv1.Container{ImageId: "I"}},
 		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 		Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 1},
 		Status: &argonv1.MachineStatus{
 			State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: 1,
-			DiskSizes: []*argonv1.DiskSize{{VolumeId: volumeID, SizeBytes: 8 * mib}},
+			DiskSizes: []*argonv1.DiskSize{{VolumeId: volumeID, SizeBytes: 8 * ops.MiB}},
 		},
 	}))
 	return w, volumeID
@@ -87,9 +88,9 @@ func TestMachineMethodsRejectCopies(t *testing.T) {
 		cancel()
 		_ = stream.CloseResponse()
 	}
-	st, err := w.parts.fresh(t.Context())
+	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)
-	if v, _ := byName(&st.Volumes, "data"); st.Machines.Len() != 1 || st.Checkpoints.Len() != 0 || v.GetNextSnapshotId() > 1 {
+	if v, _ := ops.ByName(&st.Volumes, "data"); st.Machines.Len() != 1 || st.Checkpoints.Len() != 0 || v.GetNextSnapshotId() > 1 {
 		t.Errorf("the rejected calls left %d machines, %d checkpoints and the volume %v", st.Machines.Len(), st.Checkpoints.Len(), v)
 	}
 }
@@ -113,7 +114,7 @@ func TestSetAppRejects(t *testing.T) {
 		"path \"/key:ro\" contains a colon": func(s *argonv1.AppSpec) {
 			s.Template.Container.Secrets = []*argonv1.SecretRef{{Name: "key", Path: "/key:ro"}}
 		},
-		"cannot shrink":                      func(s *argonv1.AppSpec) { s.Volumes[0].SizeBytes = 4 * mib },
+		"cannot shrink":                      func(s *argonv1.AppSpec) { s.Volumes[0].SizeBytes = 4 * ops.MiB },
 		"cannot be converted":                func(s *argonv1.AppSpec) { s.Volumes[0].Local = true },
 		"file system cannot be changed":      func(s *argonv1.AppSpec) { s.Volumes[0].FileSystem = "xfs" },
 		"with `argon volume set`":            func(s *argonv1.AppSpec) { s.Volumes[0].Storage = onlyOn("room", "1") },
@@ -135,13 +136,13 @@ func TestSetAppRejects(t *testing.T) {
 func TestOnlineResizeResult(t *testing.T) {
 	w, id := worldWithApp(t)
 	for i, failure := range []string{"resize2fs: Permission denied", ""} {
-		size := uint64(i+2) * 8 * mib
+		size := uint64(i+2) * 8 * ops.MiB
 		result := make(chan error, 1)
 		go func() {
 			_, err := call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "data", SizeBytes: size})
 			result <- err
 		}()
-		_, err := w.parts.await(t.Context(), func(st *catalog.State) bool { return st.Volumes.Get(id).GetSizeBytes() == size })
+		_, err := w.parts.Await(t.Context(), func(st *catalog.State) bool { return st.Volumes.Get(id).GetSizeBytes() == size })
 		w.must(err)
 		_, err = w.store.Machines.Update(t.Context(), "M", func(m *argonv1.Machine) error {
 			m.Status.DiskSizes = []*argonv1.DiskSize{{VolumeId: id, SizeBytes: size, Error: failure}}

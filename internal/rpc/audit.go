@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // This file writes down who has asked for what. Of a request it keeps only the name of what that is
@@ -22,13 +23,13 @@ const auditWithin = time.Second
 // audit records a call of an administrator or a client, unless it only looks. The server's log has
 // it, too: also when the catalog does not take it.
 func (a *API) audit(ctx context.Context, procedure string, request any, failed error) {
-	c, p := callerOf(ctx), a.local.Parts()
-	if p == nil || c.Kind != Admin && c.Kind != Client || !audited(procedure) || p.View.State() == nil {
+	c, p := ops.CallerFrom(ctx), a.local.Parts()
+	if p == nil || c.Kind != ops.Admin && c.Kind != ops.Client || !audited(procedure) || p.View.State() == nil {
 		return
 	}
-	who := callerName(p.View.State(), p.askedAt(ctx), c)
+	who := ops.CallerName(p.View.State(), p.EntryServer(ctx), c)
 	e := &argonv1.Event{
-		Severity: argonv1.Severity_SEVERITY_INFO, Kind: record.AuditKind, ServerId: p.askedAt(ctx),
+		Severity: argonv1.Severity_SEVERITY_INFO, Kind: record.AuditKind, ServerId: p.EntryServer(ctx),
 		Reason: path.Base(procedure), Message: "asked by " + who,
 	}
 	if m, ok := request.(proto.Message); ok {
@@ -40,7 +41,7 @@ func (a *API) audit(ctx context.Context, procedure string, request any, failed e
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditWithin)
 	defer cancel()
 	// A confined server could displace other entries, with its own calls or with calls that it forwards.
-	recorded := !record.Confined(p.View.State().Servers.Get(p.askedAt(ctx))) && p.Store.Audit.Append(ctx, e) == nil
+	recorded := !record.Confined(p.View.State().Servers.Get(p.EntryServer(ctx))) && p.Store.Audit.Append(ctx, e) == nil
 	a.log.Info("audit", "call", e.GetReason(), "name", e.GetSubjectName(), "by", who, "failed", failed != nil, "recorded", recorded)
 }
 

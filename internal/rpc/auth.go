@@ -11,56 +11,14 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
-
-// Caller is who makes a call.
-type Caller struct {
-	Kind CallerKind
-	// ID is a server's id, or a client certificate's name.
-	ID string
-	// Serial of a server's or client's certificate, as in its record.
-	Serial string
-	// Expires is when the certificate does.
-	Expires time.Time
-	// ConfinedCert is set if the certificate is that of a server without the vote role.
-	ConfinedCert bool `json:"-"`
-	// By is the server that hands the call on, and vouches for who made it; nil: it
-	// came from them.
-	By *Caller `json:"-"`
-}
-
-// server returns the server that makes or forwards the call, or nil.
-func (c Caller) server() *Caller {
-	if c.Kind == Server {
-		return &c
-	}
-	return c.By
-}
-
-// CallerKind says by what right somebody calls.
-type CallerKind uint8
-
-// The kinds of callers.
-const (
-	// Nobody came over TLS without a certificate of this cluster.
-	Nobody CallerKind = iota
-	// Admin came over the local unix socket, whose mode keeps others out.
-	Admin
-	// Client has a client certificate of this cluster.
-	Client
-	// Monitor has a client certificate that is good for metrics only.
-	Monitor
-	// Server has a server certificate of this cluster; the record decides
-	// whether it still counts.
-	Server
-)
-
-type callerKey struct{}
 
 // ForSocket marks every call as the local administrator's.
 func ForSocket(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		h.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, Caller{Kind: Admin})))
+		h.ServeHTTP(w, r.WithContext(ops.WithCaller(r.Context(), ops.Caller{Kind: ops.Admin})))
 	})
 }
 
@@ -75,9 +33,9 @@ const (
 // layer has checked the certificate against the cluster's authority. Who has
 // none can ask for admission, briefly, or fetch what a new server needs, with a
 // token, and a server for a new certificate; nothing else of theirs is read.
-func ForTLS(h http.Handler, identify func(tls.ConnectionState) (Caller, error)) http.Handler {
+func ForTLS(h http.Handler, identify func(tls.ConnectionState) (ops.Caller, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var c Caller
+		var c ops.Caller
 		if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
 			var err error
 			if c, err = identify(*r.TLS); err != nil {
@@ -89,22 +47,22 @@ func ForTLS(h http.Handler, identify func(tls.ConnectionState) (Caller, error)) 
 				return
 			}
 		}
-		if c.Kind == Nobody {
+		if c.Kind == ops.Nobody {
 			if !forNobody(r.URL.Path) {
-				refuse(w, r, errNobody())
+				refuse(w, r, toConnect(errNobody()))
 				return
 			}
 			r.Body = http.MaxBytesReader(w, r.Body, maxAdmission)
 			// That it can't be set shows in nothing worse than a slow call.
 			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(admissionWithin))
 		}
-		h.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, c)))
+		h.ServeHTTP(w, r.WithContext(ops.WithCaller(r.Context(), c)))
 	})
 }
 
 // forNobody reports whether what is asked for needs no certificate.
 func forNobody(path string) bool {
-	return permissionOf(path).GetAudience() == argonv1.Audience_AUDIENCE_ANYONE || strings.HasPrefix(path, installPath)
+	return permissionOf(path).GetAudience() == argonv1.Audience_AUDIENCE_ANYONE || strings.HasPrefix(path, clusterops.InstallPath)
 }
 
 // refuse answers a request without reading it, in the words of its protocol.
@@ -116,17 +74,12 @@ func refuse(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	http.Error(w, err.Message(), webStatus(err.Code()))
 }
 
-func errNobody() *connect.Error {
-	return failure(reasonNoCertificate, "a client certificate is needed: make one with `argon client create` on a server")
-}
-
-func callerOf(ctx context.Context) Caller {
-	c, _ := ctx.Value(callerKey{}).(Caller)
-	return c
+func errNobody() *ops.Error {
+	return ops.Errorf(ops.ReasonNoCertificate, "a client certificate is needed: make one with `argon client create` on a server")
 }
 
 // stillKnown reports whether the records have the server with this certificate.
-func stillKnown(st *catalog.State, c Caller) bool {
+func stillKnown(st *catalog.State, c ops.Caller) bool {
 	s := st.Servers.Get(c.ID)
 	return s != nil && s.GetCertificateSerial() == c.Serial
 }

@@ -21,19 +21,20 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 func TestWhoMayCall(t *testing.T) {
 	w := newWorld(t)
-	admin, nobody := Caller{Kind: Admin}, Caller{}
-	client := Caller{Kind: Client, ID: "alice"}
-	server := Caller{Kind: Server, ID: "B", Serial: "1"}
-	monitor := Caller{Kind: Monitor, ID: "prometheus"}
-	removed, replaced := Caller{Kind: Server, ID: "Z", Serial: "1"}, Caller{Kind: Server, ID: "B", Serial: "2"}
+	admin, nobody := ops.Caller{Kind: ops.Admin}, ops.Caller{}
+	client := ops.Caller{Kind: ops.Client, ID: "alice"}
+	server := ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}
+	monitor := ops.Caller{Kind: ops.Monitor, ID: "prometheus"}
+	removed, replaced := ops.Caller{Kind: ops.Server, ID: "Z", Serial: "1"}, ops.Caller{Kind: ops.Server, ID: "B", Serial: "2"}
 	api := New(w.local, slog.New(slog.DiscardHandler))
 	for _, c := range []struct {
 		procedure string
-		caller    Caller
+		caller    ops.Caller
 		want      connect.Code
 	}{
 		{argonv1connect.ClusterServiceInitProcedure, admin, 0},
@@ -71,7 +72,7 @@ func TestWhoMayCall(t *testing.T) {
 		{argonv1connect.ImageServiceFetchImageProcedure, client, connect.CodePermissionDenied},
 		{argonv1connect.ImageServiceFetchImageProcedure, nobody, connect.CodeUnauthenticated},
 	} {
-		ctx := context.WithValue(t.Context(), callerKey{}, c.caller)
+		ctx := ops.WithCaller(t.Context(), c.caller)
 		wantError(t, api.authorize(ctx, c.procedure), c.want, "")
 	}
 }
@@ -81,10 +82,10 @@ func TestWhoMayCall(t *testing.T) {
 func TestIntroductionsNeedNoCatalog(t *testing.T) {
 	api := New(&fakeLocal{}, slog.New(slog.DiscardHandler))
 	for _, c := range []struct {
-		caller Caller
+		caller ops.Caller
 		want   connect.Code
-	}{{Caller{Kind: Server, ID: "B", Serial: "1"}, 0}, {Caller{Kind: Client, ID: "alice"}, connect.CodePermissionDenied}} {
-		ctx := context.WithValue(t.Context(), callerKey{}, c.caller)
+	}{{ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}, 0}, {ops.Caller{Kind: ops.Client, ID: "alice"}, connect.CodePermissionDenied}} {
+		ctx := ops.WithCaller(t.Context(), c.caller)
 		wantError(t, api.authorize(ctx, argonv1connect.ServerServiceIntroduceProcedure), c.want, "")
 	}
 }
@@ -106,14 +107,14 @@ func TestNewServerMayCall(t *testing.T) {
 	w.addServer("c")
 	api := New(&fakeLocal{parts: &late}, w.parts.Log)
 	defer follow()()
-	ctx := context.WithValue(t.Context(), callerKey{}, Caller{Kind: Server, ID: "C", Serial: "1"})
+	ctx := ops.WithCaller(t.Context(), ops.Caller{Kind: ops.Server, ID: "C", Serial: "1"})
 	wantError(t, api.authorize(ctx, argonv1connect.MachineServiceConsoleProcedure), 0, "")
 }
 
 // strangers serves the API to callers without a certificate.
 func (w *world) strangers() *httptest.Server {
-	s := httptest.NewUnstartedServer(ForTLS(New(w.local, slog.New(slog.DiscardHandler)).Handler(), func(tls.ConnectionState) (Caller, error) {
-		return Caller{}, errors.New("no certificate was sent")
+	s := httptest.NewUnstartedServer(ForTLS(New(w.local, slog.New(slog.DiscardHandler)).Handler(), func(tls.ConnectionState) (ops.Caller, error) {
+		return ops.Caller{}, errors.New("no certificate was sent")
 	}))
 	s.EnableHTTP2 = true
 	s.StartTLS()

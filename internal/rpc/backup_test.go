@@ -7,11 +7,12 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // heldBackups sends the first part of each backup, and ends the backup when release is closed.
 type heldBackups struct {
-	Members
+	ops.Members
 	release chan struct{}
 }
 

@@ -5,14 +5,12 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 func sized(mebibytes uint64, moves argonv1.RebalancePolicy) func(*argonv1.Machine) {
-	return func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Spec.Rebalance = mebibytes*mib, moves }
+	return func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Spec.Rebalance = mebibytes*ops.MiB, moves }
 }
 
 func (w *world) showBalance(asIfRun bool) *argonv1.ShowBalanceResponse {
@@ -54,10 +52,4 @@ func TestBalanceIsOfWhatWillMove(t *testing.T) {
 	if shown = w.showBalance(false); shown.GetRunning() == nil || shown.GetBlockedReason() != ran.GetBlockedReason() || shown.GetMoves()[0].GetSkipReason() != "" {
 		t.Errorf("after the order: %v", shown)
 	}
-}
-
-// A program whose volumes could lie nowhere is refused, and does not wait for ever.
-func TestAppVolumesMustHaveAPlace(t *testing.T) {
-	g := &argonv1.App{Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "d", Path: "/d", Storage: &argonv1.Storage{Class: "tape"}}}}}
-	wantError(t, appVolumes(catalog.NewState(), g), connect.CodeInvalidArgument, "no disk is of class")
 }

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // TestSetNetwork: what changes of a LAN leaves nobody out who is in it, and is in nobody's way.
@@ -41,22 +42,22 @@ func TestSetNetwork(t *testing.T) {
 		want          argonv1.ErrorReason
 		says          string
 	}{
-		{"without a machine's address", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.2.104"}, "bridged.range", reasonInUse, "machine high has 192.0.2.105"},
-		{"with one that follows", "lab", &argonv1.Bridged{Range: "192.0.2.50-192.0.2.110"}, "bridged.range", reasonInUse, "floating-ip near has 192.0.2.50"},
-		{"outside of its subnet", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.3.110"}, "bridged.range", reasonInvalid, "192.0.3.110 is not in"},
-		{"no range", "lab", nil, "bridged.range", reasonInvalid, "which are free"},
-		{"a gateway outside", "lab", &argonv1.Bridged{Gateway: "192.0.3.1"}, "bridged.gateway", reasonInvalid, "192.0.3.1 is not in"},
-		{"a machine's", "lab", &argonv1.Bridged{Gateway: "192.0.2.20"}, "bridged.gateway", reasonInUse, "machine low has 192.0.2.20"},
-		{"one that follows", "lab", &argonv1.Bridged{Gateway: "192.0.2.50"}, "bridged.gateway", reasonInUse, "floating-ip near is 192.0.2.50"},
-		{"no router, which an address needs", "lab", nil, "bridged.bgp_peer", reasonInUse, "floating-ip far"},
-		{"no AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "192.0.2.1"}}, "bridged.bgp_peer", reasonInvalid, "which AS"},
-		{"another bridge", "lab", &argonv1.Bridged{Bridge: "br0"}, "bridged.bridge", reasonInvalid, "can't be changed"},
-		{"another kind", "shop", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", reasonInvalid, "--bridge"},
-		{"addresses from others", "office", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", reasonInvalid, "from others"},
-		{"no network", "none", nil, "bridged.gateway", reasonNotFound, "none"},
+		{"without a machine's address", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.2.104"}, "bridged.range", ops.ReasonInUse, "machine high has 192.0.2.105"},
+		{"with one that follows", "lab", &argonv1.Bridged{Range: "192.0.2.50-192.0.2.110"}, "bridged.range", ops.ReasonInUse, "floating-ip near has 192.0.2.50"},
+		{"outside of its subnet", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.3.110"}, "bridged.range", ops.ReasonInvalid, "192.0.3.110 is not in"},
+		{"no range", "lab", nil, "bridged.range", ops.ReasonInvalid, "which are free"},
+		{"a gateway outside", "lab", &argonv1.Bridged{Gateway: "192.0.3.1"}, "bridged.gateway", ops.ReasonInvalid, "192.0.3.1 is not in"},
+		{"a machine's", "lab", &argonv1.Bridged{Gateway: "192.0.2.20"}, "bridged.gateway", ops.ReasonInUse, "machine low has 192.0.2.20"},
+		{"one that follows", "lab", &argonv1.Bridged{Gateway: "192.0.2.50"}, "bridged.gateway", ops.ReasonInUse, "floating-ip near is 192.0.2.50"},
+		{"no router, which an address needs", "lab", nil, "bridged.bgp_peer", ops.ReasonInUse, "floating-ip far"},
+		{"no AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "192.0.2.1"}}, "bridged.bgp_peer", ops.ReasonInvalid, "which AS"},
+		{"another bridge", "lab", &argonv1.Bridged{Bridge: "br0"}, "bridged.bridge", ops.ReasonInvalid, "can't be changed"},
+		{"another kind", "shop", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", ops.ReasonInvalid, "--bridge"},
+		{"addresses from others", "office", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", ops.ReasonInvalid, "from others"},
+		{"no network", "none", nil, "bridged.gateway", ops.ReasonNotFound, "none"},
 		{"more addresses", "lab", &argonv1.Bridged{Range: "192.0.2.90-192.0.2.120"}, "bridged.range", 0, ""},
-		{"a password too long", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Password: strings.Repeat("x", 81)}}, "bridged.bgp_peer.password", reasonInvalid, "80 bytes"},
-		{"too far", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Hops: 256}}, "bridged.bgp_peer.hops", reasonInvalid, "255 hops"},
+		{"a password too long", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Password: strings.Repeat("x", 81)}}, "bridged.bgp_peer.password", ops.ReasonInvalid, "80 bytes"},
+		{"too far", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Hops: 256}}, "bridged.bgp_peer.hops", ops.ReasonInvalid, "255 hops"},
 		{"another router", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "2001:db8::1"}}, "bridged.bgp_peer.address", 0, ""},
 		{"another AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{As: 64513}}, "bridged.bgp_peer.as", 0, ""},
 		{"no gateway", "lab", nil, "bridged.gateway", 0, ""},
@@ -84,7 +85,7 @@ func TestRenameNetwork(t *testing.T) {
 		_, err := call(t, w.networks.SetNetwork, &argonv1.SetNetworkRequest{Name: from, NewName: to})
 		return err
 	}
-	for to, want := range map[string]argonv1.ErrorReason{"office": reasonExists, "user": reasonInvalid, "a b": reasonInvalid} {
+	for to, want := range map[string]argonv1.ErrorReason{"office": ops.ReasonExists, "user": ops.ReasonInvalid, "a b": ops.ReasonInvalid} {
 		if err := rename("shop", to); whyNot(err) != want {
 			t.Errorf("it is called %s: %v, want %v", to, err, want)
 		}
@@ -95,7 +96,7 @@ func TestRenameNetwork(t *testing.T) {
 	if err != nil || len(res.GetMembers()) != 1 {
 		t.Errorf("in store there are %v, %v", res.GetMembers(), err)
 	}
-	if err := rename("shop", "other"); whyNot(err) != reasonNotFound {
+	if err := rename("shop", "other"); whyNot(err) != ops.ReasonNotFound {
 		t.Errorf("what is called store now: %v", err)
 	}
 	_, err = call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "shop"})

@@ -12,6 +12,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
 // withRunning is a world with machine web, of two disks, running on server a.
@@ -20,7 +22,7 @@ import (
 func withRunning(t *testing.T) *world {
 	t.Helper()
 	w := withVolume(t, "root")
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: mib})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root", "data"}, MemoryBytes: 1 << 30}})
 	w.must(err)
@@ -65,7 +67,7 @@ func (w *world) saves() {
 			changed := w.view.Changed()
 			st := w.view.State()
 			for id, c := range st.Checkpoints.All() {
-				if c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED && settled(st, st.Volumes.Get(c.GetMemoryVolumeId())) {
+				if c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED && volumeops.ReplicasSettled(st, st.Volumes.Get(c.GetMemoryVolumeId())) {
 					w.save(ctx, st, id)
 				}
 			}
@@ -82,7 +84,7 @@ func (w *world) saves() {
 func (w *world) save(ctx context.Context, st *catalog.State, id string) {
 	c := proto.CloneOf(st.Checkpoints.Get(id))
 	m := proto.CloneOf(st.Machines.Get(c.GetMachineId()))
-	c.State, c.ServerId, c.Epoch, c.Machine = cpReady, m.GetAssignment().GetServerId(), m.GetAssignment().GetEpoch(), proto.CloneOf(m)
+	c.State, c.ServerId, c.Epoch, c.Machine = argonv1.CheckpointState_CHECKPOINT_STATE_READY, m.GetAssignment().GetServerId(), m.GetAssignment().GetEpoch(), proto.CloneOf(m)
 	txn := w.store.Txn()
 	if c.GetPurpose() == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND {
 		m.Run.Resume, m.Assignment.ServerId = &argonv1.Resume{CheckpointId: id}, ""
@@ -94,7 +96,7 @@ func (w *world) save(ctx context.Context, st *catalog.State, id string) {
 	for _, volume := range m.GetSpec().GetVolumeIds() {
 		v := proto.CloneOf(st.Volumes.Get(volume))
 		v.NextSnapshotId = max(v.GetNextSnapshotId(), 1)
-		s := &argonv1.Snapshot{Id: v.GetNextSnapshotId(), Name: "checkpoint-" + id, State: taken, SizeBytes: v.GetSizeBytes()}
+		s := &argonv1.Snapshot{Id: v.GetNextSnapshotId(), Name: "checkpoint-" + id, State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, SizeBytes: v.GetSizeBytes()}
 		for _, r := range v.GetReplicas() {
 			s.ReplicaIds = append(s.ReplicaIds, r.GetId())
 		}
@@ -142,13 +144,13 @@ func (w *world) kept() []proto.Message {
 	w.must(w.view.Sync(w.t.Context()))
 	st := w.view.State()
 	var all []proto.Message
-	for _, m := range sorted(&st.Machines) {
+	for _, m := range ops.SortedRecords(&st.Machines) {
 		all = append(all, m)
 	}
-	for _, v := range sorted(&st.Volumes) {
+	for _, v := range ops.SortedRecords(&st.Volumes) {
 		all = append(all, v)
 	}
-	for _, c := range sorted(&st.Checkpoints) {
+	for _, c := range ops.SortedRecords(&st.Checkpoints) {
 		all = append(all, c)
 	}
 	return all
@@ -195,7 +197,7 @@ func TestCheckpointWithoutItsParts(t *testing.T) {
 		},
 		"the volume with its memory has no replica in sync": memory(func(v *argonv1.Volume) {
 			for _, r := range v.GetReplicas() {
-				r.State = outOfSync
+				r.State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
 			}
 		}),
 		"the volume with its memory is in sync only on servers that are down": memory(func(v *argonv1.Volume) {
@@ -265,7 +267,7 @@ func TestResumeWhereItCantBe(t *testing.T) {
 			}
 			// The same machine, suspended.
 			w.machine(func(m *argonv1.Machine) {
-				m.Run.Desired, m.Run.Resume = suspended, &argonv1.Resume{CheckpointId: "x"}
+				m.Run.Desired, m.Run.Resume = argonv1.DesiredState_DESIRED_STATE_SUSPENDED, &argonv1.Resume{CheckpointId: "x"}
 			})
 			before = w.kept()
 			wantError(t, w.resumeFrom("", c.server), c.code, c.says)
@@ -298,13 +300,13 @@ func TestCheckpointsAreRefused(t *testing.T) {
 		t.Error("something has changed")
 	}
 	for state, says := range map[argonv1.CheckpointState]string{
-		argonv1.CheckpointState_CHECKPOINT_STATE_TAKING: "it is taking", cpFailed: "it is failed", cpRemoving: "it is removing",
+		argonv1.CheckpointState_CHECKPOINT_STATE_TAKING: "it is taking", argonv1.CheckpointState_CHECKPOINT_STATE_FAILED: "it is failed", argonv1.CheckpointState_CHECKPOINT_STATE_REMOVING: "it is removing",
 	} {
 		w.checkpoint("then", func(c *argonv1.Checkpoint) { c.State = state })
 		wantError(t, w.resumeFrom("then", ""), connect.CodeFailedPrecondition, says)
 		wantError(t, w.clone("twin"), connect.CodeFailedPrecondition, says)
 	}
-	w.checkpoint("then", func(c *argonv1.Checkpoint) { c.State = cpReady })
+	w.checkpoint("then", func(c *argonv1.Checkpoint) { c.State = argonv1.CheckpointState_CHECKPOINT_STATE_READY })
 
 	w.machine(func(m *argonv1.Machine) {
 		m.Run.Desired, m.Assignment.ServerId = argonv1.DesiredState_DESIRED_STATE_RUNNING, "A"

@@ -1,7 +1,6 @@
 package rpc
 
 import (
-	"context"
 	"net/http"
 	"testing"
 	"time"
@@ -11,6 +10,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
 
 // asClient serves the API to a client with this certificate.
@@ -19,8 +20,8 @@ func (w *world) asClient(serial, name string) *world {
 	remote := &world{t: w.t, local: w.local}
 	h := New(w.local, w.parts.Log).Handler()
 	remote.serve(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-		c := Caller{Kind: Client, ID: name, Serial: serial, Expires: time.Now().Add(time.Hour)}
-		h.ServeHTTP(rw, r.WithContext(context.WithValue(r.Context(), callerKey{}, c)))
+		c := ops.Caller{Kind: ops.Client, ID: name, Serial: serial, Expires: time.Now().Add(time.Hour)}
+		h.ServeHTTP(rw, r.WithContext(ops.WithCaller(r.Context(), c)))
 	}))
 	return remote
 }
@@ -114,7 +115,7 @@ func TestCertificateWarnings(t *testing.T) {
 		w.must(err)
 	}
 	w.must(w.view.Sync(t.Context()))
-	if got := certificateWarnings(w.view.State(), now); len(got) != 1 {
+	if got := clusterops.CertificateWarnings(w.view.State(), now); len(got) != 1 {
 		t.Errorf("got %q", got)
 	}
 }

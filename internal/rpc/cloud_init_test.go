@@ -8,22 +8,23 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/image/seed"
 )
 
 func TestFirstBoot(t *testing.T) {
 	w := newWorld(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*mib))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	boot := &argonv1.CloudInit{Revision: 77, User: "alice", PasswordHash: "$6$a$b", UserData: []byte("#!/bin/sh\n"), NetworkConfig: []byte("version: 2\n")}
-	res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Spec: &argonv1.MachineSpec{CloudInit: boot, Firmware: argonv1.Firmware_FIRMWARE_UEFI, Networks: unnamed(2)}})
+	res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Spec: &argonv1.MachineSpec{CloudInit: boot, Firmware: argonv1.Firmware_FIRMWARE_UEFI, Networks: networkops.BlankInterfaces(2)}})
 	w.must(err)
 	record := func() *argonv1.Machine {
 		t.Helper()
-		st, err := w.parts.fresh(t.Context())
+		st, err := w.parts.CurrentState(t.Context())
 		w.must(err)
-		m, _ := byName(&st.Machines, "web")
+		m, _ := ops.ByName(&st.Machines, "web")
 		return m
 	}
 	m, err := w.parts.Store.Whole(t.Context(), record())
@@ -67,10 +68,10 @@ func TestFirstBoot(t *testing.T) {
 // A machine can have a disk from an image and volumes behind it.
 func TestSeveralDisks(t *testing.T) {
 	w := newWorld(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*mib))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	w.agents()
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: mib})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
 	w.must(err)
 	res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}})
 	w.must(err)
@@ -79,42 +80,10 @@ func TestSeveralDisks(t *testing.T) {
 	}
 }
 
-// What an image says of its machine is a default, and nothing more.
-func TestHints(t *testing.T) {
-	for name, c := range map[string]struct {
-		hints *argonv1.MachineHints
-		req   *argonv1.CreateMachineRequest
-		cpus  uint32
-		mib   uint64
-	}{
-		"none":          {nil, &argonv1.CreateMachineRequest{}, 0, 0},
-		"some":          {&argonv1.MachineHints{Cpus: 3, MemoryBytes: 1536 * mib}, &argonv1.CreateMachineRequest{}, 3, 1536},
-		"others wanted": {&argonv1.MachineHints{Cpus: 3, MemoryBytes: 1536 * mib}, &argonv1.CreateMachineRequest{Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: mib}}, 1, 1},
-		"odd":           {&argonv1.MachineHints{Cpus: 100000, MemoryBytes: 100*mib + 5}, &argonv1.CreateMachineRequest{}, maxCPUs, 100},
-		"impossible":    {&argonv1.MachineHints{MemoryBytes: 1 << 60}, &argonv1.CreateMachineRequest{}, 0, 0},
-	} {
-		t.Run(name, func(t *testing.T) {
-			applyHints(c.req, c.hints)
-			if c.req.GetSpec().GetCpus() != c.cpus || c.req.GetSpec().GetMemoryBytes() != c.mib*mib {
-				t.Errorf("got %d processors, %d bytes", c.req.GetSpec().GetCpus(), c.req.GetSpec().GetMemoryBytes())
-			}
-		})
-	}
-}
-
-// The state that a handler works with has everything.
-func TestOnlyViewsAreWithoutSecrets(t *testing.T) {
-	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{PasswordHash: "$6$a$b"}}}
-	_ = machineView(&catalog.State{}, m)
-	if m.GetSpec().GetCloudInit().GetPasswordHash() == "" {
-		t.Error("the record itself was changed")
-	}
-}
-
 // A machine may come with its hardware addresses; nobody gets another one's.
 func TestHardwareAddresses(t *testing.T) {
 	w := newWorld(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*mib))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	create := func(name string, macs ...string) ([]*argonv1.NetworkInterface, error) {
 		res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: name, Image: "debian", Spec: &argonv1.MachineSpec{Networks: nics(macs...)}})
@@ -138,17 +107,17 @@ func TestHardwareAddresses(t *testing.T) {
 		_, err := create("b", c.macs...)
 		wantError(t, err, c.code, c.says)
 	}
-	st, err := w.parts.fresh(t.Context())
+	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)
 	of := nics("00:50:56:aa:bb:cc", "00:50:56:00:00:01")
-	warnings := leaveTakenMACs(st, of)
+	warnings := networkops.ClearDuplicateMACs(st, of)
 	if of[0].GetMac() != "" || of[1].GetMac() != "00:50:56:00:00:01" || len(warnings) != 1 {
 		t.Errorf("of an import: %v, %q", of, warnings)
 	}
 }
 
 func nics(macs ...string) []*argonv1.NetworkInterface {
-	list := unnamed(len(macs))
+	list := networkops.BlankInterfaces(len(macs))
 	for i, mac := range macs {
 		list[i].Mac = mac
 	}

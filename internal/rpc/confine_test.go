@@ -20,16 +20,17 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 var (
-	serverB = Caller{Kind: Server, ID: "B", Serial: "1"}
+	serverB = ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}
 	// adminViaB is what server B claims when it forwards a call from its admin socket.
-	adminViaB = Caller{Kind: Admin, By: &serverB}
+	adminViaB = ops.Caller{Kind: ops.Admin, By: &serverB}
 )
 
 // as returns clients whose calls come from c.
-func (w *world) as(c Caller) *world {
+func (w *world) as(c ops.Caller) *world {
 	other := &world{t: w.t}
 	other.serve(asServer(New(w.local, w.parts.Log).Handler(), c))
 	return other
@@ -75,14 +76,14 @@ func TestConfinedServerProcedures(t *testing.T) {
 	for procedure := range all {
 		name := path.Base(procedure)
 		wantForwarded := slices.Contains(allowed, name)
-		if err := api.authorize(context.WithValue(t.Context(), callerKey{}, adminViaB), procedure); (err == nil) != wantForwarded {
+		if err := api.authorize(ops.WithCaller(t.Context(), adminViaB), procedure); (err == nil) != wantForwarded {
 			t.Errorf("%s forwarded by a confined server: error %v, want allowed = %v", name, err, wantForwarded)
 		}
 		if permissionOf(procedure).GetAudience() == argonv1.Audience_AUDIENCE_SERVERS && name != "FetchSecretKey" {
 			continue
 		}
 		want := wantForwarded || name == "BackupCluster"
-		if err := api.authorize(context.WithValue(t.Context(), callerKey{}, serverB), procedure); (err == nil) != want {
+		if err := api.authorize(ops.WithCaller(t.Context(), serverB), procedure); (err == nil) != want {
 			t.Errorf("%s called by a confined server: error %v, want allowed = %v", name, err, want)
 		}
 	}
@@ -90,7 +91,7 @@ func TestConfinedServerProcedures(t *testing.T) {
 
 func TestConfinedServerSeesOnlyItsObjects(t *testing.T) {
 	w := confinedWorld(t)
-	for _, caller := range []Caller{serverB, adminViaB} {
+	for _, caller := range []ops.Caller{serverB, adminViaB} {
 		b := w.as(caller)
 		for name, want := range map[string]connect.Code{"b": 0, "a": connect.CodePermissionDenied, "missing": connect.CodePermissionDenied} {
 			_, err := call(t, b.machines.GetMachine, &argonv1.GetMachineRequest{Name: name})
@@ -143,7 +144,7 @@ func TestConfinedServerGetsOnlyItsSecrets(t *testing.T) {
 // partOf returns the API of server C, which holds only its own part of the catalog.
 func (w *world) partOf() *world {
 	w.addServer("c")
-	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), Caller{Kind: Server, ID: "C", Serial: "1"}))
+	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "C", Serial: "1"}))
 	voter.EnableHTTP2 = true
 	voter.StartTLS()
 	at, err := url.Parse(voter.URL)
@@ -166,8 +167,10 @@ func (w *world) partOf() *world {
 	})
 	w.must(view.Sync(w.t.Context()))
 	parts := *w.parts
-	parts.ServerID, parts.View, parts.Peers = "C", view, onePeer{url: at, transport: voter.Client().Transport}
-	return &world{t: w.t, parts: &parts, local: &fakeLocal{parts: &parts}}
+	parts.ServerID, parts.View = "C", view
+	c := &world{t: w.t, parts: &parts, local: &fakeLocal{parts: &parts}}
+	c.setPeers(onePeer{url: at, transport: voter.Client().Transport})
+	return c
 }
 
 func TestConfinedServerFetchesOnlyItsImages(t *testing.T) {
@@ -190,7 +193,7 @@ func TestStreamsEndWithTheServersRights(t *testing.T) {
 	remove := func(w *world) { w.must(w.store.Servers.Delete(w.t.Context(), w.view.State().Servers.Get("B"))) }
 	for _, tt := range []struct {
 		name   string
-		caller Caller
+		caller ops.Caller
 		revoke func(*world)
 	}{
 		{"removed", serverB, remove},
@@ -222,7 +225,7 @@ func TestStreamsEndWithTheServersRights(t *testing.T) {
 
 func TestRemovedServerIsDisconnected(t *testing.T) {
 	w := newWorld(t)
-	s := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), Caller{Kind: Server, ID: "REMOVED", Serial: "1"}))
+	s := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "REMOVED", Serial: "1"}))
 	closed := make(chan struct{}, 1)
 	s.Config.ConnState = func(_ net.Conn, state http.ConnState) {
 		if state == http.StateClosed {
@@ -245,7 +248,7 @@ func TestRemovedServerIsDisconnected(t *testing.T) {
 func TestConfinedServerCannotForgeRecordsByForwarding(t *testing.T) {
 	w := confinedWorld(t)
 	before := w.view.State().Revision
-	forged := w.as(Caller{Kind: Client, ID: "eve", Serial: "invented", By: &serverB})
+	forged := w.as(ops.Caller{Kind: ops.Client, ID: "eve", Serial: "invented", By: &serverB})
 	_, err := call(t, forged.cluster.Admit, &argonv1.AdmitRequest{Server: &argonv1.Server{Meta: &argonv1.Meta{Name: "c"}, Roles: record.AllRoles()}})
 	w.must(err)
 	w.must(w.view.Sync(t.Context()))
@@ -254,18 +257,5 @@ func TestConfinedServerCannotForgeRecordsByForwarding(t *testing.T) {
 	}
 	if after := w.view.State().Revision; after != before {
 		t.Errorf("the call changed the catalog from revision %d to %d", before, after)
-	}
-}
-
-func TestConfinedStatusNamesNoVolume(t *testing.T) {
-	st := &catalog.State{}
-	for confinedTo, wantName := range map[string]bool{"": true, "B": false} {
-		limit := tolerance{st: st, zones: map[string]bool{}}
-		limit.addVolume(&argonv1.Volume{Meta: &argonv1.Meta{Name: "payroll"}, Epoch: 1})
-		res := &argonv1.StatusResponse{Survivability: limit.lowest}
-		scope{st, confinedTo}.redactStatus(res)
-		if got := res.GetSurvivability().GetDetail(); got == "" || strings.Contains(got, "payroll") != wantName {
-			t.Errorf("confined to %q: detail = %q, want the volume's name: %v", confinedTo, got, wantName)
-		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // A copy has disks of its own, made of a snapshot of the other's, which goes unless
@@ -16,7 +17,7 @@ import (
 func TestCopyMachine(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "root", SizeBytes: mib})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "root", SizeBytes: ops.MiB})
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root"}, Cpus: 2, Ports: onePort(8080, 80)}, Stopped: true})
 	w.must(err)
@@ -30,9 +31,9 @@ func TestCopyMachine(t *testing.T) {
 	_, err = duplicate("web", "root", false)
 	wantError(t, err, connect.CodeAlreadyExists, "as a disk of machine web")
 	snapshots := func() (removing, kept int) {
-		st, err := w.parts.fresh(t.Context())
+		st, err := w.parts.CurrentState(t.Context())
 		w.must(err)
-		v, _ := byName(&st.Volumes, "root")
+		v, _ := ops.ByName(&st.Volumes, "root")
 		for _, s := range v.GetSnapshots() {
 			if s.GetRemoving() {
 				removing++
@@ -53,9 +54,9 @@ func TestCopyMachine(t *testing.T) {
 		if m.GetSpec().GetCpus() != 2 || len(m.GetSpec().GetPorts()) > 0 || strings.Join(res.GetMachine().GetVolumeNames(), " ") != name || len(res.GetNotes()) == 0 {
 			t.Errorf("it is %v", res)
 		}
-		st, err := w.parts.fresh(t.Context())
+		st, err := w.parts.CurrentState(t.Context())
 		w.must(err)
-		v, _ := byName(&st.Volumes, name)
+		v, _ := ops.ByName(&st.Volumes, name)
 		if v.GetOwnerMachineId() != m.GetMeta().GetId() || v.GetBase().GetVolumeId() == "" || v.GetBase().GetFlattening() == linked {
 			t.Errorf("its disk is %v", v)
 		}
@@ -70,13 +71,13 @@ func TestCopyWithoutDetached(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
 	for _, name := range []string{"root", "data"} {
-		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: mib})
+		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: ops.MiB})
 		w.must(err)
 	}
 	_, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root", "data"}}, Stopped: true})
 	w.must(err)
-	w.must(w.parts.change(t.Context(), func(st *catalog.State, txn *catalog.Txn) error {
-		was, _ := byName(&st.Machines, "web")
+	w.must(w.parts.Update(t.Context(), func(st *catalog.State, txn *catalog.Txn) error {
+		was, _ := ops.ByName(&st.Machines, "web")
 		m := proto.CloneOf(was)
 		m.Run.Detaching = m.GetSpec().GetVolumeIds()[1:]
 		txn.Put(m)

@@ -6,6 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // A cluster is made with a network, if its server can have some. Machines are in it that are
@@ -37,7 +38,7 @@ func TestFirstNetwork(t *testing.T) {
 				return
 			}
 			w.must(err)
-			_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*mib))
+			_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 			w.must(err)
 			for name, networks := range map[string][]string{"web": nil, "alone": {"user"}} {
 				res, err := call(t, w.machines.CreateMachine, joins(name, networks...))

@@ -92,11 +92,11 @@ func TestDiagnoseAnother(t *testing.T) {
 	b := &world{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
 	b.local.keep(t, "of b")
-	w.parts.Peers = onePeer{servers: b.servers}
+	w.setPeers(onePeer{servers: b.servers})
 	if files, _, err := w.diagnose(&argonv1.DiagnoseRequest{Server: "b"}); err != nil || string(files["argon.log"]) != "of b\n" {
 		t.Errorf("%q, %v", files["argon.log"], err)
 	}
-	w.parts.Peers = noPeer{}
+	w.setPeers(noPeer{})
 	_, _, err := w.diagnose(&argonv1.DiagnoseRequest{Server: "b"})
 	wantError(t, err, connect.CodeUnavailable, "connection refused")
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/coder/websocket"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -210,7 +211,7 @@ func TestQuiesced(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			guests.calls, guests.freeze = nil, c.freeze
-			notQuiet, err := New(w.local, w.parts.Log).quiesced(t.Context(), w.parts, &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Assignment: &argonv1.Assignment{ServerId: c.server}}, func() error {
+			notQuiet, err := volumeops.NewFreezer().WithFrozen(t.Context(), w.parts, &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Assignment: &argonv1.Assignment{ServerId: c.server}}, func() error {
 				guests.called("do")
 				return c.do
 			})

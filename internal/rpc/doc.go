@@ -1,12 +1,8 @@
-// Package rpc is the API's handlers.
+// Package rpc is the transport of the API. It serves the Connect handlers and a few plain HTTP
+// endpoints, authenticates and authorizes callers, writes the audit log, and forwards calls to
+// other servers.
 //
-// What lives here: who may call what, the check of each request, the one
-// transaction that carries it out, the wait for its effect, and the words of
-// its errors. What must not: anything that starts a guest, touches a disk or
-// decides where something runs; a handler changes the catalog and the agents
-// and controllers act on that.
-//
-// Every answer is read at or after a revision that a majority of the voters
-// confirmed during the call, so what one call wrote the next one sees,
-// whichever server it asks.
+// A handler decodes the request, calls one operation in a subpackage of control/ops and encodes the
+// result. Validation, catalog transactions and all other business rules belong in those packages,
+// not here.
 package rpc

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // TestEncryptedNetworks: a network is encrypted if all servers' kernels do that, or if somebody
@@ -51,7 +52,7 @@ func TestEncryptedNetworks(t *testing.T) {
 			t.Errorf("a server has %v; %v is asked for: %v, %v", tt.b, tt.asked, got, err)
 		}
 	}
-	if _, err := create(yes); whyNot(err) != reasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
+	if _, err := create(yes); whyNot(err) != ops.ReasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
 		t.Errorf("a server that can't encrypt: %v", err)
 	}
 }

@@ -4,8 +4,10 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -13,23 +15,10 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/errcode"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
-
-// TestReasonsHaveCodes: each reason that the schema has stands in the table once.
-func TestReasonsHaveCodes(t *testing.T) {
-	for number, name := range argonv1.ErrorReason_name {
-		n := 0
-		for _, r := range reasons {
-			if r.reason == argonv1.ErrorReason(number) {
-				n++
-			}
-		}
-		if want := min(int(number), 1); n != want {
-			t.Errorf("%s has %d codes, want %d", name, n, want)
-		}
-	}
-}
 
 // TestErrorsHaveReasons: the API's errors are made where they get a reason, and
 // nowhere else.
@@ -38,6 +27,7 @@ func TestErrorsHaveReasons(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	files = append(files, operationFiles(t)...)
 	files = slices.DeleteFunc(files, func(f string) bool { return strings.HasSuffix(f, "_test.go") || f == "errors.go" })
 	if len(files) < 20 {
 		t.Fatalf("read only %v", files)
@@ -49,8 +39,8 @@ func TestErrorsHaveReasons(t *testing.T) {
 			t.Fatal(err)
 		}
 		ast.Inspect(file, func(n ast.Node) bool {
-			if s, ok := n.(*ast.SelectorExpr); ok && s.Sel.Name == "NewError" {
-				t.Errorf("%s: an error without a reason: use failure", set.Position(n.Pos()))
+			if s, ok := n.(*ast.SelectorExpr); ok && s.Sel.Name == "NewError" && types.ExprString(s.X) != "ops" {
+				t.Errorf("%s: an error without a reason: use ops.Errorf", set.Position(n.Pos()))
 			}
 			return true
 		})
@@ -78,14 +68,41 @@ func TestReasonsArrive(t *testing.T) {
 		reason     argonv1.ErrorReason
 		kind, name string
 	}{
-		{none, reasonNotFound, "machine", "mail"},
-		{runs, reasonRunning, "machine", "web"},
-		{makesNoSense, reasonInvalid, "", ""},
-		{images.Err(), reasonNotFound, "image", "none"},
+		{none, ops.ReasonNotFound, "machine", "mail"},
+		{runs, ops.ReasonRunning, "machine", "web"},
+		{makesNoSense, ops.ReasonInvalid, "", ""},
+		{images.Err(), ops.ReasonNotFound, "image", "none"},
 	} {
 		got := client.DetailOf(tt.err)
-		if got.GetReason() != tt.reason || got.GetKind() != tt.kind || got.GetName() != tt.name || connect.CodeOf(tt.err) != codeOf(tt.reason) {
+		if got.GetReason() != tt.reason || got.GetKind() != tt.kind || got.GetName() != tt.name || connect.CodeOf(tt.err) != errcode.FromReason(tt.reason) {
 			t.Errorf("%v: %v, want %v about %s %s", tt.err, got, tt.reason, tt.kind, tt.name)
+		}
+	}
+}
+
+// operationFiles lists the source files of the operation packages, without tests and test support.
+func operationFiles(t *testing.T) []string {
+	t.Helper()
+	base, _ := filepath.Glob("../control/ops/*.go") // the patterns are valid
+	nouns, _ := filepath.Glob("../control/ops/*/*.go")
+	if len(base) == 0 || len(nouns) == 0 {
+		t.Fatal("found no operation packages")
+	}
+	return slices.DeleteFunc(append(base, nouns...), func(f string) bool {
+		return strings.HasSuffix(f, "_test.go") || strings.Contains(f, "/opstest/")
+	})
+}
+
+func TestOperationsDoNotImportTransport(t *testing.T) {
+	for _, name := range operationFiles(t) {
+		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.ImportsOnly)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, spec := range file.Imports {
+			if path := spec.Path.Value; strings.Contains(path, "connect") || strings.HasPrefix(path, `"net/http`) {
+				t.Errorf("%s imports %s", name, path)
+			}
 		}
 	}
 }

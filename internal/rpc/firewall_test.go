@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 const (
@@ -33,7 +34,7 @@ type parties = []*argonv1.FirewallPeer
 // alone in none.
 func newFirewall(t *testing.T) *world {
 	w := newWorld(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*mib))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	_, err = w.store.Servers.Update(t.Context(), "A", func(s *argonv1.Server) error {
 		s.Bridges = []string{"br0"}
@@ -84,10 +85,10 @@ func TestFirewallRules(t *testing.T) {
 		res, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: name, Spec: spec, UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}})
 		return res.GetRule(), err
 	}
-	if _, err := set("app", &argonv1.FirewallRuleSpec{Priority: 10}, "priority"); whyNot(err) != reasonInUse {
+	if _, err := set("app", &argonv1.FirewallRuleSpec{Priority: 10}, "priority"); whyNot(err) != ops.ReasonInUse {
 		t.Errorf("a priority that is taken: %v", err)
 	}
-	if _, err := set("app", &argonv1.FirewallRuleSpec{NetworkId: "office"}, "network_id"); whyNot(err) != reasonInvalid {
+	if _, err := set("app", &argonv1.FirewallRuleSpec{NetworkId: "office"}, "network_id"); whyNot(err) != ops.ReasonInvalid {
 		t.Errorf("another network: %v", err)
 	}
 	app, err = set("app", &argonv1.FirewallRuleSpec{Priority: 5, From: parties{labelled("role=app")}}, "priority", "from")
@@ -101,7 +102,7 @@ func TestFirewallRules(t *testing.T) {
 	if w.must(err); len(shown.GetRule().GetInactiveReasons()) > 0 {
 		t.Errorf("a label that web has: %q", shown.GetRule().GetInactiveReasons())
 	}
-	if _, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: "app", Revision: 1}); whyNot(err) != reasonConflict {
+	if _, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: "app", Revision: 1}); whyNot(err) != ops.ReasonConflict {
 		t.Errorf("a change of what somebody has changed: %v", err)
 	}
 
@@ -112,14 +113,14 @@ func TestFirewallRules(t *testing.T) {
 	}
 	w.machineGoes("web")
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "shop"})
-	if whyNot(err) != reasonInUse || !strings.Contains(err.Error(), "firewall rules app, last") {
+	if whyNot(err) != ops.ReasonInUse || !strings.Contains(err.Error(), "firewall rules app, last") {
 		t.Errorf("a network that has rules goes: %v", err)
 	}
 	for _, name := range []string{"app", "last"} {
 		_, err := call(t, w.firewall.RemoveFirewallRule, &argonv1.RemoveFirewallRuleRequest{Name: name})
 		w.must(err)
 	}
-	if _, err = call(t, w.firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: "app"}); whyNot(err) != reasonNotFound {
+	if _, err = call(t, w.firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: "app"}); whyNot(err) != ops.ReasonNotFound {
 		t.Errorf("a rule that is gone: %v", err)
 	}
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "shop"})
@@ -141,21 +142,21 @@ func TestRulesThatAreNone(t *testing.T) {
 		spec *argonv1.FirewallRuleSpec
 		want argonv1.ErrorReason
 	}{
-		"no network":                {&argonv1.FirewallRuleSpec{Action: denies}, reasonInvalid},
-		"a network that is none":    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "none"}, reasonNotFound},
-		"neither allow nor deny":    {&argonv1.FirewallRuleSpec{NetworkId: "shop"}, reasonInvalid},
-		"a priority that is taken":  {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Priority: 7}, reasonInUse},
-		"a machine that is none":    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{called("none")}}, reasonNotFound},
-		"one in no network":         {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{called("alone")}}, reasonUnsuitable},
-		"one in another":            {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{called("desk")}}, reasonUnsuitable},
-		"a label without a value":   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{labelled("role")}}, reasonInvalid},
-		"a subnet for a machine":    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{within("10.7.0.2")}}, reasonInvalid},
-		"likewise on the way out":   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Egress: true, From: parties{within("10.7.0.2")}}, reasonInvalid},
-		"no subnet":                 {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{within("10.7.0.2/24")}}, reasonInvalid},
-		"nobody":                    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{{}}}, reasonInvalid},
-		"ports of ICMP":             {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Protocol: argonv1.FirewallProtocol_FIREWALL_PROTOCOL_ICMP, Ports: []*argonv1.PortRange{{First: 1}}}, reasonInvalid},
-		"ports upside down":         {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Ports: []*argonv1.PortRange{{First: 2, Last: 1}}}, reasonInvalid},
-		"others in a LAN by labels": {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: parties{called("desk")}, From: parties{labelled("role=app")}}, reasonInvalid},
+		"no network":                {&argonv1.FirewallRuleSpec{Action: denies}, ops.ReasonInvalid},
+		"a network that is none":    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "none"}, ops.ReasonNotFound},
+		"neither allow nor deny":    {&argonv1.FirewallRuleSpec{NetworkId: "shop"}, ops.ReasonInvalid},
+		"a priority that is taken":  {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Priority: 7}, ops.ReasonInUse},
+		"a machine that is none":    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{called("none")}}, ops.ReasonNotFound},
+		"one in no network":         {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{called("alone")}}, ops.ReasonUnsuitable},
+		"one in another":            {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{called("desk")}}, ops.ReasonUnsuitable},
+		"a label without a value":   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{labelled("role")}}, ops.ReasonInvalid},
+		"a subnet for a machine":    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{within("10.7.0.2")}}, ops.ReasonInvalid},
+		"likewise on the way out":   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Egress: true, From: parties{within("10.7.0.2")}}, ops.ReasonInvalid},
+		"no subnet":                 {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{within("10.7.0.2/24")}}, ops.ReasonInvalid},
+		"nobody":                    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{{}}}, ops.ReasonInvalid},
+		"ports of ICMP":             {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Protocol: argonv1.FirewallProtocol_FIREWALL_PROTOCOL_ICMP, Ports: []*argonv1.PortRange{{First: 1}}}, ops.ReasonInvalid},
+		"ports upside down":         {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Ports: []*argonv1.PortRange{{First: 2, Last: 1}}}, ops.ReasonInvalid},
+		"others in a LAN by labels": {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: parties{called("desk")}, From: parties{labelled("role=app")}}, ops.ReasonInvalid},
 	} {
 		if _, err := w.createRule("bad", tt.spec); whyNot(err) != tt.want {
 			t.Errorf("%s: %v, want %v", what, err, tt.want)
@@ -163,7 +164,7 @@ func TestRulesThatAreNone(t *testing.T) {
 	}
 	_, err = w.createRule("office", &argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: parties{called("desk")}, From: parties{within("192.0.2.0/24")}})
 	w.must(err)
-	if _, err := w.createRule("first", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies}); whyNot(err) != reasonExists {
+	if _, err := w.createRule("first", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies}); whyNot(err) != ops.ReasonExists {
 		t.Errorf("a name that is taken: %v", err)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // office has server A lead to a network outside, and makes machines in a network of Argon's.
@@ -27,7 +28,7 @@ func (w *world) office(machines ...string) {
 		_, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: spec})
 		w.must(err)
 	}
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*mib))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	for _, m := range machines {
 		name, network, _ := strings.Cut(m, "@")
@@ -58,28 +59,28 @@ func TestAddresses(t *testing.T) {
 		want argonv1.ErrorReason
 		says string
 	}{
-		"its name is taken":         {w.follow("site", "office", "192.0.2.60", "db"), reasonExists, "site"},
-		"the address is":            {w.follow("new", "office", "192.0.2.50", "db"), reasonInUse, "floating-ip site has 192.0.2.50"},
-		"it is a server's":          {w.follow("new", "office", "127.0.0.1", "db"), reasonInvalid, "no IP address"},
-		"it is a machine's":         {w.follow("new", "office", "10.1.0.9", "db"), reasonInUse, "network shop has"},
-		"it holds on a link only":   {w.follow("new", "office", "fe80::1", "db"), reasonInvalid, "no IP address"},
-		"two of a kind":             {w.follow("new", "office", "192.0.2.60,192.0.2.61", "db"), reasonInvalid, "one of IPv4 and one of IPv6"},
-		"one of both is taken":      {w.follow("new", "office", "192.0.2.50,2001:db8::50", "db"), reasonInUse, "floating-ip site has 192.0.2.50"},
-		"it is none":                {w.follow("new", "office", "site", "db"), reasonInvalid, "no IP address"},
-		"the port leads elsewhere":  {w.follow("new", "office", "192.0.2.60", "web", 80, 443), reasonInUse, "floating-ip site"},
-		"all ports, and some do":    {w.follow("new", "office", "192.0.2.60", "web"), reasonInUse, "already: name others"},
-		"a port twice":              {w.follow("new", "office", "192.0.2.60", "db", 80, 80), reasonInvalid, "port 80"},
-		"a port that is none":       {w.follow("new", "office", "192.0.2.60", "db", 70000), reasonInvalid, "port 70000"},
-		"no such machine":           {w.follow("new", "office", "192.0.2.60", "none"), reasonNotFound, "machine"},
-		"no such network":           {w.follow("new", "none", "192.0.2.60", "db"), reasonNotFound, "network"},
-		"a network of Argon's":      {w.follow("new", "shop", "192.0.2.60", "db"), reasonInvalid, "--bridge"},
-		"an isolated machine":       {w.follow("new", "office", "192.0.2.60", "wine"), reasonUnsuitable, "isolated"},
-		"one in the LAN itself":     {w.follow("new", "office", "192.0.2.60", "desk"), reasonUnsuitable, "no address of its own"},
-		"one behind its server":     {w.follow("new", "office", "192.0.2.60", "old"), reasonUnsuitable, "no address of its own"},
-		"its network goes":          {w.remove("office"), reasonInUse, "machine desk is in it"},
-		"its machine goes":          {w.removeMachine("web"), reasonInUse, "mail, site"},
-		"its machine leaves":        {w.enter("web", "cellar"), reasonInUse, "leads to it"},
-		"a network with its subnet": {w.overlap("192.0.2.0/24"), reasonInUse, "floating-ip"},
+		"its name is taken":         {w.follow("site", "office", "192.0.2.60", "db"), ops.ReasonExists, "site"},
+		"the address is":            {w.follow("new", "office", "192.0.2.50", "db"), ops.ReasonInUse, "floating-ip site has 192.0.2.50"},
+		"it is a server's":          {w.follow("new", "office", "127.0.0.1", "db"), ops.ReasonInvalid, "no IP address"},
+		"it is a machine's":         {w.follow("new", "office", "10.1.0.9", "db"), ops.ReasonInUse, "network shop has"},
+		"it holds on a link only":   {w.follow("new", "office", "fe80::1", "db"), ops.ReasonInvalid, "no IP address"},
+		"two of a kind":             {w.follow("new", "office", "192.0.2.60,192.0.2.61", "db"), ops.ReasonInvalid, "one of IPv4 and one of IPv6"},
+		"one of both is taken":      {w.follow("new", "office", "192.0.2.50,2001:db8::50", "db"), ops.ReasonInUse, "floating-ip site has 192.0.2.50"},
+		"it is none":                {w.follow("new", "office", "site", "db"), ops.ReasonInvalid, "no IP address"},
+		"the port leads elsewhere":  {w.follow("new", "office", "192.0.2.60", "web", 80, 443), ops.ReasonInUse, "floating-ip site"},
+		"all ports, and some do":    {w.follow("new", "office", "192.0.2.60", "web"), ops.ReasonInUse, "already: name others"},
+		"a port twice":              {w.follow("new", "office", "192.0.2.60", "db", 80, 80), ops.ReasonInvalid, "port 80"},
+		"a port that is none":       {w.follow("new", "office", "192.0.2.60", "db", 70000), ops.ReasonInvalid, "port 70000"},
+		"no such machine":           {w.follow("new", "office", "192.0.2.60", "none"), ops.ReasonNotFound, "machine"},
+		"no such network":           {w.follow("new", "none", "192.0.2.60", "db"), ops.ReasonNotFound, "network"},
+		"a network of Argon's":      {w.follow("new", "shop", "192.0.2.60", "db"), ops.ReasonInvalid, "--bridge"},
+		"an isolated machine":       {w.follow("new", "office", "192.0.2.60", "wine"), ops.ReasonUnsuitable, "isolated"},
+		"one in the LAN itself":     {w.follow("new", "office", "192.0.2.60", "desk"), ops.ReasonUnsuitable, "no address of its own"},
+		"one behind its server":     {w.follow("new", "office", "192.0.2.60", "old"), ops.ReasonUnsuitable, "no address of its own"},
+		"its network goes":          {w.remove("office"), ops.ReasonInUse, "machine desk is in it"},
+		"its machine goes":          {w.removeMachine("web"), ops.ReasonInUse, "mail, site"},
+		"its machine leaves":        {w.enter("web", "cellar"), ops.ReasonInUse, "leads to it"},
+		"a network with its subnet": {w.overlap("192.0.2.0/24"), ops.ReasonInUse, "floating-ip"},
 	} {
 		if whyNot(tc.err) != tc.want || !strings.Contains(tc.err.Error(), tc.says) {
 			t.Errorf("%s: %v, want %v: %s", what, tc.err, tc.want, tc.says)
@@ -141,7 +142,7 @@ func (w *world) overlap(subnet string) error {
 // goesOn has a machine that is there run on a server.
 func (w *world) goesOn(name, serverID string) {
 	w.t.Helper()
-	m, ok := byName(&w.view.State().Machines, name)
+	m, ok := ops.ByName(&w.view.State().Machines, name)
 	if !ok {
 		w.t.Fatalf("there is no machine %s", name)
 	}

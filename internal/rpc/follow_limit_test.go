@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
 
 func TestConfinedServerHasFewCatalogStreams(t *testing.T) {
@@ -17,12 +18,12 @@ func TestConfinedServerHasFewCatalogStreams(t *testing.T) {
 	defer voter.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	for i := range maxFollowStreams + 1 {
+	for i := range clusterops.MaxFollowStreams + 1 {
 		stream := argonv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx)
 		defer func() { _, _ = stream.CloseRequest(), stream.CloseResponse() }()
 		_ = stream.Send(&argonv1.FollowCatalogRequest{}) // Receive returns the reason.
-		if _, err := stream.Receive(); (err == nil) != (i < maxFollowStreams) {
-			t.Errorf("stream %d: got %v; the limit is %d", i+1, err, maxFollowStreams)
+		if _, err := stream.Receive(); (err == nil) != (i < clusterops.MaxFollowStreams) {
+			t.Errorf("stream %d: got %v; the limit is %d", i+1, err, clusterops.MaxFollowStreams)
 		}
 	}
 }

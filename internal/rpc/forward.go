@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // This file: a server that holds only its own part of the catalog has calls that need
@@ -43,8 +43,8 @@ func answeredHere(r *http.Request) bool {
 		argonv1connect.CatalogServiceFollowCatalogProcedure, argonv1connect.SecretServiceFetchSecretKeyProcedure:
 		return true
 	}
-	c := callerOf(r.Context())
-	byServer := c.Kind == Server || c.By != nil
+	c := ops.CallerFrom(r.Context())
+	byServer := c.Kind == ops.Server || c.By != nil
 	return !strings.HasPrefix(r.URL.Path, apiPrefix) || byServer && r.Header.Get(forwarded) != ""
 }
 
@@ -61,17 +61,17 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 			h.ServeHTTP(w, r)
 			return
 		}
-		c := callerOf(r.Context())
+		c := ops.CallerFrom(r.Context())
 		err := a.authorize(r.Context(), r.URL.Path)
 		if err == nil && c.By != nil { // not from one to the next for ever
-			err = failure(reasonUnavailable, "%w", catalog.ErrPart)
+			err = ops.Errorf(ops.ReasonUnavailable, "%w", catalog.ErrPart)
 		}
 		if err != nil {
 			a.refuseCall(w, r, err)
 			return
 		}
 		failed := func(w http.ResponseWriter, r *http.Request, err error) {
-			a.refuseCall(w, r, failure(reasonUnavailable, "no voter answers: try again, or see `argon status`: %w", err))
+			a.refuseCall(w, r, ops.Errorf(ops.ReasonUnavailable, "no voter answers: try again, or see `argon status`: %w", err))
 		}
 		if r.URL.Path == argonv1connect.ClusterServiceStatusProcedure {
 			// What this server knows is better than nothing.
@@ -87,7 +87,7 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 				h.ServeHTTP(w, r)
 			}
 		}
-		p.forward(w, r, c, failed)
+		a.forward(w, r, p, c, failed)
 	})
 }
 
@@ -100,7 +100,7 @@ func (a *API) refuseCall(w http.ResponseWriter, r *http.Request, err error) {
 }
 
 // forward hands a call on to a voter, in whose name is the caller's.
-func (p *Parts) forward(w http.ResponseWriter, r *http.Request, c Caller, failed func(http.ResponseWriter, *http.Request, error)) {
+func (a *API) forward(w http.ResponseWriter, r *http.Request, p *ops.Parts, c ops.Caller, failed func(http.ResponseWriter, *http.Request, error)) {
 	who, err := json.Marshal(c)
 	if err != nil {
 		failed(w, r, err)
@@ -111,7 +111,7 @@ func (p *Parts) forward(w http.ResponseWriter, r *http.Request, c Caller, failed
 			r.Out.URL.Scheme, r.Out.Host = "https", ""
 			r.Out.Header.Set(vouched, string(who))
 		},
-		Transport:     anyVoter{p},
+		Transport:     anyVoter{p.View, a.local.Peers()},
 		FlushInterval: -1,
 		ErrorHandler:  failed,
 		ErrorLog:      log.New(io.Discard, "", 0), // the caller is told
@@ -120,16 +120,19 @@ func (p *Parts) forward(w http.ResponseWriter, r *http.Request, c Caller, failed
 }
 
 // anyVoter carries a request to a voter, or to the next one if it can't be reached.
-type anyVoter struct{ p *Parts }
+type anyVoter struct {
+	view  *catalog.View
+	peers Peers
+}
 
 // RoundTrip implements http.RoundTripper. A request that has GetBody can be made again,
 // whatever became of it.
 func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 	err := errors.New("none is known")
-	for _, s := range peer.VotersFor(v.p.View.State(), v.p.View.ToldBy()) {
+	for _, s := range peer.VotersFor(v.view.State(), v.view.ToldBy()) {
 		var base *url.URL
 		var there http.RoundTripper
-		if base, there, err = v.p.Peers.API(s.GetMeta().GetId()); err != nil {
+		if base, there, err = v.peers.API(s.GetMeta().GetId()); err != nil {
 			continue
 		}
 		out := req.Clone(req.Context())
@@ -154,24 +157,16 @@ func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 	return nil, err
 }
 
-// askedAt is the server that a caller has asked.
-func (p *Parts) askedAt(ctx context.Context) string {
-	if by := callerOf(ctx).By; by != nil {
-		return by.ID
-	}
-	return p.ServerID
-}
-
 // vouchedFor is who made a call that a server hands on; c itself if nobody else did.
-func vouchedFor(c Caller, header string) (Caller, error) {
-	if c.Kind != Server || header == "" {
+func vouchedFor(c ops.Caller, header string) (ops.Caller, error) {
+	if c.Kind != ops.Server || header == "" {
 		return c, nil
 	}
-	var who Caller
+	var who ops.Caller
 	if err := json.Unmarshal([]byte(header), &who); err != nil {
 		return c, fmt.Errorf("the server does not say who calls: %w", err)
 	}
-	if who.Kind == Server {
+	if who.Kind == ops.Server {
 		return c, errors.New("a server calls in another one's name")
 	}
 	who.By = &c

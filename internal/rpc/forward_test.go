@@ -16,17 +16,18 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // asServer has every call come from a server of the cluster.
-func asServer(h http.Handler, c Caller) http.Handler {
+func asServer(h http.Handler, c ops.Caller) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		who, err := vouchedFor(c, r.Header.Get(vouched))
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
-		h.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, who)))
+		h.ServeHTTP(w, r.WithContext(ops.WithCaller(r.Context(), who)))
 	})
 }
 
@@ -41,7 +42,7 @@ func TestCallsThroughAVoter(t *testing.T) {
 	w.must(w.store.Servers.Put(t.Context(), a))
 	b, err := w.store.Servers.ByName(t.Context(), "b")
 	w.must(err)
-	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), Caller{Kind: Server, ID: "B", Serial: b.GetCertificateSerial()}))
+	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "B", Serial: b.GetCertificateSerial()}))
 	voter.EnableHTTP2 = true
 	voter.StartTLS()
 	end := sync.OnceFunc(func() { // Close alone waits for streams that nobody ends
@@ -66,8 +67,9 @@ func TestCallsThroughAVoter(t *testing.T) {
 	t.Cleanup(func() { cancel(); running.Wait() })
 	w.must(view.Sync(t.Context()))
 	there := *w.parts
-	there.ServerID, there.View, there.Peers = "B", view, onePeer{url: at, transport: voter.Client().Transport}
-	part := &world{t: t, local: &fakeLocal{parts: &there}}
+	there.ServerID, there.View = "B", view
+	part := &world{t: t, parts: &there, local: &fakeLocal{parts: &there}}
+	part.setPeers(onePeer{url: at, transport: voter.Client().Transport})
 	handler := New(part.local, w.parts.Log).Handler()
 	part.serve(ForSocket(handler))
 
@@ -99,18 +101,18 @@ func TestCallsThroughAVoter(t *testing.T) {
 
 // TestOnlyServersVouch: what others say of who calls counts for nothing.
 func TestOnlyServersVouch(t *testing.T) {
-	admin, err := json.Marshal(Caller{Kind: Admin})
+	admin, err := json.Marshal(ops.Caller{Kind: ops.Admin})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, tc := range []struct{ from, want CallerKind }{{Server, Admin}, {Client, Client}, {Monitor, Monitor}, {Nobody, Nobody}} {
-		got, err := vouchedFor(Caller{Kind: tc.from, ID: "x"}, string(admin))
-		if err != nil || got.Kind != tc.want || (got.By != nil) != (tc.from == Server) {
+	for _, tc := range []struct{ from, want ops.CallerKind }{{ops.Server, ops.Admin}, {ops.Client, ops.Client}, {ops.Monitor, ops.Monitor}, {ops.Nobody, ops.Nobody}} {
+		got, err := vouchedFor(ops.Caller{Kind: tc.from, ID: "x"}, string(admin))
+		if err != nil || got.Kind != tc.want || (got.By != nil) != (tc.from == ops.Server) {
 			t.Errorf("a caller of kind %d that names an administrator is %+v, %v", tc.from, got, err)
 		}
 	}
 	for _, said := range []string{"{", `{"Kind":4,"ID":"another"}`} {
-		if got, err := vouchedFor(Caller{Kind: Server}, said); err == nil {
+		if got, err := vouchedFor(ops.Caller{Kind: ops.Server}, said); err == nil {
 			t.Errorf("a server that says %s is %+v", said, got)
 		}
 	}

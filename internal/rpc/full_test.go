@@ -7,22 +7,23 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // TestFullCatalog: what makes it larger is refused, and says what to do; what
 // makes room is done.
 func TestFullCatalog(t *testing.T) {
 	w := newWorld(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*mib))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	w.agents()
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: mib})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Stopped: true})
 	w.must(err)
 	w.must(w.parts.Store.SetFull(t.Context(), true))
 	const says = "the catalog is full: remove"
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "more", SizeBytes: mib})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "more", SizeBytes: ops.MiB})
 	wantError(t, err, connect.CodeResourceExhausted, says)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "more", Image: "debian"})
 	wantError(t, err, connect.CodeResourceExhausted, says)
@@ -41,6 +42,6 @@ func TestFullCatalog(t *testing.T) {
 	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "data"})
 	w.must(err)
 	w.must(w.parts.Store.SetFull(t.Context(), false))
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "more", SizeBytes: mib})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "more", SizeBytes: ops.MiB})
 	w.must(err)
 }

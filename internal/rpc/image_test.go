@@ -11,6 +11,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/imageops"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -23,7 +25,7 @@ func TestImageThatMayBeRecorded(t *testing.T) {
 	slow := *w.parts
 	slow.Store = store
 	staged := func(id string) *image.Staged {
-		staged, err := w.parts.Images.Import(t.Context(), id, image.Request{Data: bytes.NewReader(disk(mib))}, func(image.Progress) {})
+		staged, err := w.parts.Images.Import(t.Context(), id, image.Request{Data: bytes.NewReader(disk(ops.MiB))}, func(image.Progress) {})
 		w.must(err)
 		return staged
 	}
@@ -35,20 +37,20 @@ func TestImageThatMayBeRecorded(t *testing.T) {
 		return err == nil
 	}
 	first, late, twice := catalog.NewID(), catalog.NewID(), catalog.NewID()
-	w.must(slow.recordImage(t.Context(), first, &argonv1.ImportImageRequest_Header{Name: "first"}, staged(first)))
+	w.must(imageops.RecordImage(t.Context(), &slow, first, &argonv1.ImportImageRequest_Header{Name: "first"}, staged(first)))
 	w.etcd.Freeze("slow")
-	err = slow.recordImage(t.Context(), late, &argonv1.ImportImageRequest_Header{Name: "late"}, staged(late))
+	err = imageops.RecordImage(t.Context(), &slow, late, &argonv1.ImportImageRequest_Header{Name: "late"}, staged(late))
 	wantError(t, err, connect.CodeUnavailable, "")
 	if !isHere(late) {
 		t.Error("data that may be recorded is gone")
 	}
 	w.etcd.Thaw("slow")
 
-	err = w.parts.recordImage(t.Context(), twice, &argonv1.ImportImageRequest_Header{Name: "first"}, staged(twice))
+	err = imageops.RecordImage(t.Context(), w.parts, twice, &argonv1.ImportImageRequest_Header{Name: "first"}, staged(twice))
 	wantError(t, err, connect.CodeAlreadyExists, "first")
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := w.parts.recordImage(gone, twice, &argonv1.ImportImageRequest_Header{Name: "gone"}, staged(twice)); !errors.Is(err, context.Canceled) {
+	if err := imageops.RecordImage(gone, w.parts, twice, &argonv1.ImportImageRequest_Header{Name: "gone"}, staged(twice)); !errors.Is(err, context.Canceled) {
 		t.Errorf("the caller is gone: %v", err)
 	}
 	if isHere(twice) {
@@ -59,15 +61,15 @@ func TestImageThatMayBeRecorded(t *testing.T) {
 // An image may have hundreds of clones, which one transaction detaches.
 func TestImageOfMany(t *testing.T) {
 	w := newWorld(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(mib))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(ops.MiB))
 	w.must(err)
-	st, err := w.parts.fresh(t.Context())
+	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)
-	debian, _ := byName(&st.Images, "debian")
+	debian, _ := ops.ByName(&st.Images, "debian")
 	const many = 300
 	txn := w.store.Txn()
 	for i := range many {
-		txn.Create(&argonv1.Volume{Meta: &argonv1.Meta{Name: fmt.Sprint("v", i)}, SizeBytes: mib, Base: &argonv1.Base{ImageId: debian.GetMeta().GetId()}})
+		txn.Create(&argonv1.Volume{Meta: &argonv1.Meta{Name: fmt.Sprint("v", i)}, SizeBytes: ops.MiB, Base: &argonv1.Base{ImageId: debian.GetMeta().GetId()}})
 	}
 	w.must(txn.Commit(t.Context()))
 	res, err := call(t, w.images.RemoveImage, &argonv1.RemoveImageRequest{Name: "debian", Flatten: true})

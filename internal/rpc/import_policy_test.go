@@ -7,14 +7,8 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
-
-func TestImportAllowListIsValidated(t *testing.T) {
-	wantError(t, checkSettings(&argonv1.Settings{ImportAllow: []string{"10.0.0.0/8", "registry.lan:5000"}}), 0, "")
-	if err := checkSettings(&argonv1.Settings{ImportAllow: []string{"https://registry.lan"}}); err == nil {
-		t.Error("a URL was accepted as an entry")
-	}
-}
 
 func TestImageSourceHidesCredentials(t *testing.T) {
 	const source, want = "https://user:secret@example.org/a.img", "https://xxxxx@example.org/a.img"
@@ -23,7 +17,7 @@ func TestImageSourceHidesCredentials(t *testing.T) {
 		stream := w.images.ImportImage(t.Context())
 		defer stream.CloseResponse()
 		_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}})
-		_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Data{Data: disk(mib)}})
+		_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Data{Data: disk(ops.MiB)}})
 		_ = stream.CloseRequest()
 		for image == nil && err == nil {
 			var res *argonv1.ImportImageResponse
@@ -51,13 +45,5 @@ func TestImageSourceHidesCredentials(t *testing.T) {
 	w.must(err)
 	if got := list.String() + one.String(); strings.Count(got, want) != 2 {
 		t.Errorf("got %s", got)
-	}
-}
-
-func TestBootURLWithCredentials(t *testing.T) {
-	for _, address := range []string{"http://user:secret@example.org/boot", "ftp://user:secret@example.org/boot"} {
-		if err := checkHardware(&argonv1.MachineSpec{BootUrl: address}); err == nil || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%s: %v", address, err)
-		}
 	}
 }

@@ -15,6 +15,8 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 	"github.com/argon-cluster/argon/internal/host/install"
 )
 
@@ -22,17 +24,8 @@ import (
 // command that does it names this server's key, so nobody else can answer; the
 // token in its address is its right to be answered. See decision 0028.
 
-// installPath, then a token, is a script; that and "/argon" is the program.
-const installPath = "/install/"
-
 // installWithin bounds how long a program may take to send.
 const installWithin = 10 * time.Minute
-
-// installCommand has a new server install Argon and join. curl does not check who
-// signed the certificate (-k), but does check whose key it holds.
-func installCommand(address, pin, token string) string {
-	return fmt.Sprintf("curl -fsSk --pinnedpubkey sha256//%s https://%s%s%s | sh", pin, address, installPath, token)
-}
 
 //go:embed install.sh
 var installText string
@@ -49,11 +42,11 @@ func (a *API) installScript(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "echo 'argon: %s' >&2\nexit 1\n", strings.ReplaceAll(oneLine(err), "'", `'\''`))
 		return
 	}
-	address := apiAddress(p.View.State().Servers.Get(p.ServerID))
+	address := clusterops.APIAddress(p.View.State().Servers.Get(p.ServerID))
 	token := r.PathValue("token")
 	err = installTemplate.Execute(w, map[string]string{
 		"Cluster": p.View.State().Cluster.GetName(), "Address": address, "Token": token, "Machine": install.Machines[runtime.GOARCH],
-		"Fetch": fmt.Sprintf("curl -fsSk --pinnedpubkey 'sha256//%s' 'https://%s%s%s/argon'", p.Members.KeyPin(), address, installPath, token),
+		"Fetch": fmt.Sprintf("curl -fsSk --pinnedpubkey 'sha256//%s' 'https://%s%s%s/argon'", p.Members.KeyPin(), address, clusterops.InstallPath, token),
 	})
 	if err != nil {
 		a.log.Debug("an installation script was not sent", "err", err)
@@ -63,7 +56,7 @@ func (a *API) installScript(w http.ResponseWriter, r *http.Request) {
 // installApp sends the program that this server runs.
 func (a *API) installApp(w http.ResponseWriter, r *http.Request) {
 	if _, err := a.mayInstall(r); err != nil {
-		http.Error(w, oneLine(err), webStatus(connect.CodeOf(err)))
+		a.refuseWeb(w, r, err)
 		return
 	}
 	// The file that runs, also where an upgrade has put another in its place.
@@ -80,21 +73,21 @@ func (a *API) installApp(w http.ResponseWriter, r *http.Request) {
 }
 
 // mayInstall reports whether a request has a token that lets a server join.
-func (a *API) mayInstall(r *http.Request) (*Parts, error) {
+func (a *API) mayInstall(r *http.Request) (*ops.Parts, error) {
 	p, err := a.parts()
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), catalogTimeout)
+	ctx, cancel := context.WithTimeout(r.Context(), ops.CatalogTimeout)
 	defer cancel()
 	err = p.Members.CheckToken(ctx, r.PathValue("token"))
 	switch {
 	case err == nil:
 		return p, nil
 	case catalog.Unavailable(err) || errors.Is(err, context.DeadlineExceeded):
-		return nil, noQuorum(r.Context(), err)
+		return nil, ops.QuorumError(r.Context(), err)
 	}
-	return nil, failure(reasonNotAllowed, "%w", err)
+	return nil, ops.Errorf(ops.ReasonNotAllowed, "%w", err)
 }
 
 func oneLine(err error) string {

@@ -2,43 +2,11 @@ package rpc
 
 import (
 	"fmt"
-	"maps"
-	"strings"
 	"testing"
-
-	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
-
-func TestSetLabels(t *testing.T) {
-	many := map[string]string{}
-	for i := range maxLabels {
-		many[fmt.Sprint(i)] = ""
-	}
-	for name, c := range map[string]struct {
-		set, want map[string]string
-		remove    []string
-		says      string
-	}{
-		"nothing":    {nil, map[string]string{"a": "1", "b": "2"}, nil, ""},
-		"another":    {map[string]string{"a": "3", "c": ""}, map[string]string{"a": "3", "b": "2", "c": ""}, nil, ""},
-		"one less":   {nil, map[string]string{"b": "2"}, []string{"a", "none"}, ""},
-		"no key":     {map[string]string{"": "x"}, nil, nil, "write it KEY=VALUE"},
-		"a long one": {map[string]string{"a": strings.Repeat("x", 1024)}, nil, nil, "at most 1024 bytes"},
-		"many":       {many, nil, nil, "34 labels: at most 32"},
-	} {
-		meta := &argonv1.Meta{Name: "web", Labels: map[string]string{"a": "1", "b": "2"}}
-		err := setLabels("app", meta, c.set, c.remove)
-		if c.says != "" {
-			wantError(t, err, connect.CodeInvalidArgument, "app web: ")
-			wantError(t, err, connect.CodeInvalidArgument, c.says)
-		} else if err != nil || !maps.Equal(meta.GetLabels(), c.want) {
-			t.Errorf("%s: %v, %v, want %v", name, meta.GetLabels(), err, c.want)
-		}
-	}
-}
 
 // Servers get labels where they are, or while they are away.
 func TestServerLabels(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // A LAN is where a server has a bridge to it, and only there.
@@ -35,22 +36,22 @@ func TestLANs(t *testing.T) {
 		want   argonv1.ErrorReason
 		says   string
 	}{
-		{"br0", reasonInUse, "network office"},
-		{"br7", reasonUnsuitable, "there are br0, br1"},
-		{"", reasonInvalid, "which bridge"},
+		{"br0", ops.ReasonInUse, "network office"},
+		{"br7", ops.ReasonUnsuitable, "there are br0, br1"},
+		{"", ops.ReasonInvalid, "which bridge"},
 	} {
 		if _, err := create("other", tc.bridge); whyNot(err) != tc.want || !strings.Contains(err.Error(), tc.says) {
 			t.Errorf("bridge %q: %v, want %v", tc.bridge, err, tc.want)
 		}
 	}
-	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*mib))
+	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
-	if _, err := call(t, w.machines.CreateMachine, joins("m", "office=192.0.2.7")); whyNot(err) != reasonInvalid {
+	if _, err := call(t, w.machines.CreateMachine, joins("m", "office=192.0.2.7")); whyNot(err) != ops.ReasonInvalid {
 		t.Errorf("an address that Argon does not give: %v", err)
 	}
 	published := joins("m", "office")
 	published.Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}}
-	if _, err := call(t, w.machines.CreateMachine, published); whyNot(err) != reasonInvalid {
+	if _, err := call(t, w.machines.CreateMachine, published); whyNot(err) != ops.ReasonInvalid {
 		t.Errorf("a port that leads nowhere: %v", err)
 	}
 	for _, name := range []string{"m", "n"} { // neither has an address to be told apart by
@@ -59,7 +60,7 @@ func TestLANs(t *testing.T) {
 	}
 	w.managedLAN()
 	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "m", Publish: published.GetSpec().GetPorts()})
-	if whyNot(err) != reasonInvalid {
+	if whyNot(err) != ops.ReasonInvalid {
 		t.Errorf("a port that is to lead nowhere: %v", err)
 	}
 }
@@ -90,24 +91,24 @@ func (w *world) managedLAN() {
 		want                  argonv1.ErrorReason
 		says                  string
 	}{
-		{"", span, "", reasonInvalid, "of a subnet"},
-		{subnet, "", "", reasonInvalid, "--range"},
-		{"fd00::/64", "fd00::10-fd00::20", "", reasonInvalid, "IPv4"},
-		{subnet, "192.0.2.100", "", reasonInvalid, "write it like"},
-		{subnet, "192.0.2.100-192.0.3.1", "", reasonInvalid, "192.0.3.1 is not in"},
-		{subnet, "192.0.2.100-192.0.2.255", "", reasonInvalid, "192.0.2.255 is not for one"},
-		{subnet, "192.0.2.10-192.0.2.20", "", reasonInUse, "which is in the range"},
-		{subnet, span, "192.0.3.1", reasonInvalid, "192.0.3.1 is not in"},
-		{subnet, span, "192.0.2.100", reasonInvalid, "the gateway has"},
-		{subnet, span, "router", reasonInvalid, "no IP address"},
-		{"10.7.3.0/24", "10.7.3.4-10.7.3.9", "", reasonInUse, "network shop has"},
+		{"", span, "", ops.ReasonInvalid, "of a subnet"},
+		{subnet, "", "", ops.ReasonInvalid, "--range"},
+		{"fd00::/64", "fd00::10-fd00::20", "", ops.ReasonInvalid, "IPv4"},
+		{subnet, "192.0.2.100", "", ops.ReasonInvalid, "write it like"},
+		{subnet, "192.0.2.100-192.0.3.1", "", ops.ReasonInvalid, "192.0.3.1 is not in"},
+		{subnet, "192.0.2.100-192.0.2.255", "", ops.ReasonInvalid, "192.0.2.255 is not for one"},
+		{subnet, "192.0.2.10-192.0.2.20", "", ops.ReasonInUse, "which is in the range"},
+		{subnet, span, "192.0.3.1", ops.ReasonInvalid, "192.0.3.1 is not in"},
+		{subnet, span, "192.0.2.100", ops.ReasonInvalid, "the gateway has"},
+		{subnet, span, "router", ops.ReasonInvalid, "no IP address"},
+		{"10.7.3.0/24", "10.7.3.4-10.7.3.9", "", ops.ReasonInUse, "network shop has"},
 		{subnet, span, "192.0.2.1", 0, ""},
 	} {
 		if err := create(tc.subnet, tc.span, tc.gateway); whyNot(err) != tc.want || err != nil && !strings.Contains(err.Error(), tc.says) {
 			w.t.Errorf("%s, %s, %s: %v, want %v", tc.subnet, tc.span, tc.gateway, err, tc.want)
 		}
 	}
-	if _, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "more", Spec: overlay("192.0.0.0/16")}); whyNot(err) != reasonInUse {
+	if _, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "more", Spec: overlay("192.0.0.0/16")}); whyNot(err) != ops.ReasonInUse {
 		w.t.Errorf("an overlay with the LAN's addresses: %v", err)
 	}
 	for i, tc := range []struct {
@@ -116,13 +117,13 @@ func (w *world) managedLAN() {
 	}{
 		{"", 0},
 		{"=192.0.2.20", 0},
-		{"=192.0.2.20", reasonInUse},
-		{"=192.0.2.12", reasonInvalid},
-		{"=192.0.2.1", reasonInvalid},
-		{"=192.0.3.4", reasonInvalid},
-		{"=192.0.2.255", reasonInvalid},
+		{"=192.0.2.20", ops.ReasonInUse},
+		{"=192.0.2.12", ops.ReasonInvalid},
+		{"=192.0.2.1", ops.ReasonInvalid},
+		{"=192.0.3.4", ops.ReasonInvalid},
+		{"=192.0.2.255", ops.ReasonInvalid},
 		{"", 0},
-		{"", reasonTooMany},
+		{"", ops.ReasonTooMany},
 	} {
 		res, err := call(w.t, w.machines.CreateMachine, joins(fmt.Sprint("lab", i), "lab"+tc.address))
 		if whyNot(err) != tc.want {
@@ -159,13 +160,13 @@ func TestNICs(t *testing.T) {
 			t.Errorf("%v: %v, want %v", lan, err, want)
 		}
 	}
-	refused(&argonv1.Bridged{Bridge: "eth0"}, reasonUnsuitable, "is a network card")
-	refused(&argonv1.Bridged{Bridge: "eth7", Nic: true}, reasonUnsuitable, "there are eth0")
-	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, reasonUnsuitable, "module 8021q")
+	refused(&argonv1.Bridged{Bridge: "eth0"}, ops.ReasonUnsuitable, "is a network card")
+	refused(&argonv1.Bridged{Bridge: "eth7", Nic: true}, ops.ReasonUnsuitable, "there are eth0")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, ops.ReasonUnsuitable, "module 8021q")
 	for says, peer := range map[string]*argonv1.BgpPeer{
 		"no IP address": {Address: "router", As: 64512, OwnAs: 64512}, "in which AS": {Address: "192.0.2.1", As: 64512},
 	} {
-		refused(&argonv1.Bridged{Bridge: "eth0", Nic: true, BgpPeer: peer}, reasonInvalid, says)
+		refused(&argonv1.Bridged{Bridge: "eth0", Nic: true, BgpPeer: peer}, ops.ReasonInvalid, says)
 	}
 	office, err := create("office", &argonv1.Bridged{Bridge: "eth0", Nic: true})
 	if w.must(err); strings.Join(office.GetUnavailableServers(), " ") != "a b" || strings.Join(office.GetProblems(), " ") != "b: cut off" {
@@ -177,7 +178,7 @@ func TestNICs(t *testing.T) {
 	if w.must(err); strings.Join(phones.GetUnavailableServers(), " ") != "b" || !strings.Contains(strings.Join(phones.GetProblems(), " "), "b: its kernel has no VLANs") {
 		t.Errorf("a VLAN where server b can have none: %v", phones)
 	}
-	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, reasonInUse, "network phones")
-	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 4095}, reasonInvalid, "1 to 4094")
-	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 21, Nic: true}, reasonInvalid, "needs no bridge")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, ops.ReasonInUse, "network phones")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 4095}, ops.ReasonInvalid, "1 to 4094")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 21, Nic: true}, ops.ReasonInvalid, "needs no bridge")
 }

@@ -15,6 +15,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
 // TestEveryListHasPages: a new list without pages fails here.
@@ -58,14 +59,14 @@ func many(w *world) {
 		})
 		txn.Create(&argonv1.Volume{
 			Meta: &argonv1.Meta{Id: "V" + name, Name: name}, Epoch: 1, DesiredReplicas: 1,
-			Replicas: []*argonv1.Replica{{Id: 1, ServerId: at, State: inSync}},
+			Replicas: []*argonv1.Replica{{Id: 1, ServerId: at, State: opstest.InSync}},
 			Snapshots: []*argonv1.Snapshot{
 				{Id: 9, Name: "mon", State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, Labels: labels},
 				{Id: 10, Name: "tue", State: argonv1.SnapshotState_SNAPSHOT_STATE_READY},
 			},
 		})
 		txn.Create(&argonv1.Image{Meta: &argonv1.Meta{Id: "I" + name, Name: name}, Copies: []*argonv1.ImageCopy{{ServerId: at, Ready: true}}})
-		txn.Create(&argonv1.Checkpoint{Meta: &argonv1.Meta{Id: "C" + name, Name: name}, MachineId: "M" + name, State: cpReady})
+		txn.Create(&argonv1.Checkpoint{Meta: &argonv1.Meta{Id: "C" + name, Name: name}, MachineId: "M" + name, State: argonv1.CheckpointState_CHECKPOINT_STATE_READY})
 	}
 	w.must(txn.Commit(w.t.Context()))
 }
@@ -134,7 +135,7 @@ func TestListsByPages(t *testing.T) {
 		{volumes(&argonv1.ListVolumesRequest{}), "a a-1 ab b c"},
 		{volumes(&argonv1.ListVolumesRequest{Machine: "b"}), "b"},
 		{volumes(&argonv1.ListVolumesRequest{Server: "b"}), "b"},
-		{volumes(&argonv1.ListVolumesRequest{Healths: []argonv1.VolumeHealth{beingRemoved}}), ""},
+		{volumes(&argonv1.ListVolumesRequest{Healths: []argonv1.VolumeHealth{argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING}}), ""},
 		{images(&argonv1.ListImagesRequest{}), "a a-1 ab b c"},
 		{images(&argonv1.ListImagesRequest{Server: "b"}), "b"},
 		{snapshots(&argonv1.ListSnapshotsRequest{}), "a/mon a/tue a-1/mon a-1/tue ab/mon ab/tue b/mon b/tue c/mon c/tue"},
@@ -199,22 +200,5 @@ func TestEventsByPages(t *testing.T) {
 	}
 	if !slices.Equal(got, []string{"34", "12", "0"}) {
 		t.Errorf("pages %q", got)
-	}
-}
-
-func TestFewByPages(t *testing.T) {
-	at := func(s int64) *argonv1.Token {
-		return &argonv1.Token{Id: fmt.Sprint(s), Created: &timestamppb.Timestamp{Seconds: s}}
-	}
-	from := few([]*argonv1.Token{at(12), at(2), at(3)}, func(t *argonv1.Token) string { return byTime(t, t.GetId()) })
-	all := func(*argonv1.Token) bool { return true }
-	req := &argonv1.ListTokensRequest{PageSize: 2}
-	one, next, err := page(req, from, all)
-	if err != nil || len(one) != 2 || one[0].GetId() != "2" || one[1].GetId() != "3" {
-		t.Errorf("%v, %v", one, err)
-	}
-	req.PageToken = next
-	if two, next, err := page(req, from, all); err != nil || len(two) != 1 || two[0].GetId() != "12" || next != "" {
-		t.Errorf("%v, %q, %v", two, next, err)
 	}
 }

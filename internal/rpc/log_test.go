@@ -43,7 +43,7 @@ func TestReadLog(t *testing.T) {
 	there.ServerID = "B"
 	b := &world{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
-	w.parts.Peers = onePeer{servers: b.servers}
+	w.setPeers(onePeer{servers: b.servers})
 	w.local.keep(t, "a0", "a1", "a2")
 	b.local.keep(t, "b0", "b1", "b2")
 	for _, c := range []struct {
@@ -59,7 +59,7 @@ func TestReadLog(t *testing.T) {
 	there.ServerID = "C" // who is handed it hands it on to nobody
 	_, err = w.log(&argonv1.ReadLogRequest{Server: "b"})
 	wantError(t, err, connect.CodeFailedPrecondition, "server b is another one")
-	w.parts.Peers = noPeer{}
+	w.setPeers(noPeer{})
 	_, err = w.log(&argonv1.ReadLogRequest{Server: "b"})
 	wantError(t, err, connect.CodeUnavailable, "server b does not answer (connection refused): read its log there")
 }

@@ -1,7 +1,6 @@
 package rpc
 
 import (
-	"context"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -10,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // Metrics are for who may call the API, and for who may read nothing else; profiles
@@ -20,18 +20,18 @@ func TestWhoMayLook(t *testing.T) {
 	w.must(w.view.Sync(t.Context()))
 	h := New(w.local, w.parts.Log).Handler()
 	for _, c := range []struct {
-		caller            Caller
+		caller            ops.Caller
 		metrics, profiles int
 	}{
-		{Caller{Kind: Admin}, http.StatusOK, http.StatusOK},
-		{Caller{Kind: Client, ID: "alice", Serial: "5"}, http.StatusOK, http.StatusForbidden},
-		{Caller{Kind: Monitor, ID: "prometheus", Serial: "6"}, http.StatusOK, http.StatusForbidden},
-		{Caller{Kind: Monitor, ID: "old", Serial: "7"}, http.StatusForbidden, http.StatusForbidden},
-		{Caller{Kind: Server, ID: "B", Serial: "1"}, http.StatusOK, http.StatusForbidden},
-		{Caller{}, http.StatusUnauthorized, http.StatusForbidden},
+		{ops.Caller{Kind: ops.Admin}, http.StatusOK, http.StatusOK},
+		{ops.Caller{Kind: ops.Client, ID: "alice", Serial: "5"}, http.StatusOK, http.StatusForbidden},
+		{ops.Caller{Kind: ops.Monitor, ID: "prometheus", Serial: "6"}, http.StatusOK, http.StatusForbidden},
+		{ops.Caller{Kind: ops.Monitor, ID: "old", Serial: "7"}, http.StatusForbidden, http.StatusForbidden},
+		{ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}, http.StatusOK, http.StatusForbidden},
+		{ops.Caller{}, http.StatusUnauthorized, http.StatusForbidden},
 	} {
 		for path, want := range map[string]int{metricsPath: c.metrics, "/debug/pprof/": c.profiles, "/debug/pprof/goroutine": c.profiles, "/debug/pprof/symbol": c.profiles} {
-			r := httptest.NewRequestWithContext(context.WithValue(t.Context(), callerKey{}, c.caller), http.MethodGet, path, nil)
+			r := httptest.NewRequestWithContext(ops.WithCaller(t.Context(), c.caller), http.MethodGet, path, nil)
 			answer := httptest.NewRecorder()
 			h.ServeHTTP(answer, r)
 			if answer.Code != want {

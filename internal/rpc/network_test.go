@@ -12,6 +12,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 )
 
 func overlay(subnets ...string) *argonv1.NetworkSpec {
@@ -34,7 +36,7 @@ func joins(name string, networks ...string) *argonv1.CreateMachineRequest {
 
 func TestNetworks(t *testing.T) {
 	w := newWorld(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*mib))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	create := func(name string, spec *argonv1.NetworkSpec) (*argonv1.Network, error) {
 		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: spec})
@@ -48,7 +50,7 @@ func TestNetworks(t *testing.T) {
 		w.must(err)
 	}
 	knows(false)
-	if _, err := create("early", nil); whyNot(err) != reasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
+	if _, err := create("early", nil); whyNot(err) != ops.ReasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
 		t.Errorf("a network while a server knows of none: %v", err)
 	}
 	knows(true)
@@ -56,7 +58,7 @@ func TestNetworks(t *testing.T) {
 	w.must(err)
 	small, err := create("small", overlay("192.168.7.0/29"))
 	w.must(err)
-	if p := record.Subnets(free); len(p) != 2 || p[0].Bits() != poolBits || !pool.Contains(p[0].Addr()) || p[1].Bits() != 64 || !p[1].Addr().IsPrivate() || free.GetVni() == small.GetVni() {
+	if p := record.Subnets(free); len(p) != 2 || p[0].Bits() != networkops.PoolBits || !networkops.Pool.Contains(p[0].Addr()) || p[1].Bits() != 64 || !p[1].Addr().IsPrivate() || free.GetVni() == small.GetVni() {
 		t.Errorf("without a subnet: %v; then %v", free, small)
 	}
 	_, err = create("both", overlay("fd12:3456::/64", "192.168.8.0/24"))
@@ -64,14 +66,14 @@ func TestNetworks(t *testing.T) {
 	_, err = create("later", overlay("fd12:3457::/64"))
 	w.must(err)
 	for text, want := range map[string]argonv1.ErrorReason{
-		"192.168.0.0/16": reasonInUse, "127.0.0.0/8": reasonInvalid, "shop": reasonInvalid, "192.168.7.1/29": reasonInvalid,
-		"fd12::/16": reasonInvalid, "fd12:3456::/48": reasonInUse, "fe80::/64": reasonInvalid, "fd13::/64,fd14::/64": reasonInvalid, "10.3.0.0/24,10.4.0.0/24": reasonInvalid,
+		"192.168.0.0/16": ops.ReasonInUse, "127.0.0.0/8": ops.ReasonInvalid, "shop": ops.ReasonInvalid, "192.168.7.1/29": ops.ReasonInvalid,
+		"fd12::/16": ops.ReasonInvalid, "fd12:3456::/48": ops.ReasonInUse, "fe80::/64": ops.ReasonInvalid, "fd13::/64,fd14::/64": ops.ReasonInvalid, "10.3.0.0/24,10.4.0.0/24": ops.ReasonInvalid,
 	} {
 		if _, err := create("other", overlay(strings.Split(text, ",")...)); whyNot(err) != want {
 			t.Errorf("a network with subnet %s: %v, want %v", text, err, want)
 		}
 	}
-	if _, err := create("small", nil); whyNot(err) != reasonExists {
+	if _, err := create("small", nil); whyNot(err) != ops.ReasonExists {
 		t.Errorf("a name that is taken: %v", err)
 	}
 
@@ -91,13 +93,13 @@ func TestNetworks(t *testing.T) {
 		req  *argonv1.CreateMachineRequest
 		want argonv1.ErrorReason
 	}{
-		"an address twice":             {joins("bad", "small=192.168.7.4"), reasonInUse},
-		"one outside":                  {joins("bad", "small=192.168.8.4"), reasonInvalid},
-		"the gateway's":                {joins("bad", "small=192.168.7.1"), reasonInvalid},
-		"no address":                   {joins("bad", "small=me"), reasonInvalid},
-		"an address without a network": {joins("bad", "=192.168.7.4"), reasonInvalid},
-		"a network twice":              {joins("bad", "free", "free"), reasonInvalid},
-		"a network that is not there":  {joins("bad", "none"), reasonNotFound},
+		"an address twice":             {joins("bad", "small=192.168.7.4"), ops.ReasonInUse},
+		"one outside":                  {joins("bad", "small=192.168.8.4"), ops.ReasonInvalid},
+		"the gateway's":                {joins("bad", "small=192.168.7.1"), ops.ReasonInvalid},
+		"no address":                   {joins("bad", "small=me"), ops.ReasonInvalid},
+		"an address without a network": {joins("bad", "=192.168.7.4"), ops.ReasonInvalid},
+		"a network twice":              {joins("bad", "free", "free"), ops.ReasonInvalid},
+		"a network that is not there":  {joins("bad", "none"), ops.ReasonNotFound},
 	} {
 		if _, err := call(t, w.machines.CreateMachine, tc.req); whyNot(err) != tc.want {
 			t.Errorf("%s: %v, want %v", what, err, tc.want)
@@ -114,7 +116,7 @@ func TestNetworks(t *testing.T) {
 	all.Wait()
 	none := 0
 	for _, err := range errs {
-		if whyNot(err) == reasonTooMany {
+		if whyNot(err) == ops.ReasonTooMany {
 			none++
 		} else if err != nil {
 			t.Errorf("a machine in a network that others join: %v", err)
@@ -131,7 +133,7 @@ func TestNetworks(t *testing.T) {
 	}
 
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "free"})
-	if whyNot(err) != reasonInUse || !strings.Contains(err.Error(), "machine first is in it") {
+	if whyNot(err) != ops.ReasonInUse || !strings.Contains(err.Error(), "machine first is in it") {
 		t.Errorf("a network that is used goes: %v", err)
 	}
 	_, err = create("empty", overlay("172.16.0.0/16"))
@@ -174,7 +176,7 @@ func (w *world) changesNetworks(was *argonv1.Machine, stays string) {
 	}
 	_, err = call(w.t, w.machines.CreateMachine, joins("second", "small=192.168.7.4"))
 	w.must(err) // the address is free
-	if _, err := set("small=192.168.7.4", "free"); whyNot(err) != reasonInUse {
+	if _, err := set("small=192.168.7.4", "free"); whyNot(err) != ops.ReasonInUse {
 		w.t.Errorf("an address that another has now: %v", err)
 	}
 	_, err = call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "second", Spec: joins("second", "").GetSpec()})

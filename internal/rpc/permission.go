@@ -2,14 +2,18 @@ package rpc
 
 import (
 	"context"
+	"errors"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // This file enforces the permission that each RPC declares in its proto (docs/decisions/0067).
@@ -50,10 +54,10 @@ func audited(procedure string) bool {
 // authorize decides whether the caller may call a procedure at all. authorizeObject checks
 // the object once the request has been read.
 func (a *API) authorize(ctx context.Context, procedure string) error {
-	c, perm := callerOf(ctx), permissionOf(procedure)
+	c, perm := ops.CallerFrom(ctx), permissionOf(procedure)
 	switch {
 	case perm == nil:
-		return failure(reasonNotAllowed, "%.100q declares no permission", procedure)
+		return ops.Errorf(ops.ReasonNotAllowed, "%.100q declares no permission", procedure)
 	case procedure == argonv1connect.ServerServiceIntroduceProcedure:
 		return a.mayIntroduce(c) // must work without the catalog
 	}
@@ -63,30 +67,30 @@ func (a *API) authorize(ctx context.Context, procedure string) error {
 	if perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE && c.By == nil {
 		return nil // the handler verifies the credential in the request
 	}
-	if c.server() != nil {
+	if c.Server() != nil {
 		if err := a.authorizeServer(ctx, c, perm); err != nil {
 			return err
 		}
 	}
-	if c.Kind == Client || c.Kind == Monitor {
+	if c.Kind == ops.Client || c.Kind == ops.Monitor {
 		return a.stillClient(ctx, c)
 	}
 	return nil
 }
 
 // checkAudience rejects the kinds of callers that a procedure is not for.
-func checkAudience(c Caller, perm *argonv1.Permission) error {
+func checkAudience(c ops.Caller, perm *argonv1.Permission) error {
 	switch audience := perm.GetAudience(); {
 	case audience == argonv1.Audience_AUDIENCE_ANYONE:
 		return nil
-	case audience == argonv1.Audience_AUDIENCE_ADMIN_SOCKET && (c.Kind != Admin || c.By != nil):
-		return failure(reasonNotAllowed, "this call is accepted only on the server's own unix socket: run the command on that server")
-	case c.Kind == Nobody || c.Kind > Server:
+	case audience == argonv1.Audience_AUDIENCE_ADMIN_SOCKET && (c.Kind != ops.Admin || c.By != nil):
+		return ops.Errorf(ops.ReasonNotAllowed, "this call is accepted only on the server's own unix socket: run the command on that server")
+	case c.Kind == ops.Nobody || c.Kind > ops.Server:
 		return errNobody()
-	case audience == argonv1.Audience_AUDIENCE_SERVERS && (c.Kind != Server || c.By != nil):
-		return failure(reasonNotAllowed, "only servers of the cluster may make this call")
-	case c.Kind == Monitor && perm.GetResource() != "metrics":
-		return failure(reasonNotAllowed, "the certificate of %s is good for %s only", c.ID, metricsPath)
+	case audience == argonv1.Audience_AUDIENCE_SERVERS && (c.Kind != ops.Server || c.By != nil):
+		return ops.Errorf(ops.ReasonNotAllowed, "only servers of the cluster may make this call")
+	case c.Kind == ops.Monitor && perm.GetResource() != "metrics":
+		return ops.Errorf(ops.ReasonNotAllowed, "the certificate of %s is good for %s only", c.ID, metricsPath)
 	}
 	return nil
 }
@@ -94,7 +98,7 @@ func checkAudience(c Caller, perm *argonv1.Permission) error {
 // authorizeServer checks the server that makes or forwards a call. The view may not show a
 // server that has just joined or has just been given the vote role, so a denial is confirmed
 // against the current catalog.
-func (a *API) authorizeServer(ctx context.Context, c Caller, perm *argonv1.Permission) error {
+func (a *API) authorizeServer(ctx context.Context, c ops.Caller, perm *argonv1.Permission) error {
 	p, err := a.parts()
 	if err != nil {
 		return err
@@ -102,9 +106,58 @@ func (a *API) authorizeServer(ctx context.Context, c Caller, perm *argonv1.Permi
 	if checkServer(p.View.State(), c, perm) == nil {
 		return nil
 	}
-	st, err := p.fresh(ctx)
+	st, err := p.CurrentState(ctx)
 	if err != nil {
 		return err
 	}
 	return checkServer(st, c, perm)
+}
+
+// mayIntroduce lets servers in, also while the catalog can't be read: that is what
+// introductions are for. One that is known to be removed stays out.
+func (a *API) mayIntroduce(c ops.Caller) error {
+	if c.Kind != ops.Server || c.By != nil {
+		return ops.Errorf(ops.ReasonNotAllowed, "only servers introduce themselves")
+	}
+	if p := a.local.Parts(); p != nil {
+		if st := p.View.State(); st != nil && !stillKnown(st, c) {
+			return errRemovedServer(c.ID)
+		}
+	}
+	return nil
+}
+
+// stillClient refuses certificates that were revoked. One that no record knows was
+// signed by an argon that kept none: it is written down now, so that it can be
+// revoked.
+func (a *API) stillClient(ctx context.Context, c ops.Caller) error {
+	p := a.local.Parts()
+	if p == nil {
+		return nil // there is nothing to be had yet
+	}
+	rec := p.View.State().Clients.Get(c.Serial)
+	if rec.GetRevoked() != nil {
+		return errRevoked(c)
+	}
+	if rec == nil && c.By == nil { // a forwarding server could invent any number of clients
+		a.noteClient(ctx, p, c)
+	}
+	return nil
+}
+
+func errRevoked(c ops.Caller) error {
+	return ops.Errorf(ops.ReasonNotAllowed, "the certificate of client %s was revoked: another one comes from `argon client create` on a server", c.ID)
+}
+
+// noteClient fails only so that the next call tries again.
+func (a *API) noteClient(ctx context.Context, p *ops.Parts, c ops.Caller) {
+	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
+	defer cancel()
+	err := p.Store.Clients.Create(bounded, &argonv1.ClientCertificate{
+		Serial: c.Serial, Client: c.ID, Created: timestamppb.New(p.Now()), Expires: timestamppb.New(c.Expires),
+		MetricsOnly: c.Kind == ops.Monitor,
+	})
+	if err != nil && !errors.Is(err, catalog.ErrExists) {
+		a.log.Warn("a client certificate from before they were recorded can't be", "client", c.ID, "err", err)
+	}
 }

@@ -1,7 +1,6 @@
 package rpc
 
 import (
-	"context"
 	"slices"
 	"testing"
 
@@ -9,6 +8,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 func TestEveryRPCDeclaresAPermission(t *testing.T) {
@@ -33,7 +33,7 @@ func TestEveryRPCDeclaresAPermission(t *testing.T) {
 
 func TestUndeclaredProcedureIsDenied(t *testing.T) {
 	api := New(&fakeLocal{}, nil)
-	ctx := context.WithValue(t.Context(), callerKey{}, Caller{Kind: Admin})
+	ctx := ops.WithCaller(t.Context(), ops.Caller{Kind: ops.Admin})
 	for _, procedure := range []string{"/argon.v1.MachineService/GetEverything", "/argon.v1.Machine/meta", ""} {
 		wantError(t, api.authorize(ctx, procedure), connect.CodePermissionDenied, "declares no permission")
 	}

@@ -13,6 +13,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
@@ -86,7 +87,7 @@ func TestReadLogResumes(t *testing.T) {
 }
 
 // sinceEcho are copies whose only line is the time from which their log was asked for.
-type sinceEcho struct{ Copies }
+type sinceEcho struct{ ops.Copies }
 
 func (sinceEcho) ReadLog(ctx context.Context, _ string, q logfile.Query, send func(container.Line) error) error {
 	defer func() { <-ctx.Done() }()

@@ -10,6 +10,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 )
 
 // TestChangesHaveRevisions: what sets or removes a record can say what it has read.
@@ -43,7 +45,7 @@ func TestRevisions(t *testing.T) {
 	w := newWorld(t)
 	made := func() int64 {
 		spec := &argonv1.MachineSpec{}
-		completeSpec(spec)
+		machineops.CompleteSpec(spec)
 		w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{
 			Meta: &argonv1.Meta{Name: "web"}, Spec: spec, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_STOPPED},
 		}))
@@ -57,7 +59,7 @@ func TestRevisions(t *testing.T) {
 	}
 	first := made()
 	// The cluster's own changes are in nobody's way.
-	_, err := w.parts.Store.Machines.Update(t.Context(), sorted(&w.parts.View.State().Machines)[0].GetMeta().GetId(), func(m *argonv1.Machine) error {
+	_, err := w.parts.Store.Machines.Update(t.Context(), ops.SortedRecords(&w.parts.View.State().Machines)[0].GetMeta().GetId(), func(m *argonv1.Machine) error {
 		m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED}
 		return nil
 	})
@@ -66,7 +68,7 @@ func TestRevisions(t *testing.T) {
 	w.must(err)
 	_, err = label(first, "2")
 	wantError(t, err, connect.CodeAborted, "last by server a at ")
-	if d := client.DetailOf(err); d.GetReason() != reasonConflict || d.GetChangedBy() != "server a" || d.GetChanged() == nil {
+	if d := client.DetailOf(err); d.GetReason() != ops.ReasonConflict || d.GetChangedBy() != "server a" || d.GetChanged() == nil {
 		t.Errorf("the detail is %v", d)
 	}
 	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Revision: first})
@@ -77,7 +79,7 @@ func TestRevisions(t *testing.T) {
 	third, err := label(0, "4")
 	w.must(err)
 
-	w.must(w.parts.Store.Machines.Delete(t.Context(), sorted(&w.parts.View.State().Machines)[0]))
+	w.must(w.parts.Store.Machines.Delete(t.Context(), ops.SortedRecords(&w.parts.View.State().Machines)[0]))
 	made()
 	_, err = label(third, "5")
 	wantError(t, err, connect.CodeAborted, "made anew")

@@ -8,6 +8,7 @@ import (
 
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // whileAuthorized aborts a call in progress when its client certificate is revoked, or when the
@@ -15,8 +16,8 @@ import (
 // removed server's connection at its next request; an idle connection times out.
 func (a *API) whileAuthorized(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c, p := callerOf(r.Context()), a.local.Parts()
-		if from := c.server(); p != nil && from != nil && !stillKnown(p.View.State(), *from) {
+		c, p := ops.CallerFrom(r.Context()), a.local.Parts()
+		if from := c.Server(); p != nil && from != nil && !stillKnown(p.View.State(), *from) {
 			w.Header().Set("Connection", "close") // net/http honours this for HTTP/2 as well
 		}
 		authorized := revocable(c, r.URL.Path)
@@ -44,16 +45,16 @@ func (a *API) whileAuthorized(h http.Handler) http.Handler {
 }
 
 // revocable returns the condition under which a call may continue, or nil if it always may.
-func revocable(c Caller, path string) func(*catalog.State) bool {
+func revocable(c ops.Caller, path string) func(*catalog.State) bool {
 	// A client that revokes its own certificate still gets the response.
-	client := c.Kind == Client && path != argonv1connect.ClusterServiceRevokeClientProcedure
+	client := c.Kind == ops.Client && path != argonv1connect.ClusterServiceRevokeClientProcedure
 	if path == vncPath {
 		path = argonv1connect.MachineServiceDisplayProcedure
 	}
 	// A server's unary calls finish, so it can remove itself. FollowCatalog ends after it has
 	// sent the removal, which is how the removed server learns of it.
 	method := methodOf(path)
-	server := c.server() != nil && method != nil && (method.IsStreamingServer() || method.IsStreamingClient()) &&
+	server := c.Server() != nil && method != nil && (method.IsStreamingServer() || method.IsStreamingClient()) &&
 		path != argonv1connect.CatalogServiceFollowCatalogProcedure
 	if !client && !server {
 		return nil

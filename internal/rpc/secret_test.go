@@ -14,6 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/secretops"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -70,9 +72,9 @@ func TestSecret(t *testing.T) {
 	if err != nil || res.GetUnchanged() || !slices.Equal(res.GetSecret().GetApps(), []string{"app"}) {
 		t.Errorf("another value: %v, %v", res, err)
 	}
-	st, err := w.parts.fresh(t.Context())
+	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)
-	g, _ := byName(&st.Apps, "app")
+	g, _ := ops.ByName(&st.Apps, "app")
 	if g.GetRevision() != 2 || !g.GetUpdating() || uses(g)[0].GetVersion() != 2 || uses(g)[1].GetVersion() != 2 || len(g.GetHistory()) != 1 {
 		t.Errorf("the program is %v", g)
 	}
@@ -137,7 +139,7 @@ func TestSecretUses(t *testing.T) {
 		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: using(tt.uses...)})
 		wantError(t, err, tt.code, tt.want)
 	}
-	for value, want := range map[string]string{"": "give 1 byte to", string(make([]byte, maxSecret+1)): "give 1 byte to"} {
+	for value, want := range map[string]string{"": "give 1 byte to", string(make([]byte, secretops.MaxSecret+1)): "give 1 byte to"} {
 		_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "key", Value: []byte(value)})
 		wantError(t, err, connect.CodeInvalidArgument, want)
 	}
@@ -147,28 +149,28 @@ func TestSecretUses(t *testing.T) {
 func TestSecretKeyIsForServers(t *testing.T) {
 	w := newWorld(t)
 	withKeys(w)
-	st, err := w.parts.fresh(t.Context())
+	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)
 	api := New(w.local, w.parts.Log)
 	for _, tt := range []struct {
-		who  Caller
+		who  ops.Caller
 		want bool
 	}{
-		{Caller{Kind: Server, ID: "B", Serial: "1"}, true},
-		{Caller{Kind: Server, ID: "B", Serial: "2"}, false},
-		{Caller{Kind: Admin}, false},
-		{Caller{Kind: Client, ID: "alice"}, false},
-		{Caller{Kind: Admin, By: &Caller{Kind: Server, ID: "B", Serial: "1"}}, false},
+		{ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}, true},
+		{ops.Caller{Kind: ops.Server, ID: "B", Serial: "2"}, false},
+		{ops.Caller{Kind: ops.Admin}, false},
+		{ops.Caller{Kind: ops.Client, ID: "alice"}, false},
+		{ops.Caller{Kind: ops.Admin, By: &ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}}, false},
 	} {
-		err := api.authorize(context.WithValue(t.Context(), callerKey{}, tt.who), argonv1connect.SecretServiceFetchSecretKeyProcedure)
+		err := api.authorize(ops.WithCaller(t.Context(), tt.who), argonv1connect.SecretServiceFetchSecretKeyProcedure)
 		if (err == nil) != tt.want {
 			t.Errorf("%+v: %v", tt.who, err)
 		}
 	}
-	res, err := secretService{api}.FetchSecretKey(t.Context(), connect.NewRequest(&argonv1.FetchSecretKeyRequest{Id: st.Cluster.GetSecretKeyId()}))
+	res, err := secretHandler{api}.FetchSecretKey(t.Context(), connect.NewRequest(&argonv1.FetchSecretKeyRequest{Id: st.Cluster.GetSecretKeyId()}))
 	if err != nil || len(res.Msg.GetKey()) != 32 {
 		t.Errorf("the key is %v, %v", res, err)
 	}
-	_, err = secretService{api}.FetchSecretKey(t.Context(), connect.NewRequest(&argonv1.FetchSecretKeyRequest{Id: "../lock"}))
+	_, err = secretHandler{api}.FetchSecretKey(t.Context(), connect.NewRequest(&argonv1.FetchSecretKeyRequest{Id: "../lock"}))
 	wantError(t, err, connect.CodeNotFound, "no key of secrets")
 }

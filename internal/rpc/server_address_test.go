@@ -15,7 +15,7 @@ func TestSetServer(t *testing.T) {
 	there.ServerID = "B"
 	b := &world{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
-	w.parts.Peers = onePeer{servers: b.servers}
+	w.setPeers(onePeer{servers: b.servers})
 	lost := &argonv1.Server{Meta: &argonv1.Meta{Id: "L", Name: "l"}, Roles: record.AllRoles(), Address: "192.0.2.9", CertificateSerial: "1"}
 	w.must(w.store.Servers.Create(t.Context(), lost))
 	for _, c := range []struct {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // The guest of a machine that runs is given a card for each network that it joins, and for
@@ -13,7 +14,7 @@ import (
 func TestNetworksOfARunningMachine(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*mib))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	for name, subnet := range map[string]string{"shop": "10.1.0.0/24", "lab": "10.2.0.0/24", "far": "10.3.0.0/24"} {
 		_, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: overlay(subnet)})
@@ -66,12 +67,12 @@ func TestNetworksOfARunningMachine(t *testing.T) {
 		leaves []string
 		want   argonv1.ErrorReason
 	}{
-		"its first one goes":                 {nil, []string{"shop"}, reasonRunning},
-		"its first address changes":          {[]string{"shop=10.1.0.99"}, []string{"shop"}, reasonRunning},
-		"it leaves what it is not in":        {nil, []string{"user"}, reasonUnsuitable},
-		"it joins what is not there":         {[]string{"none"}, nil, reasonNotFound},
-		"it is in it already":                {[]string{"far"}, nil, reasonExists},
-		"a hardware address that it has yet": {[]string{"far=10.3.0.9=" + had[2]}, []string{"far"}, reasonRunning},
+		"its first one goes":                 {nil, []string{"shop"}, ops.ReasonRunning},
+		"its first address changes":          {[]string{"shop=10.1.0.99"}, []string{"shop"}, ops.ReasonRunning},
+		"it leaves what it is not in":        {nil, []string{"user"}, ops.ReasonUnsuitable},
+		"it joins what is not there":         {[]string{"none"}, nil, ops.ReasonNotFound},
+		"it is in it already":                {[]string{"far"}, nil, ops.ReasonExists},
+		"a hardware address that it has yet": {[]string{"far=10.3.0.9=" + had[2]}, []string{"far"}, ops.ReasonRunning},
 	} {
 		if _, _, err := set(tc.joins, tc.leaves...); whyNot(err) != tc.want {
 			t.Errorf("%s: %v, want %v", what, err, tc.want)

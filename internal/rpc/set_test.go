@@ -10,13 +10,15 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 )
 
 func TestSetParts(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
 	for _, name := range []string{"root", "data"} {
-		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: mib})
+		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: ops.MiB})
 		w.must(err)
 	}
 	_, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root"}, Ports: onePort(8080, 80)}, Stopped: true})
@@ -60,7 +62,7 @@ func TestSetParts(t *testing.T) {
 	w.must(err)
 	v, err := set(&argonv1.SetMachineRequest{
 		NewName: "other", Publish: onePort(8080, 443), Unpublish: []uint32{8080}, Attach: []string{"data"}, Boot: "data",
-		Spec: &argonv1.MachineSpec{Networks: unnamed(2), Firmware: argonv1.Firmware_FIRMWARE_UEFI}, Labels: map[string]string{"env": "test", "owner": "me"},
+		Spec: &argonv1.MachineSpec{Networks: networkops.BlankInterfaces(2), Firmware: argonv1.Firmware_FIRMWARE_UEFI}, Labels: map[string]string{"env": "test", "owner": "me"},
 	})
 	w.must(err)
 	m := v.GetMachine()
@@ -69,7 +71,7 @@ func TestSetParts(t *testing.T) {
 		t.Errorf("it is %v", v)
 	}
 	mac := m.GetSpec().GetNetworks()[0].GetMac()
-	v, err = set(&argonv1.SetMachineRequest{Name: "other", Spec: &argonv1.MachineSpec{Networks: unnamed(1)}, RemoveLabels: []string{"env"}, Detach: []string{"data"}})
+	v, err = set(&argonv1.SetMachineRequest{Name: "other", Spec: &argonv1.MachineSpec{Networks: networkops.BlankInterfaces(1)}, RemoveLabels: []string{"env"}, Detach: []string{"data"}})
 	w.must(err)
 	if m := v.GetMachine(); m.GetSpec().GetNetworks()[0].GetMac() != mac || len(m.GetMeta().GetLabels()) != 1 || !slices.Equal(v.GetVolumeNames(), []string{"root", "web-firmware"}) {
 		t.Errorf("it is %v", v)
@@ -95,16 +97,16 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
 	for _, name := range []string{"root", "data", "more"} {
-		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: mib})
+		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: ops.MiB})
 		w.must(err)
 	}
 	for _, req := range []*argonv1.CreateMachineRequest{{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root", "data"}}, Stopped: true}, {Name: "other", Spec: &argonv1.MachineSpec{VolumeIds: []string{"more"}}, Stopped: true}} {
 		_, err := call(t, w.machines.CreateMachine, req)
 		w.must(err)
 	}
-	st, err := w.parts.fresh(t.Context())
+	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)
-	web, _ := byName(&st.Machines, "web")
+	web, _ := ops.ByName(&st.Machines, "web")
 	change := func(f func(*argonv1.Machine)) {
 		t.Helper()
 		_, err := w.store.Machines.Update(t.Context(), web.GetMeta().GetId(), func(m *argonv1.Machine) error {
@@ -128,7 +130,7 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "other", KeepVolumes: true})
 	w.must(err)
 	for range 2 { // again is no error
-		v, err := set(&argonv1.SetMachineRequest{Detach: []string{"data"}, Spec: &argonv1.MachineSpec{Networks: unnamed(2)}})
+		v, err := set(&argonv1.SetMachineRequest{Detach: []string{"data"}, Spec: &argonv1.MachineSpec{Networks: networkops.BlankInterfaces(2)}})
 		w.must(err)
 		m := v.GetMachine()
 		mac := m.GetSpec().GetNetworks()[1].GetMac()
@@ -148,7 +150,7 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 	_, err = set(&argonv1.SetMachineRequest{Detach: []string{"more"}})
 	wantError(t, err, connect.CodeFailedPrecondition, "on its way")
 	change(func(m *argonv1.Machine) { m.Assignment.Migration, m.Spec.Networks = nil, nil })
-	_, err = set(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Networks: unnamed(2)}})
+	_, err = set(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Networks: networkops.BlankInterfaces(2)}})
 	wantError(t, err, connect.CodeFailedPrecondition, "stop it first")
 	change(func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED })
 	_, err = set(&argonv1.SetMachineRequest{Detach: []string{"more"}})
@@ -164,9 +166,9 @@ func onePort(cluster, guest uint32) []*argonv1.PublishedPort {
 func TestVolumesMadeApart(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*mib))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: mib})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
 	w.must(err)
 	create := func(req *argonv1.CreateMachineRequest) error {
 		req.Name, req.Stopped = "web", true
@@ -176,12 +178,12 @@ func TestVolumesMadeApart(t *testing.T) {
 	w.must(create(&argonv1.CreateMachineRequest{Image: "debian", Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}}))
 	res, err := call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web"})
 	w.must(err)
-	st, err := w.parts.fresh(t.Context())
+	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)
-	if _, ok := byName(&st.Volumes, "web"); ok || !slices.Equal(res.GetKeptVolumes(), []string{"data"}) {
+	if _, ok := ops.ByName(&st.Volumes, "web"); ok || !slices.Equal(res.GetKeptVolumes(), []string{"data"}) {
 		t.Errorf("kept: %v; its own disk is there: %v", res.GetKeptVolumes(), ok)
 	}
-	if v, ok := byName(&st.Volumes, "data"); !ok || v.GetRemoving() {
+	if v, ok := ops.ByName(&st.Volumes, "data"); !ok || v.GetRemoving() {
 		t.Error("a volume that was made apart went with the machine")
 	}
 	w.must(create(&argonv1.CreateMachineRequest{Image: "debian"}))
@@ -199,7 +201,7 @@ func TestVolumesMadeApart(t *testing.T) {
 func TestRestart(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: mib})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: ops.MiB})
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"v"}}, On: "b"})
 	w.must(err)
@@ -209,9 +211,9 @@ func TestRestart(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "nope") && !strings.Contains(err.Error(), "volume v") {
 		t.Errorf("got %v", err)
 	}
-	st, err := w.parts.fresh(t.Context())
+	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)
-	m, _ := byName(&st.Machines, "web")
+	m, _ := ops.ByName(&st.Machines, "web")
 	if m.GetRun().GetStartOn() != "B" {
 		t.Errorf("it starts on %q", m.GetRun().GetStartOn())
 	}
@@ -231,31 +233,5 @@ func TestRestart(t *testing.T) {
 	w.must(err)
 	if w.parts.Guests.(*fakeGuests).resets != 1 || res.GetMachine() == nil {
 		t.Error("nobody pressed the button")
-	}
-}
-
-// What a server can't open, and what waits for the next start, is shown.
-func TestShownOfMachine(t *testing.T) {
-	st := servers("a", "b", "c")
-	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{Cpus: 4, MemoryBytes: 512 * mib, Ports: onePort(8080, 80)}, Assignment: &argonv1.Assignment{
-			ServerId:       "a",
-			ActiveHardware: &argonv1.Hardware{Cpus: 1, MemoryBytes: 512 * mib},
-		},
-		Run: &argonv1.MachineRun{},
-	}
-	st.Machines.Put("M", m)
-	st.Servers.Get("b").ClosedPorts = []*argonv1.ClosedPort{{Port: 8080, MachineId: "M", Reason: "address already in use"}, {Port: 99, MachineId: "M", Reason: "old"}}
-	v := machineView(st, m)
-	want := "port 8080 on server b: address already in use"
-	if !slices.Equal(v.GetClosedPorts(), []string{want}) || !slices.Equal(v.GetPendingRestart(), []string{"4 CPUs instead of 1"}) {
-		t.Errorf("closed: %q, next: %q", v.GetClosedPorts(), v.GetPendingRestart())
-	}
-	if !slices.Contains(warnings(st), "machine web can't be reached at "+want) {
-		t.Errorf("warned: %q", warnings(st))
-	}
-	m.Assignment.ServerId = ""
-	if next := machineView(st, m).GetPendingRestart(); len(next) > 0 {
-		t.Errorf("it does not run, and %q waits", next)
 	}
 }

@@ -10,6 +10,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -21,8 +23,8 @@ func withSlowSnapshots(t *testing.T) (*world, *API) {
 	api := New(w.local, w.parts.Log)
 	w.serve(ForSocket(api.Handler()))
 	w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{
-		Meta: &argonv1.Meta{Id: "V", Name: "root"}, SizeBytes: mib, DesiredReplicas: 1, Epoch: 1,
-		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "A", State: inSync}},
+		Meta: &argonv1.Meta{Id: "V", Name: "root"}, SizeBytes: ops.MiB, DesiredReplicas: 1, Epoch: 1,
+		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "A", State: opstest.InSync}},
 	}))
 	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"V"}},
@@ -35,9 +37,9 @@ func withSlowSnapshots(t *testing.T) (*world, *API) {
 func (w *world) requestedSnapshot() (*catalog.State, *argonv1.Snapshot) {
 	w.t.Helper()
 	var found *argonv1.Snapshot
-	st, err := w.parts.await(w.t.Context(), func(st *catalog.State) bool {
+	st, err := w.parts.Await(w.t.Context(), func(st *catalog.State) bool {
 		for _, found = range st.Volumes.Get("V").GetSnapshots() {
-			if found.GetState() == beingTaken {
+			if found.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING {
 				return true
 			}
 		}
@@ -59,7 +61,7 @@ func TestSnapshotConsistency(t *testing.T) {
 	b := &world{t: t, local: &fakeLocal{parts: &there}}
 	remote := New(b.local, w.parts.Log)
 	b.serve(ForSocket(remote.Handler()))
-	w.parts.Peers = onePeer{machines: b.machines}
+	w.setPeers(onePeer{machines: b.machines})
 	for _, c := range []struct {
 		name, server string
 		freeze       error
@@ -78,7 +80,7 @@ func TestSnapshotConsistency(t *testing.T) {
 			if c.expires {
 				limit = time.Nanosecond
 			}
-			api.freezes.limit, remote.freezes.limit = limit, limit
+			api.freezer.Limit, remote.freezer.Limit = limit, limit
 			guests.mu.Lock()
 			guests.freeze, guests.thawed = c.freeze, thawed
 			guests.mu.Unlock()
@@ -111,15 +113,15 @@ func TestSnapshotConsistency(t *testing.T) {
 func TestFreezesDoNotOverlap(t *testing.T) {
 	w, api := withSlowSnapshots(t)
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}}
-	first, err := api.freezeLocal(t.Context(), w.parts, m)
+	first, err := api.freezer.FreezeLocal(t.Context(), w.parts, m)
 	w.must(err)
 	impatient, cancel := context.WithCancel(t.Context())
 	cancel()
-	if second, err := api.freezeLocal(impatient, w.parts, m); !errors.Is(err, context.Canceled) {
+	if second, err := api.freezer.FreezeLocal(impatient, w.parts, m); !errors.Is(err, context.Canceled) {
 		t.Errorf("the second freeze did not wait: %v", err)
-		second.release()
+		second.Release()
 	}
-	if calls := w.parts.Guests.(*fakeGuests).calls; !slices.Equal(calls, []string{"freeze"}) || !first.release() {
+	if calls := w.parts.Guests.(*fakeGuests).calls; !slices.Equal(calls, []string{"freeze"}) || !first.Release() {
 		t.Errorf("the guest got %v", calls)
 	}
 }
@@ -132,7 +134,7 @@ func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() {
-		_, err := client.Call(ctx, machineService{api}.CopyMachine, &argonv1.CopyMachineRequest{Name: "web", Copy: "twin"})
+		_, err := client.Call(ctx, machineHandler{api}.CopyMachine, &argonv1.CopyMachineRequest{Name: "web", Copy: "twin"})
 		done <- err
 	}()
 	if _, s := w.requestedSnapshot(); s.GetTemporaryFor().GetRunId() != "run" || s.GetTemporaryFor().GetServerId() != "A" {
@@ -140,7 +142,7 @@ func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 	}
 	cancel()
 	<-done
-	st, err := w.parts.fresh(t.Context())
+	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)
 	if left := st.Volumes.Get("V").GetSnapshots(); len(left) > 0 {
 		t.Errorf("left behind: %v", left)

@@ -6,12 +6,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // withVolume is a world whose agents carry out wishes, with one volume.
@@ -19,7 +18,7 @@ func withVolume(t *testing.T, name string) *world {
 	t.Helper()
 	w := newWorld(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: 8 * mib})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: 8 * ops.MiB})
 	w.must(err)
 	return w
 }
@@ -47,7 +46,7 @@ func TestSnapshots(t *testing.T) {
 	res, err := call(t, w.snaps.CreateSnapshot, &argonv1.CreateSnapshotRequest{Volume: "db", Name: "tuesday", Labels: map[string]string{"by": "cron"}})
 	w.must(err)
 	s := res.GetSnapshots()[0]
-	if s.GetVolume() != "db" || s.GetSnapshot().GetId() != 2 || s.GetSnapshot().GetState() != taken || len(s.GetServers()) != 2 || s.GetSnapshot().GetLabels()["by"] != "cron" {
+	if s.GetVolume() != "db" || s.GetSnapshot().GetId() != 2 || s.GetSnapshot().GetState() != argonv1.SnapshotState_SNAPSHOT_STATE_READY || len(s.GetServers()) != 2 || s.GetSnapshot().GetLabels()["by"] != "cron" {
 		t.Errorf("got %v", s)
 	}
 	wantError(t, w.snapshot("db", "monday"), connect.CodeAlreadyExists, "monday")
@@ -84,7 +83,7 @@ func TestClones(t *testing.T) {
 	}
 	res, err := create(func(*argonv1.CreateVolumeRequest) {})
 	w.must(err)
-	if v := res.GetVolume(); v.GetVolume().GetSizeBytes() != 8*mib || v.GetBase() != "snapshot db/monday" || len(v.GetVolume().GetReplicas()) != 2 {
+	if v := res.GetVolume(); v.GetVolume().GetSizeBytes() != 8*ops.MiB || v.GetBase() != "snapshot db/monday" || len(v.GetVolume().GetReplicas()) != 2 {
 		t.Errorf("got %v", v)
 	}
 	for says, c := range map[string]struct {
@@ -94,7 +93,7 @@ func TestClones(t *testing.T) {
 		"VOLUME/SNAPSHOT":        {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.SnapshotVolume = "x", "" }},
 		"an image or a snapshot": {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.Image = "x", "debian" }},
 		`no snapshot "friday"`:   {connect.CodeNotFound, func(r *argonv1.CreateVolumeRequest) { r.Name, r.Snapshot = "x", "friday" }},
-		"less than snapshot":     {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.SizeBytes = "x", mib }},
+		"less than snapshot":     {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.SizeBytes = "x", ops.MiB }},
 	} {
 		_, err := create(c.change)
 		wantError(t, err, c.code, says)
@@ -135,7 +134,7 @@ func TestClonesStayNearTheirParent(t *testing.T) {
 
 func TestMachineSnapshot(t *testing.T) {
 	w := withVolume(t, "root")
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: mib})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root", "data"}}, Stopped: true})
 	w.must(err)
@@ -194,17 +193,17 @@ func TestResize(t *testing.T) {
 	resize := func(size uint64) (*argonv1.ResizeVolumeResponse, error) {
 		return call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "db", SizeBytes: size})
 	}
-	for _, size := range []uint64{16 * mib, 16 * mib} { // the same again is fine
+	for _, size := range []uint64{16 * ops.MiB, 16 * ops.MiB} { // the same again is fine
 		res, err := resize(size)
 		if err != nil || res.GetVolume().GetVolume().GetSizeBytes() != size {
 			t.Errorf("got %v, %v", res, err)
 		}
 	}
-	_, err := resize(8 * mib)
+	_, err := resize(8 * ops.MiB)
 	wantError(t, err, connect.CodeInvalidArgument, "only grow")
-	_, err = resize(17*mib + 1)
+	_, err = resize(17*ops.MiB + 1)
 	wantError(t, err, connect.CodeInvalidArgument, "multiple of 1 MiB")
-	_, err = call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "none", SizeBytes: mib})
+	_, err = call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "none", SizeBytes: ops.MiB})
 	wantError(t, err, connect.CodeNotFound, "none")
 }
 
@@ -256,70 +255,4 @@ func TestCloneAgainstRemoval(t *testing.T) {
 			t.Errorf("clone: %v, removal: %v", made, removed)
 		}
 	}
-}
-
-func TestActivity(t *testing.T) {
-	now := time.Now()
-	st := servers("a", "b")
-	v := &argonv1.Volume{
-		Meta: &argonv1.Meta{Id: "V", Name: "db"}, SizeBytes: 10 << 30, DesiredSizeBytes: 20 << 30, RollbackTo: 1,
-		Scrub:     &argonv1.Scrub{Requested: 1},
-		Snapshots: []*argonv1.Snapshot{{Id: 1, Name: "monday", State: taken}, {Id: 2, Name: "tuesday", State: beingTaken}},
-		Replicas:  []*argonv1.Replica{{Id: 1, ServerId: "a", Based: true}, {Id: 2, ServerId: "c", Based: true}},
-		Base:      &argonv1.Base{ImageId: "I", Flattening: true},
-	}
-	st.Images.Put("I", &argonv1.Image{Meta: &argonv1.Meta{Name: "debian"}})
-	st.Usage.Put("a", &argonv1.Usage{Replicas: []*argonv1.ReplicaUsage{{VolumeId: "V", ReplicaId: 1, FlattenedBytes: 3 << 30}}})
-	st.VolumeStatus.Put("V", &argonv1.VolumeStatus{
-		Updated:       timestamppb.New(now),
-		ScrubbedBytes: 5 << 30, RollbackDoneBytes: 1, RollbackTotalBytes: 3,
-		Resyncs: []*argonv1.ResyncProgress{{ReplicaId: 2, DoneBytes: 1 << 30, TotalBytes: 4 << 30, Started: timestamppb.New(now.Add(-30 * time.Second)), Snapshot: "monday"}},
-	})
-	want := []string{
-		"copying to server c: snapshot monday, 1.0 GiB of 4.0 GiB (25 %), about 1m30s left",
-		"rolling back to snapshot monday: 1 B of 3 B (33 %)",
-		"growing to 20 GiB",
-		"scrub: 5.0 GiB of 10 GiB (50 %)",
-		"snapshot tuesday: being taken",
-		"flattening: server a copies what it needs of image debian, 3.0 GiB of 10 GiB (30 %)",
-		"flattening: server c copies what it needs of image debian, once its server is back",
-	}
-	if got := activity(st, v); !slices.Equal(got, want) {
-		t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
-	}
-	st.Images.Get("I").SizeBytes = 4 << 30
-	v.Replicas[0].State = creating
-	for _, c := range []struct {
-		copied, checked uint64
-		want            string
-	}{
-		{0, 0, "image debian is copied to a: about to begin"},
-		{1 << 30, 0, "image debian is copied to a: 1.0 GiB of 4.0 GiB (25 %)"},
-		{4 << 30, 3 << 30, "image debian is checked on a: 3.0 GiB of 4.0 GiB (75 %)"},
-	} {
-		st.Images.Get("I").Copies = []*argonv1.ImageCopy{{ServerId: "a", CopiedBytes: c.copied, CheckedBytes: c.checked}}
-		if got := activity(st, v); got[0] != c.want {
-			t.Errorf("got %q, want %q", got[0], c.want)
-		}
-	}
-	v.Snapshots[0].SizeBytes = 8 << 30
-	st.VolumeStatus.Get("V").ScrubbedSnapshot = "monday"
-	if got, want := activity(st, v), "scrub: snapshot monday, 5.0 GiB of 8.0 GiB (62 %)"; !slices.Contains(got, want) {
-		t.Errorf("got\n%s\nwithout %s", strings.Join(got, "\n"), want)
-	}
-	for d, want := range map[time.Duration]string{900 * time.Millisecond: "1s", 61 * time.Second: "1m1s", 59*time.Minute + 59*time.Second: "59m59s", 25 * time.Hour: "25h0m"} {
-		if got := roughly(d); got != want {
-			t.Errorf("%v is written %s, want %s", d, got, want)
-		}
-	}
-}
-
-func TestTooManySnapshots(t *testing.T) {
-	st := servers("a")
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Name: "db"}, Epoch: 1, DesiredReplicas: 1, Replicas: []*argonv1.Replica{{ServerId: "a", State: inSync}}}
-	for i := range maxSnapshots {
-		wantError(t, snapshotPossible(st, v, "next"), 0, "")
-		v.Snapshots = append(v.Snapshots, &argonv1.Snapshot{Name: fmt.Sprint(i)})
-	}
-	wantError(t, snapshotPossible(st, v, "next"), connect.CodeResourceExhausted, "remove some")
 }

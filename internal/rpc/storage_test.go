@@ -2,12 +2,13 @@ package rpc
 
 import (
 	"maps"
-	"strings"
 	"testing"
 
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/errcode"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 func onlyOn(key, value string) *argonv1.Storage {
@@ -34,7 +35,7 @@ func TestStorageOfAParent(t *testing.T) {
 		w.must(err)
 		return v
 	}
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "memory", SizeBytes: mib})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "memory", SizeBytes: ops.MiB})
 	w.must(err)
 	w.must(w.store.Checkpoints.Create(t.Context(), &argonv1.Checkpoint{
 		Meta: &argonv1.Meta{Id: "K", Name: "then"}, MemoryVolumeId: get("memory").GetMeta().GetId(), Snapshots: map[string]uint32{get("db").GetMeta().GetId(): 1},
@@ -55,7 +56,7 @@ func TestStorageOfAParent(t *testing.T) {
 	w.record("second", func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
 	wantError(t, set("db", onlyOn("room", "1")), connect.CodeFailedPrecondition, "volume second has its data, and is to stay on room=2")
 	w.record("second", func(v *argonv1.Volume) { v.Storage, v.DesiredReplicas = nil, 3 })
-	wantCode(t, set("db", onlyOn("room", "1")), codeOf(reasonNoRoom), "volume second needs 3 servers")
+	wantCode(t, set("db", onlyOn("room", "1")), errcode.FromReason(ops.ReasonNoCapacity), "volume second needs 3 servers")
 	bound(nil, "db", "copy")
 	w.record("second", func(v *argonv1.Volume) { v.DesiredReplicas = 2 })
 	for _, name := range []string{"db", "copy"} { // what they had of their parent changes with it
@@ -73,22 +74,4 @@ func TestStorageOfAParent(t *testing.T) {
 	wantError(t, set("copy", nvme), connect.CodeFailedPrecondition, "volume second is based on it there")
 	w.must(set("second", nvme))
 	w.must(set("copy", nvme))
-}
-
-// A server may lose a label at any time. That data lies where it may not is then a warning, which says what keeps it.
-func TestDataOutsideItsRoom(t *testing.T) {
-	st := servers("a", "b", "c")
-	st.Servers.Get("a").Meta.Labels = map[string]string{"room": "1"}
-	db, clone := lying(st, "db", "a/main", "b/main"), lying(st, "copy", "a/main", "b/main")
-	db.Storage, db.Snapshots = onlyOn("room", "1"), []*argonv1.Snapshot{{Id: 1}}
-	says := func(want string) {
-		t.Helper()
-		_, advice := volumeHealth(st.Relink(), db)
-		if w := warnings(st.Relink()); len(w) != 1 || w[0] != "volume db lies where it may not: "+advice || !strings.Contains(advice, want) {
-			t.Errorf("the advice is %q, the warnings are %q; want %q", advice, w, want)
-		}
-	}
-	says("leaves disk main of server b as soon as another is made")
-	clone.Base, clone.Replicas[1].Based = &argonv1.Base{VolumeId: "db"}, true
-	says("can't leave disk main of server b, as volume copy is based on it there")
 }

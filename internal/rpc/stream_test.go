@@ -13,6 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
@@ -21,11 +22,11 @@ import (
 func store(t *testing.T) (w *world, fake *fakeVolumes, monday, tuesday []byte) {
 	t.Helper()
 	w = withVolume(t, "db")
-	monday = disk(8 * mib)
-	clear(monday[2*mib : 5*mib])
+	monday = disk(8 * ops.MiB)
+	clear(monday[2*ops.MiB : 5*ops.MiB])
 	tuesday = slices.Clone(monday)
-	copy(tuesday[3*mib+4096:], "written on tuesday")
-	clear(tuesday[6*mib : 6*mib+64<<10])
+	copy(tuesday[3*ops.MiB+4096:], "written on tuesday")
+	clear(tuesday[6*ops.MiB : 6*ops.MiB+64<<10])
 	w.must(w.snapshot("db", "monday"))
 	w.must(w.snapshot("db", "tuesday"))
 	w.record("db", func(v *argonv1.Volume) { v.Snapshots[0].Generation, v.Snapshots[1].Generation = 10, 20 })
@@ -88,7 +89,7 @@ type named struct {
 	disk *fakeDisk
 }
 
-func (n *named) Connect(_ context.Context, id string) (Connection, error) {
+func (n *named) Connect(_ context.Context, id string) (ops.Connection, error) {
 	if n.w.view.State().Volumes.Get(id).GetMeta().GetName() != n.name {
 		return nil, errors.New("another volume is connected")
 	}
@@ -110,7 +111,7 @@ func TestExport(t *testing.T) {
 	diff, err := w.export(&argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "tuesday", Since: "monday", Format: "stream"})
 	w.must(err)
 	h, err = stream.Verify(bytes.NewReader(diff))
-	if err != nil || h.Base.Name != "monday" || len(diff) > 3*mib {
+	if err != nil || h.Base.Name != "monday" || len(diff) > 3*ops.MiB {
 		t.Errorf("difference: %v, %v, %d bytes", h, err, len(diff))
 	}
 	for says, c := range map[string]struct {
@@ -130,8 +131,8 @@ func TestExport(t *testing.T) {
 	if _, err := w.export(&argonv1.ExportVolumeRequest{Volume: "db", Format: "raw"}); err == nil {
 		t.Error("a snapshot that is nowhere was read")
 	}
-	_, err = w.parts.await(t.Context(), func(st *catalog.State) bool {
-		v, _ := byName(&st.Volumes, "db")
+	_, err = w.parts.Await(t.Context(), func(st *catalog.State) bool {
+		v, _ := ops.ByName(&st.Volumes, "db")
 		return len(v.GetSnapshots()) == 2
 	})
 	w.must(err)

@@ -1,55 +1,10 @@
 package rpc
 
 import (
-	"fmt"
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 )
-
-func TestSurvivability(t *testing.T) {
-	zones := func(st *catalog.State, a, b, c string) {
-		st.Servers.Get("a").Zone, st.Servers.Get("b").Zone, st.Servers.Get("c").Zone = a, b, c
-	}
-	for name, c := range map[string]struct {
-		change  func(*catalog.State, *argonv1.SpareCapacity)
-		summary string
-	}{
-		"three voters":     {func(*catalog.State, *argonv1.SpareCapacity) {}, "1 quorum []"},
-		"a voter is down":  {func(st *catalog.State, _ *argonv1.SpareCapacity) { st.Leases.Delete("c") }, "0 quorum []"},
-		"a single voter":   {func(st *catalog.State, _ *argonv1.SpareCapacity) { demote(st, "b", "c") }, "0 quorum []"},
-		"two replicas":     {func(st *catalog.State, _ *argonv1.SpareCapacity) { lying(st, "v", "a", "b") }, "1 quorum []"},
-		"a single replica": {func(st *catalog.State, _ *argonv1.SpareCapacity) { lying(st, "v", "a") }, "0 replicas []"},
-		"a local volume": {func(st *catalog.State, _ *argonv1.SpareCapacity) {
-			lying(st, "v", "a").Store = argonv1.VolumeStore_VOLUME_STORE_LOCAL
-		}, "1 quorum []"},
-		"two replicas on one server": {func(st *catalog.State, _ *argonv1.SpareCapacity) { lying(st, "v", "a", "a") }, "0 replicas []"},
-		"a resync": {func(st *catalog.State, _ *argonv1.SpareCapacity) {
-			lying(st, "v", "a", "b").Replicas[1].State = outOfSync
-		}, "0 replicas []"},
-		"a single copy of an image": {func(st *catalog.State, _ *argonv1.SpareCapacity) {
-			st.Images.Put("i", &argonv1.Image{Meta: &argonv1.Meta{Id: "i"}, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b"}}})
-		}, "0 replicas []"},
-		"no spare capacity":  {func(_ *catalog.State, r *argonv1.SpareCapacity) { r.Servers = 0 }, "0 capacity []"},
-		"unknown capacity":   {func(_ *catalog.State, r *argonv1.SpareCapacity) { r.Servers, r.MoreUnknown = 0, true }, "0 unknown []"},
-		"three zones":        {func(st *catalog.State, _ *argonv1.SpareCapacity) { zones(st, "x", "y", "z"); lying(st, "v", "a", "b") }, "1 quorum []"},
-		"quorum in one zone": {func(st *catalog.State, _ *argonv1.SpareCapacity) { zones(st, "x/1", "x/2", "y") }, "1 quorum [x]"},
-		"data and capacity in one zone each": {func(st *catalog.State, r *argonv1.SpareCapacity) {
-			zones(st, "x", "y", "z")
-			lying(st, "v", "b")
-			r.CriticalZones = []string{"z"}
-		}, "0 replicas [y z]"},
-	} {
-		st, reserve := servers("a", "b", "c"), &argonv1.SpareCapacity{Servers: 2}
-		c.change(st, reserve)
-		s := survivability(st.Relink(), reserve)
-		if got := fmt.Sprintf("%d %s %v", s.GetServers(), record.Word(s.GetLimit()), s.GetCriticalZones()); got != c.summary {
-			t.Errorf("%s: %s (%s), want %s", name, got, s.GetDetail(), c.summary)
-		}
-	}
-}
 
 func TestStatusReportsSurvivability(t *testing.T) {
 	w := newWorld(t)

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 func TestTraceNetwork(t *testing.T) {
@@ -16,10 +17,10 @@ func TestTraceNetwork(t *testing.T) {
 		want argonv1.ErrorReason
 	}{
 		"two machines":      {&argonv1.TraceNetworkRequest{From: "web", To: "db", Port: 80}, argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED},
-		"from nobody":       {&argonv1.TraceNetworkRequest{From: "none", To: "db"}, reasonNotFound},
-		"to nobody":         {&argonv1.TraceNetworkRequest{From: "web", To: "none"}, reasonNotFound},
-		"no port":           {&argonv1.TraceNetworkRequest{From: "web", To: "db", Port: 1 << 16}, reasonInvalid},
-		"UDP needs a port":  {&argonv1.TraceNetworkRequest{From: "web", To: "db", Udp: true}, reasonInvalid},
+		"from nobody":       {&argonv1.TraceNetworkRequest{From: "none", To: "db"}, ops.ReasonNotFound},
+		"to nobody":         {&argonv1.TraceNetworkRequest{From: "web", To: "none"}, ops.ReasonNotFound},
+		"no port":           {&argonv1.TraceNetworkRequest{From: "web", To: "db", Port: 1 << 16}, ops.ReasonInvalid},
+		"UDP needs a port":  {&argonv1.TraceNetworkRequest{From: "web", To: "db", Udp: true}, ops.ReasonInvalid},
 		"to a name outside": {&argonv1.TraceNetworkRequest{From: "web", To: "example.org"}, argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED},
 	} {
 		res, err := call(t, w.networks.TraceNetwork, tt.req)
@@ -42,7 +43,8 @@ func TestTraceAsksTheServer(t *testing.T) {
 	there.ServerID, there.Route = "B", route("203.0.113.2")
 	b := &world{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
-	w.parts.Peers, w.parts.Route = onePeer{servers: b.servers}, route("203.0.113.1")
+	w.setPeers(onePeer{servers: b.servers})
+	w.parts.Route = route("203.0.113.1")
 	for on, want := range map[string]string{"A": "out of a, with its address 203.0.113.1", "B": "out of b, with its address 203.0.113.2"} {
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
 			Meta: &argonv1.Meta{Name: "on" + on}, Assignment: &argonv1.Assignment{ServerId: on}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
@@ -52,7 +54,7 @@ func TestTraceAsksTheServer(t *testing.T) {
 			t.Errorf("it says %v, %v, want %q", res, err, want)
 		}
 	}
-	if _, err := call(t, w.servers.FindRoute, &argonv1.FindRouteRequest{Address: "there"}); whyNot(err) != reasonInvalid {
+	if _, err := call(t, w.servers.FindRoute, &argonv1.FindRouteRequest{Address: "there"}); whyNot(err) != ops.ReasonInvalid {
 		t.Errorf("a way to no address: %v", err)
 	}
 }

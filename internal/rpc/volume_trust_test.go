@@ -8,6 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 func (w *world) wantTrusted(name string, want bool) {
@@ -44,11 +45,11 @@ func TestWritersEndTrust(t *testing.T) {
 	w.diskFor(fake, "imported", make([]byte, len(monday)))
 	w.must(second(w.importVolume("imported", stream)))
 
-	w.must(w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "D", Name: "disk"}, SourceFormat: "raw", SizeBytes: mib}))
+	w.must(w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "D", Name: "disk"}, SourceFormat: "raw", SizeBytes: ops.MiB}))
 	create(&argonv1.CreateVolumeRequest{Name: "from-image", Image: "disk"})
 
 	for _, name := range []string{"empty", "root", "attached"} {
-		create(&argonv1.CreateVolumeRequest{Name: name, SizeBytes: mib})
+		create(&argonv1.CreateVolumeRequest{Name: name, SizeBytes: ops.MiB})
 	}
 	w.must(second(call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "vm", Stopped: true, Spec: &argonv1.MachineSpec{VolumeIds: []string{"root"}}})))
 	w.must(second(call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "vm", Attach: []string{"attached"}})))
@@ -75,7 +76,7 @@ func TestResumeFromCheckpointEndsTrust(t *testing.T) {
 func TestAppNeedsTrustedVolumes(t *testing.T) {
 	w := withVolume(t, "data-2")
 	withKeys(w)
-	w.record("data-2", func(v *argonv1.Volume) { v.Trust = untrusted })
+	w.record("data-2", func(v *argonv1.Volume) { v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED })
 	req := &argonv1.CreateAppRequest{Name: "app", Spec: using()}
 	req.Spec.Instances, req.Spec.Volumes = 2, []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data"}}
 	wantError(t, second(call(t, w.apps.CreateApp, req)), connect.CodeFailedPrecondition, "argon volume trust data-2")

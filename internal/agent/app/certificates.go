@@ -48,7 +48,7 @@ func (s *Services) signAtVoter(ctx context.Context, copyID string, publicKey []b
 	return signed, err
 }
 
-// SignCertificate implements rpc.Parts.SignCertificate.
+// SignCertificate implements ops.Parts.SignCertificate.
 func (s *Services) SignCertificate(copyID string, publicKey []byte) (credential.Signed, error) {
 	ca, owner, err := s.caFor(copyID)
 	if err != nil {

@@ -97,7 +97,7 @@ func (d *Disks) openOrLose(disk *disks.Disk) {
 	}
 }
 
-// Inspect implements rpc.Disks. It refuses a disk whose replicas would shadow those of another disk here.
+// Inspect implements ops.Disks. It refuses a disk whose replicas would shadow those of another disk here.
 func (d *Disks) Inspect(ctx context.Context, path string) (*argonv1.AddDiskResponse, error) {
 	found, err := d.host.Inspect(ctx, path)
 	for _, r := range found.GetReplicas() {
@@ -108,7 +108,7 @@ func (d *Disks) Inspect(ctx context.Context, path string) (*argonv1.AddDiskRespo
 	return found, err
 }
 
-// Add implements rpc.Disks.
+// Add implements ops.Disks.
 func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1.Disk) (*argonv1.AddDiskResponse, error) {
 	return d.host.Add(ctx, path, class, recorded, d.openOrLose)
 }

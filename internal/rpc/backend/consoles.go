@@ -11,18 +11,18 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/machine"
 )
 
-// Consoles opens the consoles of this server's guests; see rpc.Consoles.
+// Consoles opens the consoles of this server's guests; see ops.Consoles.
 type Consoles struct {
 	Agent *agent.Agent
 	Dirs  guestfiles.Dirs
 }
 
-// Kept implements rpc.Consoles.
+// Kept implements ops.Consoles.
 func (c Consoles) Kept(machineID string) ([]byte, error) {
 	return c.Dirs.ConsoleLog(machineID)
 }
 
-// Open implements rpc.Consoles.
+// Open implements ops.Consoles.
 func (c Consoles) Open(ctx context.Context, machineID string) (io.ReadWriteCloser, error) {
 	g, err := c.Agent.Guest(machineID)
 	if errors.Is(err, machine.ErrNotHere) {

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Guests are those of this server as the API sees them; see rpc.Guests.
+// Guests are those of this server as the API sees them; see ops.Guests.
 type Guests struct{ Agent *agent.Agent }
 
 // find finds a machine's guest, as far as it can what T says.
@@ -26,7 +26,7 @@ func find[T any](g Guests, machineID string) (can T, err error) {
 	return hypervisor.As[T](guest)
 }
 
-// Display implements rpc.Guests.
+// Display implements ops.Guests.
 func (g Guests) Display(ctx context.Context, machineID string) (io.ReadWriteCloser, error) {
 	guest, err := find[hypervisor.Screen](g, machineID)
 	if err != nil {
@@ -35,7 +35,7 @@ func (g Guests) Display(ctx context.Context, machineID string) (io.ReadWriteClos
 	return guest.Display(ctx)
 }
 
-// Screenshot implements rpc.Guests.
+// Screenshot implements ops.Guests.
 func (g Guests) Screenshot(ctx context.Context, machineID string) ([]byte, error) {
 	guest, err := find[hypervisor.Screen](g, machineID)
 	if err != nil {
@@ -44,7 +44,7 @@ func (g Guests) Screenshot(ctx context.Context, machineID string) ([]byte, error
 	return guest.Screenshot(ctx)
 }
 
-// Freeze implements rpc.Guests.
+// Freeze implements ops.Guests.
 func (g Guests) Freeze(ctx context.Context, machineID string) error {
 	guest, err := find[hypervisor.Freezer](g, machineID)
 	if err != nil {
@@ -53,7 +53,7 @@ func (g Guests) Freeze(ctx context.Context, machineID string) error {
 	return guest.Freeze(ctx)
 }
 
-// Thaw implements rpc.Guests.
+// Thaw implements ops.Guests.
 func (g Guests) Thaw(ctx context.Context, machineID string) error {
 	guest, err := find[hypervisor.Freezer](g, machineID)
 	if err != nil {
@@ -62,7 +62,7 @@ func (g Guests) Thaw(ctx context.Context, machineID string) error {
 	return guest.Thaw(ctx)
 }
 
-// Reset implements rpc.Guests.
+// Reset implements ops.Guests.
 func (g Guests) Reset(ctx context.Context, machineID string) error {
 	guest, err := find[hypervisor.Guest](g, machineID)
 	if err != nil {

@@ -10,14 +10,14 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/rpc"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Volumes implements rpc.Volumes.
+// Volumes implements ops.Volumes.
 type Volumes struct {
 	Agent  *agent.Agent
 	Mirror *mirror.Store
@@ -25,8 +25,8 @@ type Volumes struct {
 
 const inspectTimeout = 5 * time.Second
 
-// Connect implements rpc.Volumes.
-func (v Volumes) Connect(ctx context.Context, volumeID string) (rpc.Connection, error) {
+// Connect implements ops.Volumes.
+func (v Volumes) Connect(ctx context.Context, volumeID string) (ops.Connection, error) {
 	c, err := v.Agent.Connect(ctx, volumeID)
 	if err != nil {
 		return nil, err
@@ -36,7 +36,7 @@ func (v Volumes) Connect(ctx context.Context, volumeID string) (rpc.Connection, 
 
 type connection struct{ *agentvolume.Connection }
 
-// URI implements rpc.Connection; see the NBD project's doc/uri.md.
+// URI implements ops.Connection; see the NBD project's doc/uri.md.
 func (c connection) URI() string { return nbdURI(c.Disk()) }
 
 func nbdURI(d hypervisor.Disk) string {
@@ -47,10 +47,10 @@ func nbdURI(d hypervisor.Disk) string {
 	return "nbd+unix://" + u.EscapedPath() + "?" + u.RawQuery
 }
 
-// Inspect implements rpc.Volumes. It seals the replica in the epoch that it has
+// Inspect implements ops.Volumes. It seals the replica in the epoch that it has
 // seen already, which changes nothing but that a holder of that epoch has to
 // begin a new session.
-func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Replica) (rpc.ReplicaFacts, error) {
+func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Replica) (ops.ReplicaFacts, error) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	epoch := vol.GetEpoch()
@@ -61,14 +61,14 @@ func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Re
 		link, info, err = v.Mirror.Dial(ctx, vol, r, epoch)
 	}
 	if err != nil {
-		return rpc.ReplicaFacts{}, fmt.Errorf("replica %d: %w", r.GetId(), err)
+		return ops.ReplicaFacts{}, fmt.Errorf("replica %d: %w", r.GetId(), err)
 	}
 	link.Close(false)
-	return rpc.ReplicaFacts{Incarnation: info.Incarnation, Sealed: epoch, Whole: info.Health == wire.Good}, nil
+	return ops.ReplicaFacts{Incarnation: info.Incarnation, Sealed: epoch, Whole: info.Health == wire.Good}, nil
 }
 
-// OpenSnapshot implements rpc.Volumes.
-func (v Volumes) OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (rpc.SnapshotView, error) {
+// OpenSnapshot implements ops.Volumes.
+func (v Volumes) OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (ops.SnapshotView, error) {
 	rep, err := v.Mirror.Replicas.Get(volumeID, replicaID)
 	if err != nil {
 		return nil, err

@@ -1,0 +1,44 @@
+package apiview
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+)
+
+func TestWhatADiskWouldTakeAlong(t *testing.T) {
+	st := opstest.NewState("a", "b")
+	s := opstest.SetDisks(st, "a", 50, 50)
+	opstest.SetDisks(st, "b", 50, 50, 50).Disks[2].Problem = "it burns"
+	opstest.PutVolume(st, "alone", "a/d1")
+	opstest.PutVolume(st, "away", "a/d1", "c/main")
+	opstest.PutVolume(st, "bad", "a/d1", "b/d2")
+	opstest.PutVolume(st, "behind", "a/d1", "b/main").Replicas[1].State = outOfSync
+	opstest.PutVolume(st, "stale", "a/d1", "b/main").Replicas[0].State = outOfSync
+	opstest.PutVolume(st, "three", "a/d1", "b/main", "b/d1")
+	opstest.PutVolume(st, "two", "a/d1", "b/main")
+	opstest.PutVolume(st, "within", "a/d1", "a/main")
+	var got []string
+	for _, d := range diskViews(st.Relink(), s) {
+		got = append(got, fmt.Sprint(d.GetReplicas(), d.GetVolumesLostOnFailure(), d.GetVolumesLeftWithOneReplica()))
+	}
+	if want := []string{"1 [] [within]", "8 [alone away bad behind] [two within]"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestDiskThatFillsUp(t *testing.T) {
+	for daily, want := range map[uint64]string{
+		0: "", 2 << 30: "", 3 << 30: "disk d1 on server a is full within 10 days", 50 << 30: "disk d1 on server a is full within 1 day",
+	} {
+		st := opstest.NewState("a", "b", "c")
+		opstest.SetDisks(st, "a", 1, 28)
+		st.Usage.Get("a").Disks[1].DailyBytes = daily
+		if got, _, _ := strings.Cut(strings.Join(Warnings(st), "; "), " if it goes on"); got != want {
+			t.Errorf("%d a day: %q, want %q", daily, got, want)
+		}
+	}
+}

@@ -1,0 +1,56 @@
+package apiview
+
+import (
+	"fmt"
+
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// WithoutSecrets is a machine as it is shown: without what is nobody's business,
+// or long.
+func WithoutSecrets(m *argonv1.Machine) *argonv1.Machine {
+	if m.GetSpec().GetCloudInit() == nil {
+		return m
+	}
+	m = proto.CloneOf(m)
+	b := m.GetSpec().GetCloudInit()
+	b.PasswordHash, b.UserData, b.NetworkConfig, b.ContentId = "", nil, nil, ""
+	return m
+}
+
+// pendingRestart says what of a change a machine that runs gets only when it starts
+// next.
+func PendingRestart(old, now *argonv1.Machine) []string {
+	if old.GetAssignment().GetServerId() == "" {
+		return nil
+	}
+	old = record.AsStarted(old)
+	var later []string
+	if h := old.GetAssignment().GetActiveHardware(); h != nil { // then old is a copy
+		old.Spec.Cpus, old.Spec.MemoryBytes = record.Resized(now)
+		if next := record.HardwareOf(now); next.GetMaxCpus() > max(h.GetCpus(), h.GetMaxCpus()) || next.GetMaxMemoryBytes() > max(h.GetMemoryBytes(), h.GetMaxMemoryBytes()) {
+			later = append(later, "more room to grow")
+		}
+	}
+	if old.GetSpec().GetCpus() != now.GetSpec().GetCpus() {
+		later = append(later, fmt.Sprintf("%s instead of %d", english.Plural(int(now.GetSpec().GetCpus()), "CPU", ""), old.GetSpec().GetCpus()))
+	}
+	if old.GetSpec().GetMemoryBytes() != now.GetSpec().GetMemoryBytes() {
+		later = append(later, fmt.Sprintf("%s of memory instead of %s", humanize.IBytes(now.GetSpec().GetMemoryBytes()), humanize.IBytes(old.GetSpec().GetMemoryBytes())))
+	}
+	switch had, has := old.GetSpec().GetCloudInit() != nil, now.GetSpec().GetCloudInit() != nil; {
+	case had && !has:
+		later = append(later, "nothing for cloud-init")
+	case has && !had:
+		later = append(later, "something for cloud-init")
+	}
+	if !proto.Equal(old.GetSpec().GetContainer(), now.GetSpec().GetContainer()) {
+		later = append(later, "what its program is told")
+	}
+	return later
+}

@@ -1,0 +1,40 @@
+package apiview
+
+import (
+	"slices"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+)
+
+func onePort(cluster, guest uint32) []*argonv1.PublishedPort {
+	return []*argonv1.PublishedPort{{ClusterPort: cluster, GuestPort: guest}}
+}
+
+// What a server can't open, and what waits for the next start, is shown.
+func TestShownOfMachine(t *testing.T) {
+	st := opstest.NewState("a", "b", "c")
+	m := &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{Cpus: 4, MemoryBytes: 512 * ops.MiB, Ports: onePort(8080, 80)}, Assignment: &argonv1.Assignment{
+			ServerId:       "a",
+			ActiveHardware: &argonv1.Hardware{Cpus: 1, MemoryBytes: 512 * ops.MiB},
+		},
+		Run: &argonv1.MachineRun{},
+	}
+	st.Machines.Put("M", m)
+	st.Servers.Get("b").ClosedPorts = []*argonv1.ClosedPort{{Port: 8080, MachineId: "M", Reason: "address already in use"}, {Port: 99, MachineId: "M", Reason: "old"}}
+	v := Machine(st, m)
+	want := "port 8080 on server b: address already in use"
+	if !slices.Equal(v.GetClosedPorts(), []string{want}) || !slices.Equal(v.GetPendingRestart(), []string{"4 CPUs instead of 1"}) {
+		t.Errorf("closed: %q, next: %q", v.GetClosedPorts(), v.GetPendingRestart())
+	}
+	if !slices.Contains(Warnings(st), "machine web can't be reached at "+want) {
+		t.Errorf("warned: %q", Warnings(st))
+	}
+	m.Assignment.ServerId = ""
+	if next := Machine(st, m).GetPendingRestart(); len(next) > 0 {
+		t.Errorf("it does not run, and %q waits", next)
+	}
+}

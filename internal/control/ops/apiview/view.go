@@ -1,0 +1,378 @@
+package apiview
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// This file turns records into what the API shows: pure functions.
+
+const (
+	creating  = argonv1.ReplicaState_REPLICA_STATE_CREATING
+	outOfSync = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
+	removing  = argonv1.ReplicaState_REPLICA_STATE_REMOVING
+)
+
+func Server(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
+	id := s.GetMeta().GetId()
+	v := &argonv1.ServerView{Server: s, Alive: placement.Alive(st, id), Allocated: placement.Allocated(st, id), Usage: st.Usage.Get(id)}
+	v.Relay = slices.Contains(st.Cluster.GetRelayIds(), id)
+	for m := range st.MachinesOn(id) {
+		switch {
+		case m.GetAssignment().GetServerId() != id:
+		case record.IsContainer(m):
+			v.Instances++
+		default:
+			v.Machines++
+		}
+	}
+	for range placement.ReplicasOn(st, id) {
+		v.Replicas++
+	}
+	v.Disks = diskViews(st, s)
+	v.Draining = DrainBlockers(st, s)
+	for _, risk := range placement.ShutdownRisks(st, id) {
+		v.ShutdownRisks = append(v.ShutdownRisks, risk.Text)
+	}
+	v.RemovalRisks = RemovalRisks(st, s)
+	return v
+}
+
+func Machine(st *catalog.State, m *argonv1.Machine) *argonv1.MachineView {
+	v := &argonv1.MachineView{Machine: WithoutSecrets(m)}
+	if m.GetAssignment().GetServerId() != "" {
+		v.ServerName = ops.ServerName(st, m.GetAssignment().GetServerId())
+		for _, w := range st.Usage.Get(m.GetAssignment().GetServerId()).GetWorkloads() {
+			if w.GetMachineId() == m.GetMeta().GetId() && record.Running(m) {
+				v.CpuPercent = proto.Uint32(w.GetCpuPercent())
+			}
+		}
+	}
+	for _, i := range m.GetSpec().GetNetworks() {
+		v.NetworkNames = append(v.NetworkNames, cmp.Or(st.Networks.Get(i.GetNetworkId()).GetMeta().GetName(), i.GetNetworkId()))
+	}
+	v.PendingRestart = PendingRestart(m, m)
+	v.ClosedPorts = closedPorts(st, m)
+	v.PendingHotplug = changing(st, m)
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		v.VolumeNames = append(v.VolumeNames, cmp.Or(st.Volumes.Get(id).GetMeta().GetName(), id))
+		if disk := st.Volumes.Get(id); disk != nil {
+			v.Activity = append(v.Activity, activity(st, disk)...)
+		}
+	}
+	return v
+}
+
+// changing says what of a machine's disks and network cards its guest is being given,
+// or is to let go of.
+func changing(st *catalog.State, m *argonv1.Machine) []string {
+	if m.GetAssignment().GetServerId() == "" {
+		return nil
+	}
+	c := record.Changing(m)
+	name := func(id string) string { return cmp.Or(st.Volumes.Get(id).GetMeta().GetName(), id) }
+	var lines []string
+	if cpus, memory := record.Resized(m); c.Resize {
+		lines = append(lines, fmt.Sprintf("the guest is being brought to %s and %s of memory", english.Plural(int(cpus), "CPU", ""), humanize.IBytes(memory)))
+	}
+	for _, id := range c.Attach {
+		lines = append(lines, fmt.Sprintf("the guest is being given disk %s", name(id)))
+	}
+	for _, id := range c.Detach {
+		lines = append(lines, fmt.Sprintf("disk %s stays until the guest lets go of it or stops", name(id)))
+	}
+	for _, mac := range c.AddNICs {
+		lines = append(lines, fmt.Sprintf("the guest is being given network card %s", mac))
+	}
+	for _, mac := range c.RemoveNICs {
+		lines = append(lines, fmt.Sprintf("network card %s stays until the guest lets go of it or stops", mac))
+	}
+	return lines
+}
+
+func Volume(st *catalog.State, v *argonv1.Volume) *argonv1.VolumeView {
+	health, advice := VolumeHealth(st, v)
+	view := &argonv1.VolumeView{
+		Volume: v, Status: st.VolumeStatus.Get(v.GetMeta().GetId()), Health: health, Advice: advice,
+		Activity: activity(st, v), Base: baseName(st, v.GetBase()), Clones: ops.NamesOf(placement.Clones(st, v.GetMeta().GetId(), 0)),
+	}
+	for _, r := range v.GetReplicas() {
+		if u := placement.ReplicaUsage(st, v, r); u != nil {
+			view.Usage = append(view.Usage, u)
+		}
+	}
+	return view
+}
+
+// Healths of a volume.
+const (
+	healthy      = argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
+	degraded     = argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED
+	unavailable  = argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE
+	beingMade    = argonv1.VolumeHealth_VOLUME_HEALTH_CREATING
+	beingRemoved = argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING
+)
+
+// VolumeHealth says how a volume is and what to do about it.
+func VolumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice string) {
+	var set int
+	var good, away, bad, gone, behind, making []string
+	for _, r := range v.GetReplicas() {
+		server := ops.ServerName(st, r.GetServerId())
+		up := placement.Alive(st, r.GetServerId())
+		switch r.GetState() {
+		case argonv1.ReplicaState_REPLICA_STATE_IN_SYNC:
+			set++
+			switch {
+			case !up:
+				away = append(away, server)
+			case record.OnBadDisk(st.Servers.Get(r.GetServerId()), r):
+				bad = append(bad, server)
+			case !slices.Contains(good, server): // two on one server are lost together
+				good = append(good, server)
+			}
+		case creating:
+			making = append(making, server)
+		case outOfSync:
+			if up {
+				behind = append(behind, server)
+			} else {
+				gone = append(gone, server)
+			}
+		}
+	}
+	name, wanted, alive := v.GetMeta().GetName(), int(v.GetDesiredReplicas()), len(good)
+	switch {
+	case v.GetRemoving():
+		return beingRemoved, removalAdvice(st, v)
+	case LostLocalVolumeAdvice(st, v) != "":
+		return unavailable, LostLocalVolumeAdvice(st, v)
+	case set == 0 && v.GetEpoch() == 0:
+		return beingMade, creatingAdvice(st, v, making)
+	case set == 0:
+		return unavailable, fmt.Sprintf("no replica is in sync: if none can come back, `argon volume promote %s SERVER` trusts a stale one", name)
+	case alive == 0 && len(bad) > 0:
+		return degraded, fmt.Sprintf("in sync only on %s, whose disk failed or is missing: repair or reconnect that disk; it holds the only current data", strings.Join(slices.Concat(bad, away), ", "))
+	case alive == 0 && !slices.ContainsFunc(record.InSyncSet(v), func(r *argonv1.Replica) bool { return st.Servers.Has(r.GetServerId()) }):
+		return unavailable, "in sync only on a server that was removed: add its disk to another server with `argon disk add`, or remove the volume"
+	case alive == 0:
+		return unavailable, fmt.Sprintf("in sync only on %s: start that server", strings.Join(away, ", "))
+	case alive >= wanted:
+		return healthy, cmp.Or(scrubAdvice(v), placeAdvice(st, v))
+	case len(bad) > 0 && len(behind)+len(making) == 0:
+		return degraded, fmt.Sprintf("repair the disk of %s, or add a server for a new replica", strings.Join(bad, ", "))
+	case len(away) > 0:
+		return degraded, fmt.Sprintf("start server %s, or wait for a new replica elsewhere", strings.Join(away, ", "))
+	case len(behind)+len(making) > 0:
+		return degraded, fmt.Sprintf("being copied to %s: wait", strings.Join(slices.Concat(behind, making), ", "))
+	case len(gone) > 0:
+		return degraded, fmt.Sprintf("start server %s, or wait for a new replica elsewhere", strings.Join(gone, ", "))
+	}
+	return degraded, fmt.Sprintf("%d of %d replicas: add servers with free disk", set, wanted)
+}
+
+// LostLocalVolumeAdvice is what to do about a local volume whose server is gone for good; empty: that is
+// there.
+func LostLocalVolumeAdvice(st *catalog.State, v *argonv1.Volume) string {
+	if !record.Local(v) || st.Servers.Has(record.Home(v)) {
+		return ""
+	}
+	return fmt.Sprintf("its server has left the cluster, and no other one has it: remove it with `argon volume rm %s`", v.GetMeta().GetName())
+}
+
+func creatingAdvice(st *catalog.State, v *argonv1.Volume, making []string) string {
+	if id := v.GetBase().GetImageId(); id != "" && st.Images.Get(id) == nil {
+		return fmt.Sprintf("its image is gone: remove it with `argon volume rm %s`", v.GetMeta().GetName())
+	}
+	if len(making) == 0 {
+		return "no server has room for it: add servers with free disk"
+	}
+	return "being made on " + strings.Join(making, ", ")
+}
+
+// scrubAdvice: a difference that nobody can resolve is the operator's.
+func scrubAdvice(v *argonv1.Volume) string {
+	if n := v.GetScrub().GetUnresolved(); n > 0 {
+		return fmt.Sprintf("the last scrub found %s that differ between replicas, and nothing tells which is right: see `argon events --kind volume` for where, then check what is there, roll the volume back, or delete the snapshot",
+			english.Plural(int(n), "region", ""))
+	}
+	return ""
+}
+
+func removalAdvice(st *catalog.State, v *argonv1.Volume) string {
+	var wait []string
+	for _, r := range v.GetReplicas() {
+		if !placement.Alive(st, r.GetServerId()) {
+			wait = append(wait, ops.ServerName(st, r.GetServerId()))
+		}
+	}
+	if len(wait) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("gone once %s is back, or is removed with `argon server rm`", strings.Join(wait, ", "))
+}
+
+// CatalogWarnings say that the catalog is about to be full, or is.
+func CatalogWarnings(c *argonv1.CatalogUsage) []string {
+	used, quota := c.GetUsedBytes(), c.GetQuotaBytes()
+	is := fmt.Sprintf("the catalog has %s of %s", humanize.IBytes(used), humanize.IBytes(quota))
+	switch {
+	case c.GetFull():
+		return []string{is + " and takes nothing new: remove machines, volumes, snapshots, checkpoints or user data that nobody needs"}
+	case used >= quota/2 && quota > 0:
+		return []string{is + ", and takes nothing new from nine tenths on: remove what nobody needs"}
+	}
+	return nil
+}
+
+// processorWarnings say which servers have older processors than the others, by which all machines go, or than
+// the settings ask for.
+func processorWarnings(st *catalog.State) []string {
+	set, newest := record.ProcessorSet(st.Cluster.GetSettings()), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
+	hosts := slices.DeleteFunc(ops.SortedRecords(&st.Servers), func(s *argonv1.Server) bool {
+		return s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM || record.LacksRole(s, record.RoleCompute)
+	})
+	below := func(level argonv1.CpuLevel) string {
+		var names []string
+		for _, s := range hosts {
+			if record.ProcessorBelow(s, level) {
+				names = append(names, s.GetMeta().GetName())
+			}
+		}
+		return strings.Join(names, ", ")
+	}
+	if set != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
+		if older := below(set); older != "" {
+			return []string{fmt.Sprintf("no machine boots on server %s, whose processors are below level %s: `argon cluster set --cpu auto` goes by what all have", older, record.Word(set))}
+		}
+		return nil
+	}
+	for _, s := range hosts {
+		newest = max(newest, s.GetCpuLevel())
+	}
+	older := below(newest)
+	if older == "" {
+		return nil
+	}
+	return []string{fmt.Sprintf("machines find processors of level %s only, as server %s has older ones than the others: `argon cluster set --cpu %s` leaves that out for them",
+		record.Word(record.ProcessorNow(nil, slices.Values(hosts))), older, record.Word(newest))}
+}
+
+// Warnings say what stands in the way of surviving the loss of any one server.
+func Warnings(st *catalog.State) []string {
+	w := damagedWarnings(st)
+	var voters, down, lacks []string
+	hosts := 0
+	for _, s := range ops.SortedRecords(&st.Servers) {
+		name := s.GetMeta().GetName()
+		if s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER {
+			voters = append(voters, name)
+		}
+		if !s.GetWitness() {
+			hosts++
+		}
+		if !placement.Alive(st, s.GetMeta().GetId()) {
+			down = append(down, name)
+		}
+		lacks = append(lacks, serverLacks(s)...)
+	}
+	for _, s := range ops.SortedRecords(&st.Servers) {
+		w = append(w, diskWarnings(st, s)...)
+		if why := s.GetDirectoryProblem(); why != "" {
+			w = append(w, fmt.Sprintf("on server %s %s: its records live on what was kept for them: free some space there", s.GetMeta().GetName(), why))
+		}
+	}
+	w = append(w, processorWarnings(st)...)
+	if len(down) > 0 {
+		w = append(w, fmt.Sprintf("server %s is down: start it, or `argon server rm --force` it if it is lost for good", strings.Join(down, ", ")))
+	}
+	switch {
+	case st.Servers.Len() < 3 && len(voters) > 0:
+		w = append(w, fmt.Sprintf("the loss of server %s stops the cluster until it returns: add a third server or witness", strings.Join(voters, " or ")))
+	case len(voters) < 3:
+		w = append(w, fmt.Sprintf("only %d of %d servers vote yet: until three do, the loss of %s stops the cluster", len(voters), st.Servers.Len(), strings.Join(voters, " or ")))
+	}
+	if hosts == 1 {
+		w = append(w, "only one server can run machines: they have nowhere to go when it is lost")
+	}
+	for _, v := range ops.SortedRecords(&st.Volumes) {
+		name := v.GetMeta().GetName()
+		if health, advice := VolumeHealth(st, v); health == degraded || health == unavailable {
+			w = append(w, fmt.Sprintf("volume %s is %s: %s", name, record.Word(health), advice))
+		} else if v.GetDesiredReplicas() == 1 && !v.GetRemoving() && !record.Local(v) {
+			w = append(w, fmt.Sprintf("volume %s has one replica: it is lost with server %s", name, ops.ServerName(st, onlyServer(v))))
+		}
+		w = append(w, placeWarnings(st, v)...)
+	}
+	for _, m := range ops.SortedRecords(&st.Machines) {
+		for _, c := range closedPorts(st, m) {
+			w = append(w, fmt.Sprintf("machine %s can't be reached at %s", m.GetMeta().GetName(), c))
+		}
+	}
+	return append(w, lacks...)
+}
+
+// serverLacks is what machines would miss on a server.
+func serverLacks(s *argonv1.Server) []string {
+	var w []string
+	name := s.GetMeta().GetName()
+	if why := s.GetAccelerationDetail(); why != "" {
+		w = append(w, fmt.Sprintf("server %s has no KVM: its machines are emulated, slowly: %s", name, why))
+	}
+	if why := s.GetNoOutboundReason(); why != "" && !s.GetWitness() {
+		w = append(w, fmt.Sprintf("machines on server %s open no connections: loopback can't be closed to them: %s", name, why))
+	}
+	return w
+}
+
+// closedPorts are a machine's published ports that servers which live can't open.
+func closedPorts(st *catalog.State, m *argonv1.Machine) []string {
+	if len(m.GetSpec().GetPorts()) == 0 {
+		return nil
+	}
+	var w []string
+	for _, s := range ops.SortedRecords(&st.Servers) {
+		for _, c := range s.GetClosedPorts() {
+			published := slices.ContainsFunc(m.GetSpec().GetPorts(), func(p *argonv1.PublishedPort) bool {
+				return p.GetClusterPort() == c.GetPort() && p.GetUdp() == c.GetUdp()
+			})
+			if published && c.GetMachineId() == m.GetMeta().GetId() && placement.Alive(st, s.GetMeta().GetId()) {
+				w = append(w, fmt.Sprintf("port %s on server %s: %s", record.PortWord(c.GetPort(), c.GetUdp()), s.GetMeta().GetName(), c.GetReason()))
+			}
+		}
+	}
+	return w
+}
+
+func onlyServer(v *argonv1.Volume) string {
+	for _, r := range record.InSyncSet(v) {
+		return r.GetServerId()
+	}
+	return ""
+}
+
+// CountWorkloads fills in the numbers of machines and of programs' copies.
+func CountWorkloads(res *argonv1.StatusResponse, st *catalog.State) {
+	for m := range st.Machines.Values() {
+		total, running := &res.MachinesTotal, &res.MachinesRunning
+		if record.IsContainer(m) {
+			total, running = &res.InstancesTotal, &res.InstancesRunning
+		}
+		*total++
+		if record.HasGuest(m) && placement.Alive(st, m.GetStatus().GetServerId()) {
+			*running++
+		}
+	}
+}

@@ -1,0 +1,150 @@
+package apiview
+
+import (
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+)
+
+func TestVolumeHealth(t *testing.T) {
+	replica := func(server string, state argonv1.ReplicaState) *argonv1.Replica {
+		return &argonv1.Replica{ServerId: server, State: state}
+	}
+	type replicas = []*argonv1.Replica
+	for name, c := range map[string]struct {
+		alive    []string
+		volume   *argonv1.Volume
+		health   argonv1.VolumeHealth
+		contains string
+	}{
+		"healthy":           {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", opstest.InSync)}}, healthy, ""},
+		"being made":        {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", creating)}}, beingMade, "made on a"},
+		"nowhere":           {[]string{"a"}, &argonv1.Volume{}, beingMade, "add servers"},
+		"server gone":       {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL}, unavailable, "argon volume rm"},
+		"lost with it":      {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL, Replicas: replicas{replica("x", opstest.InSync)}}, unavailable, "argon volume rm"},
+		"image gone":        {[]string{"a"}, &argonv1.Volume{Base: &argonv1.Base{ImageId: "I"}}, beingMade, "image is gone"},
+		"one server down":   {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", opstest.InSync)}}, degraded, "start server b"},
+		"being copied":      {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", outOfSync)}}, degraded, "copied to b"},
+		"behind and down":   {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", outOfSync)}}, degraded, "start server b"},
+		"too few":           {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync)}}, degraded, "add servers"},
+		"all in sync away":  {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("c", outOfSync)}}, unavailable, "start that server"},
+		"server removed":    {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("x", opstest.InSync)}}, unavailable, "argon disk add"},
+		"none in sync":      {[]string{"c"}, &argonv1.Volume{Epoch: 1, Replicas: replicas{replica("c", outOfSync)}}, unavailable, "promote"},
+		"removing":          {[]string{"a"}, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, ""},
+		"removing, waiting": {nil, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, "once a is back"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c.volume.Meta, c.volume.DesiredReplicas = &argonv1.Meta{Name: "v"}, 2
+			health, advice := VolumeHealth(opstest.NewState(c.alive...), c.volume)
+			if health != c.health || !strings.Contains(advice, c.contains) || (c.contains == "") != (advice == "") {
+				t.Errorf("got %v, %q, want %v, %q", health, advice, c.health, c.contains)
+			}
+		})
+	}
+}
+
+func TestWarnings(t *testing.T) {
+	two := opstest.NewState("a", "b")
+	two.Servers.Delete("c")
+	two.Servers.Get("b").VoterRole = argonv1.VoterRole_VOTER_ROLE_CLIENT
+	witness := opstest.NewState("a", "b", "c")
+	witness.Servers.Get("b").Witness, witness.Servers.Get("c").Witness = true, true
+	growing := opstest.NewState("a", "b", "c")
+	growing.Servers.Get("c").VoterRole = argonv1.VoterRole_VOTER_ROLE_LEARNER
+	single := opstest.NewState("a", "b", "c")
+	single.Volumes.Put("V", &argonv1.Volume{
+		Meta: &argonv1.Meta{Name: "v"}, DesiredReplicas: 1,
+		Replicas: []*argonv1.Replica{{ServerId: "b", State: opstest.InSync}},
+	})
+	slow := opstest.NewState("a", "b", "c")
+	slow.Servers.Get("b").AccelerationDetail, slow.Servers.Get("c").NoOutboundReason = "/dev/kvm is not there", "argon is not root"
+	filled := opstest.NewState("a", "b", "c")
+	filled.Servers.Get("b").DirectoryProblem = "the file system of /d is full"
+	bad := opstest.NewState("a", "b", "c")
+	bad.Servers.Get("b").Disks = []*argonv1.Disk{{Path: "/volumes", Problem: "it burns"}}
+	bad.Volumes.Put("V", &argonv1.Volume{
+		Meta: &argonv1.Meta{Name: "v"}, DesiredReplicas: 2,
+		Replicas: []*argonv1.Replica{{ServerId: "a", State: opstest.InSync}, {ServerId: "b", State: opstest.InSync}},
+	})
+	for name, c := range map[string]struct {
+		st   *catalog.State
+		want []string
+	}{
+		"a bad disk":          {bad, []string{"the disk at /volumes on server b is not used: it burns", "volume v is degraded: repair the disk of b"}},
+		"a full disk":         {filled, []string{"on server b the file system of /d is full"}},
+		"no KVM, no ways out": {slow, []string{"server b has no KVM: its machines are emulated, slowly: /dev/kvm is not there", "server c open no connections"}},
+		"all is well":         {opstest.NewState("a", "b", "c"), nil},
+		"two servers":         {two, []string{"the loss of server a stops the cluster"}},
+		"one is down":         {opstest.NewState("a", "b"), []string{"server c is down"}},
+		"one host":            {witness, []string{"only one server can run machines"}},
+		"still growing":       {growing, []string{"only 2 of 3 servers vote"}},
+		"one replica":         {single, []string{"lost with server b"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			got := Warnings(c.st)
+			if len(got) != len(c.want) {
+				t.Fatalf("got %q", got)
+			}
+			for i, w := range c.want {
+				if !strings.Contains(got[i], w) {
+					t.Errorf("got %q, want %q", got[i], w)
+				}
+			}
+		})
+	}
+}
+
+// A server that lowers what all machines find is named, and so is one that has less than was set.
+func TestProcessorWarnings(t *testing.T) {
+	const v2, v3, v4 = argonv1.CpuLevel_CPU_LEVEL_V2, argonv1.CpuLevel_CPU_LEVEL_V3, argonv1.CpuLevel_CPU_LEVEL_V4
+	for name, c := range map[string]struct {
+		set  *argonv1.Settings
+		c    argonv1.CpuLevel // a and b have v3
+		idle bool
+		want string
+	}{
+		"all alike":                   {c: v3},
+		"an older one":                {c: v2, want: "level v2 only, as server c has older ones than the others: `argon cluster set --cpu v3`"},
+		"a newer one":                 {c: v4, want: "level v3 only, as server a, b has"},
+		"an older one that runs none": {c: v2, idle: true},
+		"a newer one that runs none":  {c: v4, idle: true},
+		"a level that all have":       {set: &argonv1.Settings{CpuLevel: v2}, c: v2},
+		"a model that all have":       {set: &argonv1.Settings{CpuModel: "Westmere-IBRS"}, c: v2},
+		"each its own":                {set: &argonv1.Settings{CpuLevel: argonv1.CpuLevel_CPU_LEVEL_HOST}, c: v2},
+		"a level that one lacks":      {set: &argonv1.Settings{CpuLevel: v3}, c: v2, want: "no machine boots on server c,"},
+		"a model that one lacks":      {set: &argonv1.Settings{CpuModel: "EPYC-Rome"}, c: v2, want: "no machine boots on server c,"},
+	} {
+		st := opstest.NewState("a", "b", "c")
+		st.Cluster = &argonv1.Cluster{Settings: c.set}
+		for s := range st.Servers.Values() {
+			s.Acceleration, s.CpuLevel = argonv1.Acceleration_ACCELERATION_KVM, v3
+		}
+		st.Servers.Get("c").CpuLevel = c.c
+		record.SetRole(st.Servers.Get("c"), record.RoleCompute, !c.idle)
+		if got := strings.Join(Warnings(st), "\n"); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
+			t.Errorf("%s: %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestCatalogWarnings(t *testing.T) {
+	for _, c := range []struct {
+		load *argonv1.CatalogUsage
+		want string
+	}{
+		{nil, ""}, // no voter answered
+		{&argonv1.CatalogUsage{UsedBytes: 499 * ops.MiB, QuotaBytes: 1000 * ops.MiB}, ""},
+		{&argonv1.CatalogUsage{UsedBytes: 500 * ops.MiB, QuotaBytes: 1000 * ops.MiB}, "500 MiB of 1000 MiB, and takes nothing new from nine tenths on"},
+		{&argonv1.CatalogUsage{UsedBytes: 910 * ops.MiB, QuotaBytes: 1000 * ops.MiB, Full: true}, "910 MiB of 1000 MiB and takes nothing new: remove"},
+	} {
+		got := strings.Join(CatalogWarnings(c.load), "; ")
+		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
+			t.Errorf("%v: %q, want %q", c.load, got, c.want)
+		}
+	}
+}

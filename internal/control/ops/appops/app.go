@@ -1,0 +1,351 @@
+package appops
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/ops/machineops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// Apps implements the operations on apps and their instances.
+type Apps struct {
+	Parts *ops.Parts
+}
+
+// KeptRevisions is how many revisions of a program are kept.
+const KeptRevisions = 10
+
+// CreateApp answers once the program is recorded.
+func (s Apps) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*argonv1.CreateAppResponse, error) {
+	name := req.GetName()
+	if err := ops.CheckName("app", name); err != nil {
+		return nil, err
+	}
+	view, err := s.write(ctx, name, func(st *catalog.State, txn *catalog.Txn) error {
+		if _, ok := ops.ByName(&st.Apps, name); ok {
+			return ops.AlreadyExists("app", name)
+		}
+		if _, ok := ops.ByName(&st.Machines, name); ok { // networks know both by their names
+			return ops.AlreadyExists("machine", name)
+		}
+		g := &argonv1.App{
+			Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, DeletionProtection: req.GetDeletionProtection()},
+			Spec: proto.CloneOf(req.GetSpec()), Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1,
+		}
+		if s := g.GetSpec(); s.GetJob() != nil {
+			s.Job.Tasks = max(s.GetJob().GetTasks(), 1)
+		} else if s != nil && s.GetInstances() == 0 && !s.GetEverywhere() {
+			s.Instances = 1
+		}
+		if err := cmp.Or(ops.SetLabels("app", g.GetMeta(), req.GetLabels(), nil), planApp(st, g)); err != nil {
+			return err
+		}
+		// Who publishes ports meets at the oldest server's record; see planMachine.
+		txn.Create(g).Put(proto.CloneOf(ops.OldestServer(st)))
+		holdGroupOwner(st, g, txn)
+		machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.CreateAppResponse{App: view}, nil
+}
+
+// SetApp answers once the change is recorded.
+func (s Apps) SetApp(ctx context.Context, req *argonv1.SetAppRequest) (*argonv1.SetAppResponse, error) {
+	view, err := s.change(ctx, req, func(st *catalog.State, g *argonv1.App) error {
+		ops.SetProtection(g.GetMeta(), req.DeletionProtection)
+		if err := ops.SetLabels("app", g.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil || req.GetSpec() == nil {
+			return err
+		}
+		if err := checkVolumeChanges(st, g, req.GetSpec()); err != nil {
+			return err
+		}
+		return become(st, g, req.GetSpec(), timestamppb.New(s.Parts.Now()))
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.SetAppResponse{App: view}, nil
+}
+
+// RollBackApp answers once the change is recorded.
+func (s Apps) RollBackApp(ctx context.Context, req *argonv1.RollBackAppRequest) (*argonv1.RollBackAppResponse, error) {
+	view, err := s.change(ctx, req, func(st *catalog.State, g *argonv1.App) error {
+		i := apps.LastGood(g)
+		if to := req.GetTo(); to != 0 {
+			i = slices.IndexFunc(g.GetHistory(), func(r *argonv1.AppRevision) bool { return r.GetRevision() == to })
+		} else if i < 0 && len(g.GetHistory()) > 0 {
+			return ops.Errorf(ops.ReasonUnsuitable, "all earlier revisions of %s failed: choose one from `argon app history %s` with --to", ops.Resource{Kind: "app", Name: req.GetName()}, req.GetName())
+		}
+		if i < 0 {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s has no such revision: see `argon app history %s`", ops.Resource{Kind: "app", Name: req.GetName()}, req.GetName())
+		}
+		return become(st, g, apps.RolledBack(g.GetSpec(), g.GetHistory()[i].GetSpec()), timestamppb.New(s.Parts.Now()))
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RollBackAppResponse{App: view}, nil
+}
+
+// become gives a program another spec. If its copies are to be others it has another revision.
+func become(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec, now *timestamppb.Timestamp) error {
+	old := proto.CloneOf(g.GetSpec())
+	g.Spec = proto.CloneOf(spec)
+	if err := planApp(st, g); err != nil {
+		return err
+	}
+	if !apps.Alike(old, g.GetSpec()) || !apps.SamePlacement(old, g.GetSpec()) {
+		NewRevision(g, old, now)
+	} else if g.GetUpdatePaused() && !proto.Equal(old, spec) {
+		g.UpdatePaused, g.Problem = false, "" // the controller judges the update again
+	}
+	return nil
+}
+
+// NewRevision has a program's copies become what its spec is now, instead of what it was.
+func NewRevision(g *argonv1.App, old *argonv1.AppSpec, now *timestamppb.Timestamp) {
+	replaced := &argonv1.AppRevision{Revision: g.GetRevision(), Spec: old, Since: now}
+	if g.GetUpdatePaused() {
+		replaced.Failure, g.Problem = cmp.Or(g.GetProblem(), "update paused"), ""
+	}
+	g.History = append(g.History, replaced)
+	for len(g.History) > KeptRevisions {
+		oldest := 0
+		if apps.LastGood(g) == 0 { // a rollback needs it
+			oldest = 1
+		}
+		g.History = slices.Delete(g.History, oldest, oldest+1)
+	}
+	g.Revision++
+	g.Updating, g.UpdatePaused = true, false
+}
+
+// StartApp answers once it is recorded.
+func (s Apps) StartApp(ctx context.Context, req *argonv1.StartAppRequest) (*argonv1.StartAppResponse, error) {
+	view, err := s.change(ctx, req, func(_ *catalog.State, g *argonv1.App) error {
+		if g.GetSpec().GetJob() != nil && (g.GetRun() == 0 || g.GetRunEnded() != nil) { // now, whatever its time is
+			g.Run++
+			g.RunStarted, g.RunEnded = timestamppb.New(s.Parts.Now()), nil
+		}
+		g.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.StartAppResponse{App: view}, nil
+}
+
+// StopApp answers once it is recorded.
+func (s Apps) StopApp(ctx context.Context, req *argonv1.StopAppRequest) (*argonv1.StopAppResponse, error) {
+	view, err := s.change(ctx, req, func(_ *catalog.State, g *argonv1.App) error {
+		g.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.StopAppResponse{App: view}, nil
+}
+
+// RestartApp answers once it is recorded: its copies are replaced by the same.
+func (s Apps) RestartApp(ctx context.Context, req *argonv1.RestartAppRequest) (*argonv1.RestartAppResponse, error) {
+	view, err := s.change(ctx, req, func(_ *catalog.State, g *argonv1.App) error {
+		if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
+			return ops.Errorf(ops.ReasonNotRunning, "%s is stopped: start it with `argon app start %s`", ops.Resource{Kind: "app", Name: req.GetName()}, req.GetName())
+		}
+		g.Revision++
+		g.Restart, g.Updating, g.UpdatePaused = g.GetRevision(), true, false
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RestartAppResponse{App: view}, nil
+}
+
+// change changes a program's record, and shows it as it is then.
+func (s Apps) change(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.App) error) (*argonv1.AppView, error) {
+	return s.write(ctx, req.GetName(), func(st *catalog.State, txn *catalog.Txn) error {
+		old, err := appOf(st, req)
+		if err != nil {
+			return err
+		}
+		g := proto.CloneOf(old)
+		if err := change(st, g); err != nil || proto.Equal(old, g) {
+			return err
+		}
+		if _, update := req.(*argonv1.SetAppRequest); update { // a rollback must not drop replicas
+			if err := volumeops.SetAppReplicas(st, txn, old, g); err != nil {
+				return err
+			}
+		}
+		s.Parts.SetChangedBy(ctx, st, g.GetMeta())
+		txn.Put(g)
+		holdGroupOwner(st, g, txn)
+		machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
+		if len(g.GetSpec().GetTemplate().GetPorts()) > 0 {
+			txn.Put(proto.CloneOf(ops.OldestServer(st)))
+		}
+		return nil
+	})
+}
+
+// write records a program, and shows it.
+func (s Apps) write(ctx context.Context, name string, plan func(*catalog.State, *catalog.Txn) error) (*argonv1.AppView, error) {
+	st, err := s.Parts.UpdateAndRead(ctx, plan)
+	if err != nil {
+		return nil, err
+	}
+	g, ok := ops.ByName(&st.Apps, name)
+	if !ok {
+		return nil, ops.NotFound("app", name)
+	}
+	return AppView(st, g), nil
+}
+
+// appOf is the program that a request is about, unless it is being removed.
+func appOf(st *catalog.State, req ops.RecordRequest) (*argonv1.App, error) {
+	g, ok := ops.ByName(&st.Apps, req.GetName())
+	switch {
+	case !ok:
+		return nil, ops.NotFound("app", req.GetName())
+	case g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed", ops.Resource{Kind: "app", Name: req.GetName()})
+	}
+	return g, ops.CheckRevision("app", g.GetMeta(), req)
+}
+
+func (s Apps) ListApps(ctx context.Context, req *argonv1.ListAppsRequest) (*argonv1.ListAppsResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	list, next, err := ops.Page(req, ops.ByNames(&st.Apps, req.GetNamePrefix()), func(*argonv1.App) bool { return true })
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListAppsResponse{Apps: ops.MapViews(st, list, AppView), NextPageToken: next}, nil
+}
+
+func (s Apps) GetApp(ctx context.Context, req *argonv1.GetAppRequest) (*argonv1.GetAppResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	g, ok := ops.ByName(&st.Apps, req.GetName())
+	if !ok {
+		return nil, ops.NotFound("app", req.GetName())
+	}
+	return &argonv1.GetAppResponse{App: AppView(st, g)}, nil
+}
+
+// WatchApp implements the call.
+func (s Apps) WatchApp(ctx context.Context, req *argonv1.WatchAppRequest, stream ops.Sender[argonv1.WatchAppResponse]) error {
+	return ops.Watch(ctx, s.Parts, func(st *catalog.State) (*argonv1.AppView, error) {
+		g, ok := ops.ByName(&st.Apps, req.GetName())
+		if !ok {
+			return nil, ops.NotFound("app", req.GetName())
+		}
+		return AppView(st, g), nil
+	}, func(v *argonv1.AppView) error { return stream.Send(&argonv1.WatchAppResponse{App: v}) })
+}
+
+// RemoveApp answers once nothing of the program is left but its volumes.
+func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*argonv1.RemoveAppResponse, error) {
+	var id string
+	var kept []string
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		g, ok := ops.ByName(&st.Apps, req.GetName())
+		if !ok {
+			return ops.NotFound("app", req.GetName())
+		}
+		id, kept = g.GetMeta().GetId(), nil
+		for m := range st.CopiesOf(id) {
+			if err := networkops.CheckNoFloatingIPs(ops.Resource{Kind: "app", Name: req.GetName()}, slices.Collect(st.AddressesTo(m.GetMeta().GetId()))); err != nil {
+				return err
+			}
+			for _, v := range m.GetSpec().GetVolumeIds() {
+				kept = append(kept, cmp.Or(st.Volumes.Get(v).GetMeta().GetName(), v))
+			}
+		}
+		if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
+			return nil // somebody else has begun; wait with them
+		}
+		if err := cmp.Or(ops.CheckRevision("app", g.GetMeta(), req), ops.CheckUnprotected("app", g.GetMeta())); err != nil {
+			return err
+		}
+		over := g.GetRunEnded() != nil && g.GetSpec().GetJob().GetSchedule() == ""
+		if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !over && !req.GetForce() {
+			return ops.Errorf(ops.ReasonRunning, "%s runs: stop it first, or remove it with --force", ops.Resource{Kind: "app", Name: req.GetName()})
+		}
+		if err := ops.CheckLosses(ops.Resource{Kind: "app", Name: req.GetName()}, req, appLosses(ctx, s.Parts, st, g)); err != nil {
+			return err
+		}
+		g = proto.CloneOf(g)
+		s.Parts.SetChangedBy(ctx, st, g.GetMeta())
+		g.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED
+		txn.Put(g)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	if _, err = s.Parts.Await(ctx, func(st *catalog.State) bool { return st.Apps.Get(id) == nil }); err != nil {
+		return nil, err
+	}
+	if err := s.Parts.Copies.ForgetApp(ctx, id); err != nil { // they are in nobody's way
+		s.Parts.Log.Warn("a program's keys are left", "app", req.GetName(), "err", err)
+	}
+	slices.Sort(kept)
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RemoveAppResponse{KeptVolumes: slices.Compact(kept)}, nil
+}
+
+func AppView(st *catalog.State, g *argonv1.App) *argonv1.AppView {
+	id := g.GetSpec().GetTemplate().GetContainer().GetImageId()
+	v := &argonv1.AppView{App: g, Image: cmp.Or(st.Images.Get(id).GetMeta().GetName(), id, "(bus)")}
+	if record.Word(g.GetDesired()) == "running" {
+		v.Desired = uint32(len(apps.Places(st, g)))
+	}
+	copies := slices.SortedFunc(st.CopiesOf(g.GetMeta().GetId()), func(a, b *argonv1.Machine) int {
+		return cmp.Compare(a.GetInstanceOf().GetNumber(), b.GetInstanceOf().GetNumber())
+	})
+	for _, m := range copies {
+		v.Instances = append(v.Instances, apiview.Machine(st, m))
+		if record.Well(m) && placement.Alive(st, m.GetAssignment().GetServerId()) { // a lost server cannot update the status
+			v.Healthy++
+		}
+		if g.GetSpec().GetJob() == nil {
+			continue
+		}
+		switch apps.TaskState(g, m) {
+		case apps.TaskDone:
+			v.Done++
+		case apps.TaskFailed:
+			v.Failed++
+		}
+	}
+	if next, err := apps.Due(g); err == nil && g.GetSpec().GetJob().GetSchedule() != "" {
+		v.NextRun = timestamppb.New(next)
+	}
+	return v
+}

@@ -1,0 +1,69 @@
+package appops
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/bus"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+const (
+	// busData is where a bus finds its volume, and busSize how large that is if nobody says.
+	busData = "/data"
+	busSize = 10 << 10 * ops.MiB
+	// busMemory is how much of its memory a bus uses before it gathers what it needs no more, in
+	// hundredths.
+	busMemory = 80
+)
+
+// appBus fills in what a bus is, and checks whose messages others hear.
+func appBus(_ *catalog.State, g *argonv1.App) error {
+	s, c, is := g.GetSpec(), g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
+	if c.GetMessagingGroup() != "" {
+		if err := ops.CheckName("share", c.GetMessagingGroup()); err != nil {
+			return err
+		}
+	}
+	if !c.GetBus() {
+		return nil
+	}
+	is.Kind = "bus"
+	switch {
+	case c.GetImageId() != "" || c.GetMessagingGroup() != "" || len(s.GetAllowMessaging()) > 0 || len(c.GetSecrets()) > 0 || len(s.GetTemplate().GetPorts()) > 0 || len(s.GetTemplate().GetNetworks()) > 0:
+		return ops.Invalidf("%s: it is Argon's own program, and has no image, secrets, networks or ports", is)
+	case s.GetJob() != nil || s.GetEverywhere() || s.GetInstances() > 1:
+		return ops.Invalidf("%s: it has one copy: make another bus to keep more", is)
+	case len(s.GetVolumes()) > 1 || len(s.GetVolumes()) == 1 && (s.GetVolumes()[0].GetLocal() || s.GetVolumes()[0].GetReadOnly()):
+		return ops.Invalidf("%s: it has one volume, which is replicated", is)
+	}
+	if len(s.GetVolumes()) == 0 {
+		s.Volumes = []*argonv1.AppVolume{{}}
+	}
+	given := proto.CloneOf(s)
+	s.Singleton = true
+	v := s.GetVolumes()[0]
+	v.Name, v.Path, v.SizeBytes = "bus-"+g.GetMeta().GetName(), busData, cmp.Or(v.GetSizeBytes(), busSize)
+	c.Command, c.ReadOnly = []string{bus.App, "bus", "run", busData}, true
+	c.Environment = []string{fmt.Sprintf("GOMEMLIMIT=%d", cmp.Or(s.GetTemplate().GetMemoryBytes(), copyMemory)/100*busMemory)}
+	c.Health = &argonv1.HealthCheck{HttpPath: bus.HealthPath, Port: bus.HealthPort}
+	if overridesBus(given, s) {
+		return ops.Invalidf("%s: its command, environment, health check, volume name and mount path are fixed: leave them out", is)
+	}
+	return nil
+}
+
+// overridesBus reports whether the spec given for a bus has values that differ from the fixed ones.
+func overridesBus(given, fixed *argonv1.AppSpec) bool {
+	c, v := given.GetTemplate().GetContainer(), given.GetVolumes()[0]
+	return len(c.GetCommand()) > 0 && !slices.Equal(c.GetCommand(), fixed.GetTemplate().GetContainer().GetCommand()) ||
+		c.GetHealth() != nil && !proto.Equal(c.GetHealth(), fixed.GetTemplate().GetContainer().GetHealth()) ||
+		slices.ContainsFunc(c.GetEnvironment(), func(e string) bool { return !strings.HasPrefix(e, "GOMEMLIMIT=") }) ||
+		v.GetName() != "" && v.GetName() != fixed.GetVolumes()[0].GetName() || v.GetPath() != "" && v.GetPath() != busData
+}

@@ -1,0 +1,27 @@
+package appops
+
+import (
+	"context"
+	"errors"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/credential"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// SignAppCertificate certifies a public key for a copy. The method's permission limits a
+// confined server to the copies assigned to it.
+func (s Apps) SignAppCertificate(_ context.Context, req *argonv1.SignAppCertificateRequest) (*argonv1.SignAppCertificateResponse, error) {
+	id := req.GetMachineId()
+	if s.Parts.View.State().Machines.Get(id).GetInstanceOf() == nil {
+		return nil, ops.Errorf(ops.ReasonNotFound, "sign certificate: %.40q is not a copy of a program", id)
+	}
+	signed, err := s.Parts.SignCertificate(id, req.GetPublicKey())
+	if errors.Is(err, credential.ErrPublicKey) {
+		return nil, ops.Invalidf("sign certificate for copy %s: %w", id, err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.SignAppCertificateResponse{Certificate: signed.Certificate, CaCertificate: signed.CA}, nil
+}

@@ -1,0 +1,129 @@
+package appops
+
+import (
+	"context"
+	"errors"
+	"io"
+	"sync"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+type execStream = ops.Stream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse]
+
+// ExecInApp runs a command in a copy, and ends with it, or when the caller goes away. Without
+// one it leads to the copy's own terminal.
+func (s Apps) ExecInApp(ctx context.Context, stream execStream) error {
+	first, err := stream.Receive()
+	if err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	start := first.GetStart()
+	if start.GetName() == "" {
+		return ops.Invalidf("name a program in the first message")
+	}
+	m, err := copyThatRuns(ctx, s.Parts, start.GetName(), start.GetInstance())
+	if err != nil {
+		return err
+	}
+	if at := m.GetAssignment().GetServerId(); at != s.Parts.ServerID {
+		if ops.IsForwarded(ctx) {
+			return ops.Errorf(ops.ReasonNotRunning, "%s has just gone elsewhere: try again", ops.Resource{Kind: "instance", Name: m.GetMeta().GetName()})
+		}
+		there, err := s.Parts.Peers.Apps(at)
+		if err != nil {
+			return err
+		}
+		start.Instance = m.GetInstanceOf().GetNumber()
+		return ops.ProxyStream(ctx, stream, first, there.ExecInApp)
+	}
+	return execHere(ctx, s.Parts, m, stream, start)
+}
+
+// copyThatRuns is a program's copy of a number, or any; 0: one here rather than elsewhere.
+func copyThatRuns(ctx context.Context, p *ops.Parts, app string, number uint32) (*argonv1.Machine, error) {
+	copies, err := copiesOf(ctx, p, app, number)
+	if err != nil {
+		return nil, err
+	}
+	var found *argonv1.Machine
+	for _, m := range copies {
+		if record.HasGuest(m) && (found == nil || m.GetAssignment().GetServerId() == p.ServerID) {
+			found = m
+		}
+	}
+	if found == nil {
+		return nil, ops.Errorf(ops.ReasonNotRunning, "%s: no copy runs: see `argon app show %s`", ops.Resource{Kind: "app", Name: app}, app)
+	}
+	return found, nil
+}
+
+func execHere(ctx context.Context, p *ops.Parts, m *argonv1.Machine, stream execStream, start *argonv1.ExecInAppRequest_Start) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	input, typed := io.Pipe()
+	out := &printer{stream: stream}
+	o := container.ExecOptions{Args: start.GetCommand(), Stdin: input, Stdout: out.to(false), Stderr: out.to(true)}
+	sizes := make(chan container.Size, 1)
+	if start.GetTerminal() || len(start.GetCommand()) == 0 {
+		o.Terminal = sizes
+		sizes <- container.Size{Columns: uint16(start.GetColumns()), Rows: uint16(start.GetRows())}
+	}
+	go func() { // ends with the call
+		for {
+			msg, err := stream.Receive()
+			if err != nil {
+				if !errors.Is(err, io.EOF) {
+					cancel()
+				}
+				return
+			}
+			if len(msg.GetInput()) > 0 {
+				_, _ = typed.Write(msg.GetInput()) // nobody reads it any more
+			}
+			if msg.GetInputEnds() {
+				_ = typed.Close()
+			}
+			if msg.GetRows() > 0 && o.Terminal != nil {
+				select {
+				case sizes <- container.Size{Columns: uint16(msg.GetColumns()), Rows: uint16(msg.GetRows())}:
+				case <-ctx.Done():
+				}
+			}
+		}
+	}()
+	exit, err := p.Copies.Exec(ctx, m.GetMeta().GetId(), o)
+	if err != nil {
+		return p.GuestError(m, "a command", err)
+	}
+	return out.send(&argonv1.ExecInAppResponse{Ended: true, Code: int32(exit.Code)})
+}
+
+// printer sends what a command prints. Safe for concurrent use.
+type printer struct {
+	mu     sync.Mutex
+	stream execStream
+}
+
+func (p *printer) send(r *argonv1.ExecInAppResponse) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.stream.Send(r)
+}
+
+func (p *printer) to(errs bool) io.Writer {
+	return writerFunc(func(data []byte) (int, error) {
+		r := &argonv1.ExecInAppResponse{Output: data}
+		if errs {
+			r = &argonv1.ExecInAppResponse{ErrorOutput: data}
+		}
+		return len(data), p.send(r)
+	})
+}
+
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(p []byte) (int, error) { return f(p) }

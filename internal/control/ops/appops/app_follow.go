@@ -1,0 +1,133 @@
+package appops
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+)
+
+// This file: what a program's copies print from now on, wherever they go.
+
+// followPause is how long a change may wait until who follows copies looks at it, and how long
+// it takes until a log is asked for again that could not be read.
+const followPause = 500 * time.Millisecond
+
+// follower reads the logs of copies.
+type follower struct {
+	*ops.Parts
+	req *argonv1.ReadAppLogRequest
+
+	sending sync.Mutex
+	send    func(*argonv1.ReadAppLogResponse) error
+
+	mu sync.Mutex
+	// reads are those that are read now.
+	reads map[copyAt]bool
+}
+
+// copyAt is a copy's log on a server.
+type copyAt struct{ copyID, serverID string }
+
+// followCopies hands over what copies print, those to come, too, until ctx ends or the program is
+// no more.
+func followCopies(ctx context.Context, p *ops.Parts, req *argonv1.ReadAppLogRequest, copies []*argonv1.Machine, send func(*argonv1.ReadAppLogResponse) error) error {
+	f := &follower{Parts: p, req: proto.CloneOf(req), send: send, reads: map[copyAt]bool{}}
+	begun := timestamppb.New(p.Now())
+	var reading sync.WaitGroup
+	defer reading.Wait()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	for {
+		changed := p.View.Changed()
+		for _, m := range copies {
+			if at := logPlace(m); f.begin(m, at) {
+				one := forCopy(f.req, m)
+				reading.Go(func() {
+					if err := f.read(ctx, m, at, one); err != nil {
+						cancel(err)
+					}
+				})
+			}
+		}
+		f.req.Lines, f.req.Since, f.req.InstanceSince = 0, begun, nil // of those that come later, all
+		select {
+		case <-changed:
+			_ = backoff.Sleep(ctx, followPause)
+		case <-ctx.Done():
+		}
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		st := p.View.State()
+		copies, _ = copiesIn(st, req.GetName(), req.GetInstance()) // there may be none just now
+		if _, ok := ops.ByName(&st.Apps, req.GetName()); !ok && len(copies) == 0 {
+			return nil
+		}
+	}
+}
+
+// begin reports whether a log is to be read that nobody reads yet.
+func (f *follower) begin(m *argonv1.Machine, at string) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	key := copyAt{m.GetMeta().GetId(), at}
+	if at == "" || f.reads[key] {
+		return false
+	}
+	f.reads[key] = true
+	return true
+}
+
+// ends reports whether a log that can't be read is not needed any more: its copy is elsewhere.
+func (f *follower) ends(m *argonv1.Machine, at string) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if now := f.View.State().Machines.Get(m.GetMeta().GetId()); now != nil && logPlace(now) == at {
+		return false
+	}
+	delete(f.reads, copyAt{m.GetMeta().GetId(), at})
+	return true
+}
+
+// read hands over what a copy prints on a server. If that does not answer, such as when it is
+// restarted, the log is read on from there once it does.
+func (f *follower) read(ctx context.Context, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest) error {
+	var lost error // that the lines can't be sent
+	told := false
+	for {
+		err := copyLog(ctx, f.Parts, m, at, req, func(l *argonv1.ReadAppLogResponse) error {
+			told = false
+			if next := l.GetTime().AsTime().Add(1); next.After(req.GetSince().AsTime()) {
+				req.Lines, req.Since = 0, timestamppb.New(next)
+			}
+			lost = f.hand(l)
+			return lost
+		})
+		if ctx.Err() != nil || lost != nil {
+			return cmp.Or(lost, ctx.Err())
+		}
+		if err != nil && !told {
+			told = true
+			if err := f.hand(noLog(err.Error()).of(m)); err != nil {
+				return err
+			}
+		}
+		if backoff.Sleep(ctx, followPause) != nil || f.ends(m, at) {
+			return nil
+		}
+	}
+}
+
+func (f *follower) hand(l *argonv1.ReadAppLogResponse) error {
+	f.sending.Lock()
+	defer f.sending.Unlock()
+	return f.send(l)
+}

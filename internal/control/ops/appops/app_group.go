@@ -1,0 +1,65 @@
+package appops
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// A program joins the messaging group of another program (Container.share) only if that program
+// lists it in AppSpec.allow_messaging. Both sides are checked when they are written.
+
+// joinedGroup returns the messaging group that g is about to join, or "" if that does not change.
+func joinedGroup(st *catalog.State, g *argonv1.App) string {
+	group := g.GetSpec().GetTemplate().GetContainer().GetMessagingGroup()
+	before := st.Apps.Get(g.GetMeta().GetId()).GetSpec().GetTemplate().GetContainer().GetMessagingGroup()
+	if group == before || group == g.GetMeta().GetName() {
+		return ""
+	}
+	return group
+}
+
+// checkJoinConsent rejects a program that joins a messaging group without its owner's consent.
+func checkJoinConsent(st *catalog.State, g *argonv1.App) error {
+	name, group := g.GetMeta().GetName(), joinedGroup(st, g)
+	if group == "" {
+		return nil
+	}
+	owner, ok := ops.ByName(&st.Apps, group)
+	if !ok {
+		return ops.Errorf(ops.ReasonUnsuitable, "program %s: cannot join the messaging group of program %s, which does not exist: create it with --allow-messaging %s", name, group, name)
+	}
+	if !slices.Contains(owner.GetSpec().GetAllowMessaging(), name) {
+		return ops.Errorf(ops.ReasonUnsuitable, "program %s: program %s has not allowed it to join its messaging group: run `argon app update %s --allow-messaging %s`", name, group, group, name)
+	}
+	return nil
+}
+
+// checkGroupMembers rejects a program whose messaging group has a member that it does not allow.
+// That includes a new program that reuses the name of a removed one.
+func checkGroupMembers(st *catalog.State, g *argonv1.App) error {
+	name, allowed := g.GetMeta().GetName(), g.GetSpec().GetAllowMessaging()
+	for _, member := range allowed {
+		if err := ops.CheckName("app", member); err != nil {
+			return err
+		}
+	}
+	for _, member := range apps.GroupMembers(st, name) {
+		if !slices.Contains(allowed, member) {
+			return ops.Errorf(ops.ReasonInUse, "program %s: program %s is in its messaging group: first run `argon app update %s --messaging-group=` to make it leave, or keep it with --allow-messaging %s", name, member, member, member)
+		}
+	}
+	return nil
+}
+
+// holdGroupOwner makes txn conflict with a concurrent withdrawal of the consent that g relies on.
+func holdGroupOwner(st *catalog.State, g *argonv1.App, txn *catalog.Txn) {
+	if owner, ok := ops.ByName(&st.Apps, joinedGroup(st, g)); ok {
+		txn.Put(proto.CloneOf(owner))
+	}
+}

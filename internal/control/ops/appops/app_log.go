@@ -1,0 +1,199 @@
+package appops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/host/logfile"
+)
+
+// ReadAppLog hands over what a program's copies have printed, in the order of time. It is kept
+// where a copy runs, or ran last.
+func (s Apps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest, stream ops.Sender[argonv1.ReadAppLogResponse]) error {
+	copies, err := copiesOf(ctx, s.Parts, req.GetName(), req.GetInstance())
+	if err != nil {
+		return err
+	}
+	if ops.IsForwarded(ctx) {
+		for _, m := range copies {
+			if err := copyLogHere(ctx, s.Parts, m, req, stream.Send); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	if req.GetFollow() {
+		if req.GetBookmark() {
+			if err := stream.Send(&argonv1.ReadAppLogResponse{}); err != nil {
+				return err
+			}
+		}
+		return followCopies(ctx, s.Parts, req, copies, stream.Send)
+	}
+	all := &printed{}
+	var reading sync.WaitGroup
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	for _, m := range copies {
+		reading.Go(func() {
+			err := copyLog(ctx, s.Parts, m, logPlace(m), forCopy(req, m), all.take)
+			if missing := noLog(""); errors.As(err, &missing) {
+				err = all.take(missing.of(m))
+			}
+			if err != nil {
+				cancel(err)
+			}
+		})
+	}
+	reading.Wait()
+	if err := context.Cause(ctx); err != nil {
+		return err
+	}
+	return all.hand(stream.Send)
+}
+
+// copiesOf are a program's copies, or the one of a number.
+func copiesOf(ctx context.Context, p *ops.Parts, app string, number uint32) ([]*argonv1.Machine, error) {
+	st, err := p.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return copiesIn(st, app, number)
+}
+
+func copiesIn(st *catalog.State, app string, number uint32) ([]*argonv1.Machine, error) {
+	var copies []*argonv1.Machine
+	if g, ok := ops.ByName(&st.Apps, app); ok {
+		copies = slices.Collect(st.CopiesOf(g.GetMeta().GetId()))
+	} else {
+		for m := range st.Machines.Values() {
+			if m.GetInstanceOf().GetApp() == app { // this server knows its own only
+				copies = append(copies, m)
+			}
+		}
+		if len(copies) == 0 {
+			return nil, ops.NotFound("app", app)
+		}
+	}
+	if number != 0 {
+		copies = slices.DeleteFunc(copies, func(m *argonv1.Machine) bool { return m.GetInstanceOf().GetNumber() != number })
+		if len(copies) == 0 {
+			return nil, ops.Errorf(ops.ReasonNotFound, "%s has no copy %d: see `argon app show %s`", ops.Resource{Kind: "app", Name: app}, number, app)
+		}
+	}
+	return copies, nil
+}
+
+// forCopy returns the request for the log of one copy, with that copy's own starting time.
+func forCopy(req *argonv1.ReadAppLogRequest, m *argonv1.Machine) *argonv1.ReadAppLogRequest {
+	one := proto.CloneOf(req)
+	if since := one.GetInstanceSince()[m.GetInstanceOf().GetNumber()]; since != nil {
+		one.Since = since
+	}
+	one.InstanceSince, one.Bookmark = nil, false
+	return one
+}
+
+// logPlace is the server that has the end of a copy's log; empty: it never ran.
+func logPlace(m *argonv1.Machine) string {
+	return cmp.Or(m.GetAssignment().GetServerId(), m.GetAssignment().GetLastServerId())
+}
+
+// noLog says why a log can't be read now.
+type noLog string
+
+func (n noLog) Error() string { return string(n) }
+
+func (n noLog) of(m *argonv1.Machine) *argonv1.ReadAppLogResponse {
+	return &argonv1.ReadAppLogResponse{Instance: m.GetInstanceOf().GetNumber(), Missing: string(n)}
+}
+
+// copyLog reads a copy's log at a server. A noLog says why it can't.
+func copyLog(ctx context.Context, p *ops.Parts, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest, send func(*argonv1.ReadAppLogResponse) error) error {
+	st := p.View.State()
+	switch {
+	case at == "":
+		return nil
+	case at == p.ServerID:
+		return copyLogHere(ctx, p, m, req, send)
+	case st.Servers.Get(at) == nil:
+		return noLog("its server was removed, and its log with it")
+	case !placement.Alive(st, at):
+		return noLog(fmt.Sprintf("its server %s is down", ops.ServerName(st, at)))
+	}
+	there, err := p.Peers.Apps(at)
+	if err != nil {
+		return err
+	}
+	one := proto.CloneOf(req)
+	one.Instance = m.GetInstanceOf().GetNumber()
+	stream, err := there.ReadAppLog(ctx, one)
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	for stream.Receive() {
+		if err := send(stream.Msg()); err != nil {
+			return err
+		}
+	}
+	if err := stream.Err(); err != nil && ctx.Err() == nil {
+		return noLog(fmt.Sprintf("server %s does not answer: %v", ops.ServerName(st, at), err))
+	}
+	return nil
+}
+
+func copyLogHere(ctx context.Context, p *ops.Parts, m *argonv1.Machine, req *argonv1.ReadAppLogRequest, send func(*argonv1.ReadAppLogResponse) error) error {
+	q := logfile.Query{Lines: int(req.GetLines()), Follow: req.GetFollow()}
+	if req.GetSince() != nil {
+		q.Since = req.GetSince().AsTime()
+	}
+	err := p.Copies.ReadLog(ctx, m.GetMeta().GetId(), q, func(l container.Line) error {
+		return send(&argonv1.ReadAppLogResponse{
+			Instance: m.GetInstanceOf().GetNumber(), Time: timestamppb.New(l.Time), Line: []byte(l.Text), ErrorStream: l.Stream != container.Stdout,
+		})
+	})
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// printed are the lines of several copies. Safe for concurrent use.
+type printed struct {
+	mu    sync.Mutex
+	lines []*argonv1.ReadAppLogResponse
+}
+
+func (p *printed) take(l *argonv1.ReadAppLogResponse) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lines = append(p.lines, proto.CloneOf(l))
+	return nil
+}
+
+// hand hands them over.
+func (p *printed) hand(send func(*argonv1.ReadAppLogResponse) error) error {
+	slices.SortStableFunc(p.lines, func(a, b *argonv1.ReadAppLogResponse) int {
+		return a.GetTime().AsTime().Compare(b.GetTime().AsTime())
+	})
+	for _, l := range p.lines {
+		if err := send(l); err != nil {
+			return err
+		}
+	}
+	return nil
+}

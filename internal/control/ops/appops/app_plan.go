@@ -1,0 +1,236 @@
+package appops
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/machineops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// This file says what a program may be, and fills in what was left open.
+
+const (
+	maxCopies       = 10_000
+	copyMemory      = 256 * ops.MiB
+	leastCopyMemory = 4 * ops.MiB
+	copyStopTimeout = 10 * time.Second
+)
+
+// planApp completes what a program is to be, and refuses what can't be had.
+func planApp(st *catalog.State, g *argonv1.App) error {
+	if g.Spec == nil {
+		g.Spec = &argonv1.AppSpec{}
+	}
+	if g.Spec.Template == nil {
+		g.Spec.Template = &argonv1.MachineSpec{}
+	}
+	if g.Spec.Template.Container == nil {
+		g.Spec.Template.Container = &argonv1.Container{}
+	}
+	for _, step := range []func(*catalog.State, *argonv1.App) error{machineops.RejectMachineSettings, checkUpdatePolicy, appBus, checkJoinConsent, checkGroupMembers, appImage, appCopies, appNetworks, appVolumes, AppContainer, appSecrets, appFits} {
+		if err := step(st, g); err != nil {
+			return ofApp(g, err)
+		}
+	}
+	return nil
+}
+
+// ofApp has an error speak of the program, where it would of a machine.
+func ofApp(g *argonv1.App, err error) error {
+	var coded *ops.Error
+	if !errors.As(err, &coded) {
+		return err
+	}
+	name := g.GetMeta().GetName()
+	return ops.WithMessage(coded, strings.Replace(coded.Error(), "machine "+name, "program "+name, 1))
+}
+
+func appImage(st *catalog.State, g *argonv1.App) error {
+	c, is := g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
+	if c.GetBus() {
+		return nil
+	}
+	if c.GetImageId() == "" {
+		return ops.Invalidf("%s: give the image that it runs", is)
+	}
+	i, ok := ops.ByName(&st.Images, c.GetImageId())
+	if !ok {
+		i = st.Images.Get(c.GetImageId())
+	}
+	switch {
+	case i == nil:
+		return ops.NotFound("image", c.GetImageId())
+	case i.GetRemoving():
+		return ops.Errorf(ops.ReasonBeingRemoved, "%s: image %s is being removed", is, i.GetMeta().GetName())
+	case i.GetSourceFormat() != string(image.App):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is one of a disk, for machines: import one of a program", is, i.GetMeta().GetName())
+	}
+	c.ImageId = i.GetMeta().GetId()
+	return nil
+}
+
+func appCopies(_ *catalog.State, g *argonv1.App) error {
+	s, name := g.GetSpec(), g.GetMeta().GetName()
+	c := s.GetTemplate()
+	c.MemoryBytes = cmp.Or(c.GetMemoryBytes(), copyMemory)
+	if c.GetStopTimeout().AsDuration() == 0 {
+		c.StopTimeout = durationpb.New(copyStopTimeout)
+	}
+	switch stop := c.GetStopTimeout().AsDuration(); {
+	case s.GetEverywhere() && (s.GetInstances() > 0 || s.GetSingleton()):
+		return ops.Invalidf("program %s: it is either on all servers, or has so many copies", name)
+	case s.GetSingleton() && s.GetInstances() > 1:
+		return ops.Invalidf("program %s: there is never more than one copy of it", name)
+	case s.GetMinAvailable() > 0 && !s.GetEverywhere() && s.GetMinAvailable() >= s.GetInstances():
+		return ops.Invalidf("program %s: of %d copies %d have to run all the time: then none can ever be replaced", name, s.GetInstances(), s.GetMinAvailable())
+	case s.GetInstances() > maxCopies:
+		return ops.Invalidf("program %s: %d copies: at most %d", name, s.GetInstances(), maxCopies)
+	case c.GetMemoryBytes()%ops.MiB != 0 || c.GetMemoryBytes() < leastCopyMemory || c.GetMemoryBytes() > machineops.MaxMemory:
+		return ops.Invalidf("program %s: %s of memory for a copy: give %s to %s, in whole MiB", name, humanize.IBytes(c.GetMemoryBytes()), humanize.IBytes(leastCopyMemory), humanize.IBytes(machineops.MaxMemory))
+	case c.GetCpus() > machineops.MaxCPUs:
+		return ops.Invalidf("program %s: %d CPUs for a copy: at most %d", name, c.GetCpus(), machineops.MaxCPUs)
+	case c.GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED && !ops.IsKnownEnum(c.GetRebalance()):
+		return ops.Invalidf("program %s: %d is no way to move", name, c.GetRebalance())
+	case c.GetPriority() != argonv1.Priority_PRIORITY_UNSPECIFIED && !ops.IsKnownEnum(c.GetPriority()):
+		return ops.Invalidf("program %s: %d is no priority", name, c.GetPriority())
+	case stop < machineops.MinStopTimeout || stop > machineops.MaxStopTimeout:
+		return ops.Invalidf("program %s: a stop timeout of %v: give %v to %v", name, stop, machineops.MinStopTimeout, machineops.MaxStopTimeout)
+	}
+	if err := cmp.Or(ops.CheckZone(s.GetZone()), checkJob(g)); err != nil {
+		return err
+	}
+	return machineops.CheckLimits(name, machineops.MaxCPUs, c.GetLimits())
+}
+
+func checkJob(g *argonv1.App) error {
+	j, name := g.GetSpec().GetJob(), g.GetMeta().GetName()
+	if j == nil {
+		return nil
+	}
+	limit := j.GetTimeLimit().AsDuration()
+	switch s := g.GetSpec(); {
+	case s.GetInstances() > 0 || s.GetSingleton() || s.GetEverywhere():
+		return ops.Invalidf("program %s: a job has tasks, and no number of copies", name)
+	case j.GetTasks() == 0 || j.GetTasks() > maxCopies:
+		return ops.Invalidf("program %s: %d tasks: give 1 to %d", name, j.GetTasks(), maxCopies)
+	case limit < 0 || limit%time.Second != 0:
+		return ops.Invalidf("program %s: a time of %v for a task: give whole seconds", name, limit)
+	case j.GetSchedule() == "" && j.GetTimeZone() != "":
+		return ops.Invalidf("program %s: a time zone without a time to begin at", name)
+	}
+	if j.GetSchedule() != "" {
+		if err := apps.CheckTime(j.GetSchedule(), j.GetTimeZone()); err != nil {
+			return ops.Invalidf("program %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+func appNetworks(st *catalog.State, g *argonv1.App) error {
+	c, name := g.GetSpec().GetTemplate(), g.GetMeta().GetName()
+	is := ops.Resource{Kind: "app", Name: name}
+	if c.GetContainer().GetBus() {
+		return nil // it has its socket
+	}
+	if len(c.GetNetworks()) == 0 {
+		c.Networks = networkops.DefaultInterfaces(st, 1)
+	}
+	if err := cmp.Or(networkops.CheckNetworks(name, c.GetNetworks()), machineops.CheckPorts(name, c.GetPorts()), machineops.CheckPortsFree(st, name, c.GetPorts())); err != nil {
+		return err
+	}
+	for i, n := range c.GetNetworks() {
+		n.NetworkId = networkops.NetworkID(st, n.GetNetworkId())
+		in := st.Networks.Get(n.GetNetworkId())
+		switch {
+		case n.GetNetworkId() == "":
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: its copies have to be in a network: make one with `argon network create %s`", is, record.DefaultNetwork)
+		case in == nil:
+			return ops.NotFound("network", n.GetNetworkId())
+		case len(record.Subnets(in)) == 0:
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: network %s gives no addresses: copies can be in one that does (see `argon network create --range`)", is, in.GetMeta().GetName())
+		case (len(n.GetAddresses()) > 0 || n.GetMac() != "") && !(g.GetSpec().GetSingleton() || g.GetSpec().GetInstances() == 1):
+			return ops.Invalidf("%s: each of its copies has an address of its own: leave that open", is)
+		case i == 0 && in.GetSpec().GetBridged() != nil && len(c.GetPorts()) > 0:
+			return ops.Invalidf("%s: its ports can't be published: its copies have addresses of their own in network %s", is, in.GetMeta().GetName())
+		}
+	}
+	return nil
+}
+
+func appVolumes(st *catalog.State, g *argonv1.App) error {
+	s, is := g.GetSpec(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
+	if err := machineops.CheckMounts(is, s.GetVolumes()); err != nil {
+		return err
+	}
+	for _, v := range s.GetVolumes() {
+		own := strings.Contains(v.GetName(), "{instance}")
+		if !own && (s.GetEverywhere() || s.GetInstances() > 1 || s.GetJob().GetTasks() > 1) {
+			return ops.Invalidf("%s: a volume is for one copy: call it %s-{instance}, and each gets one", is, v.GetName())
+		}
+		if old, ok := ops.ByName(&st.Volumes, apps.VolumeName(v, 1)); ok {
+			user := volumeops.MachineUsing(st, old)
+			if user != nil && user.GetInstanceOf().GetAppId() != g.GetMeta().GetId() {
+				return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another", is, old.GetMeta().GetName(), volumeops.DescribeOwner(user))
+			}
+		} else if err := volumeops.SetStorage(st, apps.NewVolume(v, 1), v.GetStorage()); err != nil {
+			return err
+		}
+	}
+	return volumeops.CheckTrustedVolumes(st, g)
+}
+
+func AppContainer(_ *catalog.State, g *argonv1.App) error {
+	c, is := g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
+	if err := cmp.Or(machineops.CheckEnvironment(is, c), checkContainerLimits(is, c)); err != nil {
+		return err
+	}
+	if h := c.GetHealth(); h != nil {
+		ways := 0
+		for _, given := range []bool{h.GetHttpPath() != "", h.GetHttpPath() == "" && h.GetPort() != 0, len(h.GetCommand()) > 0} {
+			if given {
+				ways++
+			}
+		}
+		if every := h.GetInterval().AsDuration(); ways != 1 || h.GetPort() > 65535 || h.GetHttpPath() != "" && h.GetPort() == 0 || every < 0 || every > time.Hour {
+			return ops.Invalidf("%s: its health is asked by HTTP, at a port, or by a command: give one, and at most an hour between", is)
+		}
+	}
+	return nil
+}
+
+// appFits refuses a program of which no server could run a copy now.
+func appFits(st *catalog.State, g *argonv1.App) error {
+	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || len(apps.Places(st, g)) == 0 && !g.GetSpec().GetEverywhere() {
+		return nil
+	}
+	is := ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
+	if g.GetSpec().GetEverywhere() && len(apps.Places(st, g)) == 0 {
+		return ops.Errorf(ops.ReasonNoCapacity, "%s: no server has the zone and the labels that it needs", is)
+	}
+	next := st.Clone()
+	next.Apps.Put(g.GetMeta().GetId(), g)
+	one := &argonv1.Machine{Meta: &argonv1.Meta{Id: "new"}, Kind: record.KindContainer, Spec: g.GetSpec().GetTemplate(), InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId()}}
+	if slices.ContainsFunc(slices.Collect(st.CopiesOf(g.GetMeta().GetId())), record.Well) {
+		return nil // it has its place
+	}
+	if _, err := machines.Place(placement.NewLedger(next), one); err != nil {
+		return ops.Errorf(ops.ReasonNoCapacity, "%s: %w", is, err)
+	}
+	return nil
+}

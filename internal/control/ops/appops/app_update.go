@@ -1,0 +1,75 @@
+package appops
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// This file validates updates of programs.
+
+const minUpdateDeadline, maxUpdateDeadline = time.Second, 7 * 24 * time.Hour
+
+func checkUpdatePolicy(_ *catalog.State, g *argonv1.App) error {
+	s, is := g.GetSpec(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
+	deadline := apps.UpdateDeadline(s)
+	switch {
+	case s.GetUpdateDeadline() != nil && !s.GetUpdateDeadline().IsValid(), deadline < minUpdateDeadline, deadline > maxUpdateDeadline:
+		return ops.Invalidf("%s: invalid update deadline %v (want %v to %v)", is, deadline, minUpdateDeadline, maxUpdateDeadline)
+	case !ops.IsKnownEnum(s.GetOnUpdateFailure()):
+		return ops.Invalidf("%s: invalid update failure action %d (want rollback or pause)", is, s.GetOnUpdateFailure())
+	case s.GetJob() != nil && (s.GetUpdateDeadline().AsDuration() != 0 || s.GetOnUpdateFailure() != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED):
+		return ops.Invalidf("%s: a job has no rolling updates: remove the update deadline and the update failure action", is)
+	}
+	return nil
+}
+
+// checkVolumeChanges rejects a spec that changes a property of an existing volume which a program
+// update cannot change. It can change only the size, upwards, and the replica count.
+func checkVolumeChanges(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec) error {
+	for _, want := range spec.GetVolumes() {
+		i := slices.IndexFunc(g.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool { return v.GetName() == want.GetName() })
+		if i < 0 {
+			continue
+		}
+		for m := range st.CopiesOf(g.GetMeta().GetId()) {
+			v, ok := ops.ByName(&st.Volumes, apps.VolumeName(want, m.GetInstanceOf().GetNumber()))
+			if !ok {
+				continue
+			}
+			if err := checkVolumeChange(st, v, g.GetSpec().GetVolumes()[i], want); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkVolumeChange checks one existing volume v, whose entry in the spec changes from old to want.
+func checkVolumeChange(st *catalog.State, v *argonv1.Volume, old, want *argonv1.AppVolume) error {
+	is, size := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, want.GetSizeBytes()
+	fileSystem := want.GetFileSystem()
+	switch {
+	case want.GetLocal() != old.GetLocal() && want.GetLocal() != record.Local(v):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s exists, and cannot be converted between local and replicated: use a new volume", is)
+	case fileSystem != "" && fileSystem != cmp.Or(old.GetFileSystem(), "ext4"):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s exists, and its file system cannot be changed to %s: use a new volume", is, fileSystem)
+	case proto.Size(want.GetStorage()) > 0 && !proto.Equal(want.GetStorage(), old.GetStorage()) && !proto.Equal(want.GetStorage(), v.GetStorage()):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s exists: change its class or server labels with `argon volume set` first", is)
+	case size == 0 || size == old.GetSizeBytes():
+		return nil
+	case size < max(v.GetSizeBytes(), v.GetDesiredSizeBytes()):
+		return ops.Invalidf("%s cannot shrink from %s to %s", is, humanize.IBytes(max(v.GetSizeBytes(), v.GetDesiredSizeBytes())), humanize.IBytes(size))
+	}
+	return volumeops.CheckFileSizeLimit(st, v, size)
+}

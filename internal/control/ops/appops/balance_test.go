@@ -1,0 +1,17 @@
+package appops
+
+import (
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+)
+
+// A program whose volumes could lie nowhere is refused, and does not wait for ever.
+func TestAppVolumesMustHaveAPlace(t *testing.T) {
+	g := &argonv1.App{Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "d", Path: "/d", Storage: &argonv1.Storage{Class: "tape"}}}}}
+	opstest.WantError(t, appVolumes(catalog.NewState(), g), connect.CodeInvalidArgument, "no disk is of class")
+}

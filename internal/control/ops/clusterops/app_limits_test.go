@@ -1,0 +1,34 @@
+package clusterops
+
+import (
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/appops"
+)
+
+func TestContainerLimitRanges(t *testing.T) {
+	for _, c := range []struct {
+		layer uint64
+		pids  uint32
+		valid bool
+	}{
+		{0, 0, true},
+		{appops.MinLayerBytes, appops.MinPidsLimit, true},
+		{appops.MaxLayerBytes, appops.MaxPidsLimit, true},
+		{appops.MinLayerBytes - ops.MiB, 0, false},
+		{appops.MinLayerBytes + 1, 0, false},
+		{1 << 63, 0, false},
+		{0, appops.MinPidsLimit - 1, false},
+		{0, 1<<32 - 1, false},
+	} {
+		spec := &argonv1.MachineSpec{Container: &argonv1.Container{WritableLayerBytes: c.layer, PidsLimit: c.pids}}
+		if err := appops.AppContainer(nil, &argonv1.App{Spec: &argonv1.AppSpec{Template: spec}}); (err == nil) != c.valid {
+			t.Errorf("layer %d, pids %d: got %v, want valid=%t", c.layer, c.pids, err, c.valid)
+		}
+	}
+	if checkSettings(&argonv1.Settings{MaxUnpackedImageBytes: 1 << 63}) == nil {
+		t.Error("a limit of 8 EiB on images was accepted")
+	}
+}

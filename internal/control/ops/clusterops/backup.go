@@ -1,0 +1,22 @@
+package clusterops
+
+import (
+	"context"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// BackupCluster sends a copy of the catalog; to a server that never votes, one without the cluster's keys.
+func (s Cluster) BackupCluster(ctx context.Context, _ *argonv1.BackupClusterRequest, to ops.Sender[argonv1.BackupClusterResponse]) error {
+	caller := ops.CallerScope(ctx, s.Parts.View.State())
+	if caller.Confined() { // A copy stays on this server's disk for as long as the caller takes to read it.
+		if _, busy := s.Backups.LoadOrStore(caller.ConfinedTo, nil); busy {
+			return ops.Errorf(ops.ReasonBusy, "copy the catalog: server %s is already receiving a copy", ops.ServerName(caller.State, caller.ConfinedTo))
+		}
+		defer s.Backups.Delete(caller.ConfinedTo)
+	}
+	return s.Parts.Members.Backup(ctx, caller.Confined(), func(b []byte) error {
+		return to.Send(&argonv1.BackupClusterResponse{Data: b})
+	})
+}

@@ -1,0 +1,114 @@
+package clusterops
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/placement/balance"
+)
+
+// mostMoves is how many moves are shown.
+const mostMoves = 200
+
+// ShowBalance shows how evenly full servers are, and what would be moved for that.
+func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceRequest) (*argonv1.ShowBalanceResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	running, now := st.Cluster.GetRebalanceRequested(), s.Parts.Now()
+	if req.GetAssumeRequested() {
+		st = asIfRun(st, now)
+	}
+	ledger := s.Parts.Ledgers.Of(st)
+	loads := ledger.Loads()
+	res := &argonv1.ShowBalanceResponse{
+		Balance: st.Cluster.GetSettings().GetBalance(), Running: running, BlockedReason: balance.Waits(st, now, s.Parts.Lost()), Score: balance.Score(loads),
+	}
+	for _, l := range loads {
+		if l.Runs || l.Keeps {
+			res.Servers = append(res.Servers, &argonv1.BalanceServer{
+				ServerName: l.Server.GetMeta().GetName(), Cpus: l.CPUs, Memory: l.Memory, Disk: l.Disk,
+				CpusUsed: l.Busy, MemoryUsed: l.Resident, Network: l.Network,
+			})
+		}
+	}
+	for _, m := range balance.UnderWay(st) {
+		move := moveView(st, m)
+		move.InProgress = true
+		res.Moves = append(res.Moves, move)
+	}
+	// What moves by itself, what would if it were asked to, and what would if nothing held it.
+	itself, asked := balance.NewHolds(st, now), balance.NewHolds(asIfRun(st, now), now)
+	first := balance.Options{Replicas: true, Stays: itself.Stays}
+	if !balance.May(st) {
+		first = balance.Options{Stays: func(*argonv1.Machine) string { return "nothing moves by itself: see `argon cluster set --balance`" }}
+	}
+	moves, scores := balance.Forecast(ledger, mostMoves, first, balance.Options{Replicas: true, Stays: asked.Stays}, balance.Options{})
+	proposed := !balance.May(st) // or it follows a machine that is; else an earlier round has just not got to it
+	for round, list := range moves {
+		for _, m := range list {
+			move := moveView(st, m)
+			if round > 0 && m.Machine != nil {
+				move.SkipReason = cmp.Or(asked.Stays(m.Machine), first.Stays(m.Machine))
+			}
+			if move.GetSkipReason() != "" {
+				proposed = true
+			} else if proposed {
+				move.SkipReason = "it is only proposed: see `argon balance run`"
+			}
+			res.Moves = append(res.Moves, move)
+		}
+	}
+	res.ScoreAfter = scores[1]
+	if left := balance.Left(st, moves[0], now); left > 0 {
+		res.RemainingTime = durationpb.New(left)
+	}
+	return res, nil
+}
+
+// assumeRequested is a state with the order to move all once.
+func asIfRun(st *catalog.State, now time.Time) *catalog.State {
+	next := st.Clone()
+	next.Cluster = proto.CloneOf(st.Cluster)
+	next.Cluster.RebalanceRequested = timestamppb.New(now)
+	return next
+}
+
+func moveView(st *catalog.State, m balance.Move) *argonv1.BalanceMove {
+	return &argonv1.BalanceMove{
+		MachineName: m.Machine.GetMeta().GetName(), VolumeName: m.Volume.GetMeta().GetName(), ImageName: m.Image.GetMeta().GetName(),
+		FromServerName: ops.ServerName(st, m.From), ToServerName: ops.ServerName(st, m.To), Gain: 100 * m.Worth, Bytes: m.Bytes, ViolatedRule: m.Mends,
+	}
+}
+
+// RunBalance has all moved that is proposed, once.
+func (s Cluster) RunBalance(ctx context.Context, _ *argonv1.RunBalanceRequest) (*argonv1.RunBalanceResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	now := s.Parts.Now()
+	st = asIfRun(st, now)
+	res := &argonv1.RunBalanceResponse{BlockedReason: balance.Waits(st, now, s.Parts.Lost())}
+	for _, m := range balance.Find(s.Parts.Ledgers.Of(st), balance.Options{Most: mostMoves, Replicas: true, Stays: balance.NewHolds(st, now).Stays}) {
+		res.Moves = append(res.Moves, moveView(st, m))
+	}
+	if len(res.GetMoves()) == 0 {
+		return res, nil
+	}
+	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
+	defer cancel()
+	if _, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) { c.RebalanceRequested = timestamppb.New(now) }); err != nil {
+		return nil, ops.QuorumError(ctx, err)
+	}
+	return res, nil
+}

@@ -1,0 +1,116 @@
+package clusterops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// This file: the certificates of remote administrators.
+
+// ListClients lists them, the oldest first.
+func (s Cluster) ListClients(ctx context.Context, req *argonv1.ListClientsRequest) (*argonv1.ListClientsResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	all := ops.FromSlice(slices.Collect(st.Clients.Values()), func(c *argonv1.ClientCertificate) string { return ops.CreationKey(c, c.GetSerial()) })
+	list, next, err := ops.Page(req, all, func(c *argonv1.ClientCertificate) bool {
+		return c.GetExpires().AsTime().After(s.Parts.Now()) && (req.GetClient() == "" || c.GetClient() == req.GetClient())
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListClientsResponse{Clients: list, NextPageToken: next}, nil
+}
+
+// RevokeClient also revokes the caller's own certificate, if it is told to: the
+// servers' own sockets always let an administrator in.
+func (s Cluster) RevokeClient(ctx context.Context, req *argonv1.RevokeClientRequest) (*argonv1.RevokeClientResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	by := ops.CallerName(st, s.Parts.EntryServer(ctx), ops.CallerFrom(ctx))
+	res := &argonv1.RevokeClientResponse{}
+	for c := range st.Clients.Values() {
+		if c.GetSerial() != req.GetClient() && c.GetClient() != req.GetClient() {
+			continue
+		}
+		rec, err := s.Parts.Store.Clients.Update(ctx, c.GetSerial(), func(c *argonv1.ClientCertificate) error {
+			if c.Revoked != nil {
+				return catalog.ErrUnchanged
+			}
+			c.Revoked, c.RevokedBy = timestamppb.New(s.Parts.Now()), by
+			return nil
+		})
+		if err != nil && !errors.Is(err, catalog.ErrNotFound) {
+			return nil, err
+		}
+		res.Revoked = append(res.Revoked, rec)
+	}
+	if len(res.Revoked) == 0 {
+		return nil, ops.Errorf(ops.ReasonNotFound, "no client has the name or the serial number %q: see `argon client ls`", req.GetClient())
+	}
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_WARNING, "cluster", "", res.GetRevoked()[0].GetClient(), "client-revoked",
+		fmt.Sprintf("certificates revoked by %s: %d", by, len(res.GetRevoked())))
+	return res, nil
+}
+
+// apiAddresses are where the servers' APIs are reached.
+func apiAddresses(st *catalog.State) []string {
+	var all []string
+	for _, s := range ops.SortedRecords(&st.Servers) {
+		all = append(all, APIAddress(s))
+	}
+	return all
+}
+
+func APIAddress(s *argonv1.Server) string {
+	return net.JoinHostPort(s.GetAddress(), strconv.Itoa(int(s.GetApiPort())))
+}
+
+func CertificateWarnings(st *catalog.State, now time.Time) []string {
+	var w []string
+	for _, s := range ops.SortedRecords(&st.Servers) {
+		end := s.GetCertificateExpires()
+		if end == nil || end.AsTime().Sub(now) >= record.CertificateLate {
+			continue
+		}
+		what := "ends"
+		if end.AsTime().Before(now) {
+			what = "ended"
+		}
+		w = append(w, fmt.Sprintf("the certificate of server %s %s at %s: it renews it by itself, while it runs and reaches a voter: see its log",
+			s.GetMeta().GetName(), what, end.AsTime().UTC().Format(time.DateOnly)))
+	}
+	return w
+}
+
+func caWaits(st *catalog.State, now time.Time) []string {
+	return record.CAWaits(st.Cluster, ops.SortedRecords(&st.Servers), slices.Collect(st.Clients.Values()), now)
+}
+
+// caWarnings name one of those that a change of the authority waits for.
+func caWarnings(st *catalog.State, now time.Time) []string {
+	waits := caWaits(st, now)
+	if len(waits) == 0 {
+		return nil
+	}
+	more := ""
+	if len(waits) > 1 {
+		more = fmt.Sprintf("; and %d more: see `argon cluster show`", len(waits)-1)
+	}
+	return []string{"the change of the authority waits: " + waits[0] + more}
+}

@@ -1,0 +1,345 @@
+package clusterops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/control/placement/balance"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/image/fetch"
+)
+
+const (
+	defaultTokenTTL  = time.Hour
+	maxTokenTTL      = 30 * 24 * time.Hour
+	maxTokenServers  = 1000
+	defaultClientTTL = 365 * 24 * time.Hour
+	maxClientTTL     = 10 * 365 * 24 * time.Hour
+	// statusTimeout is how long Status waits for a majority before it says
+	// that there is none.
+	statusTimeout = 2 * time.Second
+)
+
+// Cluster implements the operations on the settings, join tokens, certificates and
+// Backups of a cluster.
+type Cluster struct {
+	Parts *ops.Parts
+	// backups has the IDs of the confined servers that are receiving a copy of the catalog.
+	// All operations of a server must share it.
+	Backups *sync.Map
+}
+
+// Bootstrap implements the cluster operations that work before this server is a member.
+type Bootstrap struct{ Local ops.Local }
+
+func (s Bootstrap) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.InitResponse, error) {
+	if err := ops.CheckName("cluster", req.GetClusterName()); err != nil {
+		return nil, err
+	}
+	if err := checkNewServer(req.GetServerName(), req.GetZone()); err != nil {
+		return nil, err
+	}
+	if err := checkSettings(req.GetSettings()); err != nil {
+		return nil, err
+	}
+	if err := s.checkFirstNetwork(req.GetSubnets()); err != nil {
+		return nil, err
+	}
+	res, err := s.Local.Init(ctx, req)
+	if err == nil && record.HasCapability(res.GetServer(), record.CapNetworks) {
+		err = s.makeFirstNetwork(ctx, req.GetSubnets())
+	}
+	return res, err
+}
+
+func (s Bootstrap) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.JoinResponse, error) {
+	if err := checkNewServer(req.GetServerName(), req.GetZone()); err != nil {
+		return nil, err
+	}
+	if req.GetAddress() == "" || req.GetToken() == "" {
+		return nil, ops.Invalidf("joining needs the address of a server with the vote role, and a token from `argon token create` there")
+	}
+	return s.Local.Join(ctx, req)
+}
+
+func checkNewServer(name, zone string) error {
+	if err := ops.CheckName("server", name); err != nil {
+		return err
+	}
+	return ops.CheckZone(zone)
+}
+
+// maxCPUOvercommit leaves guests at least a hundredth of a CPU.
+const maxCPUOvercommit = 100
+
+// leastBalanceRate catches a rate whose unit was forgotten.
+const leastBalanceRate = 1 << 20
+
+const maxScrubInterval = 100 * 365 * 24 * time.Hour
+
+func checkSettings(set *argonv1.Settings) error {
+	for _, s := range []struct {
+		what     string
+		time     *durationpb.Duration
+		min, max time.Duration
+	}{
+		{"lease", set.GetLease(), 2 * time.Second, time.Minute},
+		{"replica grace", set.GetReplicaGrace(), time.Second, 30 * 24 * time.Hour},
+		{"voter grace", set.GetVoterGrace(), time.Second, 30 * 24 * time.Hour},
+		{"scrub interval", set.GetScrubInterval(), time.Second, maxScrubInterval},
+	} {
+		if t := s.time.AsDuration(); t != 0 && (t < s.min || t > s.max || t%time.Second != 0) {
+			return ops.Invalidf("the %s time: %v: give %v to %v, in whole seconds", s.what, t, s.min, s.max)
+		}
+	}
+	if _, _, err := balance.ParseHours(set.GetBalanceHours()); err != nil {
+		return ops.Invalidf("when things move so that servers are evenly full: %w", err)
+	}
+	if err := fetch.CheckAllowList(set.GetImportAllow()); err != nil {
+		return ops.Invalidf("import allow list: %w", err)
+	}
+	if rate := set.GetBalanceBytesPerSecond(); rate > 0 && rate < leastBalanceRate {
+		return ops.Invalidf("servers filled by %d bytes a second: give 1 MiB at least, or 0 for no limit", rate)
+	}
+	if name, all := set.GetCpuModel(), record.ProcessorModels(); name != "" && all[name] == 0 {
+		return ops.Invalidf("processors %.40q: give auto, v1 to v4, host, or one of %s", name, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
+	}
+	if p := set.GetCpuLevel(); !ops.IsKnownEnum(p) {
+		return ops.Invalidf("processors %d: give auto, v1, v2, v3, v4 or host", p)
+	}
+	if n := set.GetCpuOvercommit(); n > maxCPUOvercommit {
+		return ops.Invalidf("%d virtual CPUs for each CPU: give 1 to %d", n, maxCPUOvercommit)
+	}
+	return appops.CheckUnpackedImageLimit(set.GetMaxUnpackedImageBytes())
+}
+
+func (s Cluster) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
+	if err := checkNewServer(req.GetServer().GetMeta().GetName(), req.GetServer().GetZone()); err != nil {
+		return nil, err
+	}
+	return s.Parts.Members.Admit(ctx, req)
+}
+
+// RenewCertificate is for servers. It is no failure of this one that it refuses who is none.
+func (s Cluster) RenewCertificate(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error) {
+	return s.Parts.Members.Renew(ctx, req)
+}
+
+func (s Cluster) RotateCa(ctx context.Context, _ *argonv1.RotateCaRequest) (*argonv1.RotateCaResponse, error) {
+	c, err := s.Parts.Members.RotateCA(ctx)
+	if err != nil {
+		return nil, ops.QuorumError(ctx, err)
+	}
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "authority-changes", "another authority begins to take the place of the present one")
+	return &argonv1.RotateCaResponse{Cluster: c}, nil
+}
+
+func (s Bootstrap) Status(ctx context.Context, _ *argonv1.StatusRequest) (*argonv1.StatusResponse, error) {
+	res := &argonv1.StatusResponse{Version: s.Local.Version()}
+	res.State, res.Detail = s.Local.Condition()
+	p := s.Local.Parts()
+	if p == nil {
+		return res, nil
+	}
+	bounded, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	if p.View.State().Of != "" {
+		res.State = argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM
+		res.Detail = "no voter answers; what is shown is only what concerns this server"
+	} else if _, err := p.CurrentState(bounded); err != nil {
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		res.State = argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM
+		res.Detail = "no majority of the voters answers; what is shown was true when one last did"
+	} else {
+		res.LeaderId = p.Members.LeaderID(bounded)
+		// Without it, if the voter that was asked does not answer in time.
+		res.Catalog, _ = p.Members.CatalogLoad(bounded)
+	}
+	st := p.View.State()
+	fillStatus(res, st, p.EntryServer(ctx), p.Now())
+	if st.Of == "" {
+		res.SpareCapacity = machines.Reserve(p.Ledgers.Of(st))
+		res.Survivability = survivability(st, res.GetSpareCapacity())
+	}
+	ops.CallerScope(ctx, st).RedactStatus(res)
+	if ops.CallerFrom(ctx).By != nil {
+		res.Version = res.GetServer().GetVersion()
+	}
+	return res, nil
+}
+
+func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string, now time.Time) {
+	res.Cluster, res.Server = st.Cluster, st.Servers.Get(serverID)
+	for _, s := range ops.SortedRecords(&st.Servers) {
+		res.Servers = append(res.Servers, apiview.Server(st, s))
+	}
+	apiview.CountWorkloads(res, st)
+	res.VolumesTotal = uint32(st.Volumes.Len())
+	for v := range st.Volumes.Values() {
+		if health, _ := apiview.VolumeHealth(st, v); health == argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED || health == argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE {
+			res.VolumesDegraded++
+		}
+	}
+	if res.Catalog != nil {
+		res.Catalog.Full = st.Full
+	}
+	res.CaRotationBlockers = caWaits(st, now)
+	res.Warnings = allWarnings(st, res.Catalog, now)
+}
+
+func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) []string {
+	return slices.Concat(apiview.CatalogWarnings(load), apiview.Warnings(st), CertificateWarnings(st, now), caWarnings(st, now))
+}
+
+// Warnings are those that Status has, of what this server knows.
+func Warnings(ctx context.Context, p *ops.Parts) []string {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	load, _ := p.Members.CatalogLoad(ctx) // without it, as there
+	st := p.View.State()
+	if load != nil {
+		load.Full = st.Full
+	}
+	return allWarnings(st, load, p.Now())
+}
+
+// SetCluster changes what is given.
+func (s Cluster) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest) (*argonv1.SetClusterResponse, error) {
+	set, mask := req.GetSettings(), req.GetUpdateMask().GetPaths()
+	if req.UpdateMask == nil {
+		mask = ops.PopulatedPaths(set.ProtoReflect(), "")
+	}
+	if err := checkSettings(set); err != nil {
+		return nil, err
+	}
+	for _, path := range mask {
+		if err := ops.SetField((&argonv1.Settings{}).ProtoReflect(), set.ProtoReflect(), path); err != nil {
+			return nil, ops.Invalidf("the cluster's settings: %w", err)
+		}
+	}
+	if slices.Contains(mask, "lease") && set.GetLease().AsDuration() == 0 {
+		return nil, ops.Invalidf("a lease of 0: give 2 s at least")
+	}
+	if slices.Contains(mask, "replica_grace") && set.GetReplicaGrace().AsDuration() == 0 || slices.Contains(mask, "voter_grace") && set.GetVoterGrace().AsDuration() == 0 {
+		return nil, ops.Invalidf("a grace time of 0: give 1 s at least")
+	}
+	if slices.Contains(mask, "cpu_overcommit") && set.GetCpuOvercommit() == 0 {
+		return nil, ops.Invalidf("0 virtual CPUs for each CPU: give 1 to %d", maxCPUOvercommit)
+	}
+	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
+	defer cancel()
+	c, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) {
+		if c.Settings == nil {
+			c.Settings = &argonv1.Settings{}
+		}
+		for _, path := range mask {
+			_ = ops.SetField(c.GetSettings().ProtoReflect(), set.ProtoReflect(), path) // it is one: see above
+		}
+	})
+	if err != nil {
+		return nil, ops.QuorumError(ctx, err)
+	}
+	return &argonv1.SetClusterResponse{Cluster: c}, nil
+}
+
+func (s Cluster) CreateToken(ctx context.Context, req *argonv1.CreateTokenRequest) (*argonv1.CreateTokenResponse, error) {
+	ttl := req.GetTtl().AsDuration()
+	if ttl == 0 {
+		ttl = defaultTokenTTL
+	}
+	if ttl > maxTokenTTL {
+		return nil, ops.Invalidf("a token for %v: at most %v", ttl, maxTokenTTL)
+	}
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	servers := max(req.GetServers(), 1)
+	if servers > maxTokenServers {
+		return nil, ops.Invalidf("a token for %d servers: at most %d", servers, maxTokenServers)
+	}
+	for _, role := range req.GetRoles() {
+		if !ops.IsKnownEnum(role) {
+			return nil, ops.Invalidf("invalid role %d for a token (want compute, store or vote)", role)
+		}
+	}
+	token, record, err := s.Parts.Members.CreateToken(ctx, servers, ttl, req.GetRoles()...)
+	if err != nil {
+		return nil, err
+	}
+	address := APIAddress(st.Servers.Get(s.Parts.ServerID))
+	return &argonv1.CreateTokenResponse{
+		Token: token, Record: record, Address: address, InstallCommand: installCommand(address, s.Parts.Members.KeyPin(), token),
+	}, nil
+}
+
+func (s Cluster) ListTokens(ctx context.Context, req *argonv1.ListTokensRequest) (*argonv1.ListTokensResponse, error) {
+	if _, err := s.Parts.CurrentState(ctx); err != nil {
+		return nil, err
+	}
+	tokens, err := s.Parts.Members.ListTokens(ctx)
+	if err != nil {
+		return nil, err
+	}
+	list, next, err := ops.Page(req, ops.FromSlice(tokens, func(t *argonv1.Token) string { return ops.CreationKey(t, t.GetId()) }), func(*argonv1.Token) bool { return true })
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListTokensResponse{Tokens: list, NextPageToken: next}, nil
+}
+
+func (s Cluster) DeleteToken(ctx context.Context, req *argonv1.DeleteTokenRequest) (*argonv1.DeleteTokenResponse, error) {
+	if _, err := s.Parts.CurrentState(ctx); err != nil {
+		return nil, err
+	}
+	err := s.Parts.Members.DeleteToken(ctx, req.GetId())
+	if errors.Is(err, catalog.ErrNotFound) {
+		err = ops.NotFound("token", req.GetId())
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.DeleteTokenResponse{}, nil
+}
+
+func (s Cluster) IssueClientCertificate(ctx context.Context, req *argonv1.IssueClientCertificateRequest) (*argonv1.IssueClientCertificateResponse, error) {
+	if err := ops.CheckName("client", req.GetName()); err != nil {
+		return nil, err
+	}
+	ttl := req.GetTtl().AsDuration()
+	if ttl == 0 {
+		ttl = defaultClientTTL
+	}
+	if ttl < 0 || ttl > maxClientTTL {
+		return nil, ops.Invalidf("a client certificate for %v: at most %v", ttl, maxClientTTL)
+	}
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	by := ops.CallerName(st, s.Parts.EntryServer(ctx), ops.CallerFrom(ctx))
+	pem, err := s.Parts.Members.IssueClient(ctx, req, ttl, by)
+	if err != nil {
+		return nil, fmt.Errorf("certificate for client %s: %w", req.GetName(), err)
+	}
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", "", req.GetName(), "client-created", "a client certificate was made by "+by)
+	return &argonv1.IssueClientCertificateResponse{
+		CertificatePem: pem, CaCertificatePem: record.CABundle(st.Cluster), Servers: apiAddresses(st),
+	}, nil
+}

@@ -1,0 +1,41 @@
+package clusterops
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+)
+
+// noNetwork is what to ask for at init to have none.
+const noNetwork = "none"
+
+func (Bootstrap) checkFirstNetwork(subnets []string) error {
+	if slices.Equal(subnets, []string{noNetwork}) {
+		return nil
+	}
+	_, err := networkops.ParseSubnets(record.DefaultNetwork, subnets)
+	return err
+}
+
+// makeFirstNetwork makes a new cluster's default network.
+func (s Bootstrap) makeFirstNetwork(ctx context.Context, subnets []string) error {
+	if slices.Equal(subnets, []string{noNetwork}) {
+		return nil
+	}
+	req := &argonv1.CreateNetworkRequest{
+		Name: record.DefaultNetwork, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: subnets}}},
+	}
+	p, err := ops.MemberParts(s.Local)
+	if err == nil {
+		_, err = networkops.Networks{Parts: p}.CreateNetwork(ctx, req)
+	}
+	if err != nil {
+		return fmt.Errorf("the cluster is made, but not its network: make it with `argon network create %s`: %w", record.DefaultNetwork, err)
+	}
+	return nil
+}

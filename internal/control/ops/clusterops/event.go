@@ -1,0 +1,100 @@
+package clusterops
+
+import (
+	"context"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// defaultEvents is how many are listed when no number was given.
+const defaultEvents = 100
+
+// Events lists and watches events.
+type Events struct {
+	Parts *ops.Parts
+}
+
+func (s Events) ListEvents(ctx context.Context, req *argonv1.ListEventsRequest) (*argonv1.ListEventsResponse, error) {
+	if _, err := s.Parts.CurrentState(ctx); err != nil {
+		return nil, err
+	}
+	limit := int(req.GetLimit())
+	if limit == 0 {
+		limit = defaultEvents
+	}
+	of, err := eventsOf(s.Parts, req.GetKind(), req.GetName(), req.GetServer())
+	if err != nil {
+		return nil, err
+	}
+	if req.GetSince() != nil {
+		of.Since = req.GetSince().AsTime()
+	}
+	if req.GetUntil() != nil {
+		of.Until = req.GetUntil().AsTime()
+	}
+	if of.Before, err = ops.ReadToken(req.GetPageToken()); err != nil {
+		return nil, err
+	}
+	limit = min(limit, catalog.MaxEvents)
+	events, err := events(s.Parts, of).List(ctx, limit+1, of) // one more shows that there is another page
+	res := &argonv1.ListEventsResponse{Events: events}
+	if len(events) > limit {
+		res.Events = events[1:]
+		res.NextPageToken = ops.PageToken(events[1].GetId())
+	}
+	return res, err
+}
+
+func (s Events) WatchEvents(ctx context.Context, req *argonv1.WatchEventsRequest, stream ops.Sender[argonv1.WatchEventsResponse]) error {
+	if _, err := s.Parts.CurrentState(ctx); err != nil {
+		return err
+	}
+	of, err := eventsOf(s.Parts, req.GetKind(), req.GetName(), req.GetServer())
+	if err != nil {
+		return err
+	}
+	// So that the caller knows that what happens from now on is new.
+	begun := func(at catalog.EventCursor) error {
+		if req.GetBookmark() {
+			return stream.Send(&argonv1.WatchEventsResponse{Cursor: at.String()})
+		}
+		return stream.Send(nil)
+	}
+	send := func(e *argonv1.Event, at catalog.EventCursor) error {
+		return stream.Send(&argonv1.WatchEventsResponse{Event: e, Cursor: at.String()})
+	}
+	if req.GetCursor() == "" {
+		return events(s.Parts, of).Follow(ctx, int(min(req.GetBacklog(), catalog.MaxEvents)), of, begun, send)
+	}
+	if req.GetBacklog() != 0 {
+		return ops.Invalidf("watch events: give either a cursor or a backlog")
+	}
+	from, err := catalog.ParseEventCursor(req.GetCursor())
+	if err != nil {
+		return err
+	}
+	return events(s.Parts, of).Resume(ctx, from, of, begun, send)
+}
+
+// events is where those are kept that a filter chooses.
+func events(p *ops.Parts, of catalog.EventFilter) *catalog.Events {
+	if of.Kind == record.AuditKind {
+		return p.Store.Audit
+	}
+	return p.Store.Events
+}
+
+func eventsOf(p *ops.Parts, kind, name, server string) (catalog.EventFilter, error) {
+	of := catalog.EventFilter{Kind: kind, Name: name}
+	if server != "" {
+		s, ok := ops.ByName(&p.View.State().Servers, server)
+		if !ok {
+			return of, ops.NotFound("server", server)
+		}
+		of.ServerID = s.GetMeta().GetId()
+	}
+	return of, nil
+}

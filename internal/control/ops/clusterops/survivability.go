@@ -1,0 +1,128 @@
+package clusterops
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// survivability combines quorum, replicas and spare capacity into the number of server failures that
+// the cluster tolerates. Local volumes are not counted: they are lost with their server by design.
+func survivability(st *catalog.State, reserve *argonv1.SpareCapacity) *argonv1.Survivability {
+	t := tolerance{st: st, zones: map[string]bool{}}
+	catalogVoters, appVoters := placement.VoterIDs(st)
+	t.addQuorum(catalogVoters, "voters")
+	t.addQuorum(appVoters, "members of the programs' etcd")
+	for v := range st.Volumes.Values() {
+		t.addVolume(v)
+	}
+	for i := range st.Images.Values() {
+		t.addImage(i)
+	}
+	if reserve.GetMoreUnknown() {
+		t.lower(int(reserve.GetServers()), argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN, "the cluster is too large to check capacity for more")
+	} else {
+		t.lower(int(reserve.GetServers()), argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_CAPACITY, "too few servers, CPUs or memory would be left for the workloads")
+	}
+	if !severalZones(st) {
+		clear(t.zones)
+	}
+	for _, zone := range reserve.GetCriticalZones() {
+		t.zones[zone] = true
+	}
+	t.lowest.CriticalZones, t.lowest.UnknownZones = slices.Sorted(maps.Keys(t.zones)), reserve.GetZonesUnknown()
+	return t.lowest
+}
+
+// tolerance tracks the tightest limit seen so far, and the zones whose failure is not tolerated.
+type tolerance struct {
+	st     *catalog.State
+	lowest *argonv1.Survivability
+	zones  map[string]bool
+}
+
+// lower records a limit unless an earlier one is at least as tight.
+func (t *tolerance) lower(servers int, limit argonv1.SurvivabilityLimit, format string, args ...any) {
+	if n := uint32(max(0, servers)); t.lowest == nil || n < t.lowest.GetServers() {
+		t.lowest = &argonv1.Survivability{Servers: n, Limit: limit, Detail: fmt.Sprintf(format, args...)}
+	}
+}
+
+// require notes the zones without which fewer than need of the given servers are up, and returns how
+// many of the servers are up.
+func (t *tolerance) require(serverIDs []string, need int) (up int) {
+	slices.Sort(serverIDs)
+	serverIDs = slices.DeleteFunc(slices.Compact(serverIDs), func(id string) bool { return !placement.Alive(t.st, id) })
+	for _, id := range serverIDs {
+		zone, outside := outerZone(t.st.Servers.Get(id)), 0
+		for _, other := range serverIDs {
+			if outerZone(t.st.Servers.Get(other)) != zone {
+				outside++
+			}
+		}
+		if outside < need {
+			t.zones[zone] = true
+		}
+	}
+	return len(serverIDs)
+}
+
+func (t *tolerance) addQuorum(voters []string, noun string) {
+	if len(voters) == 0 {
+		return
+	}
+	all, quorum := len(voters), len(voters)/2+1
+	up := t.require(voters, quorum)
+	t.lower(up-quorum, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_QUORUM, "%d of %d %s up, %d needed", up, all, noun, quorum)
+}
+
+func (t *tolerance) addVolume(v *argonv1.Volume) {
+	if v.GetRemoving() || record.Local(v) || v.GetEpoch() == 0 && !record.AnyInSync(v) {
+		return
+	}
+	var servers []string
+	for _, r := range record.InSyncSet(v) {
+		if !record.OnBadDisk(t.st.Servers.Get(r.GetServerId()), r) {
+			servers = append(servers, r.GetServerId())
+		}
+	}
+	up := t.require(servers, 1)
+	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "volume %s is in sync on %s", v.GetMeta().GetName(), english.Plural(up, "server", ""))
+}
+
+func (t *tolerance) addImage(i *argonv1.Image) {
+	if i.GetRemoving() {
+		return
+	}
+	var servers []string
+	for _, c := range i.GetCopies() {
+		if c.GetReady() {
+			servers = append(servers, c.GetServerId())
+		}
+	}
+	up := t.require(servers, 1)
+	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "image %s is on %s", i.GetMeta().GetName(), english.Plural(up, "server", ""))
+}
+
+// outerZone returns a server's outermost zone, named as in argonv1.Reserve.
+func outerZone(s *argonv1.Server) string {
+	zone, _, _ := strings.Cut(s.GetZone(), "/")
+	return cmp.Or(zone, "none")
+}
+
+func severalZones(st *catalog.State) bool {
+	zones := map[string]bool{}
+	for s := range st.Servers.Values() {
+		zones[outerZone(s)] = true
+	}
+	return len(zones) > 1
+}

@@ -1,0 +1,20 @@
+package ops
+
+import (
+	"context"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// RecordEvent appends an event; that it can't be told does not undo what happened.
+func (p *Parts) RecordEvent(ctx context.Context, severity argonv1.Severity, kind, id, name, reason, message string) {
+	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), CatalogTimeout)
+	defer cancel()
+	err := p.Store.Events.Append(bounded, &argonv1.Event{
+		Severity: severity, Kind: kind, SubjectId: id, SubjectName: name,
+		ServerId: p.ServerID, Reason: reason, Message: message,
+	})
+	if err != nil {
+		p.Log.Warn("an event was not recorded", "event", reason, "err", err)
+	}
+}

@@ -1,0 +1,52 @@
+package imageops
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// This file: disks that boot programs whose images the cluster has.
+
+// openApp opens the image of a program. If it is not on this server, at is one that has it.
+func openApp(p *ops.Parts, st *catalog.State, name string) (file *os.File, at string, err error) {
+	i, ok := ops.ByName(&st.Images, name)
+	switch {
+	case !ok:
+		return nil, "", ops.NotFound("image", name)
+	case i.GetSourceFormat() != string(image.App):
+		return nil, "", ops.Errorf(ops.ReasonUnsuitable, "%s is one of a disk, and no program: see `argon machine create`", ops.Resource{Kind: "image", Name: name})
+	}
+	file, err = p.Images.Open(i.GetMeta().GetId())
+	if !errors.Is(err, fs.ErrNotExist) {
+		return file, "", err
+	}
+	has := slices.IndexFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool {
+		return c.GetReady() && c.GetServerId() != p.ServerID && placement.Alive(st, c.GetServerId())
+	})
+	if has < 0 {
+		return nil, "", ops.Errorf(ops.ReasonServerDown, "no server that has %s is alive", ops.Resource{Kind: "image", Name: name})
+	}
+	return nil, i.GetCopies()[has].GetServerId(), nil
+}
+
+// importThere has another server import what a header says.
+func importThere(ctx context.Context, p *ops.Parts, stream importStream, header *argonv1.ImportImageRequest_Header, serverID string) error {
+	if ops.IsForwarded(ctx) {
+		return ops.Errorf(ops.ReasonUnavailable, "%s has just gone elsewhere: try again", ops.Resource{Kind: "image", Name: strings.TrimPrefix(header.GetUrl(), image.Kept)})
+	}
+	there, err := p.Peers.Images(serverID)
+	if err != nil {
+		return err
+	}
+	return ops.ProxyStream(ctx, stream, &argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}}, there.ImportImage)
+}

@@ -1,0 +1,259 @@
+package imageops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/fetch"
+)
+
+var SHA256Pattern = regexp.MustCompile(`^[0-9a-fA-F]{64}$`)
+
+// Images implements the operations on images.
+type Images struct {
+	Parts *ops.Parts
+}
+
+type importStream = ops.Stream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]
+
+// ImportImage stores the image on the server that is asked and records it;
+// copies on other servers follow by themselves. If the caller goes away before
+// it is recorded nothing is left.
+func (s Images) ImportImage(ctx context.Context, stream importStream) error {
+	header, err := receiveHeader(stream)
+	if err != nil {
+		return err
+	}
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	if st.Servers.Get(s.Parts.ServerID).GetWitness() {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and keeps no images: import on another", ops.Resource{Kind: "server", Name: ops.ServerName(st, s.Parts.ServerID)})
+	}
+	if _, ok := ops.ByName(&st.Images, header.GetName()); ok {
+		return ops.AlreadyExists("image", header.GetName())
+	}
+	req := image.Request{
+		URL: header.GetUrl(), Format: image.Format(header.GetFormat()),
+		SHA256: header.GetSha256(), Size: int64(header.GetSizeBytes()), Name: header.GetName(),
+	}
+	if name, ok := strings.CutPrefix(req.URL, image.Kept); ok {
+		file, at, err := openApp(s.Parts, st, name)
+		if err != nil {
+			return err
+		}
+		if at != "" {
+			return importThere(ctx, s.Parts, stream, header, at)
+		}
+		defer file.Close()
+		req.URL, req.Data = "", file
+	} else if req.URL == "" {
+		req.Data = &ops.UploadReader[argonv1.ImportImageRequest_Header, *argonv1.ImportImageRequest]{Receive: stream.Receive}
+	}
+	id := catalog.NewID()
+	staged, err := s.Parts.Images.Import(ctx, id, req, ops.ThrottleProgress(func(g image.Progress) error {
+		return stream.Send(&argonv1.ImportImageResponse{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)})
+	}))
+	if err != nil {
+		return fmt.Errorf("image %s: %w", header.GetName(), err)
+	}
+	if err := RecordImage(ctx, s.Parts, id, header, staged); err != nil {
+		return err
+	}
+	if st, err = s.Parts.CurrentState(ctx); err != nil {
+		return err
+	}
+	record := st.Images.Get(id)
+	if record == nil {
+		return ops.NotFound("image", header.GetName()) // somebody was quick to remove it
+	}
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "image", id, header.GetName(), "image-imported", "imported from "+record.GetSource())
+	return stream.Send(&argonv1.ImportImageResponse{
+		Phase: "done", DoneBytes: record.GetSizeBytes(), TotalBytes: record.GetSizeBytes(), Image: record,
+	})
+}
+
+func receiveHeader(stream importStream) (*argonv1.ImportImageRequest_Header, error) {
+	first, err := stream.Receive()
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	header := first.GetHeader()
+	if header == nil {
+		return nil, ops.Invalidf("an import begins with the image's header")
+	}
+	if err := ops.CheckName("image", header.GetName()); err != nil {
+		return nil, err
+	}
+	if header.GetSha256() != "" && !SHA256Pattern.MatchString(header.GetSha256()) {
+		return nil, ops.Invalidf("image %s: %q is not a SHA-256 checksum: give 64 hexadecimal digits", header.GetName(), header.GetSha256())
+	}
+	if header.GetSizeBytes() > image.MaxSize {
+		return nil, ops.Invalidf("image %s: %d bytes are too many", header.GetName(), header.GetSizeBytes())
+	}
+	return header, nil
+}
+
+// RecordImage makes the image known to the cluster. What is staged goes if that
+// fails, unless it is not known whether it has: a record without its data would
+// be worse than data without a record, which the agent deletes when it starts.
+func RecordImage(ctx context.Context, p *ops.Parts, id string, header *argonv1.ImportImageRequest_Header, staged *image.Staged) error {
+	if err := ctx.Err(); err != nil {
+		return errors.Join(err, staged.Discard())
+	}
+	ctx = context.WithoutCancel(ctx) // a caller who goes away now is too late
+	tried := false
+	err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		tried = false
+		if _, ok := ops.ByName(&st.Images, header.GetName()); ok {
+			return ops.AlreadyExists("image", header.GetName())
+		}
+		txn.Create(&argonv1.Image{
+			Meta:         &argonv1.Meta{Id: id, Name: header.GetName()},
+			SizeBytes:    uint64(staged.Size),
+			Sha256:       staged.SHA256,
+			SourceFormat: string(staged.Format),
+			Source:       fetch.Redact(cmp.Or(header.GetSource(), header.GetUrl())),
+			Copies:       []*argonv1.ImageCopy{{ServerId: p.ServerID, Ready: true}},
+			Hints:        MachineHints(staged.Hints),
+		})
+		tried = true
+		return nil
+	})
+	if err != nil && !(tried && ops.IsUnavailable(err)) {
+		return errors.Join(err, staged.Discard())
+	}
+	staged.Done()
+	return err
+}
+
+// MachineHints are absent if nothing is known.
+func MachineHints(h image.Hints) *argonv1.MachineHints {
+	if h == (image.Hints{}) {
+		return nil
+	}
+	firmware, _ := record.FromWord[argonv1.Firmware](h.Firmware)
+	return &argonv1.MachineHints{Cpus: uint32(h.CPUs), MemoryBytes: uint64(h.MemoryBytes), Firmware: firmware, Networks: uint32(h.Networks)}
+}
+
+func (s Images) ListImages(ctx context.Context, req *argonv1.ListImagesRequest) (*argonv1.ListImagesResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	server, err := ops.ServerID(st, req.GetServer())
+	if err != nil {
+		return nil, err
+	}
+	list, next, err := ops.Page(req, ops.ByNames(&st.Images, req.GetNamePrefix()), func(i *argonv1.Image) bool {
+		return server == "" || slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == server })
+	})
+	for n, i := range list {
+		list[n] = redactSource(i)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListImagesResponse{Images: list, NextPageToken: next}, nil
+}
+
+func (s Images) GetImage(ctx context.Context, req *argonv1.GetImageRequest) (*argonv1.GetImageResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	i, ok := ops.ByName(&st.Images, req.GetName())
+	if !ok {
+		return nil, ops.NotFound("image", req.GetName())
+	}
+	return &argonv1.GetImageResponse{Image: redactSource(i)}, nil
+}
+
+// redactSource hides the credentials that earlier versions stored in an image's source URL.
+func redactSource(i *argonv1.Image) *argonv1.Image {
+	if source := fetch.Redact(i.GetSource()); source != i.GetSource() {
+		i = proto.CloneOf(i)
+		i.Source = source
+	}
+	return i
+}
+
+// RemoveImage forgets the image; servers delete their copies. It is refused
+// while volumes are based on it, unless they are to be flattened first.
+func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest) (*argonv1.RemoveImageResponse, error) {
+	name := req.GetName()
+	res := &argonv1.RemoveImageResponse{}
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		i, ok := ops.ByName(&st.Images, name)
+		if !ok {
+			return ops.NotFound("image", name)
+		}
+		if err := ops.CheckRevision("image", i.GetMeta(), req); err != nil {
+			return err
+		}
+		for g := range st.AppsFrom(i.GetMeta().GetId()) {
+			return ops.Errorf(ops.ReasonInUse, "%s is what program %s runs: remove that first, or have it run another", ops.Resource{Kind: "image", Name: name}, g.GetMeta().GetName())
+		}
+		if g := goesBackTo(st, i.GetMeta().GetId()); g != nil {
+			return ops.Errorf(ops.ReasonInUse, "%s is what program %s was, and may have to be again: wait until its update is done", ops.Resource{Kind: "image", Name: name}, g.GetMeta().GetName())
+		}
+		based := placement.OnImage(st, i.GetMeta().GetId())
+		if res.WaitsFor = ops.NamesOf(based); len(based) == 0 {
+			txn.Delete(proto.CloneOf(i))
+			return nil
+		}
+		if !req.GetFlatten() {
+			return ops.Errorf(ops.ReasonInUse, "%s based on %s: remove them first, or have them copy what they need of it with --flatten", apiview.DescribeClones(based), ops.Resource{Kind: "image", Name: name})
+		}
+		i = proto.CloneOf(i)
+		i.Removing = true
+		txn.Put(i)
+		d := volumeops.Drafts{}
+		d.Flatten(based)
+		d.Put(txn)
+		return nil
+	})
+	return res, err
+}
+
+// goesBackTo finds a program that is being updated, and becomes what it was if that does not work,
+// which needs an image.
+func goesBackTo(st *catalog.State, imageID string) *argonv1.App {
+	for g := range st.Apps.Values() {
+		if g.GetUpdating() && slices.ContainsFunc(g.GetHistory(), func(r *argonv1.AppRevision) bool {
+			return r.GetFailure() == "" && r.GetSpec().GetTemplate().GetContainer().GetImageId() == imageID
+		}) {
+			return g
+		}
+	}
+	return nil
+}
+
+// FetchImage sends an image to another server.
+func (s Images) FetchImage(ctx context.Context, req *argonv1.FetchImageRequest, stream ops.Sender[argonv1.FetchImageResponse]) error {
+	err := s.Parts.Images.Send(ctx, req.GetId(), func(off int64, data []byte) error {
+		return stream.Send(&argonv1.FetchImageResponse{Offset: uint64(off), Data: data})
+	})
+	if errors.Is(err, fs.ErrNotExist) {
+		return ops.Errorf(ops.ReasonNotFound, "%s is not on this server", ops.Resource{Kind: "image", Name: req.GetId()})
+	}
+	return err
+}

@@ -1,0 +1,68 @@
+package machineops
+
+import (
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+)
+
+func TestCheckMachine(t *testing.T) {
+	good := func() *argonv1.CreateMachineRequest {
+		return &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Spec: &argonv1.MachineSpec{}}
+	}
+	req := good()
+	opstest.WantError(t, checkMachine(req), 0, "")
+	if req.GetSpec().GetCpus() != 1 || req.GetSpec().GetMemoryBytes() != 512*ops.MiB || req.GetSpec().GetAcceleration() != argonv1.Acceleration_ACCELERATION_UNSPECIFIED || req.GetSpec().GetStopTimeout().GetSeconds() != 60 {
+		t.Errorf("what was left open became %v", req)
+	}
+	for says, change := range map[string]func(*argonv1.CreateMachineRequest){
+		"machine name":      func(r *argonv1.CreateMachineRequest) { r.Name = "Web" },
+		"CPUs":              func(r *argonv1.CreateMachineRequest) { r.Spec.Cpus = 1000 },
+		"multiple of 1 MiB": func(r *argonv1.CreateMachineRequest) { r.Spec.MemoryBytes = 20*ops.MiB + 1 },
+		"of memory":         func(r *argonv1.CreateMachineRequest) { r.Spec.MemoryBytes = ops.MiB },
+		"acceleration":      func(r *argonv1.CreateMachineRequest) { r.Spec.Acceleration = 9 },
+		"stop timeout":      func(r *argonv1.CreateMachineRequest) { r.Spec.StopTimeout = durationpb.New(100000 * time.Second) },
+		"give an image":     func(r *argonv1.CreateMachineRequest) { r.Image = "" },
+		"17 disks":          func(r *argonv1.CreateMachineRequest) { r.Spec.VolumeIds = make([]string, 16) },
+		"9 networks":        func(r *argonv1.CreateMachineRequest) { r.Spec.Networks = networkops.BlankInterfaces(9) },
+		"use bios or uefi":  func(r *argonv1.CreateMachineRequest) { r.Spec.Firmware = 9 },
+		"no public SSH key": func(r *argonv1.CreateMachineRequest) { r.Spec.CloudInit = &argonv1.CloudInit{SshKeys: []string{"x"}} },
+		"given twice":       func(r *argonv1.CreateMachineRequest) { r.Image, r.Spec.VolumeIds = "", []string{"a", "a"} },
+		"go with an image": func(r *argonv1.CreateMachineRequest) {
+			r.Image, r.Spec.VolumeIds, r.DiskBytes = "", []string{"a"}, ops.MiB
+		},
+		"disks: at most":          func(r *argonv1.CreateMachineRequest) { r.Spec.VolumeIds = make([]string, 17) },
+		"port 0":                  func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = ports(0, 80) },
+		"port 65536":              func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = ports(80, 65536) },
+		"published twice":         func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = append(ports(80, 80), ports(80, 81)...) },
+		"published ports: at mos": func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = make([]*argonv1.PublishedPort, 65) },
+	} {
+		t.Run(says, func(t *testing.T) {
+			r := good()
+			change(r)
+			opstest.WantError(t, checkMachine(r), connect.CodeInvalidArgument, says)
+		})
+	}
+}
+
+func ports(cluster, guest uint32) []*argonv1.PublishedPort {
+	return []*argonv1.PublishedPort{{ClusterPort: cluster, GuestPort: guest}}
+}
+
+func TestFreePorts(t *testing.T) {
+	st := catalog.NewState()
+	st.Servers.Put("S", &argonv1.Server{Meta: &argonv1.Meta{Name: "a"}, Roles: record.AllRoles(), ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443})
+	st.Machines.Put("M", &argonv1.Machine{Meta: &argonv1.Meta{Name: "db"}, Spec: &argonv1.MachineSpec{Ports: ports(5432, 5432)}})
+	opstest.WantError(t, CheckPortsFree(st, "web", ports(80, 80)), 0, "")
+	opstest.WantError(t, CheckPortsFree(st, "web", ports(5432, 80)), connect.CodeFailedPrecondition, "published by machine db")
+	opstest.WantError(t, CheckPortsFree(st, "web", ports(7441, 80)), connect.CodeFailedPrecondition, "server a for volume data")
+}

@@ -1,0 +1,454 @@
+package machineops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+)
+
+const (
+	// checkpointTimeout bounds how long a call waits for one to be taken.
+	checkpointTimeout = 10 * time.Minute
+
+	cpReady    = argonv1.CheckpointState_CHECKPOINT_STATE_READY
+	cpFailed   = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED
+	cpRemoving = argonv1.CheckpointState_CHECKPOINT_STATE_REMOVING
+
+	suspended = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
+)
+
+// Checkpoints lists, reads and removes machine checkpoints.
+type Checkpoints struct {
+	Parts *ops.Parts
+}
+
+// CheckpointMachine records the wish and waits until the machine's server has
+// carried it out. If the caller goes away it is taken nevertheless.
+func (s Machines) CheckpointMachine(ctx context.Context, req *argonv1.CheckpointMachineRequest) (*argonv1.CheckpointMachineResponse, error) {
+	name := req.GetCheckpoint()
+	if name != "" {
+		if err := ops.CheckName("checkpoint", name); err != nil {
+			return nil, err
+		}
+	}
+	c, err := s.askForCheckpoint(ctx, req.GetName(), name, argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL)
+	if err != nil {
+		return nil, err
+	}
+	st, err := s.awaitCheckpoint(ctx, c, func(*catalog.State) bool { return true })
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.CheckpointMachineResponse{Checkpoint: checkpointView(st, st.Checkpoints.Get(c.GetMeta().GetId()))}, nil
+}
+
+// askForCheckpoint records a checkpoint as being wanted, with the volume for its
+// memory.
+func (s Machines) askForCheckpoint(ctx context.Context, machine, name string, purpose argonv1.CheckpointPurpose) (*argonv1.Checkpoint, error) {
+	var c *argonv1.Checkpoint
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		m, err := virtualMachine(st, machine)
+		if err != nil {
+			return err
+		}
+		if err := savable(st, m); err != nil {
+			return err
+		}
+		if _, ok := ops.ByName(&st.Checkpoints, name); ok {
+			return ops.AlreadyExists("checkpoint", name)
+		}
+		var memory *argonv1.Volume
+		ids := machines.CheckpointIDs{Checkpoint: catalog.NewID(), Memory: catalog.NewID()}
+		if c, memory, err = machines.NewCheckpoint(st, m, name, purpose, ids, s.Parts.Now()); err != nil {
+			return ops.Errorf(ops.ReasonNoCapacity, "checkpoint of %s: %w", ops.Resource{Kind: "machine", Name: machine}, err)
+		}
+		// Two that ask for one at once meet at the machine.
+		m = proto.CloneOf(m)
+		if purpose == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND {
+			m.Run.Desired = suspended
+			s.Parts.SetChangedBy(ctx, st, m.GetMeta())
+		}
+		txn.Create(c).Create(memory).Put(m)
+		return nil
+	})
+	return c, err
+}
+
+// savable refuses a machine whose memory can't be saved now.
+func savable(st *catalog.State, m *argonv1.Machine) error {
+	name := m.GetMeta().GetName()
+	switch {
+	case record.ToSuspend(m):
+		return ops.Errorf(ops.ReasonSuspended, "%s is suspended, or being suspended", ops.Resource{Kind: "machine", Name: name})
+	case m.GetAssignment().GetMigration() != nil:
+		return ops.Errorf(ops.ReasonBusy, "%s is being migrated to server %s: wait until it is there", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetMigration().GetToServerId()))
+	case !record.ToRun(m) || !record.Running(m):
+		return ops.Errorf(ops.ReasonNotRunning, "%s is %s: only the memory of one that runs can be saved", ops.Resource{Kind: "machine", Name: name}, stateWord(m))
+	case !hardware.Moves(m.GetSpec().GetModel()):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: its memory can't be saved, as its disks are on NVMe", ops.Resource{Kind: "machine", Name: name})
+	case !placement.Alive(st, m.GetAssignment().GetServerId()):
+		return ops.Errorf(ops.ReasonServerDown, "%s: its server %s is down", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetServerId()))
+	}
+	if c := machines.BeingSaved(st, m); c != nil {
+		return ops.Errorf(ops.ReasonBusy, "%s: checkpoint %s is being taken already: wait until it is", ops.Resource{Kind: "machine", Name: name}, c.GetMeta().GetName())
+	}
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		v := st.Volumes.Get(id)
+		if len(v.GetSnapshots()) >= volumeops.MaxSnapshots {
+			return ops.Errorf(ops.ReasonTooMany, "%s has %d snapshots, which is all it can have: remove some, or checkpoints", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, volumeops.MaxSnapshots)
+		}
+	}
+	return nil
+}
+
+func stateWord(m *argonv1.Machine) string {
+	return record.Word(m.GetStatus().GetState())
+}
+
+// awaitCheckpoint waits until one is taken and also is true, or says why it was
+// not taken.
+func (s Machines) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, also func(*catalog.State) bool) (*catalog.State, error) {
+	bounded, cancel := context.WithTimeout(ctx, checkpointTimeout)
+	defer cancel()
+	id, name := c.GetMeta().GetId(), c.GetMeta().GetName()
+	st, err := s.Parts.Await(bounded, func(st *catalog.State) bool {
+		c := st.Checkpoints.Get(id)
+		return !record.BeingTaken(c) && (c.GetState() != cpReady || also(st))
+	})
+	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		return nil, ops.Errorf(ops.ReasonUnavailable, "%s is still being taken: see `argon checkpoint show %s`", ops.Resource{Kind: "checkpoint", Name: name}, name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	switch now := st.Checkpoints.Get(id); now.GetState() {
+	case cpReady:
+		return st, nil
+	case cpFailed:
+		return nil, ops.Errorf(ops.ReasonInterrupted, "%s was not taken: %s", ops.Resource{Kind: "checkpoint", Name: name}, now.GetReason())
+	}
+	return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it was taken", ops.Resource{Kind: "checkpoint", Name: name})
+}
+
+// SuspendMachine answers once the machine rests in the store.
+func (s Machines) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachineRequest) (*argonv1.SuspendMachineResponse, error) {
+	c, err := s.askForCheckpoint(ctx, req.GetName(), "", argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND)
+	if err != nil {
+		return nil, err
+	}
+	// Whoever resumes it at once is served: then it is not suspended any more.
+	st, err := s.awaitCheckpoint(ctx, c, func(st *catalog.State) bool {
+		m := st.Machines.Get(c.GetMachineId())
+		return m.GetAssignment().GetServerId() == "" || !record.ToSuspend(m)
+	})
+	if err != nil {
+		return nil, err
+	}
+	m := st.Machines.Get(c.GetMachineId())
+	if m == nil {
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it was suspended", ops.Resource{Kind: "machine", Name: req.GetName()})
+	}
+	return &argonv1.SuspendMachineResponse{Machine: apiview.Machine(st, m)}, nil
+}
+
+// ResumeMachine answers once it is recorded what the machine is to go on from.
+func (s Machines) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineRequest) (*argonv1.ResumeMachineResponse, error) {
+	view, err := s.wantWith(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
+		server, err := targetServer(st, req.GetServer())
+		if err != nil {
+			return err
+		}
+		if req.GetCheckpoint() == "" {
+			err = resumeSuspended(m)
+		} else {
+			err = resumeFrom(st, txn, m, req.GetCheckpoint())
+		}
+		if err != nil {
+			return err
+		}
+		m.Run.Resume.ServerId, m.Run.Desired, m.Run.ForceStop = server, argonv1.DesiredState_DESIRED_STATE_RUNNING, false
+		return resumable(st, m)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ResumeMachineResponse{Machine: view}, nil
+}
+
+// targetServer is the id of a server that a machine is to run on.
+func targetServer(st *catalog.State, name string) (string, error) {
+	if name == "" {
+		return "", nil
+	}
+	server, ok := ops.ByName(&st.Servers, name)
+	switch {
+	case !ok:
+		return "", ops.NotFound("server", name)
+	case server.GetWitness():
+		return "", ops.Errorf(ops.ReasonUnsuitable, "%s is a witness, which runs no machines", ops.Resource{Kind: "server", Name: name})
+	case server.GetDrain() != nil:
+		return "", ops.Errorf(ops.ReasonUnsuitable, "%s is drained, and takes no machines", ops.Resource{Kind: "server", Name: name})
+	case !placement.Alive(st, server.GetMeta().GetId()):
+		return "", ops.Errorf(ops.ReasonServerDown, "%s is down", ops.Resource{Kind: "server", Name: name})
+	}
+	return server.GetMeta().GetId(), nil
+}
+
+func resumeSuspended(m *argonv1.Machine) error {
+	name := m.GetMeta().GetName()
+	switch {
+	case !record.ToSuspend(m):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is not suspended, it is %s: to make it what it was at a checkpoint, give --from", ops.Resource{Kind: "machine", Name: name}, stateWord(m))
+	case m.GetRun().GetResume() == nil || m.GetAssignment().GetServerId() != "":
+		return ops.Errorf(ops.ReasonBusy, "%s is still being suspended: try again", ops.Resource{Kind: "machine", Name: name})
+	}
+	m.Run.Resume.Verified = false
+	return nil
+}
+
+// resumeFrom makes a machine one that goes on from a checkpoint: with what it
+// was made of then.
+func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpoint string) error {
+	name := m.GetMeta().GetName()
+	c, err := usableCheckpoint(st, checkpoint)
+	switch {
+	case err != nil:
+		return err
+	case c.GetMachineId() != m.GetMeta().GetId():
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is not of machine %s: `argon machine clone` makes another machine of it", ops.Resource{Kind: "checkpoint", Name: checkpoint}, name)
+	case record.ToSuspend(m):
+		return ops.Errorf(ops.ReasonSuspended, "%s is suspended: resume it without --from, or give up its memory with `argon machine stop %s --force` first", ops.Resource{Kind: "machine", Name: name}, name)
+	case record.Active(m):
+		return ops.Errorf(ops.ReasonRunning, "%s runs, or is about to: stop it first, as its memory and its disks become those of the checkpoint", ops.Resource{Kind: "machine", Name: name})
+	}
+	for _, id := range record.AsStarted(c.GetMachine()).GetSpec().GetVolumeIds() {
+		v := st.Volumes.Get(id)
+		if owner := volumeops.MachineUsing(st, v); owner != nil && owner.GetMeta().GetId() != m.GetMeta().GetId() {
+			return ops.Errorf(ops.ReasonInUse, "%s: its disk %s belongs to machine %s now", ops.Resource{Kind: "checkpoint", Name: checkpoint}, v.GetMeta().GetName(), owner.GetMeta().GetName())
+		}
+		if err := volumeops.CheckIdle(st, v, "resuming from checkpoint "+checkpoint); err != nil {
+			return err
+		}
+		v = proto.CloneOf(v)
+		v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED // it may have been detached and trusted since the checkpoint
+		txn.Put(v)
+	}
+	asThen(m, c)
+	m.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId()}
+	// So that it can't be removed in between.
+	txn.Put(proto.CloneOf(c))
+	return nil
+}
+
+// asThen gives a machine the parts that a checkpoint's memory knows.
+func asThen(m *argonv1.Machine, c *argonv1.Checkpoint) {
+	was := record.AsStarted(c.GetMachine())
+	m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.VolumeIds = was.GetSpec().GetCpus(), was.GetSpec().GetMemoryBytes(), was.GetSpec().GetVolumeIds()
+	m.Run.Detaching = nil
+	m.Spec.Firmware, m.Spec.Model = was.GetSpec().GetFirmware(), was.GetSpec().GetModel()
+	m.Spec.Networks, m.Spec.CloudInit = was.GetSpec().GetNetworks(), was.GetSpec().GetCloudInit()
+	m.Run.GenerationId = record.NextGeneration(was, catalog.NewGeneration())
+}
+
+func usableCheckpoint(st *catalog.State, name string) (*argonv1.Checkpoint, error) {
+	c, ok := ops.ByName(&st.Checkpoints, name)
+	switch {
+	case !ok:
+		return nil, ops.NotFound("checkpoint", name)
+	case record.ForSuspend(c):
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s is the memory of a suspended machine: resume that", ops.Resource{Kind: "checkpoint", Name: name})
+	}
+	if why := machines.Unusable(st, c); why != "" {
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s can't be used: %s", ops.Resource{Kind: "checkpoint", Name: name}, why)
+	}
+	return c, nil
+}
+
+// resumable refuses a machine that no server could let go on now.
+func resumable(st *catalog.State, m *argonv1.Machine) error {
+	if _, err := machines.Place(placement.NewLedger(st), m); err != nil {
+		return ops.Errorf(ops.ReasonNoCapacity, "%s: %w", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, err)
+	}
+	return nil
+}
+
+// CloneMachine answers once the other machine is recorded, with its disks.
+func (s Machines) CloneMachine(ctx context.Context, req *argonv1.CloneMachineRequest) (*argonv1.CloneMachineResponse, error) {
+	if err := ops.CheckName("machine", req.GetClone()); err != nil {
+		return nil, err
+	}
+	var clone *argonv1.Machine
+	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		clone, err = planClone(s.Parts, st, txn, req)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if now := st.Machines.Get(clone.GetMeta().GetId()); now != nil {
+		clone = now
+	}
+	return &argonv1.CloneMachineResponse{Machine: apiview.Machine(st, clone), Notes: cloneNotes(req, clone)}, nil
+}
+
+// cloneNotes say what a machine that goes on from another's memory shares with
+// it.
+func cloneNotes(req *argonv1.CloneMachineRequest, clone *argonv1.Machine) []string {
+	random := "its kernel is told that it is a copy (vmgenid) and takes new random numbers, if it knows that; programs in it may go on with those of the other: make no keys in it before it has booted"
+	if clone.GetRun().GetGenerationId() == "" {
+		random = "its random numbers continue those of the other: make no keys in it before it has booted"
+	}
+	return []string{
+		fmt.Sprintf("until it boots, %s knows itself by the hostname, machine id, SSH host keys and hardware addresses of %s", req.GetClone(), req.GetName()),
+		random,
+		"no ports are published for it",
+	}
+}
+
+func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.CloneMachineRequest) (*argonv1.Machine, error) {
+	source, err := virtualMachine(st, req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	name := req.GetClone()
+	if _, ok := ops.ByName(&st.Machines, name); ok {
+		return nil, ops.AlreadyExists("machine", name)
+	}
+	c, err := usableCheckpoint(st, req.GetCheckpoint())
+	if err != nil {
+		return nil, err
+	}
+	if c.GetMachineId() != source.GetMeta().GetId() {
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s is not of machine %s", ops.Resource{Kind: "checkpoint", Name: req.GetCheckpoint()}, req.GetName())
+	}
+	server, err := targetServer(st, req.GetServer())
+	if err != nil {
+		return nil, err
+	}
+	m := &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Kind: record.KindVM,
+		Spec: &argonv1.MachineSpec{Acceleration: source.GetSpec().GetAcceleration(), StopTimeout: source.GetSpec().GetStopTimeout(), Limits: source.GetSpec().GetLimits()},
+		Run: &argonv1.MachineRun{
+			Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING,
+			Resume:  &argonv1.Resume{CheckpointId: c.GetMeta().GetId(), ServerId: server},
+		},
+		Assignment: &argonv1.Assignment{},
+		ClonedFrom: source.GetMeta().GetId(),
+		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.Now())},
+	}
+	asThen(m, c)
+	m.Spec.Networks = machines.Interfaces(m.GetMeta().GetId(), networkops.CloneInterfaces(m.GetSpec().GetNetworks()), nil)
+	if err := networkops.JoinNetworks(st, m); err != nil {
+		return nil, err
+	}
+	disks := m.GetSpec().GetVolumeIds()
+	m.Spec.VolumeIds = nil
+	for i, id := range disks {
+		parent := st.Volumes.Get(id)
+		called := name
+		if i > 0 {
+			called = fmt.Sprintf("%s-%d", name, i)
+		}
+		v, err := volumeops.PlanCreate(p, st, txn, volumeops.CreateOptions{
+			Name: called, Replicas: parent.GetDesiredReplicas(), Machine: m.GetMeta().GetId(),
+			Parent: parent.GetMeta().GetName(), Snapshot: record.Snapshot(parent, c.GetSnapshots()[id]).GetName(),
+		})
+		if err != nil {
+			return nil, err
+		}
+		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
+	}
+	txn.Create(m).Put(proto.CloneOf(c))
+	return m, resumable(st, m)
+}
+
+// ListCheckpoints shows those of machines; what is suspended shows in its state.
+func (s Checkpoints) ListCheckpoints(ctx context.Context, req *argonv1.ListCheckpointsRequest) (*argonv1.ListCheckpointsResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	machine, err := ops.MachineID(st, req.GetMachine())
+	if err != nil {
+		return nil, err
+	}
+	list, next, err := ops.Page(req, ops.ByNames(&st.Checkpoints, req.GetNamePrefix()), func(c *argonv1.Checkpoint) bool {
+		return (machine == "" || c.GetMachineId() == machine) && ops.MatchesAny(c.GetState(), req.GetStates())
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListCheckpointsResponse{Checkpoints: ops.MapViews(st, list, checkpointView), NextPageToken: next}, nil
+}
+
+// GetCheckpoint implements the call.
+func (s Checkpoints) GetCheckpoint(ctx context.Context, req *argonv1.GetCheckpointRequest) (*argonv1.GetCheckpointResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c, ok := ops.ByName(&st.Checkpoints, req.GetName())
+	if !ok {
+		return nil, ops.NotFound("checkpoint", req.GetName())
+	}
+	return &argonv1.GetCheckpointResponse{Checkpoint: checkpointView(st, c)}, nil
+}
+
+// RemoveCheckpoint answers once nothing can be resumed from it any more; its
+// space comes back after that.
+func (s Checkpoints) RemoveCheckpoint(ctx context.Context, req *argonv1.RemoveCheckpointRequest) (*argonv1.RemoveCheckpointResponse, error) {
+	name := req.GetName()
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		c, ok := ops.ByName(&st.Checkpoints, name)
+		if !ok {
+			return ops.NotFound("checkpoint", name)
+		}
+		if err := ops.CheckRevision("checkpoint", c.GetMeta(), req); err != nil {
+			return err
+		}
+		for m := range st.MachinesToResume(c.GetMeta().GetId()) {
+			return ops.Errorf(ops.ReasonInUse, "%s: machine %s goes on from it: it can be removed once that runs", ops.Resource{Kind: "checkpoint", Name: name}, m.GetMeta().GetName())
+		}
+		switch {
+		case record.BeingTaken(c) && record.ForSuspend(c):
+			return ops.Errorf(ops.ReasonBusy, "%s: its machine is being suspended to it", ops.Resource{Kind: "checkpoint", Name: name})
+		case c.GetState() == cpRemoving:
+			return nil
+		}
+		c = proto.CloneOf(c)
+		c.State = cpRemoving
+		txn.Put(c)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RemoveCheckpointResponse{}, nil
+}
+
+func checkpointView(st *catalog.State, c *argonv1.Checkpoint) *argonv1.CheckpointView {
+	c = proto.CloneOf(c)
+	c.Machine = apiview.WithoutSecrets(c.GetMachine())
+	return &argonv1.CheckpointView{
+		Checkpoint:     c,
+		MachineName:    cmp.Or(st.Machines.Get(c.GetMachineId()).GetMeta().GetName(), c.GetMachineId()),
+		ServerName:     ops.ServerName(st, c.GetServerId()),
+		UnusableReason: machines.Unusable(st, c),
+	}
+}

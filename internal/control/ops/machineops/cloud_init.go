@@ -1,0 +1,104 @@
+package machineops
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/bootdisk"
+	"github.com/argon-cluster/argon/internal/image/seed"
+)
+
+// SetCloudInit answers once it is recorded; the machine gets it when it starts
+// next, and cloud-init takes it for that of a new machine.
+func (s Machines) SetCloudInit(ctx context.Context, req *argonv1.SetCloudInitRequest) (*argonv1.SetCloudInitResponse, error) {
+	name := req.GetName()
+	if err := checkFirstBoot(name, req.GetCloudInit()); err != nil {
+		return nil, err
+	}
+	view, err := s.want(ctx, req, func(_ *catalog.State, m *argonv1.Machine) (err error) {
+		if m.GetSpec().GetContainer() != nil {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s runs a program, and no cloud-init", ops.Resource{Kind: "machine", Name: name})
+		}
+		m.Spec.CloudInit, err = nextFirstBoot(m.GetSpec().GetCloudInit(), req.GetCloudInit())
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.SetCloudInitResponse{Machine: view}, nil
+}
+
+// nextFirstBoot is a machine's first boot after a change. The same as before is
+// no change: cloud-init need not begin anew.
+func nextFirstBoot(old, next *argonv1.CloudInit) (*argonv1.CloudInit, error) {
+	if next == nil {
+		return nil, nil
+	}
+	next = proto.CloneOf(next)
+	// What the catalog keeps apart is for the catalog to say.
+	next.Revision, next.ContentId = old.GetRevision(), ""
+	was, err := catalog.Apart(old)
+	if err != nil {
+		return nil, err
+	}
+	is, err := catalog.Apart(next)
+	if err != nil {
+		return nil, err
+	}
+	if old != nil && proto.Equal(was, is) {
+		return old, nil
+	}
+	next.Revision++
+	if is.GetContentId() != "" {
+		next.ContentId = old.GetContentId() // which it takes the place of
+	}
+	return next, nil
+}
+
+func checkFirstBoot(machine string, b *argonv1.CloudInit) error {
+	if err := seed.Check(b); err != nil {
+		return ops.Invalidf("machine %s: %w", machine, err)
+	}
+	return nil
+}
+
+// takeHints gives a new machine what the image's own machine had, as far as the
+// caller says nothing and it can be had here, and the network that is usual.
+func takeHints(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest) error {
+	st, err := p.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	i, _ := ops.ByName(&st.Images, req.GetImage())
+	if len(req.GetSpec().GetNetworks()) == 0 {
+		specOf(req).Networks = networkops.DefaultInterfaces(st, int(min(i.GetHints().GetNetworks(), networkops.MaxNetworks)))
+	}
+	applyHints(req, i.GetHints())
+	if i.GetSourceFormat() != string(image.AppDisk) {
+		return nil
+	}
+	switch s := req.GetSpec(); {
+	case s.GetMemoryBytes() > 0 && s.GetMemoryBytes() < bootdisk.LeastMemory:
+		return ops.Invalidf("machine %s: %s of memory: its program has a kernel of its own, and both need %s", req.GetName(), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(bootdisk.LeastMemory))
+	case s.GetFirmware() == argonv1.Firmware_FIRMWARE_UEFI:
+		return ops.Invalidf("machine %s: image %s boots with a BIOS only", req.GetName(), req.GetImage())
+	}
+	return nil
+}
+
+func applyHints(req *argonv1.CreateMachineRequest, h *argonv1.MachineHints) {
+	s := specOf(req)
+	s.Cpus = cmp.Or(s.GetCpus(), min(h.GetCpus(), MaxCPUs))
+	if m := h.GetMemoryBytes() / ops.MiB * ops.MiB; s.GetMemoryBytes() == 0 && m >= minMemory && m <= MaxMemory {
+		s.MemoryBytes = m
+	}
+	s.Firmware = cmp.Or(s.GetFirmware(), h.GetFirmware())
+}

@@ -1,0 +1,122 @@
+package machineops
+
+import (
+	"cmp"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/volume"
+)
+
+// CheckMounts refuses volumes that no program could have mounted, and cleans their paths.
+func CheckMounts(is ops.Resource, volumes []*argonv1.AppVolume) error {
+	seen := map[string]bool{}
+	if len(volumes) > ops.MaxDisks {
+		return ops.Invalidf("%s: %d volumes: at most %d", is, len(volumes), ops.MaxDisks)
+	}
+	for _, v := range volumes {
+		if err := ops.CheckName("volume", apps.VolumeName(v, 1)); err != nil {
+			return err
+		}
+		switch at := path.Clean(v.GetPath()); {
+		case !path.IsAbs(at) || at == "/":
+			return ops.Invalidf("%s: volume %s at %q: give the path of a directory in it, such as /data", is, v.GetName(), v.GetPath())
+		case strings.Contains(at, ":"):
+			return ops.Invalidf("%s: volume %s: mount path %q contains a colon: remove options such as :ro and :rw, and set readOnly for a read-only mount", is, v.GetName(), v.GetPath())
+		case seen[v.GetName()]:
+			return ops.Invalidf("%s: volume %s is given twice", is, v.GetName())
+		case seen[at]:
+			return ops.Invalidf("%s: volume %s: mount path %s is given twice: choose another path, or unmount the other volume with --remove-volume %[3]s", is, v.GetName(), at)
+		case v.GetSizeBytes()%ops.MiB != 0 || v.GetSizeBytes() > volume.MaxSize:
+			return ops.Invalidf("%s: volume %s: a size of %d bytes: give whole MiB, at most %s", is, v.GetName(), v.GetSizeBytes(), humanize.IBytes(volume.MaxSize))
+		case v.GetReplicas() > ops.MaxReplicas || v.GetLocal() && v.GetReplicas() > 1:
+			return ops.Invalidf("%s: volume %s: %d replicas: give 1, 2 or 3; a local one has none", is, v.GetName(), v.GetReplicas())
+		case !slices.Contains([]string{"", "ext4", "xfs"}, v.GetFileSystem()):
+			return ops.Invalidf("%s: volume %s: file system %q: ext4 and xfs are there", is, v.GetName(), v.GetFileSystem())
+		default:
+			seen[at], seen[v.GetName()], v.Path = true, true, at
+		}
+	}
+	return nil
+}
+
+// CheckEnvironment refuses an environment and a directory that no program could have.
+func CheckEnvironment(is ops.Resource, c *argonv1.Container) error {
+	for _, e := range c.GetEnvironment() {
+		if name, _, ok := strings.Cut(e, "="); !ok || name == "" || strings.Contains(e, "\x00") {
+			return ops.Invalidf("%s: environment %.30q: write it NAME=VALUE", is, e)
+		}
+	}
+	if c.GetWorkDir() != "" && !path.IsAbs(c.GetWorkDir()) {
+		return ops.Invalidf("%s: working directory %q: give a path from / on", is, c.GetWorkDir())
+	}
+	return nil
+}
+
+// maxSecretUses is more than a program needs.
+const maxSecretUses = 100
+
+var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
+
+// CheckSecrets completes which secrets a program finds where, with the versions that are the last
+// now, and refuses what is not there or not possible.
+func CheckSecrets(st *catalog.State, is ops.Resource, c *argonv1.Container, volumes []*argonv1.AppVolume) error {
+	seen := map[string]bool{}
+	for _, e := range c.GetEnvironment() {
+		name, _, _ := strings.Cut(e, "=")
+		seen[name] = true
+	}
+	for _, v := range volumes {
+		seen[path.Clean(v.GetPath())] = true
+	}
+	if len(c.GetSecrets()) > maxSecretUses {
+		return ops.Invalidf("%s: it uses %d secrets: at most %d", is, len(c.GetSecrets()), maxSecretUses)
+	}
+	for _, use := range c.GetSecrets() {
+		s, ok := ops.ByName(&st.Secrets, use.GetName())
+		if !ok {
+			return ops.Errorf(ops.ReasonNotFound, "%s: secret %q does not exist: make it with `argon secret set`", is, use.GetName())
+		}
+		use.Version = secret.Latest(s)
+		if use.GetVariable() == "" {
+			use.Path = path.Clean(cmp.Or(use.GetPath(), path.Join(apps.SecretsDir, use.GetName())))
+		}
+		where := cmp.Or(use.GetVariable(), use.GetPath())
+		switch {
+		case use.GetVariable() != "" && use.GetPath() != "":
+			return ops.Invalidf("%s: secret %s is in a variable or in a file: give one", is, use.GetName())
+		case use.GetVariable() != "" && !variableName.MatchString(use.GetVariable()):
+			return ops.Invalidf("%s: secret %s: %.30q is no name of a variable", is, use.GetName(), use.GetVariable())
+		case use.GetPath() != "" && (!path.IsAbs(use.GetPath()) || use.GetPath() == "/"):
+			return ops.Invalidf("%s: secret %s: %.30q is no path of a file from / on", is, use.GetName(), use.GetPath())
+		case strings.Contains(use.GetPath(), ":"):
+			return ops.Invalidf("%s: secret %s: path %.60q contains a colon: remove options such as :ro; secret files are always read-only", is, use.GetName(), use.GetPath())
+		case seen[where]:
+			return ops.Invalidf("%s: %s is given twice, as secret %s, too", is, where, use.GetName())
+		}
+		seen[where] = true
+	}
+	return nil
+}
+
+// GuardSecrets has a change come to nothing if a secret that is used is removed or set at the same
+// time.
+func GuardSecrets(st *catalog.State, s *argonv1.MachineSpec, txn *catalog.Txn) {
+	held := map[string]bool{}
+	for _, use := range s.GetContainer().GetSecrets() {
+		if s, ok := ops.ByName(&st.Secrets, use.GetName()); ok && !held[use.GetName()] {
+			txn.Put(proto.CloneOf(s))
+			held[use.GetName()] = true
+		}
+	}
+}

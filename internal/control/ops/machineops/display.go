@@ -1,0 +1,123 @@
+package machineops
+
+import (
+	"context"
+	"errors"
+	"io"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+type displayStream = ops.Stream[argonv1.DisplayRequest, argonv1.DisplayResponse]
+
+// Display carries bytes between the caller's viewer and a guest's screen.
+func (s Machines) Display(ctx context.Context, stream displayStream) error {
+	first, err := stream.Receive()
+	if errors.Is(err, io.EOF) {
+		return ops.Invalidf("name the machine in the first message")
+	}
+	if err != nil {
+		return err
+	}
+	screen, err := OpenDisplay(ctx, s.Parts, first.GetName())
+	if err != nil {
+		return err
+	}
+	return Pipe(ctx, screen, first.GetData(), func() ([]byte, error) {
+		m, err := stream.Receive()
+		return m.GetData(), err
+	}, func(data []byte) error {
+		return stream.Send(&argonv1.DisplayResponse{Data: data})
+	})
+}
+
+// OpenDisplay opens a machine's screen, wherever it runs.
+func OpenDisplay(ctx context.Context, p *ops.Parts, name string) (io.ReadWriteCloser, error) {
+	m, here, err := findGuest(ctx, p, name)
+	if err != nil {
+		return nil, err
+	}
+	if here {
+		screen, err := p.Guests.Display(ctx, m.GetMeta().GetId())
+		if err != nil {
+			return nil, p.GuestError(m, "screen", err)
+		}
+		return screen, nil
+	}
+	machines, err := p.Peers.Machines(m.GetAssignment().GetServerId())
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	there := machines.Display(ctx)
+	if err := there.Send(&argonv1.DisplayRequest{Name: name}); err != nil && !errors.Is(err, io.EOF) {
+		cancel()
+		return nil, err
+	}
+	return &remoteDisplay{stream: there, cancel: cancel}, nil
+}
+
+// remoteDisplay is the screen of a guest on another server.
+type remoteDisplay struct {
+	stream ops.PeerStream[argonv1.DisplayRequest, argonv1.DisplayResponse]
+	cancel context.CancelFunc
+	rest   []byte
+}
+
+// Read implements io.Reader.
+func (r *remoteDisplay) Read(p []byte) (int, error) {
+	for len(r.rest) == 0 {
+		m, err := r.stream.Receive()
+		if err != nil {
+			return 0, err
+		}
+		r.rest = m.GetData()
+	}
+	n := copy(p, r.rest)
+	r.rest = r.rest[n:]
+	return n, nil
+}
+
+// Write implements io.Writer.
+func (r *remoteDisplay) Write(p []byte) (int, error) {
+	if err := r.stream.Send(&argonv1.DisplayRequest{Data: p}); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// Close implements io.Closer.
+func (r *remoteDisplay) Close() error {
+	r.cancel()
+	return nil
+}
+
+// screenPiece is how much of a screenshot one message carries.
+const screenPiece = 256 << 10
+
+// Screenshot sends a PNG of what a guest's screen shows.
+func (s Machines) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest, stream ops.Sender[argonv1.ScreenshotResponse]) error {
+	m, here, err := findGuest(ctx, s.Parts, req.GetName())
+	if err != nil {
+		return err
+	}
+	if !here {
+		return s.Parts.CallMachineServer(ctx, m, func(ctx context.Context, machines ops.MachinePeer) error {
+			there, err := machines.Screenshot(ctx, req)
+			return ops.CopyResponses(there, err, stream.Send)
+		})
+	}
+	picture, err := s.Parts.Guests.Screenshot(ctx, m.GetMeta().GetId())
+	if err != nil {
+		return s.Parts.GuestError(m, "screen", err)
+	}
+	for len(picture) > 0 {
+		n := min(len(picture), screenPiece)
+		if err := stream.Send(&argonv1.ScreenshotResponse{Data: picture[:n]}); err != nil {
+			return err
+		}
+		picture = picture[n:]
+	}
+	return nil
+}

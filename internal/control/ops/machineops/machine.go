@@ -1,0 +1,363 @@
+package machineops
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
+)
+
+// Machines implements the operations on machines.
+type Machines struct {
+	Parts *ops.Parts
+	// Freezer freezes guest file systems. All operations of a server must share it.
+	Freezer *volumeops.Freezer
+}
+
+// CreateMachine answers once the machine is recorded, with its disk: from then
+// on the cluster makes it run, whatever happens to who asked.
+func (s Machines) CreateMachine(ctx context.Context, req *argonv1.CreateMachineRequest) (*argonv1.CreateMachineResponse, error) {
+	return s.createMachine(ctx, req, false)
+}
+
+// createMachine is CreateMachine; owns says that the volumes were made with the
+// machine, and go with it.
+func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineRequest, owns bool) (*argonv1.CreateMachineResponse, error) {
+	if err := takeHints(ctx, s.Parts, m); err != nil {
+		return nil, err
+	}
+	if err := checkMachine(m); err != nil {
+		return nil, err
+	}
+	var machine *argonv1.Machine
+	var disk *argonv1.Volume
+	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		machine, disk, err = planMachine(s.Parts, st, txn, m, owns)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	res := &argonv1.CreateMachineResponse{Machine: apiview.Machine(st, machine)}
+	if now := st.Machines.Get(machine.GetMeta().GetId()); now != nil {
+		res.Machine = apiview.Machine(st, now)
+	}
+	if disk != nil && len(disk.GetReplicas()) < int(disk.GetDesiredReplicas()) {
+		res.Warnings = volumeops.MissingReplicaWarnings(st, &argonv1.Volume{
+			Meta: disk.GetMeta(), DesiredReplicas: disk.GetDesiredReplicas(),
+			Replicas: make([]*argonv1.Replica, len(disk.GetReplicas())),
+		})
+	}
+	return res, nil
+}
+
+// planMachine puts a new machine into a transaction, and the disk it is to get;
+// disk is nil when it uses volumes that exist. See createMachine for owns.
+func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.CreateMachineRequest, owns bool) (m *argonv1.Machine, disk *argonv1.Volume, err error) {
+	name := req.GetName()
+	if _, ok := ops.ByName(&st.Machines, name); ok {
+		return nil, nil, ops.AlreadyExists("machine", name)
+	}
+	if _, ok := ops.ByName(&st.Apps, name); ok { // networks know both by their names
+		return nil, nil, ops.AlreadyExists("app", name)
+	}
+	if err := CheckPortsFree(st, name, req.GetSpec().GetPorts()); err != nil {
+		return nil, nil, err
+	}
+	if err := networkops.CheckMACsFree(st, name, req.GetSpec().GetNetworks()); err != nil {
+		return nil, nil, err
+	}
+	m = &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, DeletionProtection: req.GetDeletionProtection()}, Kind: record.KindVM,
+		Spec:       proto.CloneOf(req.GetSpec()),
+		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
+		Assignment: &argonv1.Assignment{},
+		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.Now())},
+	}
+	if err := ops.SetLabels("machine", m.GetMeta(), req.GetLabels(), nil); err != nil {
+		return nil, nil, err
+	}
+	if m.Spec.CloudInit, err = nextFirstBoot(nil, req.GetSpec().GetCloudInit()); err != nil {
+		return nil, nil, err
+	}
+	m.Spec.VolumeIds = nil
+	m.Spec.Networks = machines.Interfaces(m.GetMeta().GetId(), req.GetSpec().GetNetworks(), nil)
+	if err := cmp.Or(networkops.JoinNetworks(st, m), networkops.CheckPortsRoutable(st, m)); err != nil {
+		return nil, nil, err
+	}
+	if req.GetStopped() {
+		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
+	}
+	for _, volume := range req.GetSpec().GetVolumeIds() {
+		id, err := takeVolume(st, txn, m, volume, owns)
+		if err != nil {
+			return nil, nil, err
+		}
+		m.Spec.VolumeIds = append(m.Spec.VolumeIds, id)
+	}
+	if err := planOwnApp(p, st, txn, m, req); err != nil {
+		return nil, nil, err
+	}
+	if req.GetImage() != "" || len(m.GetSpec().GetVolumeIds()) == 0 { // an empty one, for a CD to install onto
+		if disk, err = volumeops.PlanCreate(p, st, txn, volumeops.CreateOptions{Name: name, Size: req.GetDiskBytes(), Replicas: req.GetReplicas(), Image: req.GetImage(), Storage: req.GetStorage(), Machine: m.GetMeta().GetId()}); err != nil {
+			return nil, nil, err
+		}
+		m.Spec.VolumeIds = slices.Insert(m.Spec.VolumeIds, 0, disk.GetMeta().GetId())
+	}
+	if err := addStores(p, st, txn, m, cmp.Or(disk, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0]))); err != nil {
+		return nil, nil, err
+	}
+	if err := cmp.Or(setDrive(p, st, txn, m, cd, req.GetCd(), false), setDrive(p, st, txn, m, floppy, req.GetFloppy(), false), checkBoot(st, m)); err != nil {
+		return nil, nil, err
+	}
+	if m.Run.StartOn, err = targetServer(st, req.GetOn()); err != nil {
+		return nil, nil, err
+	}
+	if !req.GetStopped() {
+		if err := placeable(p.Ledgers.Of(st), m); err != nil {
+			return nil, nil, err
+		}
+	}
+	if len(req.GetSpec().GetPorts()) > 0 {
+		// Ports are unique among all machines: two calls that publish some
+		// meet at one record, that of the oldest server.
+		txn.Put(proto.CloneOf(ops.OldestServer(st)))
+	}
+	txn.Create(m)
+	return m, disk, nil
+}
+
+// takeVolume has a volume be a new machine's, by its name. See createMachine for owns.
+func takeVolume(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume string, owns bool) (id string, err error) {
+	v, ok := ops.ByName(&st.Volumes, volume)
+	if !ok {
+		return "", ops.NotFound("volume", volume)
+	}
+	// The volume is written so that no other machine can take it, and nobody remove it.
+	v = proto.CloneOf(v)
+	if owns { // its import is complete
+		v.OwnerMachineId, v.TemporaryFor = m.GetMeta().GetId(), nil
+	}
+	if err := cmp.Or(volumeops.CheckFree(st, v, "making machine "+m.GetMeta().GetName()), volumeops.CheckImportComplete(v)); err != nil {
+		return "", err
+	}
+	v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
+	txn.Put(v)
+	return v.GetMeta().GetId(), nil
+}
+
+// placeable refuses a machine that no server could run now.
+func placeable(l *placement.Ledger, m *argonv1.Machine) error {
+	at, err := machines.Place(l, m)
+	if err != nil {
+		return ops.Errorf(ops.ReasonNoCapacity, "%s: %w", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, err)
+	}
+	if on := m.GetRun().GetStartOn(); on != "" && at != on {
+		return ops.Errorf(ops.ReasonNoCapacity, "%s: server %s has not the memory, the CPUs or the acceleration for it: choose another, or leave the choice to the cluster", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, ops.ServerName(l.State(), on))
+	}
+	return nil
+}
+
+func (s Machines) ListMachines(ctx context.Context, req *argonv1.ListMachinesRequest) (*argonv1.ListMachinesResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	server, err := ops.ServerID(st, req.GetServer())
+	if err != nil {
+		return nil, err
+	}
+	visible := ops.CallerScope(ctx, st)
+	list, next, err := ops.Page(req, ops.ByNames(&st.Machines, req.GetNamePrefix()), func(m *argonv1.Machine) bool {
+		return visible.HasMachine(m) && !record.IsContainer(m) && (server == "" || m.GetAssignment().GetServerId() == server) &&
+			ops.MatchesAny(m.GetStatus().GetState(), req.GetStates()) && ops.HasLabels(m.GetMeta().GetLabels(), req.GetLabels())
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListMachinesResponse{Machines: ops.MapViews(st, list, apiview.Machine), NextPageToken: next}, nil
+}
+
+func (s Machines) GetMachine(ctx context.Context, req *argonv1.GetMachineRequest) (*argonv1.GetMachineResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	m, ok := ops.ByName(&st.Machines, req.GetName())
+	if !ok {
+		return nil, ops.NotFound("machine", req.GetName())
+	}
+	return &argonv1.GetMachineResponse{Machine: apiview.Machine(st, m)}, nil
+}
+
+// StartMachine answers once it is recorded that the machine should run.
+func (s Machines) StartMachine(ctx context.Context, req *argonv1.StartMachineRequest) (*argonv1.StartMachineResponse, error) {
+	view, err := s.want(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
+		if record.ToRun(m) && req.GetBootOnce() != argonv1.BootFrom_BOOT_FROM_UNSPECIFIED {
+			return ops.Errorf(ops.ReasonRunning, "%s runs, or is about to: stop it first", ops.Resource{Kind: "machine", Name: req.GetName()})
+		}
+		if record.ToRun(m) {
+			return nil
+		}
+		if record.ToSuspend(m) {
+			return ops.Errorf(ops.ReasonSuspended, "%s is suspended: `argon machine resume %s` lets it go on", ops.Resource{Kind: "machine", Name: req.GetName()}, req.GetName())
+		}
+		for _, id := range m.GetSpec().GetVolumeIds() {
+			if v := st.Volumes.Get(id); v == nil || v.GetRemoving() {
+				return ops.Errorf(ops.ReasonUnsuitable, "%s: its volume %s is gone: remove the machine", ops.Resource{Kind: "machine", Name: req.GetName()}, id)
+			}
+		}
+		m.Run.Desired, m.Run.ForceStop, m.Run.BootOnce = argonv1.DesiredState_DESIRED_STATE_RUNNING, false, req.GetBootOnce()
+		return cmp.Or(checkBoot(st, m), placeable(s.Parts.Ledgers.Of(st), m))
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.StartMachineResponse{Machine: view}, nil
+}
+
+// StopMachine answers once it is recorded that the machine should stop.
+func (s Machines) StopMachine(ctx context.Context, req *argonv1.StopMachineRequest) (*argonv1.StopMachineResponse, error) {
+	view, err := s.want(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
+		// What it was to go on from is given up; that of a suspended one is lost.
+		memory := record.ForSuspend(st.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId()))
+		if memory && !req.GetForce() {
+			return ops.Errorf(ops.ReasonWouldLoseData, "%s is suspended, and its memory would be lost: resume it first, or stop it with --force", ops.Resource{Kind: "machine", Name: req.GetName()})
+		}
+		m.Run.Resume = nil
+		m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
+		m.Run.ForceStop = m.GetRun().GetForceStop() || req.GetForce()
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.StopMachineResponse{Machine: view}, nil
+}
+
+// want changes what a machine should do, and returns it as it is then.
+func (s Machines) want(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.Machine) error) (*argonv1.MachineView, error) {
+	return s.wantWith(ctx, req, func(st *catalog.State, _ *catalog.Txn, m *argonv1.Machine) error { return change(st, m) })
+}
+
+// wantWith is want with more than the machine in the transaction. The machine may
+// get another name.
+func (s Machines) wantWith(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *catalog.Txn, *argonv1.Machine) error) (*argonv1.MachineView, error) {
+	var id string
+	name := req.GetName()
+	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		old, ok := ops.ByName(&st.Machines, name)
+		if !ok {
+			return ops.NotFound("machine", name)
+		}
+		if old.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
+			return ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed", ops.Resource{Kind: "machine", Name: name})
+		}
+		if err := rejectCopy(old); err != nil {
+			return err
+		}
+		if err := ops.CheckRevision("machine", old.GetMeta(), req); err != nil {
+			return err
+		}
+		id = old.GetMeta().GetId()
+		m := proto.CloneOf(old)
+		if err := change(st, txn, m); err != nil || proto.Equal(old, m) {
+			return err
+		}
+		s.Parts.SetChangedBy(ctx, st, m.GetMeta())
+		txn.PutMachine(m, old)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	m := st.Machines.Get(id)
+	if m == nil {
+		return nil, ops.NotFound("machine", name)
+	}
+	return apiview.Machine(st, m), nil
+}
+
+// RemoveMachine answers once nothing of the machine is left, nor of the disks that
+// were made with it, unless they are kept. Volumes that were made apart stay. What
+// is left on servers that are down goes when they return.
+func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineRequest) (*argonv1.RemoveMachineResponse, error) {
+	var machineID string
+	var volumeIDs, kept []string
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		m, ok := ops.ByName(&st.Machines, req.GetName())
+		if !ok {
+			return ops.NotFound("machine", req.GetName())
+		}
+		if c := m.GetInstanceOf(); c != nil {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s is a copy of program %s: see `argon app scale` and `argon app rm`", ops.Resource{Kind: "machine", Name: req.GetName()}, c.GetApp())
+		}
+		machineID, volumeIDs, kept = m.GetMeta().GetId(), nil, nil
+		if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED && !req.GetForce() {
+			return nil // somebody else has begun; wait with them
+		}
+		if err := ops.CheckRevision("machine", m.GetMeta(), req); err != nil {
+			return err
+		}
+		if err := cmp.Or(ops.CheckUnprotected("machine", m.GetMeta()), removable(m, req.GetForce())); err != nil {
+			return err
+		}
+		if err := networkops.CheckNoFloatingIPs(ops.Resource{Kind: "machine", Name: req.GetName()}, slices.Collect(st.AddressesTo(m.GetMeta().GetId()))); err != nil {
+			return err
+		}
+		m = proto.CloneOf(m)
+		s.Parts.SetChangedBy(ctx, st, m.GetMeta())
+		m.Run.Desired, m.Run.ForceStop = argonv1.DesiredState_DESIRED_STATE_REMOVED, true
+		txn.Put(m)
+		losses := volumeops.MachineLosses(st, m)
+		for _, id := range m.GetSpec().GetVolumeIds() {
+			v := st.Volumes.Get(id)
+			switch {
+			case v == nil || req.GetKeepVolumes():
+			case v.GetOwnerMachineId() != machineID:
+				kept = append(kept, v.GetMeta().GetName())
+			default:
+				volumeIDs, losses = append(volumeIDs, id), append(losses, volumeops.VolumeLosses(st, v)...)
+				if err := volumeops.PlanRemove(s.Parts, st, txn, v); err != nil {
+					return err
+				}
+			}
+		}
+		return ops.CheckLosses(ops.Resource{Kind: "machine", Name: req.GetName()}, req, losses)
+	})
+	if err != nil {
+		return nil, err
+	}
+	_, err = s.Parts.Await(ctx, func(st *catalog.State) bool {
+		for _, id := range volumeIDs {
+			if !volumeops.IsRemoved(st, id) {
+				return false
+			}
+		}
+		return st.Machines.Get(machineID) == nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RemoveMachineResponse{KeptVolumes: kept}, nil
+}
+
+// removable refuses to remove a machine that runs, unless it is forced.
+func removable(m *argonv1.Machine, force bool) error {
+	if force || !record.ToRun(m) && record.AtRest(m) {
+		return nil
+	}
+	return ops.Errorf(ops.ReasonRunning, "%s runs, or is about to: stop it first, or remove it with --force", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()})
+}

@@ -1,0 +1,100 @@
+package machineops
+
+import (
+	"cmp"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// This file: machines that run the program of an image. What is told to it is as for a copy of a
+// program (program_plan.go).
+
+// planOwnApp completes what a new machine's program is told, and gives it its volumes.
+func planOwnApp(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.CreateMachineRequest) error {
+	c, is := m.GetSpec().GetContainer(), ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
+	if c == nil && len(req.GetVolumes()) == 0 {
+		return nil
+	}
+	i, _ := ops.ByName(&st.Images, req.GetImage())
+	switch {
+	case i.GetSourceFormat() != string(image.AppDisk) || c == nil:
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: only one that is made of a program's image has a program that can be told something, and volumes at paths: see `argon machine run`", is)
+	case len(m.GetSpec().GetVolumeIds()) > 0:
+		return ops.Invalidf("%s: say where its program has its volumes: give them with their paths", is)
+	case m.GetSpec().GetCloudInit() != nil:
+		return ops.Invalidf("%s: it runs a program, and no cloud-init that a first boot would be for", is)
+	}
+	m.Spec.CloudInit = &argonv1.CloudInit{Revision: 1} // by which it is told
+	if err := cmp.Or(CheckMounts(is, req.GetVolumes()), checkOwnApp(st, txn, m, req.GetVolumes())); err != nil {
+		return err
+	}
+	c.Mounts = nil
+	for _, v := range req.GetVolumes() {
+		id, err := volumeAt(p, st, txn, m, v, req.GetStorage())
+		if err != nil {
+			return err
+		}
+		m.Spec.VolumeIds = append(m.Spec.VolumeIds, id)
+		c.Mounts = append(c.Mounts, apps.MountOf(v))
+	}
+	return nil
+}
+
+// volumeAt takes a volume for a machine's program, or makes it if it is not there.
+func volumeAt(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, v *argonv1.AppVolume, storage *argonv1.Storage) (id string, err error) {
+	if _, there := ops.ByName(&st.Volumes, v.GetName()); there {
+		return takeVolume(st, txn, m, v.GetName(), false)
+	}
+	if err := ops.CheckName("volume", v.GetName()); err != nil {
+		return "", err
+	}
+	want := volumeops.CreateOptions{Name: v.GetName(), Size: cmp.Or(v.GetSizeBytes(), apps.NewVolumeBytes), Replicas: v.GetReplicas(), Storage: cmp.Or(v.GetStorage(), storage)}
+	want.Untrusted = true
+	if v.GetLocal() {
+		want.Store = argonv1.VolumeStore_VOLUME_STORE_LOCAL
+	}
+	made, err := volumeops.PlanCreate(p, st, txn, want)
+	return made.GetMeta().GetId(), err
+}
+
+// checkOwnApp refuses what a machine's program can't have. Its secrets can't be removed
+// meanwhile.
+func checkOwnApp(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volumes []*argonv1.AppVolume) error {
+	c, is := m.GetSpec().GetContainer(), ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
+	only := &argonv1.Container{
+		Command: c.GetCommand(), Arguments: c.GetArguments(), Environment: c.GetEnvironment(),
+		User: c.GetUser(), WorkDir: c.GetWorkDir(), Mounts: c.GetMounts(), Secrets: c.GetSecrets(),
+	}
+	if !proto.Equal(c, only) {
+		return ops.Invalidf("%s: it has a command, arguments, environment, user, directory and secrets: the rest is for programs in containers", is)
+	}
+	if err := cmp.Or(CheckEnvironment(is, c), CheckSecrets(st, is, c, volumes)); err != nil {
+		return err
+	}
+	for _, use := range c.GetSecrets() {
+		use.Version = 0
+	}
+	GuardSecrets(st, m.GetSpec(), txn)
+	return nil
+}
+
+// setOwnApp has a machine's program be told something else, from its next start on.
+func setOwnApp(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
+	was, is := old.GetSpec().GetContainer(), m.GetSpec().GetContainer()
+	if was == nil || is == nil || !slices.EqualFunc(was.GetMounts(), is.GetMounts(), func(a, b *argonv1.Mount) bool { return proto.Equal(a, b) }) {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: that it runs a program, and where that has its volumes, is said when it is made", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()})
+	}
+	var volumes []*argonv1.AppVolume
+	for _, mount := range is.GetMounts() {
+		volumes = append(volumes, &argonv1.AppVolume{Path: mount.GetPath()})
+	}
+	return checkOwnApp(st, txn, m, volumes)
+}

@@ -1,0 +1,50 @@
+package machineops
+
+import (
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// The catalog stores a program's copies as machine records (docs/decisions/0045). This file keeps
+// operations and settings that need a virtual machine away from them.
+
+// rejectCopy returns an error if m is a copy of a program. It accepts a nil m.
+func rejectCopy(m *argonv1.Machine) error {
+	if c := m.GetInstanceOf(); c != nil {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is a copy of program %s, not a virtual machine: see `argon app --help`", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, c.GetApp())
+	}
+	return nil
+}
+
+// virtualMachine returns the named machine, unless it is a copy of a program.
+func virtualMachine(st *catalog.State, name string) (*argonv1.Machine, error) {
+	m, ok := ops.ByName(&st.Machines, name)
+	if !ok {
+		return nil, ops.NotFound("machine", name)
+	}
+	return m, rejectCopy(m)
+}
+
+// RejectMachineSettings rejects the fields of a MachineSpec that a container cannot honour.
+func RejectMachineSettings(_ *catalog.State, g *argonv1.App) error {
+	spec, is := g.GetSpec().GetTemplate(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
+	if len(spec.GetVolumeIds()) > 0 || len(spec.GetContainer().GetMounts()) > 0 {
+		return ops.Invalidf("%s: volumeIds and mounts cannot be set: list volumes in spec.volumes", is)
+	}
+	m := spec.ProtoReflect()
+	for _, name := range []protoreflect.Name{
+		"acceleration", "firmware", "cloud_init", "checkpoint_interval", "checkpoints_kept", "model", "max_cpus", "max_memory_bytes", "boot_url",
+	} {
+		f := m.Descriptor().Fields().ByName(name)
+		if m.Has(f) && (f.Message() == nil || len(ops.PopulatedPaths(m.Get(f).Message(), "")) > 0) {
+			return ops.Invalidf("%s: %s applies only to virtual machines", is, f.JSONName())
+		}
+	}
+	if spec.GetOnLoss() == argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME {
+		return ops.Invalidf("%s: a container cannot resume from a checkpoint: remove onLoss", is)
+	}
+	return nil
+}

@@ -1,0 +1,35 @@
+package machineops
+
+import (
+	"context"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// QuiesceMachine freezes a guest's file systems until the caller ends the call, is gone, or takes
+// too long. They are thawed in any case.
+func (s Machines) QuiesceMachine(ctx context.Context, req *argonv1.QuiesceMachineRequest, stream ops.Sender[argonv1.QuiesceMachineResponse]) error {
+	m, here, err := findGuest(ctx, s.Parts, req.GetName())
+	if err != nil {
+		return err
+	}
+	if !here {
+		return s.Parts.CallMachineServer(ctx, m, func(ctx context.Context, machines ops.MachinePeer) error {
+			there, err := machines.QuiesceMachine(ctx, req)
+			return ops.CopyResponses(there, err, stream.Send)
+		})
+	}
+	f, err := s.Freezer.FreezeLocal(ctx, s.Parts, m)
+	if err != nil {
+		return s.Parts.GuestError(m, "file systems", err)
+	}
+	defer f.Release()
+	if err := stream.Send(&argonv1.QuiesceMachineResponse{}); err != nil {
+		return err
+	}
+	if <-f.Ended; ctx.Err() != nil {
+		return nil
+	}
+	return ops.Errorf(ops.ReasonTimeout, "%s: guest file system freeze timed out after %v; thawed", ops.Resource{Kind: "machine", Name: req.GetName()}, s.Freezer.Limit)
+}

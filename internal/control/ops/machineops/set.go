@@ -1,0 +1,254 @@
+package machineops
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+)
+
+// SetMachine answers once the change is recorded. What can be changed while the
+// machine runs, its agent changes from then on.
+func (s Machines) SetMachine(ctx context.Context, req *argonv1.SetMachineRequest) (*argonv1.SetMachineResponse, error) {
+	var later []string
+	view, err := s.wantWith(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) (err error) {
+		later, err = alter(s.Parts, st, txn, m, req)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.SetMachineResponse{Machine: view, PendingRestart: later}, nil
+}
+
+// alter makes the changes that are asked for, and says what of them waits for the
+// machine's next start.
+func alter(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) (later []string, err error) {
+	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
+	if err := setSpec(name, m.GetSpec(), req.GetSpec(), req.GetUpdateMask()); err != nil {
+		return nil, err
+	}
+	if err := checkSpec(name, m.GetSpec()); err != nil {
+		return nil, err
+	}
+	if !proto.Equal(old.GetSpec().GetContainer(), m.GetSpec().GetContainer()) {
+		if err := setOwnApp(st, txn, old, m); err != nil {
+			return nil, err
+		}
+	}
+	if m.GetRun().GetResume() != nil && (old.GetSpec().GetCpus() != m.GetSpec().GetCpus() || old.GetSpec().GetMemoryBytes() != m.GetSpec().GetMemoryBytes()) {
+		return nil, ops.Errorf(ops.ReasonSuspended, "%s goes on from its memory, which fits on what it had only: let it go on first", ops.Resource{Kind: "machine", Name: name})
+	}
+	if err := setPorts(st, txn, m, req); err != nil {
+		return nil, err
+	}
+	if err := setDevices(p, st, txn, m, req); err != nil {
+		return nil, err
+	}
+	if err := volumeops.SetMachineReplicas(st, txn, m, req); err != nil {
+		return nil, err
+	}
+	if err := ops.SetLabels("machine", m.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil {
+		return nil, err
+	}
+	ops.SetProtection(m.GetMeta(), req.DeletionProtection)
+	if to := req.GetNewName(); to != "" && to != name {
+		if err := ops.CheckName("machine", to); err != nil {
+			return nil, err
+		}
+		if _, ok := ops.ByName(&st.Machines, to); ok {
+			return nil, ops.AlreadyExists("machine", to)
+		}
+		m.Meta.Name = to
+	}
+	if err := cmp.Or(checkBoot(st, m), checkResize(st, old, m)); err != nil {
+		return nil, err
+	}
+	later = apiview.PendingRestart(old, m)
+	if !record.ToRun(m) || len(later) == 0 {
+		return later, nil
+	}
+	return later, placeable(p.Ledgers.Of(st), m)
+}
+
+// checkResize refuses to give a guest that runs what its server has not.
+func checkResize(st *catalog.State, old, m *argonv1.Machine) error {
+	at, about := m.GetAssignment().GetServerId(), ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
+	hadCPUs, hadMemory := record.Resized(old)
+	cpus, memory := record.Resized(m)
+	if at == "" || m.GetAssignment().GetActiveHardware() == nil || cpus <= hadCPUs && memory <= hadMemory {
+		return nil
+	}
+	if m.GetAssignment().GetMigration() != nil {
+		return ops.Errorf(ops.ReasonBusy, "%s is on its way to another server: wait until it is there", about)
+	}
+	if free := placement.Free(st, at); cpus > hadCPUs+free.GetCpus() || memory > hadMemory+free.GetMemoryBytes() {
+		return ops.Errorf(ops.ReasonNoCapacity, "%s: server %s has only %d CPUs and %s of memory free: migrate the machine first",
+			about, ops.ServerName(st, at), free.GetCpus(), humanize.IBytes(free.GetMemoryBytes()))
+	}
+	return nil
+}
+
+// setPorts publishes ports, and publishes others no more.
+func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
+	name := m.GetMeta().GetName()
+	closed := map[bool][]uint32{false: req.GetUnpublish(), true: req.GetUnpublishUdp()}
+	for _, udp := range []bool{false, true} {
+		for _, port := range closed[udp] {
+			kept := slices.DeleteFunc(slices.Clone(m.GetSpec().GetPorts()), func(p *argonv1.PublishedPort) bool { return p.GetClusterPort() == port && p.GetUdp() == udp })
+			if len(kept) == len(m.GetSpec().GetPorts()) {
+				return ops.Errorf(ops.ReasonUnsuitable, "%s: port %s is not published: see `argon machine show %s`", ops.Resource{Kind: "machine", Name: name}, record.PortWord(port, udp), name)
+			}
+			m.Spec.Ports = kept
+		}
+	}
+	if len(req.GetPublish()) == 0 {
+		return nil
+	}
+	ports := append(slices.Clone(m.GetSpec().GetPorts()), req.GetPublish()...)
+	if err := CheckPorts(name, ports); err != nil {
+		return err
+	}
+	if err := CheckPortsFree(st, name, req.GetPublish()); err != nil {
+		return err
+	}
+	m.Spec.Ports = ports
+	if err := networkops.CheckPortsRoutable(st, m); err != nil {
+		return err
+	}
+	txn.Put(proto.CloneOf(ops.OldestServer(st))) // where all that publish meet; see planMachine
+	return nil
+}
+
+// setDevices changes disks, network interfaces and firmware. A guest that runs is
+// given, and lets go of, all but what it boots from.
+func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
+	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
+	stopped := req.GetBoot() != "" || changes(req, "firmware") || changes(req, "acceleration") || changesBelow(req, "model")
+	drives := req.GetInsertCd()+req.GetInsertFloppy() != "" || req.GetEjectCd() || req.GetEjectFloppy()
+	nics, err := askNetworks(st, m, old, req)
+	if err != nil {
+		return err
+	}
+	if len(req.GetAttach())+len(req.GetDetach()) == 0 && !nics && !stopped && !drives {
+		return nil
+	}
+	if len(m.GetSpec().GetContainer().GetMounts()) > 0 && (len(req.GetDetach()) > 0 || req.GetBoot() != "") {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: its program has its volumes where it was told at the beginning: make another machine, with the same ones", ops.Resource{Kind: "machine", Name: name})
+	}
+	switch runs := m.GetAssignment().GetServerId() != ""; {
+	case record.KeepsMemory(m):
+		return ops.Errorf(ops.ReasonSuspended, "%s is suspended, or goes on from its memory, which fits on what it had only: resume it first", ops.Resource{Kind: "machine", Name: name})
+	case record.Active(m) && stopped:
+		return ops.Errorf(ops.ReasonRunning, "%s runs, or is about to: what it boots from, its firmware, its acceleration and its hardware can be changed once it is stopped (`argon machine stop %s`)", ops.Resource{Kind: "machine", Name: name}, name)
+	case runs && !record.ToRun(m):
+		return ops.Errorf(ops.ReasonBusy, "%s is stopping: wait until it has stopped", ops.Resource{Kind: "machine", Name: name})
+	case m.GetAssignment().GetMigration() != nil || m.GetAssignment().GetMove() != nil:
+		return ops.Errorf(ops.ReasonBusy, "%s is on its way to another server, or is restarted: wait until it runs again", ops.Resource{Kind: "machine", Name: name})
+	case runs: // also where an older server has started it, and did not record this
+		m.Assignment.ActiveHardware = record.InForce(old)
+	}
+	if changes(req, "firmware") || changesBelow(req, "model") {
+		if err := addStores(p, st, txn, m, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0])); err != nil {
+			return err
+		}
+	}
+	if err := cmp.Or(setDrive(p, st, txn, m, cd, req.GetInsertCd(), req.GetEjectCd()), setDrive(p, st, txn, m, floppy, req.GetInsertFloppy(), req.GetEjectFloppy())); err != nil {
+		return err
+	}
+	if err := setDisks(st, txn, m, req); err != nil {
+		return err
+	}
+	if !nics {
+		return nil
+	}
+	return setNetworks(st, m, old)
+}
+
+// setDisks lets go of disks, then takes others, then says which one boots.
+func setDisks(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
+	name := m.GetMeta().GetName()
+	if runs := m.GetAssignment().GetServerId() != ""; runs && len(req.GetAttach())+len(req.GetDetach()) > 0 && !hardware.Plugs(m.GetSpec().GetModel()) {
+		return ops.Errorf(ops.ReasonRunning, "%s runs, and its hardware has no disks that come and go: stop it first (`argon machine stop %s`)", ops.Resource{Kind: "machine", Name: name}, name)
+	}
+	for _, volume := range req.GetDetach() {
+		v, ok := ops.ByName(&st.Volumes, volume)
+		i := slices.Index(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
+		switch runs := m.GetAssignment().GetServerId() != ""; {
+		case !ok || i < 0:
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s is no disk of it: see `argon machine show %s`", ops.Resource{Kind: "machine", Name: name}, volume, name)
+		case slices.Contains(hardware.Stores(m.GetSpec()), v.GetMedium()):
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s is what its %s remembers, and goes with it", ops.Resource{Kind: "machine", Name: name}, volume, record.Word(v.GetMedium()))
+		case runs && i == 0:
+			return ops.Errorf(ops.ReasonRunning, "%s: it runs from volume %s: stop it first (`argon machine stop %s`)", ops.Resource{Kind: "machine", Name: name}, volume, name)
+		case runs && slices.Contains(m.GetRun().GetDetaching(), v.GetMeta().GetId()):
+			continue
+		case runs:
+			m.Run.Detaching = append(m.GetRun().GetDetaching(), v.GetMeta().GetId())
+		default:
+			m.Spec.VolumeIds = slices.Delete(m.GetSpec().GetVolumeIds(), i, i+1)
+		}
+		if v.GetOwnerMachineId() == m.GetMeta().GetId() { // it does not go with the machine any more
+			v = proto.CloneOf(v)
+			v.OwnerMachineId, v.Trust = "", argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
+			txn.Put(v)
+		}
+	}
+	for _, volume := range req.GetAttach() {
+		v, ok := ops.ByName(&st.Volumes, volume)
+		if !ok {
+			return ops.NotFound("volume", volume)
+		}
+		if i := slices.Index(m.GetRun().GetDetaching(), v.GetMeta().GetId()); i >= 0 && !slices.Contains(req.GetDetach(), volume) {
+			m.Run.Detaching = slices.Delete(m.GetRun().GetDetaching(), i, i+1)
+			continue
+		}
+		if slices.Contains(req.GetDetach(), volume) || slices.Contains(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId()) {
+			return ops.Invalidf("machine %s: volume %s is given twice, or is a disk of it already", name, volume)
+		}
+		if err := volumeops.CheckFree(st, v, "attaching it to machine "+name); err != nil {
+			return err
+		}
+		if err := volumeops.CheckImportComplete(v); err != nil {
+			return err
+		}
+		if home, at := record.Home(v), m.GetAssignment().GetServerId(); home != "" && at != "" && home != at {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s runs on server %s, and volume %s is local to server %s: migrate the machine there first",
+				ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, at), volume, ops.ServerName(st, home))
+		}
+		v = proto.CloneOf(v)
+		v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
+		txn.Put(v) // so that no other machine can take it, and nobody remove it
+		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
+	}
+	if volume := req.GetBoot(); volume != "" {
+		v, _ := ops.ByName(&st.Volumes, volume)
+		i := slices.Index(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
+		if i < 0 {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s is no disk of it: attach it with --attach %s", ops.Resource{Kind: "machine", Name: name}, volume, volume)
+		}
+		m.Spec.VolumeIds = slices.Insert(slices.Delete(m.GetSpec().GetVolumeIds(), i, i+1), 0, v.GetMeta().GetId())
+	}
+	// What was put into its drive just now has no record yet.
+	known := slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(id string) bool { return !st.Volumes.Has(id) })
+	n, places := len(onlyDisks(st, known)), hardware.Places(m.GetSpec().GetModel())
+	switch {
+	case n == 0:
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: it would have no disk left", ops.Resource{Kind: "machine", Name: name})
+	case n > places:
+		return ops.Invalidf("machine %s: %d disks: at most %d", name, n, places)
+	}
+	return nil
+}

@@ -1,0 +1,429 @@
+package machineops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/imageops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/bootcheck"
+)
+
+type machineImport = ops.Stream[argonv1.ImportMachineRequest, argonv1.ImportMachineResponse]
+
+// ImportMachine makes volumes of the files that come, on servers that the
+// cluster chooses, and a machine of the volumes. Nothing is recorded before all
+// files are here and found whole; if anything fails later, or the caller goes
+// away, the volumes are removed again.
+func (s Machines) ImportMachine(ctx context.Context, stream machineImport) error {
+	first, err := stream.Receive()
+	if err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	req := first.GetMachine()
+	if req == nil || req.GetImage() != "" || len(req.GetSpec().GetVolumeIds()) > 0 {
+		return ops.Invalidf("an import begins with the machine, without an image and volumes")
+	}
+	if err := mayImport(ctx, s.Parts, req); err != nil {
+		return err
+	}
+	say := ops.ThrottleProgress(func(g image.Progress) error {
+		return stream.Send(&argonv1.ImportMachineResponse{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)})
+	})
+	given, err := receiveDisks(ctx, s.Parts, stream, req, say)
+	defer func() {
+		for _, g := range given {
+			g.Close()
+		}
+	}()
+	if err != nil {
+		return fmt.Errorf("machine %s: %w", req.GetName(), err)
+	}
+	view, warnings, err := machineOf(ctx, s.Parts, s, req, given, say)
+	if err != nil {
+		return err
+	}
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", view.GetMachine().GetMeta().GetId(), req.GetName(), "machine-imported", "its disks came from elsewhere")
+	return stream.Send(&argonv1.ImportMachineResponse{Phase: "done", Machine: view, Warnings: warnings})
+}
+
+// mayImport refuses early what would be refused in the end.
+func mayImport(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest) error {
+	st, err := p.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	if st.Servers.Get(p.ServerID).GetWitness() {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and has no disks: import on another", ops.Resource{Kind: "server", Name: ops.ServerName(st, p.ServerID)})
+	}
+	if err := ops.CheckName("machine", req.GetName()); err != nil {
+		return err
+	}
+	if _, ok := ops.ByName(&st.Machines, req.GetName()); ok {
+		return ops.AlreadyExists("machine", req.GetName())
+	}
+	if v, ok := ops.ByName(&st.Volumes, req.GetName()); ok {
+		return volumeops.NameConflict(st, v)
+	}
+	if err := CheckPortsFree(st, req.GetName(), req.GetSpec().GetPorts()); err != nil {
+		return err
+	}
+	_, err = volumeops.CheckReplicas(req.GetName(), req.GetReplicas())
+	return err
+}
+
+// receiveDisks takes in all files. What it returns is to be closed, also with an
+// error. The first OVA's words about its machine fill in what req leaves open.
+func receiveDisks(ctx context.Context, p *ops.Parts, stream machineImport, req *argonv1.CreateMachineRequest, say func(image.Progress)) ([]*image.Given, error) {
+	in := &filesReader{stream: stream}
+	var given []*image.Given
+	disks := 0
+	for {
+		file, err := in.next()
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
+			return given, err
+		}
+		if file.GetSha256() != "" && !imageops.SHA256Pattern.MatchString(file.GetSha256()) {
+			return given, ops.Invalidf("%q is not a SHA-256 checksum: give 64 hexadecimal digits", file.GetSha256())
+		}
+		g, err := p.Images.Receive(ctx, image.Request{
+			Data: in, Format: image.Format(file.GetFormat()), SHA256: file.GetSha256(), Size: int64(min(file.GetSizeBytes(), image.MaxSize)),
+		}, say)
+		if err != nil {
+			return given, fmt.Errorf("%s: %w", file.GetName(), err)
+		}
+		given = append(given, g)
+		if disks += len(g.Disks()); disks > ops.MaxDisks {
+			return given, ops.Invalidf("%d disks: at most %d", disks, ops.MaxDisks)
+		}
+		applyHints(req, imageops.MachineHints(g.Hints))
+		takeNICs(p.View.State(), req.GetSpec(), g)
+		req.Spec.Model = hardware.Keep(g.Model, req.GetSpec().GetModel())
+	}
+	if model := req.GetSpec().GetModel(); disks > hardware.Places(model) {
+		return given, ops.Invalidf("%d disks don't fit on %s: give another --disk-bus", disks, hardware.Bus(model))
+	}
+	if disks == 0 {
+		return given, ops.Invalidf("give at least one disk")
+	}
+	return given, nil
+}
+
+// takeNICs gives a machine the cards of the one that it is made from, as far as nobody has said otherwise.
+func takeNICs(st *catalog.State, s *argonv1.MachineSpec, g *image.Given) {
+	if n := max(len(g.MACs), int(imageops.MachineHints(g.Hints).GetNetworks())); len(s.GetNetworks()) == 0 && n > 0 {
+		s.Networks = networkops.DefaultInterfaces(st, min(n, networkops.MaxNetworks))
+	}
+	if slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetMac() != "" }) {
+		return
+	}
+	for i, mac := range g.MACs[:min(len(g.MACs), len(s.GetNetworks()))] {
+		s.Networks[i].Mac = mac
+	}
+}
+
+// filesReader reads one file after the other from an import's stream.
+type filesReader struct {
+	stream machineImport
+	rest   []byte
+	after  *argonv1.ImportMachineRequest_File // begins what comes next
+	begun  bool
+}
+
+// next is the next file; io.EOF after the last. What of the one before was not
+// read is skipped.
+func (r *filesReader) next() (*argonv1.ImportMachineRequest_File, error) {
+	if _, err := io.Copy(io.Discard, r); err != nil {
+		return nil, err
+	}
+	if r.after == nil {
+		return nil, io.EOF
+	}
+	file := r.after
+	r.after, r.begun = nil, true
+	return file, nil
+}
+
+// Read implements io.Reader, up to the end of one file.
+func (r *filesReader) Read(p []byte) (int, error) {
+	for len(r.rest) == 0 {
+		if r.after != nil {
+			return 0, io.EOF
+		}
+		m, err := r.stream.Receive()
+		if err != nil {
+			return 0, ops.UnwrapEOF(err)
+		}
+		switch {
+		case m.GetFile() != nil:
+			r.after = m.GetFile()
+		case m.GetMachine() != nil || !r.begun:
+			return 0, ops.Invalidf("an import has one machine, then files, each before its data")
+		default:
+			r.rest = m.GetData()
+		}
+	}
+	n := copy(p, r.rest)
+	r.rest = r.rest[n:]
+	return n, nil
+}
+
+// machineOf makes the volumes, fills them, and makes the machine.
+func machineOf(ctx context.Context, p *ops.Parts, s Machines, req *argonv1.CreateMachineRequest, given []*image.Given, say func(image.Progress)) (*argonv1.MachineView, []string, error) {
+	st, err := p.CurrentState(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	warnings := networkops.ClearDuplicateMACs(st, req.GetSpec().GetNetworks())
+	if m := req.GetSpec().GetModel(); proto.Equal(m, given[0].Model) {
+		warnings = append(warnings, given[0].Notes...)
+	}
+	names, err := makeVolumes(ctx, p, req, given)
+	if err == nil {
+		err = allAttachedHere(ctx, p, names, nil, func(ctx context.Context, uris []string) error {
+			if err := fillVolumes(ctx, uris, given, say); err != nil {
+				return err
+			}
+			say(image.Progress{Phase: "checking"})
+			warnings = append(warnings, bootcheck.Check(ctx, req.GetName(), hardware.Bus(req.GetSpec().GetModel()), uris)...)
+			return nil
+		})
+	}
+	if err == nil {
+		req.Spec.VolumeIds, req.Replicas = names, 0
+		var res *argonv1.CreateMachineResponse
+		if res, err = s.createMachine(ctx, req, true); err == nil {
+			return res.GetMachine(), append(warnings, res.GetWarnings()...), nil
+		}
+	}
+	return nil, nil, errors.Join(err, dropVolumes(context.WithoutCancel(ctx), p, names))
+}
+
+// makeVolumes makes one for each disk, called like the machine.
+func makeVolumes(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest, given []*image.Given) ([]string, error) {
+	run, err := volumeops.CurrentDaemonRun(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+	var names []string
+	err = p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		names = nil
+		for _, g := range given {
+			for _, size := range g.Disks() {
+				name := req.GetName()
+				if n := len(names); n > 0 {
+					name = fmt.Sprintf("%.60s-%d", name, n+1)
+				}
+				want := volumeops.CreateOptions{Name: name, Size: volumeops.RoundUpMiB(uint64(size)), Replicas: req.GetReplicas(), Storage: req.GetStorage(), Untrusted: true, TemporaryFor: run}
+				if _, err := volumeops.PlanCreate(p, st, txn, want); err != nil {
+					return err
+				}
+				names = append(names, name)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	bounded, cancel := context.WithTimeout(ctx, volumeops.CreateTimeout)
+	defer cancel()
+	_, err = p.Await(bounded, func(st *catalog.State) bool {
+		for _, name := range names {
+			if v, ok := ops.ByName(&st.Volumes, name); ok && !volumeops.ReplicasSettled(st, v) {
+				return false
+			}
+		}
+		return true
+	})
+	return names, err
+}
+
+func fillVolumes(ctx context.Context, uris []string, given []*image.Given, say func(image.Progress)) error {
+	n := 0
+	for _, g := range given {
+		for i := range g.Disks() {
+			if err := g.WriteDisk(ctx, i, uris[n], copying(say)); err != nil {
+				return fmt.Errorf("filling disk %d: %w", n+1, err)
+			}
+			n++
+		}
+	}
+	return nil
+}
+
+// copying calls a conversion what it is to the user.
+func copying(say func(image.Progress)) func(image.Progress) {
+	return func(x image.Progress) { say(image.Progress{Phase: "copying", Done: x.Done, Total: x.Total}) }
+}
+
+// attachedHere runs do while a volume is attached here. It is told to end when the
+// attachment does.
+func attachedHere(ctx context.Context, p *ops.Parts, volume string, do func(ctx context.Context, uri string) error) error {
+	st, err := p.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	v, ok := ops.ByName(&st.Volumes, volume)
+	if !ok {
+		return ops.NotFound("volume", volume)
+	}
+	c, err := p.Volumes.Connect(ctx, v.GetMeta().GetId())
+	if err != nil {
+		return ops.Errorf(ops.ReasonInUse, "connecting %s: %w", ops.Resource{Kind: "volume", Name: volume}, err)
+	}
+	defer c.Close()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		select {
+		case <-c.Done():
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	err = do(ctx, c.URI())
+	lost := ctx.Err() != nil
+	cancel()
+	<-ended
+	if err != nil && lost && c.Err() != nil {
+		return ops.Errorf(ops.ReasonInterrupted, "%s is not attached here any more: %w", ops.Resource{Kind: "volume", Name: volume}, c.Err())
+	}
+	return err
+}
+
+// dropVolumes takes back what an import has made.
+func dropVolumes(ctx context.Context, p *ops.Parts, names []string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	return p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		for _, name := range names {
+			if v, ok := ops.ByName(&st.Volumes, name); ok && volumeops.MachineUsing(st, v) == nil {
+				volumeops.PlanRemove(p, st, txn, v)
+			}
+		}
+		return nil
+	})
+}
+
+// ExportMachine sends a stopped machine's disks as one file. A machine that is
+// started meanwhile gets its disks, and the export ends.
+func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineRequest, stream ops.Sender[argonv1.ExportMachineResponse]) error {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	name := req.GetName()
+	m, err := virtualMachine(st, name)
+	if err != nil {
+		return err
+	}
+	if record.Active(m) {
+		return ops.Errorf(ops.ReasonRunning, "%s runs, or is about to: stop it first, or export a snapshot of its volumes with `argon volume export`", ops.Resource{Kind: "machine", Name: name})
+	}
+	ids := onlyDisks(st, record.WantedDisks(m))
+	if n := int(req.GetDisk()); n > len(ids) {
+		return ops.Invalidf("machine %s has %s, not %d", name, english.Plural(len(ids), "disk", ""), n)
+	} else if n > 0 {
+		ids = ids[n-1 : n]
+	}
+	var volumes []string
+	for _, id := range ids {
+		if st.Volumes.Get(id) == nil {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: its volume %s is gone", ops.Resource{Kind: "machine", Name: name}, id)
+		}
+		volumes = append(volumes, st.Volumes.Get(id).GetMeta().GetName())
+	}
+	macs := []string{""}
+	if n := m.GetSpec().GetNetworks(); len(n) > 0 {
+		macs = nil
+		for _, nic := range n {
+			macs = append(macs, nic.GetMac())
+		}
+	}
+	about := image.Description{Name: name, MACs: macs, Model: m.GetSpec().GetModel(), Hints: image.Hints{
+		CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()), Firmware: cmp.Or(record.Word(m.GetSpec().GetFirmware()), "bios"),
+	}}
+	var packed *image.Packed
+	err = allAttachedHere(ctx, s.Parts, volumes, nil, func(ctx context.Context, uris []string) (err error) {
+		var disks []image.Source
+		for i, uri := range uris {
+			disks = append(disks, image.Source{URI: uri, Size: int64(st.Volumes.Get(ids[i]).GetSizeBytes())})
+		}
+		packed, err = s.Parts.Images.Pack(ctx, image.Format(req.GetFormat()), about, disks, throttledExport(stream))
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("machine %s: %w", name, err)
+	}
+	defer packed.Close()
+	_, err = packed.WriteTo(&exportWriter{stream: stream, total: packed.Size()})
+	return err
+}
+
+// allAttachedHere is attachedHere for several.
+func allAttachedHere(ctx context.Context, p *ops.Parts, volumes, before []string, do func(ctx context.Context, uris []string) error) error {
+	if len(volumes) == 0 {
+		return do(ctx, before)
+	}
+	return attachedHere(ctx, p, volumes[0], func(ctx context.Context, uri string) error {
+		return allAttachedHere(ctx, p, volumes[1:], append(before, uri), do)
+	})
+}
+
+func throttledExport(stream ops.Sender[argonv1.ExportMachineResponse]) func(image.Progress) {
+	var last time.Time
+	return func(g image.Progress) {
+		if time.Since(last) < ops.ProgressInterval {
+			return
+		}
+		last = time.Now()
+		_ = stream.Send(&argonv1.ExportMachineResponse{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)})
+	}
+}
+
+// exportWriter sends what is written.
+type exportWriter struct {
+	stream      ops.Sender[argonv1.ExportMachineResponse]
+	done, total int64
+}
+
+// Write implements io.Writer.
+func (w *exportWriter) Write(p []byte) (int, error) {
+	sent := 0
+	for sent < len(p) {
+		n := min(len(p)-sent, volumeops.ExportChunkSize)
+		w.done += int64(n)
+		err := w.stream.Send(&argonv1.ExportMachineResponse{
+			Phase: "sending", DoneBytes: uint64(w.done), TotalBytes: uint64(w.total), Data: p[sent : sent+n],
+		})
+		if err != nil {
+			return sent, err
+		}
+		sent += n
+	}
+	return sent, nil
+}

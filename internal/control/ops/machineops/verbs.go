@@ -1,0 +1,175 @@
+package machineops
+
+import (
+	"context"
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/workload"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
+)
+
+// This file: what is done to a machine as a whole: reset, restart, copy.
+
+// ResetMachine has the machine's server press the reset button.
+func (s Machines) ResetMachine(ctx context.Context, req *argonv1.ResetMachineRequest) (*argonv1.ResetMachineResponse, error) {
+	m, here, err := findGuest(ctx, s.Parts, req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	if !here {
+		var res *argonv1.ResetMachineResponse
+		err := s.Parts.CallMachineServer(ctx, m, func(ctx context.Context, machines ops.MachinePeer) (err error) {
+			res, err = machines.ResetMachine(ctx, req)
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		return res, nil
+	}
+	if err := s.Parts.Guests.Reset(ctx, m.GetMeta().GetId()); err != nil {
+		return nil, s.Parts.GuestError(m, "reset", err)
+	}
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", m.GetMeta().GetId(), m.GetMeta().GetName(), "machine-reset", "somebody has reset it")
+	return &argonv1.ResetMachineResponse{Machine: apiview.Machine(s.Parts.View.State(), m)}, nil
+}
+
+// RestartMachine answers once it is recorded that the machine is to stop, and to
+// start again.
+func (s Machines) RestartMachine(ctx context.Context, req *argonv1.RestartMachineRequest) (*argonv1.RestartMachineResponse, error) {
+	view, err := s.want(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
+		name := m.GetMeta().GetName()
+		switch {
+		case record.KeepsMemory(m):
+			return ops.Errorf(ops.ReasonSuspended, "%s is suspended, or goes on from its memory: `argon machine resume %s` first", ops.Resource{Kind: "machine", Name: name}, name)
+		case !record.ToRun(m) || m.GetAssignment().GetServerId() == "":
+			return ops.Errorf(ops.ReasonNotRunning, "%s does not run: start it with `argon machine start %s`", ops.Resource{Kind: "machine", Name: name}, name)
+		case m.GetAssignment().GetMigration() != nil:
+			return ops.Errorf(ops.ReasonBusy, "%s is being migrated to server %s: wait until it is there, or end that with `argon machine migrate %s --cancel`", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetMigration().GetToServerId()), name)
+		case machines.BeingSaved(st, m) != nil:
+			return ops.Errorf(ops.ReasonBusy, "%s: a checkpoint of it is being taken: wait until it is there", ops.Resource{Kind: "machine", Name: name})
+		case m.GetAssignment().GetMove() == nil:
+			if err := placeable(s.Parts.Ledgers.Of(st), m); err != nil {
+				return err // it would stop, and stay so
+			}
+			workload.OrderRestart(m.Assignment, s.Parts.Now())
+		case !m.GetAssignment().GetMove().GetRestart():
+			return ops.Errorf(ops.ReasonBusy, "%s is leaving its server, and starts again elsewhere", ops.Resource{Kind: "machine", Name: name})
+		}
+		m.Run.ForceStop = m.GetRun().GetForceStop() || req.GetForce()
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RestartMachineResponse{Machine: view}, nil
+}
+
+// CopyMachine takes a snapshot of a machine's disks, and makes another machine of
+// clones of it. Unless they are to stay that, the clones get all data of their own in
+// the background, and the snapshot goes when they have.
+func (s Machines) CopyMachine(ctx context.Context, req *argonv1.CopyMachineRequest) (*argonv1.CopyMachineResponse, error) {
+	source, name := req.GetName(), req.GetCopy()
+	if err := ops.CheckName("machine", name); err != nil {
+		return nil, err
+	}
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if _, ok := ops.ByName(&st.Machines, name); ok {
+		return nil, ops.AlreadyExists("machine", name)
+	}
+	if _, err := virtualMachine(st, source); err != nil {
+		return nil, err
+	}
+	snapshot, remove, err := volumeops.TemporarySnapshot(ctx, s.Parts, s.Freezer, "", source, "copy")
+	if err != nil {
+		return nil, err
+	}
+	defer remove()
+	var made *argonv1.Machine
+	err = s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		made, err = planCopy(s.Parts, st, txn, req, snapshot)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if st, err = s.Parts.CurrentState(ctx); err != nil {
+		return nil, err
+	}
+	if now := st.Machines.Get(made.GetMeta().GetId()); now != nil {
+		made = now
+	}
+	notes := []string{
+		fmt.Sprintf("its disks hold what those of %s held: hostname, machine id, SSH host keys, static addresses", source),
+		"no ports are published for it: argon machine set " + name + " --publish",
+	}
+	if req.GetLinked() {
+		notes = append(notes, fmt.Sprintf("its disks read from snapshot %s of those of %s, which stays as long", snapshot, source))
+	}
+	return &argonv1.CopyMachineResponse{Machine: apiview.Machine(st, made), Notes: notes}, nil
+}
+
+// planCopy makes a machine like another one, with clones of a snapshot of its disks.
+func planCopy(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.CopyMachineRequest, snapshot string) (*argonv1.Machine, error) {
+	source, err := virtualMachine(st, req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	name := req.GetCopy()
+	if _, ok := ops.ByName(&st.Machines, name); ok {
+		return nil, ops.AlreadyExists("machine", name)
+	}
+	m := &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, Labels: source.GetMeta().GetLabels()}, Kind: record.KindVM,
+		Spec:       proto.CloneOf(source.GetSpec()),
+		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
+		Assignment: &argonv1.Assignment{},
+		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.Now())},
+	}
+	m.Spec.VolumeIds, m.Spec.Ports = nil, nil
+	GuardSecrets(st, m.GetSpec(), txn)
+	if req.GetStopped() {
+		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
+	}
+	m.Spec.Networks = machines.Interfaces(m.GetMeta().GetId(), networkops.CloneInterfaces(source.GetSpec().GetNetworks()), nil)
+	if err := networkops.JoinNetworks(st, m); err != nil {
+		return nil, err
+	}
+	for i, id := range record.WantedDisks(source) {
+		parent := st.Volumes.Get(id)
+		called := name
+		if i > 0 {
+			called = fmt.Sprintf("%.60s-%d", name, i)
+		}
+		from := st
+		if req.GetLinked() {
+			from = volumeops.WithSnapshotKept(st, parent, snapshot)
+		}
+		v, err := volumeops.PlanCreate(p, from, txn, volumeops.CreateOptions{
+			Name: called, Replicas: parent.GetDesiredReplicas(), Machine: m.GetMeta().GetId(),
+			Parent: parent.GetMeta().GetName(), Snapshot: snapshot, Flatten: !req.GetLinked(),
+		})
+		if err != nil {
+			return nil, err
+		}
+		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
+	}
+	txn.Create(m)
+	if req.GetStopped() {
+		return m, nil
+	}
+	return m, placeable(p.Ledgers.Of(st), m)
+}

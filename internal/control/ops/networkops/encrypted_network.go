@@ -1,0 +1,31 @@
+package networkops
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// unencryptedWarning is shown for every overlay network without encryption.
+const unencryptedWarning = "not encrypted: a host on the servers' network can read this network's traffic and inject packets"
+
+// planEncryption decides whether servers encrypt what they send each other for a network. It
+// costs little where kernels do it: they do then, unless somebody has said that they shall not.
+func planEncryption(st *catalog.State, name string, overlay *argonv1.Overlay) error {
+	kernels := true
+	for _, s := range ops.SortedRecords(&st.Servers) {
+		if s.GetWitness() {
+			continue // it has no machines
+		}
+		if overlay.GetEncrypted() && s.GetEncryption() == nil {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: server %s has not said that it can encrypt: upgrade argon there, and see its log; or have a network without encryption", ops.Resource{Kind: "network", Name: name}, s.GetMeta().GetName())
+		}
+		kernels = kernels && s.GetEncryption().GetInKernel()
+	}
+	if overlay.Encrypted == nil {
+		overlay.Encrypted = proto.Bool(kernels)
+	}
+	return nil
+}

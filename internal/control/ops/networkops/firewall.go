@@ -1,0 +1,246 @@
+package networkops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// Firewall implements the operations on firewall rules.
+type Firewall struct {
+	Parts *ops.Parts
+}
+
+// CreateFirewallRule answers once the rule is recorded. Servers hold their machines to it from
+// then on.
+func (s Firewall) CreateFirewallRule(ctx context.Context, req *argonv1.CreateFirewallRuleRequest) (*argonv1.CreateFirewallRuleResponse, error) {
+	if err := ops.CheckName("rule", req.GetName()); err != nil {
+		return nil, err
+	}
+	view, err := s.write(ctx, req.GetName(), func(st *catalog.State, txn *catalog.Txn) (*argonv1.FirewallRule, error) {
+		r, err := planRule(st, req)
+		if err == nil {
+			// Servers that join meet it at the oldest one's record; see planNetwork.
+			txn.Create(r).Put(proto.CloneOf(ops.OldestServer(st)))
+		}
+		return r, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.CreateFirewallRuleResponse{Rule: view}, nil
+}
+
+// SetFirewallRule answers once the change is recorded.
+func (s Firewall) SetFirewallRule(ctx context.Context, req *argonv1.SetFirewallRuleRequest) (*argonv1.SetFirewallRuleResponse, error) {
+	view, err := s.write(ctx, req.GetName(), func(st *catalog.State, txn *catalog.Txn) (*argonv1.FirewallRule, error) {
+		old, err := ruleOf(st, req)
+		if err != nil {
+			return nil, err
+		}
+		r, err := alterRule(st, old, req)
+		if err != nil || proto.Equal(old, r) {
+			return r, err
+		}
+		s.Parts.SetChangedBy(ctx, st, r.GetMeta())
+		txn.Put(r)
+		return r, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.SetFirewallRuleResponse{Rule: view}, nil
+}
+
+// write records what plan makes of a rule, and shows it.
+func (s Firewall) write(ctx context.Context, name string, plan func(*catalog.State, *catalog.Txn) (*argonv1.FirewallRule, error)) (*argonv1.FirewallRuleView, error) {
+	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		r, err := plan(st, txn)
+		if err == nil && !txn.Empty() {
+			// Two that take the same priority meet at the network's record, and so does who
+			// removes that.
+			txn.Put(proto.CloneOf(st.Networks.Get(r.GetSpec().GetNetworkId())))
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	r, err := ruleOf(st, ops.AnyRevision(name))
+	return ruleView(st, r), err
+}
+
+func (s Firewall) ListFirewallRules(ctx context.Context, req *argonv1.ListFirewallRulesRequest) (*argonv1.ListFirewallRulesResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if name := req.GetNetwork(); name != "" {
+		if _, ok := ops.ByName(&st.Networks, name); !ok {
+			return nil, ops.NotFound("network", name)
+		}
+	}
+	list, next, err := ops.Page(req, ops.FromSlice(slices.Collect(st.Firewall.Values()), func(r *argonv1.FirewallRule) string {
+		return fmt.Sprintf("%s/%010d/%s", networkOf(st, r), r.GetSpec().GetPriority(), r.GetMeta().GetName())
+	}), func(r *argonv1.FirewallRule) bool {
+		return strings.HasPrefix(r.GetMeta().GetName(), req.GetNamePrefix()) && (req.GetNetwork() == "" || networkOf(st, r) == req.GetNetwork())
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListFirewallRulesResponse{Rules: ops.MapViews(st, list, ruleView), NextPageToken: next}, nil
+}
+
+func (s Firewall) GetFirewallRule(ctx context.Context, req *argonv1.GetFirewallRuleRequest) (*argonv1.GetFirewallRuleResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r, err := ruleOf(st, ops.AnyRevision(req.GetName()))
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.GetFirewallRuleResponse{Rule: ruleView(st, r)}, nil
+}
+
+// RemoveFirewallRule forgets the rule; servers ask it no more.
+func (s Firewall) RemoveFirewallRule(ctx context.Context, req *argonv1.RemoveFirewallRuleRequest) (*argonv1.RemoveFirewallRuleResponse, error) {
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		r, err := ruleOf(st, req)
+		if err == nil {
+			txn.Delete(r)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RemoveFirewallRuleResponse{}, nil
+}
+
+// ruleOf is the rule that a request is about.
+func ruleOf(st *catalog.State, req ops.RecordRequest) (*argonv1.FirewallRule, error) {
+	r, ok := ops.ByName(&st.Firewall, req.GetName())
+	if !ok {
+		return nil, ops.Errorf(ops.ReasonNotFound, "%s does not exist: see `argon firewall ls`", ops.Resource{Kind: "rule", Name: req.GetName()})
+	}
+	return r, ops.CheckRevision("rule", r.GetMeta(), req)
+}
+
+func networkOf(st *catalog.State, r *argonv1.FirewallRule) string {
+	return cmp.Or(st.Networks.Get(r.GetSpec().GetNetworkId()).GetMeta().GetName(), r.GetSpec().GetNetworkId())
+}
+
+func ruleView(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRuleView {
+	if r == nil {
+		return nil
+	}
+	v := &argonv1.FirewallRuleView{Rule: r, Network: networkOf(st, r), From: partyWords(st, r.GetSpec().GetFrom()), To: partyWords(st, r.GetSpec().GetTo())}
+	machines, others := record.Sides(r.GetSpec())
+	in := ops.SortByName(st.MachinesIn(r.GetSpec().GetNetworkId()))
+	for _, m := range in {
+		if record.Among(machines, m) {
+			v.Machines = append(v.Machines, m.GetMeta().GetName())
+		}
+	}
+	if len(v.GetMachines()) == 0 {
+		v.InactiveReasons = append(v.InactiveReasons, "no machine in the network is one that it is about")
+	}
+	if !slices.ContainsFunc(in, func(m *argonv1.Machine) bool { return record.Among(others, m) }) && len(others) > 0 {
+		if outside := record.Outside(others); len(outside) == 0 {
+			v.InactiveReasons = append(v.InactiveReasons, "nobody in the network is one of "+strings.Join(partyWords(st, others), ", "))
+		} else if why := apart(st, r, outside); why != "" {
+			v.InactiveReasons = append(v.InactiveReasons, why)
+		}
+	}
+	if by := hiddenBy(st, r); by != nil {
+		v.InactiveReasons = append(v.InactiveReasons, fmt.Sprintf("rule %s fits all that it fits, and is asked first", by.GetMeta().GetName()))
+	}
+	return v
+}
+
+// apart says why nobody with these addresses is ever heard of in a rule's network; empty:
+// somebody may be.
+func apart(st *catalog.State, r *argonv1.FirewallRule, outside []netip.Prefix) (why string) {
+	n := st.Networks.Get(r.GetSpec().GetNetworkId())
+	if n.GetSpec().GetOverlay() == nil {
+		return "" // outside everybody may reach everybody
+	}
+	led := false // others get there by an address outside, and may keep their own
+	for m := range st.MachinesIn(n.GetMeta().GetId()) {
+		for range st.AddressesTo(m.GetMeta().GetId()) {
+			led = true
+		}
+	}
+	for _, p := range outside {
+		own := func(subnet netip.Prefix) bool { return subnet.Overlaps(p) }
+		other := overlayAround(st, p)
+		switch {
+		case slices.ContainsFunc(record.Subnets(n), own):
+			return ""
+		case n.GetSpec().GetOverlay().GetIsolated():
+			why = fmt.Sprintf("%s is outside of the network, which is isolated", p)
+		case other != nil && !led:
+			why = fmt.Sprintf("%s is in network %s: machines of different networks do not reach each other", p, other.GetMeta().GetName())
+		default:
+			return ""
+		}
+	}
+	return why
+}
+
+// overlayAround is the network of Argon's that has all these addresses; nil: none.
+func overlayAround(st *catalog.State, p netip.Prefix) *argonv1.Network {
+	for n := range st.Networks.Values() {
+		around := func(subnet netip.Prefix) bool { return subnet.Bits() <= p.Bits() && subnet.Contains(p.Addr()) }
+		if n.GetSpec().GetOverlay() != nil && slices.ContainsFunc(record.Subnets(n), around) {
+			return n
+		}
+	}
+	return nil
+}
+
+// partyWords are a side of a rule as the commands write it. A machine that is gone has no name.
+func partyWords(st *catalog.State, side []*argonv1.FirewallPeer) (list []string) {
+	for _, p := range side {
+		switch id := p.GetMachineId(); {
+		case id != "":
+			list = append(list, cmp.Or(st.Machines.Get(id).GetMeta().GetName(), "a removed machine"))
+		case p.GetLabel() != "":
+			list = append(list, "label:"+p.GetLabel())
+		default:
+			list = append(list, p.GetSubnet())
+		}
+	}
+	return list
+}
+
+// hiddenBy is a rule that is asked before another one, and fits whatever that fits; nil if none
+// is found: only what is written alike is compared.
+func hiddenBy(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRule {
+	s := r.GetSpec()
+	covers := func(wide, narrow []*argonv1.FirewallPeer) bool {
+		return len(wide) == 0 || len(narrow) > 0 && !slices.ContainsFunc(narrow, func(n *argonv1.FirewallPeer) bool {
+			return !slices.ContainsFunc(wide, func(w *argonv1.FirewallPeer) bool { return proto.Equal(w, n) })
+		})
+	}
+	for other := range st.RulesFor(s.GetNetworkId()) {
+		o := other.GetSpec()
+		all := o.GetProtocol() == argonv1.FirewallProtocol_FIREWALL_PROTOCOL_UNSPECIFIED && len(o.GetPorts()) == 0
+		alike := proto.Equal(&argonv1.FirewallRuleSpec{Protocol: o.GetProtocol(), Ports: o.GetPorts()}, &argonv1.FirewallRuleSpec{Protocol: s.GetProtocol(), Ports: s.GetPorts()})
+		if o.GetPriority() < s.GetPriority() && o.GetEgress() == s.GetEgress() && (all || alike) && covers(o.GetFrom(), s.GetFrom()) && covers(o.GetTo(), s.GetTo()) {
+			return other
+		}
+	}
+	return nil
+}

@@ -1,0 +1,164 @@
+package networkops
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// This file says what a rule of the firewall can be: functions on values.
+
+const (
+	maxPriority = 1_000_000
+	// priorityStep leaves room for rules in between.
+	priorityStep = 10
+	maxParties   = 64
+	maxRanges    = 32
+)
+
+func planRule(st *catalog.State, req *argonv1.CreateFirewallRuleRequest) (*argonv1.FirewallRule, error) {
+	is := ops.Resource{Kind: "rule", Name: req.GetName()}
+	if _, ok := ops.ByName(&st.Firewall, req.GetName()); ok {
+		return nil, ops.Errorf(ops.ReasonExists, "%s exists already: choose another name", is)
+	}
+	spec := proto.CloneOf(req.GetSpec())
+	if spec.GetNetworkId() == "" {
+		return nil, ops.Invalidf("%s: say for which network it is", is)
+	}
+	n := st.Networks.Get(spec.GetNetworkId())
+	if n == nil {
+		var ok bool
+		if n, ok = ops.ByName(&st.Networks, spec.GetNetworkId()); !ok {
+			return nil, ops.NotFound("network", spec.GetNetworkId())
+		}
+	}
+	spec.NetworkId = n.GetMeta().GetId()
+	if spec.GetPriority() == 0 {
+		for r := range st.RulesFor(spec.GetNetworkId()) {
+			spec.Priority = max(spec.GetPriority(), r.GetSpec().GetPriority())
+		}
+		spec.Priority = (spec.GetPriority()/priorityStep + 1) * priorityStep
+	}
+	r := &argonv1.FirewallRule{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: req.GetName()}, Spec: spec}
+	return r, checkRule(st, r, nil)
+}
+
+// alterRule is a rule with the changes that are asked for.
+func alterRule(st *catalog.State, old *argonv1.FirewallRule, req *argonv1.SetFirewallRuleRequest) (*argonv1.FirewallRule, error) {
+	is := ops.Resource{Kind: "rule", Name: req.GetName()}
+	r := proto.CloneOf(old)
+	paths := req.GetUpdateMask().GetPaths()
+	if req.UpdateMask == nil {
+		paths = ops.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
+	}
+	for _, path := range paths {
+		if path == "network_id" {
+			return nil, ops.Invalidf("%s: it stays in its network: make another one there", is)
+		}
+		if err := ops.SetField(r.GetSpec().ProtoReflect(), proto.CloneOf(req.GetSpec()).ProtoReflect(), path); err != nil {
+			return nil, ops.Invalidf("%s: %w", is, err)
+		}
+	}
+	return r, checkRule(st, r, old.GetSpec())
+}
+
+// checkRule refuses what makes no sense, and names that nobody has. It writes machines' ids for
+// their names. old is what the rule was.
+func checkRule(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.FirewallRuleSpec) error {
+	is, s := ops.Resource{Kind: "rule", Name: r.GetMeta().GetName()}, r.GetSpec()
+	switch {
+	case s.GetAction() == argonv1.FirewallAction_FIREWALL_ACTION_UNSPECIFIED || !ops.IsKnownEnum(s.GetAction()):
+		return ops.Invalidf("%s: say whether it allows or denies", is)
+	case !ops.IsKnownEnum(s.GetProtocol()):
+		return ops.Invalidf("%s: its protocol is none of tcp, udp, icmp", is)
+	case s.GetProtocol() == argonv1.FirewallProtocol_FIREWALL_PROTOCOL_ICMP && len(s.GetPorts()) > 0:
+		return ops.Invalidf("%s: ICMP has no ports", is)
+	case s.GetPriority() < 1 || s.GetPriority() > maxPriority:
+		return ops.Invalidf("%s: priority %d: give 1 to %d", is, s.GetPriority(), maxPriority)
+	case len(s.GetFrom()) > maxParties || len(s.GetTo()) > maxParties:
+		return ops.Invalidf("%s: it names more than %d on one side: give machines a label", is, maxParties)
+	case len(s.GetPorts()) > maxRanges:
+		return ops.Invalidf("%s: %d ranges of ports: at most %d", is, len(s.GetPorts()), maxRanges)
+	}
+	for _, p := range s.GetPorts() {
+		if p.GetFirst() < 1 || p.GetFirst() > 65535 || p.GetLast() > 65535 || p.GetLast() != 0 && p.GetLast() < p.GetFirst() {
+			return ops.Invalidf("%s: ports %d to %d: give some of 1 to 65535, the lower one first", is, p.GetFirst(), max(p.GetFirst(), p.GetLast()))
+		}
+	}
+	for other := range st.RulesFor(s.GetNetworkId()) {
+		if other.GetSpec().GetPriority() == s.GetPriority() && other.GetMeta().GetId() != r.GetMeta().GetId() {
+			return ops.Errorf(ops.ReasonInUse, "%s: rule %s has priority %d: choose another", is, other.GetMeta().GetName(), s.GetPriority())
+		}
+	}
+	return checkSides(st, r, old)
+}
+
+// checkSides checks whom a rule names. Who was named before may be gone since.
+func checkSides(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.FirewallRuleSpec) error {
+	is, n := ops.Resource{Kind: "rule", Name: r.GetMeta().GetName()}, st.Networks.Get(r.GetSpec().GetNetworkId())
+	machines, others := record.Sides(r.GetSpec())
+	for _, p := range machines {
+		if p.GetSubnet() != "" {
+			return ops.Invalidf("%s: %s is where the machines of network %s are to be named, by name or label: a rule is about what they are sent, and with --out about what they send", is, p.GetSubnet(), n.GetMeta().GetName())
+		}
+	}
+	for _, p := range others {
+		if p.GetSubnet() == "" && n.GetSpec().GetBridged() != nil {
+			return ops.Invalidf("%s: give addresses of those whom machines talk to: Argon does not know which others have in network %s", is, n.GetMeta().GetName())
+		}
+	}
+	before := slices.Concat(old.GetFrom(), old.GetTo())
+	for _, p := range slices.Concat(machines, others) {
+		if slices.ContainsFunc(before, func(had *argonv1.FirewallPeer) bool { return proto.Equal(had, p) }) {
+			continue
+		}
+		if err := checkParty(st, is, n, p); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkParty refuses a party that is none, and writes it as the catalog does.
+func checkParty(st *catalog.State, is ops.Resource, n *argonv1.Network, p *argonv1.FirewallPeer) error {
+	switch kind := p.GetKind().(type) {
+	case *argonv1.FirewallPeer_MachineId:
+		m := st.Machines.Get(kind.MachineId)
+		if m == nil {
+			var ok bool
+			if m, ok = ops.ByName(&st.Machines, kind.MachineId); !ok {
+				return ops.NotFound("machine", kind.MachineId)
+			}
+		}
+		if !slices.ContainsFunc(m.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool { return i.GetNetworkId() == n.GetMeta().GetId() }) {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: machine %s is not in network %s", is, m.GetMeta().GetName(), n.GetMeta().GetName())
+		}
+		kind.MachineId = m.GetMeta().GetId()
+	case *argonv1.FirewallPeer_Label:
+		if key, _, ok := strings.Cut(kind.Label, "="); !ok || key == "" || len(kind.Label) > 1024 {
+			return ops.Invalidf("%s: label %.50q: write it label:KEY=VALUE", is, kind.Label)
+		}
+	case *argonv1.FirewallPeer_Subnet:
+		subnet, err := netip.ParsePrefix(kind.Subnet)
+		if a, failed := netip.ParseAddr(kind.Subnet); failed == nil {
+			subnet, err = netip.PrefixFrom(a.Unmap().WithZone(""), a.Unmap().BitLen()), nil
+		}
+		switch {
+		case err != nil || subnet.Addr().Is4In6():
+			return ops.Invalidf("%s: %.50q is neither an address nor a subnet such as 192.0.2.0/24", is, kind.Subnet)
+		case subnet != subnet.Masked():
+			return ops.Invalidf("%s: subnet %s begins at %s: write %s", is, subnet, subnet.Masked().Addr(), subnet.Masked())
+		}
+		kind.Subnet = subnet.String()
+	default:
+		return ops.Invalidf("%s: it names somebody who is neither a machine, a label nor a subnet", is)
+	}
+	return nil
+}

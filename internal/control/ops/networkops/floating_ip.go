@@ -1,0 +1,310 @@
+package networkops
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// This file has addresses of networks outside that lead to machines.
+
+// maxAddressPorts is more than anybody names; who needs more leads all there.
+const maxAddressPorts = 100
+
+// FloatingIPs implements the operations on floating IPs.
+type FloatingIPs struct {
+	Parts *ops.Parts
+}
+
+// CreateFloatingIP answers once the address is recorded. The machine's server answers for it from
+// then on.
+func (s FloatingIPs) CreateFloatingIP(ctx context.Context, req *argonv1.CreateFloatingIPRequest) (*argonv1.CreateFloatingIPResponse, error) {
+	if err := ops.CheckName("floating-ip", req.GetName()); err != nil {
+		return nil, err
+	}
+	view, err := s.change(ctx, func(_ *ops.Parts, st *catalog.State, txn *catalog.Txn) (*argonv1.FloatingIP, error) {
+		a, m, err := planAddress(st, req)
+		if err != nil {
+			return nil, err
+		}
+		// See planTarget; and a network that takes the address for its subnet meets this there.
+		txn.Create(a).Put(m).Put(proto.CloneOf(ops.OldestServer(st)))
+		return a, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.CreateFloatingIPResponse{FloatingIp: view}, nil
+}
+
+// change writes an address down, and shows it as it is then.
+func (s FloatingIPs) change(ctx context.Context, plan func(*ops.Parts, *catalog.State, *catalog.Txn) (*argonv1.FloatingIP, error)) (*argonv1.FloatingIPView, error) {
+	var a *argonv1.FloatingIP
+	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		a, err = plan(s.Parts, st, txn)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if now := st.FloatingIPs.Get(a.GetMeta().GetId()); now != nil {
+		a = now
+	}
+	return addressView(st, a), nil
+}
+
+func planAddress(st *catalog.State, req *argonv1.CreateFloatingIPRequest) (*argonv1.FloatingIP, *argonv1.Machine, error) {
+	name := req.GetName()
+	is := ops.Resource{Kind: "floating-ip", Name: name}
+	if _, ok := ops.ByName(&st.FloatingIPs, name); ok {
+		return nil, nil, ops.AlreadyExists("floating-ip", name)
+	}
+	n := st.Networks.Get(req.GetSpec().GetNetworkId())
+	if n == nil {
+		var ok bool
+		if n, ok = ops.ByName(&st.Networks, req.GetSpec().GetNetworkId()); !ok {
+			return nil, nil, ops.NotFound("network", req.GetSpec().GetNetworkId())
+		}
+	}
+	if n.GetSpec().GetBridged().GetVlan() != 0 {
+		return nil, nil, ops.Invalidf("%s: network %s is a VLAN, in which the servers have no part: name another", is, n.GetMeta().GetName())
+	}
+	if n.GetSpec().GetBridged() == nil {
+		return nil, nil, ops.Invalidf("%s: nobody outside finds an address of network %s: name a network that was made with --bridge", is, n.GetMeta().GetName())
+	}
+	ips, err := freeIPs(st, n, is, req.GetSpec().GetIps())
+	if err != nil {
+		return nil, nil, err
+	}
+	a := &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Spec: &argonv1.FloatingIPSpec{NetworkId: n.GetMeta().GetId(), Ips: ips}}
+	m, err := planTarget(st, a, req.GetSpec().GetTo())
+	return a, m, err
+}
+
+// freeIPs are those that were asked for, if nobody has them that the cluster knows of: one of IPv4,
+// one of IPv6, or both.
+func freeIPs(st *catalog.State, n *argonv1.Network, is ops.Resource, asked []string) (free []string, err error) {
+	kinds := map[bool]bool{}
+	for _, text := range asked {
+		ip, err := freeIP(st, n, is, text)
+		if err != nil {
+			return nil, err
+		}
+		free, kinds[ip.Is4()] = append(free, ip.String()), true
+	}
+	if len(free) == 0 || len(kinds) < len(free) {
+		return nil, ops.Invalidf("%s: give it one IP address of its network that nobody has there, or one of IPv4 and one of IPv6", is)
+	}
+	return free, nil
+}
+
+func freeIP(st *catalog.State, n *argonv1.Network, is ops.Resource, asked string) (netip.Addr, error) {
+	ip, err := netip.ParseAddr(asked)
+	if err != nil || ip.Is4In6() || ip.Zone() != "" || !ip.IsGlobalUnicast() {
+		return netip.Addr{}, ops.Invalidf("%s: %.50q is no IP address that a host can have", is, asked)
+	}
+	taken, whose := takenSubnets(st)
+	own := record.Subnets(n) // where it is outside, it is to be one of these
+	if i := slices.IndexFunc(taken, func(p netip.Prefix) bool { return p.Contains(ip) && !slices.Contains(own, p) }); i >= 0 {
+		return netip.Addr{}, ops.Errorf(ops.ReasonInUse, "%s: %s has %s: choose another", is, whose[i], ip)
+	}
+	return ip, freeInLAN(st, n, is, ip)
+}
+
+// planTarget has an address lead to a machine, which has to be put: so it is not removed at the
+// same time, and no other address comes to lead there.
+func planTarget(st *catalog.State, a *argonv1.FloatingIP, asked *argonv1.FloatingIPTarget) (*argonv1.Machine, error) {
+	is := ops.Resource{Kind: "floating-ip", Name: a.GetMeta().GetName()}
+	to := proto.CloneOf(asked)
+	m := st.Machines.Get(to.GetMachineId())
+	if m == nil {
+		var ok bool
+		if m, ok = ops.ByName(&st.Machines, to.GetMachineId()); !ok {
+			return nil, ops.NotFound("machine", to.GetMachineId())
+		}
+	}
+	name := m.GetMeta().GetName()
+	if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s: machine %s is being removed", is, name)
+	}
+	if why := unreachable(st, a, m); why != "" {
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: %s", is, why)
+	}
+	to.MachineId = m.GetMeta().GetId()
+	a.Spec.To = to
+	if err := checkAddressPorts(is, to.GetPorts()); err != nil {
+		return nil, err
+	}
+	for other := range st.AddressesTo(to.GetMachineId()) {
+		if other.GetMeta().GetId() != a.GetMeta().GetId() && other.GetSpec().GetNetworkId() == a.GetSpec().GetNetworkId() && sameKind(a, other) && record.Meet(to, other.GetSpec().GetTo()) {
+			return nil, ops.Errorf(ops.ReasonInUse, "%s: address %s leads to these ports of the machine already: name others (--to %s:PORT), or have that one lead elsewhere", is, other.GetMeta().GetName(), name)
+		}
+	}
+	return m, nil
+}
+
+// sameKind reports whether both have an address of IPv4, or both one of IPv6.
+func sameKind(a, b *argonv1.FloatingIP) bool {
+	is6 := func(ip string) bool { return strings.Contains(ip, ":") }
+	return slices.ContainsFunc(a.GetSpec().GetIps(), func(one string) bool {
+		return slices.ContainsFunc(b.GetSpec().GetIps(), func(other string) bool { return is6(one) == is6(other) })
+	})
+}
+
+// unreachable says why no address outside can lead to a machine as it is set up now.
+func unreachable(st *catalog.State, a *argonv1.FloatingIP, m *argonv1.Machine) string {
+	for _, text := range a.GetSpec().GetIps() {
+		ip, _ := netip.ParseAddr(text)
+		i, _ := record.Behind(ip, m)
+		n := st.Networks.Get(i.GetNetworkId())
+		switch {
+		case n == nil:
+			return fmt.Sprintf("machine %s has no address of its own that the cluster knows and %s could lead to: it needs to be in a network of Argon's", m.GetMeta().GetName(), ip)
+		case n.GetSpec().GetOverlay().GetIsolated():
+			return fmt.Sprintf("machine %s is in network %s, which is isolated", m.GetMeta().GetName(), n.GetMeta().GetName())
+		}
+	}
+	return ""
+}
+
+// CheckFloatingIPsRoutable refuses to have a machine be in other networks where no address outside that leads
+// to it could any more.
+func CheckFloatingIPsRoutable(st *catalog.State, m *argonv1.Machine) error {
+	for a := range st.AddressesTo(m.GetMeta().GetId()) {
+		if why := unreachable(st, a, m); why != "" {
+			return ops.Errorf(ops.ReasonInUse, "%s: address %s leads to it: first have that lead to another machine (`argon floating-ip set`), or remove it", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, a.GetMeta().GetName())
+		}
+	}
+	return nil
+}
+
+func checkAddressPorts(is ops.Resource, ports []*argonv1.FloatingIPPort) error {
+	if len(ports) > maxAddressPorts {
+		return ops.Invalidf("%s: %d ports: name at most %d, or none, which is all", is, len(ports), maxAddressPorts)
+	}
+	seen := map[string]bool{}
+	for _, p := range ports {
+		key := fmt.Sprint(p.GetPort(), p.GetUdp())
+		if p.GetPort() == 0 || p.GetPort() > math.MaxUint16 || seen[key] {
+			return ops.Invalidf("%s: port %d is none, or is given twice", is, p.GetPort())
+		}
+		seen[key] = true
+	}
+	return nil
+}
+
+func addressView(st *catalog.State, a *argonv1.FloatingIP) *argonv1.FloatingIPView {
+	n, m := st.Networks.Get(a.GetSpec().GetNetworkId()), st.Machines.Get(a.GetSpec().GetTo().GetMachineId())
+	v := &argonv1.FloatingIPView{FloatingIp: a, Network: n.GetMeta().GetName(), Machine: m.GetMeta().GetName(), UnavailableServers: serversWithout(st, n.GetSpec().GetBridged())}
+	on := m.GetAssignment().GetServerId()
+	server := ops.ServerName(st, on)
+	switch {
+	case m == nil:
+		v.Problem = "its machine is gone"
+	case on == "" || !record.HasGuest(m):
+		v.Problem = fmt.Sprintf("machine %s does not run", v.Machine)
+	case slices.Contains(v.UnavailableServers, server):
+		v.Problem = fmt.Sprintf("server %s, which machine %s runs on, has no bridge %s", server, v.Machine, n.GetSpec().GetBridged().GetBridge())
+	default:
+		v.Problem = unreachable(st, a, m)
+	}
+	if v.Problem == "" {
+		v.Server = server
+	}
+	return v
+}
+
+func (s FloatingIPs) ListFloatingIPs(ctx context.Context, req *argonv1.ListFloatingIPsRequest) (*argonv1.ListFloatingIPsResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	list, next, err := ops.Page(req, ops.ByNames(&st.FloatingIPs, req.GetNamePrefix()), func(*argonv1.FloatingIP) bool { return true })
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListFloatingIPsResponse{FloatingIps: ops.MapViews(st, list, addressView), NextPageToken: next}, nil
+}
+
+func (s FloatingIPs) GetFloatingIP(ctx context.Context, req *argonv1.GetFloatingIPRequest) (*argonv1.GetFloatingIPResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	a, ok := ops.ByName(&st.FloatingIPs, req.GetName())
+	if !ok {
+		return nil, ops.NotFound("floating-ip", req.GetName())
+	}
+	return &argonv1.GetFloatingIPResponse{FloatingIp: addressView(st, a)}, nil
+}
+
+// SetFloatingIP has an address lead elsewhere.
+func (s FloatingIPs) SetFloatingIP(ctx context.Context, req *argonv1.SetFloatingIPRequest) (*argonv1.SetFloatingIPResponse, error) {
+	view, err := s.change(ctx, func(p *ops.Parts, st *catalog.State, txn *catalog.Txn) (*argonv1.FloatingIP, error) {
+		old, ok := ops.ByName(&st.FloatingIPs, req.GetName())
+		if !ok {
+			return nil, ops.NotFound("floating-ip", req.GetName())
+		}
+		if err := ops.CheckRevision("floating-ip", old.GetMeta(), req); err != nil {
+			return nil, err
+		}
+		a := proto.CloneOf(old)
+		m, err := planTarget(st, a, req.GetTo())
+		if err != nil {
+			return nil, err
+		}
+		p.SetChangedBy(ctx, st, a.GetMeta())
+		txn.Put(a).Put(m)
+		return a, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.SetFloatingIPResponse{FloatingIp: view}, nil
+}
+
+// RemoveFloatingIP forgets the address. Its server ceases to answer for it.
+func (s FloatingIPs) RemoveFloatingIP(ctx context.Context, req *argonv1.RemoveFloatingIPRequest) (*argonv1.RemoveFloatingIPResponse, error) {
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		a, ok := ops.ByName(&st.FloatingIPs, req.GetName())
+		if !ok {
+			return ops.NotFound("floating-ip", req.GetName())
+		}
+		if err := ops.CheckRevision("floating-ip", a.GetMeta(), req); err != nil {
+			return err
+		}
+		txn.Delete(a)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RemoveFloatingIPResponse{}, nil
+}
+
+// CheckNoFloatingIPs refuses to remove what addresses need: what they are found at would be gone without a
+// word.
+func CheckNoFloatingIPs(is ops.Resource, addresses []*argonv1.FloatingIP) error {
+	if len(addresses) == 0 {
+		return nil
+	}
+	var names []string
+	for _, a := range addresses {
+		names = append(names, a.GetMeta().GetName())
+	}
+	slices.Sort(names)
+	if is.Kind == "machine" {
+		return ops.Errorf(ops.ReasonInUse, "%s: it is what others find at %s: first have that lead to another machine (`argon floating-ip set`), or remove it", is, strings.Join(names, ", "))
+	}
+	return ops.Errorf(ops.ReasonInUse, "%s: %s is an address of it: remove that first", is, strings.Join(names, ", "))
+}

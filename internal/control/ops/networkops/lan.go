@@ -1,0 +1,260 @@
+package networkops
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// This file has what sets networks outside apart: the servers' own bridges lead there.
+
+// maxVLAN is the highest that there can be (IEEE 802.1Q).
+const maxVLAN = 4094
+
+// maxPeerPassword is the longest that the kernel takes (TCP_MD5SIG_MAXKEYLEN).
+const maxPeerPassword = 80
+
+func planLAN(st *catalog.State, name string, lan *argonv1.Bridged) (*argonv1.NetworkSpec, error) {
+	is, bridge := ops.Resource{Kind: "network", Name: name}, lan.GetBridge()
+	switch {
+	case bridge == "":
+		return nil, ops.Invalidf("%s: say which bridge of the servers leads there", is)
+	case lan.GetVlan() > maxVLAN:
+		return nil, ops.Invalidf("%s: there are VLANs 1 to %d", is, maxVLAN)
+	case lan.GetVlan() != 0 && lan.GetNic():
+		return nil, ops.Invalidf("%s: a VLAN needs no bridge with the addresses of %s: it has one of its own", is, bridge)
+	}
+	for n := range st.Networks.Values() {
+		if other := n.GetSpec().GetBridged(); other.GetBridge() == bridge && other.GetVlan() == lan.GetVlan() {
+			return nil, ops.Errorf(ops.ReasonInUse, "%s: that is network %s already", is, n.GetMeta().GetName())
+		}
+	}
+	if err := haveWay(st, is, lan); err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(checkAddresses(st, is, lan), checkPeer(is, lan)); err != nil {
+		return nil, err
+	}
+	return &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: proto.CloneOf(lan)}}, nil
+}
+
+// haveWay refuses a LAN that no server can lead to.
+func haveWay(st *catalog.State, is ops.Resource, lan *argonv1.Bridged) error {
+	nics, bridges, vlans := 0, 0, 0
+	for s := range st.Servers.Values() {
+		if record.NIC(s, lan.GetBridge()) != nil { // it may have a bridge of another network, that goes
+			nics++
+		} else if slices.Contains(s.GetBridges(), lan.GetBridge()) {
+			bridges++
+		}
+		if record.HasCapability(s, record.CapVLANs) {
+			vlans++
+		}
+	}
+	switch {
+	case bridges+nics == 0:
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: no server has a bridge called %.20q; %s", is, lan.GetBridge(), bridgesThereAre(st))
+	case lan.GetVlan() != 0 && vlans == 0:
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: no server can have VLANs: their kernels lack the module 8021q", is)
+	case lan.GetNic() && nics == 0:
+		return ops.Invalidf("%s: %s is a bridge already", is, lan.GetBridge())
+	case lan.GetVlan() == 0 && !lan.GetNic() && bridges == 0:
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is a network card: say that bridges are to be made, which take over its addresses", is, lan.GetBridge())
+	}
+	return nil
+}
+
+// problemsWith says why servers have no way to a LAN, as far as they know.
+func problemsWith(st *catalog.State, lan *argonv1.Bridged) (list []string) {
+	for _, s := range ops.SortedRecords(&st.Servers) {
+		problem := ""
+		switch nic := record.NIC(s, lan.GetBridge()); {
+		case record.Leads(s, lan):
+		case lan.GetVlan() != 0 && !record.HasCapability(s, record.CapVLANs):
+			problem = "its kernel has no VLANs (module 8021q)"
+		case lan.GetNic():
+			problem = nic.GetProblem()
+		}
+		if problem != "" {
+			list = append(list, s.GetMeta().GetName()+": "+problem)
+		}
+	}
+	return list
+}
+
+// checkAddresses checks where a LAN's machines are to get their addresses from.
+func checkAddresses(st *catalog.State, is ops.Resource, lan *argonv1.Bridged) error {
+	switch n := len(lan.GetSubnets()); {
+	case n == 0 && lan.GetRange()+lan.GetGateway() == "":
+		return nil // from whom others there get theirs
+	case n == 0:
+		return ops.Invalidf("%s: a range and a gateway are of a subnet: give that, too", is)
+	case n > 1 || strings.Contains(lan.GetSubnets()[0], ":"):
+		return ops.Invalidf("%s: give it one subnet, of IPv4", is)
+	case lan.GetRange() == "":
+		return ops.Invalidf("%s: others have addresses of %s, too: say which are free for machines, such as --range 192.0.2.100-192.0.2.150", is, lan.GetSubnets()[0])
+	}
+	p, err := ipam.ParseSubnet(lan.GetSubnets()[0])
+	if err != nil {
+		return ops.Invalidf("%s: %w", is, err)
+	}
+	r, err := ipam.ParseRange(lan.GetRange())
+	if err = cmp.Or(err, ipam.CheckHost(p, r.First), ipam.CheckHost(p, r.Last)); err != nil {
+		return ops.Invalidf("%s: %w", is, err)
+	}
+	if lan.GetGateway() != "" {
+		gateway, err := netip.ParseAddr(lan.GetGateway())
+		switch {
+		case err != nil:
+			return ops.Invalidf("%s: gateway %.50q is no IP address", is, lan.GetGateway())
+		case ipam.CheckHost(p, gateway) != nil:
+			return ops.Invalidf("%s: gateway: %w", is, ipam.CheckHost(p, gateway))
+		case r.Contains(gateway):
+			return ops.Invalidf("%s: the gateway has %s, which is in the range %s", is, gateway, r)
+		}
+	}
+	taken, whose := takenSubnets(st)
+	for i, other := range taken {
+		switch {
+		case whose[i] == is.String(): // its own subnet, as it is there already
+		case other.IsSingleIP() && r.Contains(other.Addr()): // servers may be in the subnet
+			return ops.Errorf(ops.ReasonInUse, "%s: %s has %s, which is in the range %s: choose another range", is, whose[i], other.Addr(), r)
+		case !other.IsSingleIP() && p.Overlaps(other):
+			return ops.Errorf(ops.ReasonInUse, "%s: subnet %s has addresses in common with %s, which %s has", is, p, other, whose[i])
+		}
+	}
+	return nil
+}
+
+// checkPeer checks the router that is told of addresses in a LAN.
+func checkPeer(is ops.Resource, lan *argonv1.Bridged) error {
+	peer := lan.GetBgpPeer()
+	if peer == nil {
+		return nil
+	}
+	ip, err := netip.ParseAddr(peer.GetAddress())
+	switch {
+	case err != nil || ip.Is4In6() || ip.Zone() != "" || !ip.IsGlobalUnicast():
+		return ops.Invalidf("%s: BGP peer %.50q is no IP address that a router can have", is, peer.GetAddress())
+	case len(peer.GetPassword()) > maxPeerPassword:
+		return ops.Invalidf("%s: the BGP peer's password is longer than %d bytes", is, maxPeerPassword)
+	case peer.GetHops() > math.MaxUint8:
+		return ops.Invalidf("%s: the BGP peer can't be more than %d hops away", is, math.MaxUint8)
+	case peer.GetAs() == 0 || peer.GetOwnAs() == 0:
+		return ops.Invalidf("%s: say in which AS the servers are, and in which the BGP peer is", is)
+	case lan.GetVlan() != 0:
+		return ops.Invalidf("%s: a VLAN has no addresses that a BGP peer could be told of", is)
+	}
+	return nil
+}
+
+// freeInLAN refuses an address, for something else than a machine, that machines in a LAN have
+// or may get.
+func freeInLAN(st *catalog.State, n *argonv1.Network, is ops.Resource, a netip.Addr) error {
+	if r := record.Range(n); r.Contains(a) {
+		return ops.Errorf(ops.ReasonInUse, "%s: machines in network %s get the addresses %s: choose another", is, n.GetMeta().GetName(), r)
+	}
+	for m := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
+		return ops.Errorf(ops.ReasonInUse, "%s: machine %s has %s: choose another", is, m.GetMeta().GetName(), a)
+	}
+	lan := n.GetSpec().GetBridged()
+	if a.String() == lan.GetGateway() {
+		return ops.Errorf(ops.ReasonInUse, "%s: the gateway of network %s has %s: choose another", is, n.GetMeta().GetName(), a)
+	}
+	if lan.GetBgpPeer() != nil {
+		return nil // routers lead there what is of no network there
+	}
+	return near(st, is, a)
+}
+
+// near refuses an address that no server would answer for: none has one of its own beside it.
+func near(st *catalog.State, is ops.Resource, a netip.Addr) error {
+	known := false
+	for s := range st.Servers.Values() {
+		for _, text := range s.GetHostAddresses() {
+			p, err := netip.ParsePrefix(text)
+			known = known || err == nil
+			if err == nil && p.Contains(a) {
+				if err := ipam.CheckHost(p.Masked(), a); err != nil {
+					return ops.Invalidf("%s: %w", is, err)
+				}
+				return nil
+			}
+		}
+	}
+	if known {
+		return ops.Invalidf("%s: no server has an address in the network that %s is of, so none would answer for it", is, a)
+	}
+	return nil
+}
+
+// checkAddress refuses what no machine can have in a network. In a LAN the operator knows
+// which addresses are free, but for those that the servers and the router have.
+func checkAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, a netip.Addr) error {
+	lan := n.GetSpec().GetBridged()
+	if lan == nil {
+		return ipam.Check(p, a)
+	}
+	for s := range st.Servers.Values() {
+		if slices.Contains(record.HostAddresses(s), a) {
+			return fmt.Errorf("%s has the address %s", ops.Resource{Kind: "server", Name: s.GetMeta().GetName()}, a)
+		}
+	}
+	for other := range st.FloatingIPs.Values() {
+		if other.GetSpec().GetNetworkId() == n.GetMeta().GetId() && slices.Contains(other.GetSpec().GetIps(), a.String()) {
+			return fmt.Errorf("%s is %s", ops.Resource{Kind: "floating-ip", Name: other.GetMeta().GetName()}, a)
+		}
+	}
+	if a.String() == lan.GetGateway() {
+		return fmt.Errorf("address %s is the gateway's", a)
+	}
+	return ipam.CheckHost(p, a)
+}
+
+// serversWithout are the names of the servers that have no way to a LAN.
+func serversWithout(st *catalog.State, lan *argonv1.Bridged) (names []string) {
+	for _, s := range ops.SortedRecords(&st.Servers) {
+		if !record.Leads(s, lan) {
+			names = append(names, s.GetMeta().GetName())
+		}
+	}
+	return names
+}
+
+func bridgesThereAre(st *catalog.State) string {
+	var names []string
+	for s := range st.Servers.Values() {
+		names = append(names, s.GetBridges()...)
+		for _, c := range s.GetNics() {
+			names = append(names, c.GetName())
+		}
+	}
+	slices.Sort(names)
+	if names = slices.Compact(names); len(names) == 0 {
+		return "none has any: make one there, as the page on networks shows"
+	}
+	return "there are " + strings.Join(names, ", ")
+}
+
+// CheckPortsRoutable refuses to publish ports of a machine whose address the servers do not know.
+func CheckPortsRoutable(st *catalog.State, m *argonv1.Machine) error {
+	if len(m.GetSpec().GetPorts()) == 0 || len(m.GetSpec().GetNetworks()) == 0 {
+		return nil
+	}
+	n := st.Networks.Get(m.GetSpec().GetNetworks()[0].GetNetworkId())
+	if n.GetSpec().GetBridged() == nil {
+		return nil
+	}
+	return ops.Invalidf("%s: its ports can't be published: it has an address of its own in network %s, and others reach it there", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, n.GetMeta().GetName())
+}

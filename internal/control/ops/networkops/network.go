@@ -1,0 +1,288 @@
+package networkops
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// maxNumber is the highest that 24 bits have (RFC 7348).
+const maxNumber = 1<<24 - 1
+
+// Networks get their subnets from pool unless told otherwise, so large each.
+var Pool = netip.MustParsePrefix("10.128.0.0/9")
+
+const PoolBits = 16
+
+// Networks implements the operations on networks, including packet traces.
+type Networks struct {
+	Parts *ops.Parts
+}
+
+// CreateNetwork answers once the network is recorded. A server makes its part of it when
+// it gets a machine that is in it.
+func (s Networks) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkRequest) (*argonv1.CreateNetworkResponse, error) {
+	var n *argonv1.Network
+	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		if n, err = planNetwork(st, req); err != nil {
+			return err
+		}
+		// Two calls that take overlapping subnets meet at this record; see planMachine.
+		txn.Create(n).Put(proto.CloneOf(ops.OldestServer(st)))
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	if now := st.Networks.Get(n.GetMeta().GetId()); now != nil {
+		n = now
+	}
+	return &argonv1.CreateNetworkResponse{Network: networkView(st, n)}, nil
+}
+
+func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1.Network, error) {
+	name := req.GetName()
+	if err := freeName(st, name); err != nil {
+		return nil, err
+	}
+	// One that knows of none would run machines without theirs. So might one that is lost, when
+	// it comes back: it is asked, too, as long as it is in the cluster.
+	for _, s := range ops.SortedRecords(&st.Servers) {
+		if !record.HasCapability(s, record.CapNetworks) {
+			return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: server %s has not said that it can have networks: run argon there as root, and see its log; or remove it, if it is lost for good", ops.Resource{Kind: "network", Name: name}, s.GetMeta().GetName())
+		}
+	}
+	n := &argonv1.Network{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}}
+	var err error
+	if lan := req.GetSpec().GetBridged(); lan != nil {
+		n.Spec, err = planLAN(st, name, lan)
+	} else {
+		n.Spec, err = planOverlay(st, n.GetMeta(), req.GetSpec().GetOverlay())
+	}
+	if err != nil {
+		return nil, err
+	}
+	n.Vni, err = freeNumber(st)
+	return n, err
+}
+
+// freeName refuses a name that no new network can have.
+func freeName(st *catalog.State, name string) error {
+	if err := ops.CheckName("network", name); err != nil {
+		return err
+	}
+	if name == userMode {
+		return ops.Invalidf("network %s: a machine that is in no network is said to be in that: choose another name", name)
+	}
+	if _, ok := ops.ByName(&st.Networks, name); ok {
+		return ops.AlreadyExists("network", name)
+	}
+	return nil
+}
+
+func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*argonv1.NetworkSpec, error) {
+	name := is.GetName()
+	overlay := proto.CloneOf(asked)
+	if overlay == nil {
+		overlay = &argonv1.Overlay{}
+	}
+	taken, whose := takenSubnets(st)
+	if len(overlay.GetSubnets()) == 0 {
+		p, err := ipam.FreeSubnet(Pool, PoolBits, taken)
+		if err != nil {
+			return nil, ops.Errorf(ops.ReasonTooMany, "%s: %w: give it a subnet of another range", ops.Resource{Kind: "network", Name: name}, err)
+		}
+		overlay.Subnets = []string{p.String(), ipam.UniqueLocal(is.GetId()).String()}
+	}
+	own, err := ParseSubnets(name, overlay.GetSubnets())
+	if err != nil {
+		return nil, err
+	}
+	overlay.Subnets = nil
+	for _, p := range own {
+		overlay.Subnets = append(overlay.Subnets, p.String())
+		if i := ipam.Overlapping(p, taken); i >= 0 {
+			return nil, ops.Errorf(ops.ReasonInUse, "%s: subnet %s has addresses in common with %s, which %s has: choose another", ops.Resource{Kind: "network", Name: name}, p, taken[i], whose[i])
+		}
+	}
+	if err := planEncryption(st, name, overlay); err != nil {
+		return nil, err
+	}
+	return &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: overlay}}, nil
+}
+
+// ParseSubnets reads those of one network: at most one of each kind, that of IPv4 first. So are
+// the addresses of machines, and a published port leads to the first.
+func ParseSubnets(network string, subnets []string) (list []netip.Prefix, err error) {
+	for _, text := range subnets {
+		p, err := ipam.ParseSubnet(text)
+		if err != nil {
+			return nil, ops.Invalidf("network %s: %w", network, err)
+		}
+		if i := slices.IndexFunc(list, func(o netip.Prefix) bool { return o.Addr().Is4() == p.Addr().Is4() }); i >= 0 {
+			return nil, ops.Invalidf("network %s: %s and %s are of one kind: give it one subnet of IPv4, one of IPv6, or one of each", network, list[i], p)
+		}
+		list = append(list, p)
+	}
+	slices.SortFunc(list, func(a, b netip.Prefix) int { return a.Addr().Compare(b.Addr()) })
+	return list, nil
+}
+
+// takenSubnets are those of other networks, the servers' own addresses, and those that follow
+// machines: what a server sends there must not end in a network of machines.
+func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
+	for n := range st.Networks.Values() {
+		for _, p := range record.Subnets(n) {
+			taken, whose = append(taken, p), append(whose, ops.Resource{Kind: "network", Name: n.GetMeta().GetName()}.String())
+		}
+	}
+	for s := range st.Servers.Values() {
+		for _, a := range record.HostAddresses(s) {
+			taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, ops.Resource{Kind: "server", Name: s.GetMeta().GetName()}.String())
+		}
+	}
+	for follows := range st.FloatingIPs.Values() {
+		for _, text := range follows.GetSpec().GetIps() {
+			if a, err := netip.ParseAddr(text); err == nil {
+				taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, ops.Resource{Kind: "floating-ip", Name: follows.GetMeta().GetName()}.String())
+			}
+		}
+	}
+	return taken, whose
+}
+
+// freeNumber is the lowest that no network has.
+func freeNumber(st *catalog.State) (uint32, error) {
+	taken := map[uint32]bool{}
+	for n := range st.Networks.Values() {
+		taken[n.GetVni()] = true
+	}
+	for n := uint32(1); n <= maxNumber; n++ {
+		if !taken[n] {
+			return n, nil
+		}
+	}
+	return 0, ops.Errorf(ops.ReasonTooMany, "there are as many networks as there can be")
+}
+
+func networkView(st *catalog.State, n *argonv1.Network) *argonv1.NetworkView {
+	v := &argonv1.NetworkView{Network: n, Interfaces: uint32(len(members(st, n)))}
+	if o := n.GetSpec().GetOverlay(); o != nil && !o.GetEncrypted() {
+		v.Warnings = []string{unencryptedWarning}
+	}
+	if lan := n.GetSpec().GetBridged(); lan != nil {
+		if lan.GetBgpPeer().GetPassword() != "" {
+			v.Network = proto.CloneOf(n)
+			v.Network.Spec.GetBridged().BgpPeer.Password = ""
+		}
+		v.UnavailableServers, v.Problems = serversWithout(st, lan), problemsWith(st, lan)
+	}
+	return v
+}
+
+// members are who is in a network, by their addresses.
+func members(st *catalog.State, n *argonv1.Network) []*argonv1.NetworkMember {
+	var list []*argonv1.NetworkMember
+	for m := range st.MachinesIn(n.GetMeta().GetId()) {
+		for _, i := range m.GetSpec().GetNetworks() {
+			if i.GetNetworkId() != n.GetMeta().GetId() {
+				continue
+			}
+			member := &argonv1.NetworkMember{Machine: m.GetMeta().GetName(), Mac: i.GetMac(), Addresses: i.GetAddresses()}
+			if on := m.GetAssignment().GetServerId(); on != "" {
+				member.Server = ops.ServerName(st, on)
+			}
+			list = append(list, member)
+		}
+	}
+	slices.SortFunc(list, func(a, b *argonv1.NetworkMember) int {
+		return cmp.Or(firstAddress(a).Compare(firstAddress(b)), cmp.Compare(a.GetMac(), b.GetMac()))
+	})
+	return list
+}
+
+func firstAddress(m *argonv1.NetworkMember) netip.Addr {
+	for _, text := range m.GetAddresses() {
+		if a, err := netip.ParseAddr(text); err == nil {
+			return a
+		}
+	}
+	return netip.Addr{}
+}
+
+func (s Networks) ListNetworks(ctx context.Context, req *argonv1.ListNetworksRequest) (*argonv1.ListNetworksResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	list, next, err := ops.Page(req, ops.ByNames(&st.Networks, req.GetNamePrefix()), func(*argonv1.Network) bool { return true })
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListNetworksResponse{Networks: ops.MapViews(st, list, networkView), NextPageToken: next}, nil
+}
+
+func (s Networks) GetNetwork(ctx context.Context, req *argonv1.GetNetworkRequest) (*argonv1.GetNetworkResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	n, ok := ops.ByName(&st.Networks, req.GetName())
+	if !ok {
+		return nil, ops.NotFound("network", req.GetName())
+	}
+	return &argonv1.GetNetworkResponse{Network: networkView(st, n), Members: members(st, n)}, nil
+}
+
+// RemoveNetwork forgets the network; servers take down what they have of it.
+func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkRequest) (*argonv1.RemoveNetworkResponse, error) {
+	name := req.GetName()
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		n, ok := ops.ByName(&st.Networks, name)
+		if !ok {
+			return ops.NotFound("network", name)
+		}
+		if err := ops.CheckRevision("network", n.GetMeta(), req); err != nil {
+			return err
+		}
+		var users []string
+		for _, m := range members(st, n) {
+			users = append(users, m.GetMachine())
+		}
+		if len(users) > 0 {
+			return ops.Errorf(ops.ReasonInUse, "%s: %s in it: first have them leave it (`argon machine network rm`), or remove them", ops.Resource{Kind: "network", Name: name}, areIn(users))
+		}
+		if err := CheckNoFloatingIPs(ops.Resource{Kind: "network", Name: name}, slices.Collect(st.AddressesIn(n.GetMeta().GetId()))); err != nil {
+			return err
+		}
+		var rules []string
+		for _, r := range ops.SortByName(st.RulesFor(n.GetMeta().GetId())) {
+			rules = append(rules, r.GetMeta().GetName())
+		}
+		if len(rules) > 0 {
+			return ops.Errorf(ops.ReasonInUse, "%s has %s: remove that first (`argon firewall rm`)", ops.Resource{Kind: "network", Name: name}, ops.SummarizeNames("firewall rule", rules))
+		}
+		txn.Delete(n)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RemoveNetworkResponse{}, nil
+}
+
+func areIn(machines []string) string {
+	if len(machines) == 1 {
+		return ops.SummarizeNames("machine", machines) + " is"
+	}
+	return ops.SummarizeNames("machine", machines) + " are"
+}

@@ -1,0 +1,80 @@
+package networkops
+
+import (
+	"context"
+	"net/netip"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/trace"
+)
+
+// TraceNetwork answers from the records that this server has now.
+func (s Networks) TraceNetwork(ctx context.Context, req *argonv1.TraceNetworkRequest) (*argonv1.TraceNetworkResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	from, ok := ops.ByName(&st.Machines, req.GetFrom())
+	if !ok {
+		return nil, ops.NotFound("machine", req.GetFrom())
+	}
+	to, ok := trace.Find(st, req.GetTo())
+	if !ok {
+		return nil, ops.NotFound("machine", req.GetTo())
+	}
+	if req.GetPort() > 65535 || req.GetUdp() && req.GetPort() == 0 {
+		return nil, ops.Invalidf("port %d: give one of 1 to 65535", req.GetPort())
+	}
+	on := ops.ServerName(st, from.GetAssignment().GetServerId())
+	way := trace.Of(st, trace.Question{
+		From: from, To: to, Port: uint16(req.GetPort()), UDP: req.GetUdp(),
+		Route: func(to netip.Addr) trace.Route { return s.route(ctx, on, to) },
+	})
+	return &argonv1.TraceNetworkResponse{Hops: way.Hops, DropReason: way.Stopped}, nil
+}
+
+// routeTimeout is how long another server may take to say which way it has.
+const routeTimeout = 2 * time.Second
+
+// route asks a server. Who traces what does not get through may have one that does not answer.
+func (s Networks) route(ctx context.Context, server string, to netip.Addr) trace.Route {
+	ctx, cancel := context.WithTimeout(ctx, routeTimeout)
+	defer cancel()
+	res, err := s.FindRoute(ops.WithForwarded(ctx, false), &argonv1.FindRouteRequest{Server: server, Address: to.String()})
+	if err != nil {
+		s.Parts.Log.Debug("a server's route is not known", "server", server, "to", to, "err", err)
+		return trace.Route{Unknown: true}
+	}
+	source, _ := netip.ParseAddr(res.GetSource())
+	return trace.Route{Source: source, Device: res.GetDevice()}
+}
+
+// FindRoute asks the kernel, here or on another server.
+func (s Networks) FindRoute(ctx context.Context, req *argonv1.FindRouteRequest) (*argonv1.FindRouteResponse, error) {
+	to, err := netip.ParseAddr(req.GetAddress())
+	if err != nil {
+		return nil, ops.Invalidf("%.50q is no IP address", req.GetAddress())
+	}
+	there, err := s.Parts.RemoteServer(ctx, req.GetServer())
+	if err != nil {
+		return nil, err
+	}
+	if there != nil {
+		servers, err := s.Parts.Peers.Servers(there.GetMeta().GetId())
+		if err != nil {
+			return nil, err
+		}
+		return servers.FindRoute(ctx, req)
+	}
+	source, device, err := s.Parts.Route(to)
+	if err != nil {
+		return nil, ops.Errorf(ops.ReasonUnavailable, "%w", err)
+	}
+	res := &argonv1.FindRouteResponse{Device: device}
+	if source.IsValid() {
+		res.Source = source.String()
+	}
+	return res, nil
+}

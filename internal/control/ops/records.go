@@ -1,0 +1,81 @@
+package ops
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// ByName finds a record in a snapshot.
+func ByName[R comparable](records *catalog.Records[R], name string) (R, bool) {
+	var none R
+	r := catalog.Named(records, name)
+	return r, r != none
+}
+
+func OldestServer(st *catalog.State) *argonv1.Server {
+	for s := range st.Servers.Values() {
+		return s
+	}
+	return nil
+}
+
+// SummarizeNames lists a few names.
+func SummarizeNames(kind string, names []string) string {
+	const few = 3
+	if len(names) > 1 {
+		kind += "s"
+	}
+	if len(names) > few {
+		names = append(names[:few:few], "...")
+	}
+	return kind + " " + strings.Join(names, ", ")
+}
+
+// IsKnownEnum reports whether an enum has a value that this program knows.
+func IsKnownEnum(e protoreflect.Enum) bool {
+	return e.Descriptor().Values().ByNumber(e.Number()) != nil
+}
+
+// headed is a record of any kind that has a name.
+type headed interface{ GetMeta() *argonv1.Meta }
+
+// SortedRecords lists all records of a kind by name.
+func SortedRecords[R headed](records *catalog.Records[R]) []R { return SortByName(records.Values()) }
+
+// SortByName lists some records by name.
+func SortByName[R headed](records iter.Seq[R]) []R {
+	return slices.SortedFunc(records, func(a, b R) int { return cmp.Compare(a.GetMeta().GetName(), b.GetMeta().GetName()) })
+}
+
+func ServerName(st *catalog.State, id string) string {
+	return cmp.Or(st.Servers.Get(id).GetMeta().GetName(), id)
+}
+
+// IsVolumeOn reports whether a server has a replica of a volume, or has it attached.
+func IsVolumeOn(v *argonv1.Volume, serverID string) bool {
+	return v.GetAttachment().GetServerId() == serverID ||
+		slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == serverID })
+}
+
+func NamesOf(volumes []*argonv1.Volume) []string {
+	names := make([]string, len(volumes))
+	for i, v := range volumes {
+		names[i] = v.GetMeta().GetName()
+	}
+	return names
+}
+
+// IsConnected reports whether somebody on a living server has the volume attached,
+// not for a machine.
+func IsConnected(st *catalog.State, v *argonv1.Volume) bool {
+	a := v.GetAttachment()
+	return a.GetConnected() && placement.Alive(st, a.GetServerId())
+}

@@ -1,0 +1,52 @@
+package ops
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/dustin/go-humanize/english"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// This file guards removals: deletion protection, and consent to losing data that the
+// request does not name.
+
+// lossesInMessage is how many losses an error message names. Its detail has all of them.
+const lossesInMessage = 3
+
+// CheckUnprotected refuses to remove a record that has deletion protection.
+func CheckUnprotected(kind string, meta *argonv1.Meta) error {
+	if !meta.GetDeletionProtection() {
+		return nil
+	}
+	return Errorf(ReasonProtected, "%s has deletion protection", Resource{kind, meta.GetName()})
+}
+
+// SetProtection changes a record's deletion protection, unless protect is nil.
+func SetProtection(meta *argonv1.Meta, protect *bool) {
+	if protect != nil {
+		meta.DeletionProtection = *protect
+	}
+}
+
+// removalRequest is a request that can accept losses.
+type removalRequest interface {
+	GetAcceptLoss() bool
+	GetAcceptedLosses() []string
+}
+
+// CheckLosses refuses a removal that would destroy anything that the request does not accept.
+func CheckLosses(subject Resource, req removalRequest, losses []string) error {
+	unaccepted := func(loss string) bool { return !slices.Contains(req.GetAcceptedLosses(), loss) }
+	if req.GetAcceptLoss() || !slices.ContainsFunc(losses, unaccepted) {
+		return nil
+	}
+	losses = slices.Compact(slices.Sorted(slices.Values(losses)))
+	named := losses
+	if more := len(losses) - lossesInMessage; more > 0 {
+		named = append(losses[:lossesInMessage:lossesInMessage], fmt.Sprintf("%d more", more))
+	}
+	return NewError(&argonv1.ErrorDetail{Reason: ReasonWouldLoseData, Kind: subject.Kind, Name: subject.Name, Losses: losses},
+		fmt.Errorf("removing %s would also destroy %s, and the request does not accept that loss", subject, english.WordSeries(named, "and")))
+}

@@ -1,0 +1,118 @@
+package ops
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/dustin/go-humanize/english"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// VoterNames are the voters, as in "s1, s2 or s3".
+func VoterNames(st *catalog.State) string {
+	var names []string
+	for _, s := range st.Voters() {
+		names = append(names, s.GetMeta().GetName())
+	}
+	slices.Sort(names)
+	return english.WordSeries(names, "or")
+}
+
+// Scope is the set of objects that a caller may see.
+type Scope struct {
+	State *catalog.State
+	// ConfinedTo is the ID of the confined server that made or forwarded the call. It is empty
+	// for a caller that may see everything.
+	ConfinedTo string
+}
+
+// CallerScope returns the caller's scope. A server that was removed during the call counts as confined.
+func CallerScope(ctx context.Context, st *catalog.State) Scope {
+	if from := CallerFrom(ctx).Server(); from != nil {
+		if s := st.Servers.Get(from.ID); s == nil || record.Confined(s) {
+			return Scope{st, from.ID}
+		}
+	}
+	return Scope{State: st}
+}
+
+func (s Scope) Confined() bool { return s.ConfinedTo != "" }
+
+// HasMachine reports whether the machine is placed on the server or is migrating to it.
+func (s Scope) HasMachine(m *argonv1.Machine) bool {
+	a := m.GetAssignment()
+	return !s.Confined() || a.GetServerId() == s.ConfinedTo || a.GetMigration().GetToServerId() == s.ConfinedTo
+}
+
+// HasVolume reports whether the server has the volume attached or stores a replica of it.
+func (s Scope) HasVolume(v *argonv1.Volume) bool { return !s.Confined() || IsVolumeOn(v, s.ConfinedTo) }
+
+// hasImage reports whether the server is to store a copy of the image, or needs it for a container.
+func (s Scope) hasImage(i *argonv1.Image) bool {
+	if !s.Confined() || slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == s.ConfinedTo }) {
+		return true
+	}
+	machines := slices.AppendSeq(slices.Collect(s.State.MachinesOn(s.ConfinedTo)), s.State.MachinesLastOn(s.ConfinedTo))
+	return i != nil && slices.ContainsFunc(machines, func(m *argonv1.Machine) bool {
+		return m.GetSpec().GetContainer().GetImageId() == i.GetMeta().GetId()
+	})
+}
+
+// ObjectRef identifies a record by its name or by its ID.
+type ObjectRef struct {
+	Kind, Key string
+	IsName    bool
+}
+
+func lookUp[T any](records *catalog.Records[T], ref ObjectRef) T {
+	if ref.IsName {
+		return catalog.Named(records, ref.Key)
+	}
+	return records.Get(ref.Key)
+}
+
+// Has reports whether an object is in the scope.
+func (s Scope) Has(ref ObjectRef) bool {
+	switch ref.Kind {
+	case "machine":
+		return s.HasMachine(lookUp(&s.State.Machines, ref))
+	case "volume":
+		return s.HasVolume(lookUp(&s.State.Volumes, ref))
+	case "image":
+		return s.hasImage(lookUp(&s.State.Images, ref))
+	}
+	return !s.Confined()
+}
+
+func (s Scope) ErrNotAssigned(ref ObjectRef) error {
+	return Errorf(ReasonNotAllowed, "%s %.130q is not assigned to server %s, which never votes: run the command on %s",
+		ref.Kind, ref.Key, ServerName(s.State, s.ConfinedTo), VoterNames(s.State))
+}
+
+// RedactServers removes the fields that describe the workloads and volumes of other servers.
+func (s Scope) RedactServers(servers ...*argonv1.ServerView) {
+	for _, v := range servers {
+		if s.Confined() && v.GetServer().GetMeta().GetId() != s.ConfinedTo {
+			v.Draining, v.RemovalRisks, v.ShutdownRisks, v.Usage = nil, nil, nil, nil
+		}
+	}
+}
+
+// RedactStatus removes the text that can name any object. Warnings are replaced with their number.
+func (s Scope) RedactStatus(res *argonv1.StatusResponse) {
+	if !s.Confined() {
+		return
+	}
+	s.RedactServers(res.GetServers()...)
+	res.CaRotationBlockers = nil
+	if res.GetSurvivability().GetLimit() == argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS {
+		res.Survivability.Detail = "limited by the replicas of a volume or an image"
+	}
+	if n := len(res.GetWarnings()); n > 0 {
+		res.Warnings = []string{fmt.Sprintf("%s hidden on a server that never votes: run `argon status` on %s", english.Plural(n, "warning is", "warnings are"), VoterNames(s.State))}
+	}
+}

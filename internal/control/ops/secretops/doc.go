@@ -1,0 +1,3 @@
+// Package secretops implements the operations on secrets and the rotation of their encryption keys.
+// The encryption itself belongs in package secret.
+package secretops

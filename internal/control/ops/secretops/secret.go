@@ -1,0 +1,248 @@
+package secretops
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/appops"
+)
+
+// Secrets implements the operations on secrets and their encryption keys.
+type Secrets struct {
+	Parts *ops.Parts
+}
+
+// MaxSecret bounds what a secret says, in bytes: copies of the catalog are full of what is in it.
+const MaxSecret = 64 << 10
+
+// SetSecret answers once it is recorded, for all programs that use it, too.
+func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (*argonv1.SetSecretResponse, error) {
+	name, value := req.GetName(), req.GetValue()
+	if err := ops.CheckName("secret", name); err != nil {
+		return nil, err
+	}
+	if len(value) == 0 || len(value) > MaxSecret {
+		return nil, ops.Invalidf("%s: it has %d bytes: give 1 byte to %s", ops.Resource{Kind: "secret", Name: name}, len(value), humanize.IBytes(MaxSecret))
+	}
+	same := false
+	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		old, known := ops.ByName(&st.Secrets, name)
+		next := &argonv1.Secret{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}}
+		same = false
+		if known {
+			if err := ops.CheckRevision("secret", old.GetMeta(), req); err != nil {
+				return err
+			}
+			was, err := s.Parts.Secrets.Open(ctx, old, secret.Latest(old))
+			same, next = err == nil && bytes.Equal(was, value), proto.CloneOf(old)
+		}
+		if !same {
+			next.Values = neededValues(st, next)
+			if err := s.Parts.Secrets.Add(ctx, st.Cluster.GetSecretKeyId(), next, value, s.Parts.Now()); err != nil {
+				return noSecretKey(name, err)
+			}
+			txn.SealedBy(ctx, st.Cluster.GetSecretKeyId())
+		}
+		if !known {
+			txn.Create(next)
+			return nil
+		}
+		for g := range st.AppsWith(name) {
+			if g := withLatest(g, next, timestamppb.New(s.Parts.Now())); g != nil {
+				txn.Put(g)
+				same = false
+			}
+		}
+		if !same {
+			s.Parts.SetChangedBy(ctx, st, next.GetMeta())
+			txn.Put(next)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	now, ok := ops.ByName(&st.Secrets, name)
+	if !ok {
+		return nil, ops.NotFound("secret", name)
+	}
+	return &argonv1.SetSecretResponse{Secret: secretView(st, now), Unchanged: same}, nil
+}
+
+func noSecretKey(name string, err error) error {
+	if errors.Is(err, secret.ErrNoKey) {
+		return ops.Errorf(ops.ReasonUnavailable, "%s can't be sealed: %w: try again; if the servers that had it are gone, see `argon help secret`", ops.Resource{Kind: "secret", Name: name}, err)
+	}
+	return err
+}
+
+// neededValues are those of a secret that copies have, or that programs would go back to by
+// themselves.
+func neededValues(st *catalog.State, s *argonv1.Secret) (kept []*argonv1.SecretValue) {
+	used := map[uint32]bool{secret.Latest(s): true}
+	note := func(spec *argonv1.MachineSpec) {
+		for _, use := range spec.GetContainer().GetSecrets() {
+			if use.GetName() == s.GetMeta().GetName() {
+				used[use.GetVersion()] = true
+			}
+		}
+	}
+	for g := range st.AppsWith(s.GetMeta().GetName()) {
+		note(g.GetSpec().GetTemplate())
+	}
+	for m := range st.MachinesWith(s.GetMeta().GetName()) {
+		note(m.GetSpec())
+	}
+	for _, v := range s.GetValues() {
+		if used[v.GetVersion()] {
+			kept = append(kept, v)
+		}
+	}
+	return kept[max(0, len(kept)-keptValues):]
+}
+
+// keptValues bounds how many there are, and so how large the record is.
+const keptValues = 8
+
+// withLatest is a program whose copies are to have a secret's last value; nil if they have. One that
+// went back to what it was has not.
+func withLatest(g *argonv1.App, s *argonv1.Secret, now *timestamppb.Timestamp) *argonv1.App {
+	g = proto.CloneOf(g)
+	old := proto.CloneOf(g.GetSpec())
+	for _, use := range g.GetSpec().GetTemplate().GetContainer().GetSecrets() {
+		if use.GetName() == s.GetMeta().GetName() {
+			use.Version = secret.Latest(s)
+		}
+	}
+	if proto.Equal(old, g.GetSpec()) {
+		return nil
+	}
+	appops.NewRevision(g, old, now)
+	return g
+}
+
+func (s Secrets) ListSecrets(ctx context.Context, req *argonv1.ListSecretsRequest) (*argonv1.ListSecretsResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	list, next, err := ops.Page(req, ops.ByNames(&st.Secrets, req.GetNamePrefix()), func(*argonv1.Secret) bool { return true })
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListSecretsResponse{Secrets: ops.MapViews(st, list, secretView), NextPageToken: next}, nil
+}
+
+// secretView is a secret without what it says.
+func secretView(st *catalog.State, s *argonv1.Secret) *argonv1.SecretView {
+	s = proto.CloneOf(s)
+	for _, v := range s.GetValues() {
+		v.Ciphertext = nil
+	}
+	v := &argonv1.SecretView{Secret: s}
+	v.Apps, v.Machines = secretUsers(st, s.GetMeta().GetName())
+	return v
+}
+
+// secretUsers are the names of the programs that use a secret, or whose copies still have it, and
+// those of the machines that use it.
+func secretUsers(st *catalog.State, name string) (apps, machines []string) {
+	for g := range st.AppsWith(name) {
+		apps = append(apps, g.GetMeta().GetName())
+	}
+	for m := range st.MachinesWith(name) {
+		if c := m.GetInstanceOf(); c != nil {
+			apps = append(apps, c.GetApp())
+		} else {
+			machines = append(machines, m.GetMeta().GetName())
+		}
+	}
+	slices.Sort(apps)
+	slices.Sort(machines)
+	return slices.Compact(apps), machines
+}
+
+// RemoveSecret answers once it is gone.
+func (s Secrets) RemoveSecret(ctx context.Context, req *argonv1.RemoveSecretRequest) (*argonv1.RemoveSecretResponse, error) {
+	name := req.GetName()
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		old, ok := ops.ByName(&st.Secrets, name)
+		if !ok {
+			return ops.NotFound("secret", name)
+		}
+		if err := ops.CheckRevision("secret", old.GetMeta(), req); err != nil {
+			return err
+		}
+		apps, machines := secretUsers(st, name)
+		if len(apps) > 0 {
+			return ops.Errorf(ops.ReasonInUse, "%s: program %s uses it: update that without it first", ops.Resource{Kind: "secret", Name: name}, strings.Join(apps, ", "))
+		}
+		if len(machines) > 0 {
+			return ops.Errorf(ops.ReasonInUse, "%s: machine %s uses it: have that be without it first", ops.Resource{Kind: "secret", Name: name}, strings.Join(machines, ", "))
+		}
+		txn.Delete(old)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RemoveSecretResponse{}, nil
+}
+
+// FetchSecretKey gives another server a key that this one has.
+func (s Secrets) FetchSecretKey(_ context.Context, req *argonv1.FetchSecretKeyRequest) (*argonv1.FetchSecretKeyResponse, error) {
+	key, err := s.Parts.Secrets.Own(req.GetId())
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, ops.Errorf(ops.ReasonNotFound, "this server has no key of secrets %.20q", req.GetId())
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.FetchSecretKeyResponse{Key: key}, nil
+}
+
+// FetchSecretValue returns the value of a secret that the machine in the request uses.
+func (s Secrets) FetchSecretValue(ctx context.Context, req *argonv1.FetchSecretValueRequest) (*argonv1.FetchSecretValueResponse, error) {
+	// The view is enough for a fixed version, so containers restart while there is no quorum.
+	st := s.Parts.View.State()
+	if req.GetVersion() == 0 || !usesSecret(st, req) {
+		var err error
+		if st, err = s.Parts.CurrentState(ctx); err != nil {
+			return nil, err
+		}
+	}
+	name := req.GetName()
+	if !usesSecret(st, req) {
+		return nil, ops.Errorf(ops.ReasonNotAllowed, "machine %.40q does not use version %d of secret %.130q", req.GetMachineId(), req.GetVersion(), name)
+	}
+	found, ok := ops.ByName(&st.Secrets, name)
+	if !ok {
+		return nil, ops.NotFound("secret", name)
+	}
+	value, err := s.Parts.Secrets.Open(ctx, found, cmp.Or(req.GetVersion(), secret.Latest(found)))
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.FetchSecretValueResponse{Value: value}, nil
+}
+
+// usesSecret reports whether the request's machine uses that version of the secret.
+func usesSecret(st *catalog.State, req *argonv1.FetchSecretValueRequest) bool {
+	uses := st.Machines.Get(req.GetMachineId()).GetSpec().GetContainer().GetSecrets()
+	return slices.ContainsFunc(uses, func(use *argonv1.SecretRef) bool {
+		return use.GetName() == req.GetName() && use.GetVersion() == req.GetVersion()
+	})
+}

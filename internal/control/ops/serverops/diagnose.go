@@ -1,0 +1,206 @@
+package serverops
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"runtime"
+	"runtime/pprof"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/redact"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/host/logfile"
+)
+
+// This file: what `argon support` gathers of a server.
+
+const (
+	// diagnosePiece is how much of a file one message carries, in bytes.
+	diagnosePiece = 256 << 10
+	// diagnosedEvents is how many of the last events are handed over, and
+	// eventsTimeout how long the catalog may take for them.
+	diagnosedEvents = 1000
+	eventsTimeout   = 5 * time.Second
+)
+
+// diagnosis writes one file of what is told of a server.
+type diagnosis struct {
+	name  string
+	write func(context.Context, io.Writer) error
+}
+
+// Diagnose implements the service. A file that can't be had does not keep the others
+// back.
+func (s Host) Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest, stream ops.Sender[argonv1.DiagnoseResponse]) error {
+	there, err := s.elsewhere(ctx, req.GetServer())
+	if err != nil {
+		return err
+	}
+	if there != nil {
+		return s.diagnoseThere(ctx, there, req, stream)
+	}
+	files := []diagnosis{
+		{"about.json", s.writeAbout},
+		{"argon.log", s.writeLog},
+		{"metrics.txt", s.WriteMetrics},
+		{"goroutines.txt", func(_ context.Context, w io.Writer) error { return pprof.Lookup("goroutine").WriteTo(w, 2) }},
+		{"heap.pprof", func(_ context.Context, w io.Writer) error { return pprof.Lookup("heap").WriteTo(w, 0) }},
+	}
+	if p := s.Local.Parts(); p != nil && req.GetRecords() {
+		files = append(files, recordFiles(p)...)
+	}
+	for _, f := range files {
+		out := &fileStream{file: f.name, send: stream.Send}
+		err := f.write(ctx, out)
+		if out.failed != nil {
+			return out.failed
+		}
+		last := &argonv1.DiagnoseResponse{File: f.name, Data: out.rest}
+		if err != nil {
+			last.Problem = err.Error()
+		}
+		if err := stream.Send(last); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s Host) diagnoseThere(ctx context.Context, there *argonv1.Server, m *argonv1.DiagnoseRequest, stream ops.Sender[argonv1.DiagnoseResponse]) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	p, err := ops.MemberParts(s.Local)
+	if err != nil {
+		return err
+	}
+	servers, err := p.Peers.Servers(there.GetMeta().GetId())
+	if err != nil {
+		return err
+	}
+	files, err := servers.Diagnose(ctx, m)
+	return ops.CopyResponses(files, err, stream.Send)
+}
+
+// fileStream sends what is written to it as the pieces of a file.
+type fileStream struct {
+	file   string
+	send   func(*argonv1.DiagnoseResponse) error
+	rest   []byte
+	failed error // the caller is gone
+}
+
+// Write implements io.Writer.
+func (p *fileStream) Write(b []byte) (int, error) {
+	if p.rest = append(p.rest, b...); len(p.rest) >= diagnosePiece && p.failed == nil {
+		for piece := range slices.Chunk(p.rest, diagnosePiece) {
+			if p.failed = p.send(&argonv1.DiagnoseResponse{File: p.file, Data: piece}); p.failed != nil {
+				break
+			}
+		}
+		p.rest = p.rest[:0]
+	}
+	return len(b), p.failed
+}
+
+// description is what a server says of itself.
+type description struct {
+	Version   string   `json:"version"`
+	State     string   `json:"state"`
+	Detail    string   `json:"detail,omitempty"`
+	Time      string   `json:"time"`
+	Command   []string `json:"command"`
+	Go        string   `json:"go"`
+	Kernel    string   `json:"kernel"`
+	CPUs      int      `json:"cpus"`
+	FreeBytes uint64   `json:"free_memory_bytes"`
+}
+
+func (s Host) writeAbout(_ context.Context, w io.Writer) error {
+	var host unix.Utsname
+	var now unix.Sysinfo_t
+	if err := errors.Join(unix.Uname(&host), unix.Sysinfo(&now)); err != nil {
+		return fmt.Errorf("asking the kernel about the host: %w", err)
+	}
+	a := description{
+		Version: s.Local.Version(), Time: time.Now().Format(time.RFC3339), Command: os.Args, Go: runtime.Version(),
+		Kernel: unix.ByteSliceToString(host.Release[:]) + " " + unix.ByteSliceToString(host.Machine[:]),
+		CPUs:   runtime.NumCPU(), FreeBytes: now.Freeram * uint64(now.Unit),
+	}
+	state, detail := s.Local.Condition()
+	a.State, a.Detail = state.String(), detail
+	text, err := json.MarshalIndent(a, "", "  ")
+	if err != nil {
+		return err
+	}
+	_, err = w.Write(append(logfile.WithoutKeys(text), '\n'))
+	return err
+}
+
+func (s Host) writeLog(ctx context.Context, w io.Writer) error {
+	return logfile.Read(ctx, s.Local.LogDir(), logfile.Query{}, func(line string) error {
+		_, err := fmt.Fprintf(w, "%s\n", logfile.WithoutKeys([]byte(line)))
+		return err
+	})
+}
+
+// recordFiles are the cluster's records, one JSON object a line, as this server knows
+// them: that it is behind may be the fault.
+func recordFiles(p *ops.Parts) []diagnosis {
+	st := p.View.State()
+	return []diagnosis{
+		{"records/cluster.json", func(_ context.Context, w io.Writer) error { return writeRecord(w, st.Cluster) }},
+		recordFile("servers", ops.SortedRecords(&st.Servers)),
+		recordFile("images", ops.SortedRecords(&st.Images)),
+		recordFile("volumes", ops.SortedRecords(&st.Volumes)),
+		recordFile("machines", ops.SortedRecords(&st.Machines)),
+		recordFile("checkpoints", ops.SortedRecords(&st.Checkpoints)),
+		{"records/events.json", func(ctx context.Context, w io.Writer) error { return writeEvents(ctx, p, w) }},
+	}
+}
+
+func recordFile[M proto.Message](kind string, records []M) diagnosis {
+	return diagnosis{"records/" + kind + ".json", func(_ context.Context, w io.Writer) error {
+		for _, r := range records {
+			if err := writeRecord(w, r); err != nil {
+				return err
+			}
+		}
+		return nil
+	}}
+}
+
+func writeEvents(ctx context.Context, p *ops.Parts, w io.Writer) error {
+	ctx, cancel := context.WithTimeout(ctx, eventsTimeout)
+	defer cancel()
+	events, err := p.Store.Events.List(ctx, diagnosedEvents, catalog.EventFilter{})
+	if err != nil {
+		return err
+	}
+	for _, e := range events {
+		if err := writeRecord(w, e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// writeRecord writes one line.
+func writeRecord(w io.Writer, m proto.Message) error {
+	text, err := protojson.Marshal(redact.Message(m))
+	if err != nil {
+		return fmt.Errorf("writing a record: %w", err)
+	}
+	_, err = w.Write(append(text, '\n'))
+	return err
+}

@@ -1,0 +1,52 @@
+package serverops
+
+import (
+	"context"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// This file: the disks of servers.
+
+func checkClass(class string) error {
+	if class == "" {
+		return nil
+	}
+	return ops.CheckName("class", class)
+}
+
+// SetDisk implements the service.
+func (s Servers) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) (*argonv1.SetDiskResponse, error) {
+	view, err := s.changeServer(ctx, req, "", "", func(st *catalog.State, server *argonv1.Server) error {
+		d := record.Disk(server, req.GetDisk())
+		if d == nil {
+			return ops.NotFound("disk", req.GetDisk())
+		}
+		if req.Class != nil {
+			d.Class = req.GetClass()
+		}
+		if req.Leaving != nil {
+			d.Leaving = req.GetLeaving()
+		}
+		if stuck := stranded(st, server, d); len(stuck) > 0 {
+			return ops.Errorf(ops.ReasonWouldLoseData, "%s: disk %s holds %s, for which no other has room: add a disk first", ops.Resource{Kind: "server", Name: req.GetName()}, req.GetDisk(), ops.SummarizeNames("volume", stuck))
+		}
+		return checkClass(req.GetClass())
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.SetDiskResponse{Server: view}, nil
+}
+
+// stranded are the volumes whose replicas would have to leave a disk, and have nowhere to go. next is its server as
+// it would be.
+func stranded(st *catalog.State, next *argonv1.Server, d *argonv1.Disk) []string {
+	id, after := next.GetMeta().GetId(), st.Clone()
+	after.Servers.Put(id, next)
+	return ops.NamesOf(placement.Stranded(after, id, record.DiskName(d)))
+}

@@ -1,0 +1,229 @@
+package serverops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+)
+
+// This file adds disks and adopts the replicas on them. The server with the disk only inspects and attaches
+// it. The server that received the request has the whole catalog, and decides about the replicas.
+
+// AddDisk returns when the disk is recorded and its replicas are adopted. If it is interrupted after the
+// disk was attached, repeating it adopts the remaining replicas.
+func (s Servers) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
+	if err := checkClass(req.GetClass()); err != nil {
+		return nil, err
+	}
+	if req.GetServer() == "" {
+		return nil, ops.Invalidf("name the server that has the disk")
+	}
+	there, err := s.Parts.RemoteServer(ctx, req.GetServer())
+	if err != nil {
+		return nil, err
+	}
+	switch {
+	case !req.GetAttachOnly():
+		return addDisk(ctx, s.Parts, there, req)
+	case !ops.IsForwarded(ctx):
+		return nil, ops.Invalidf("attach_only is reserved for calls between servers")
+	}
+	return attachDisk(ctx, s.Parts, there, req)
+}
+
+// addDisk inspects, attaches and adopts a disk of the server there, or of this server if there is nil.
+func addDisk(ctx context.Context, p *ops.Parts, there *argonv1.Server, m *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
+	serverID := cmp.Or(there.GetMeta().GetId(), p.ServerID)
+	step := &argonv1.AddDiskRequest{Server: m.GetServer(), Path: m.GetPath(), Class: m.GetClass(), AttachOnly: true, DryRun: true}
+	disk, err := attachDisk(ctx, p, there, step)
+	if err != nil {
+		return nil, err
+	}
+	st, err := p.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if disk.Adoptions, err = previewAdoption(p, st, serverID, disk); err != nil {
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: %s: %w", ops.Resource{Kind: "server", Name: m.GetServer()}, m.GetPath(), err)
+	}
+	if m.GetDryRun() {
+		return disk, nil
+	}
+	step.DryRun = false
+	if disk, err = attachDisk(ctx, p, there, step); err != nil {
+		return nil, err
+	}
+	if disk.Adoptions, err = adoptReplicas(ctx, p, serverID, disk); err != nil {
+		return nil, fmt.Errorf("disk %s is attached, but not all of its replicas are adopted; repeat the command: %w", disk.GetDisk(), err)
+	}
+	return disk, nil
+}
+
+// attachDisk inspects a disk and, unless the request is a dry run, attaches it.
+func attachDisk(ctx context.Context, p *ops.Parts, there *argonv1.Server, m *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
+	if there != nil {
+		servers, err := p.Peers.Servers(there.GetMeta().GetId())
+		if err != nil {
+			return nil, err
+		}
+		return servers.AddDisk(ctx, m)
+	}
+	own, is := p.View.State().Servers.Get(p.ServerID), ops.Resource{Kind: "server", Name: m.GetServer()}
+	if own.GetWitness() || record.LacksRole(own, record.RoleStore) {
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s keeps no volumes: see `argon server set --roles`", is)
+	}
+	res, err := p.Disks.Inspect(ctx, m.GetPath())
+	if err == nil && !m.GetDryRun() && !res.GetAttached() {
+		res, err = p.Disks.Add(ctx, m.GetPath(), m.GetClass(), own.GetDisks())
+	}
+	if err != nil {
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: %s: %w", is, m.GetPath(), err)
+	}
+	if m.GetDryRun() || res.GetAttached() {
+		return res, nil
+	}
+	missing := record.Disk(own, res.GetDisk()).GetProblem()
+	_, err = p.Await(ctx, func(st *catalog.State) bool {
+		d := record.Disk(st.Servers.Get(p.ServerID), res.GetDisk())
+		return d != nil && (record.Works(d) || d.GetProblem() != missing)
+	})
+	return res, err
+}
+
+// previewAdoption returns what adopting a disk would do, or why the disk must not be attached.
+func previewAdoption(p *ops.Parts, st *catalog.State, serverID string, disk *argonv1.AddDiskResponse) (lines []string, err error) {
+	a := adoption{st: st, serverID: serverID, disk: disk.GetDisk(), parts: p}
+	if err := a.checkOwner(disk); err != nil {
+		return nil, err
+	}
+	changes := false
+	for _, found := range disk.GetReplicas() {
+		line, changed, err := a.plan(found)
+		if err != nil {
+			return nil, err
+		}
+		lines, changes = append(lines, line), changes || len(changed) > 0
+	}
+	if disk.GetAttached() && !changes {
+		return nil, fmt.Errorf("that is disk %s already: give another device, or a file system of its own", disk.GetDisk())
+	}
+	return lines, nil
+}
+
+// adoptReplicas adopts each replica on an attached disk in a transaction of its own.
+func adoptReplicas(ctx context.Context, p *ops.Parts, serverID string, disk *argonv1.AddDiskResponse) (lines []string, err error) {
+	for _, found := range disk.GetReplicas() {
+		var line string
+		var changed []catalog.Record
+		err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+			line, changed, err = adoption{st: st, serverID: serverID, disk: disk.GetDisk(), parts: p}.plan(found)
+			for _, r := range changed {
+				txn.Put(r)
+			}
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		if lines = append(lines, line); len(changed) > 0 {
+			name := p.View.State().Volumes.Get(found.GetVolumeId()).GetMeta().GetName()
+			p.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", found.GetVolumeId(), name, "replica-adopted", line)
+		}
+	}
+	return lines, nil
+}
+
+// adoption plans the adoption of the replicas on one disk. It has no effects.
+type adoption struct {
+	st             *catalog.State
+	parts          *ops.Parts
+	serverID, disk string
+}
+
+// confined reports whether the disk's server is untrusted. Its report of the disk could be forged to gain
+// access to foreign volumes, so that report never changes a record.
+func (a adoption) confined() bool { return record.Confined(a.st.Servers.Get(a.serverID)) }
+
+// checkOwner refuses a disk that another server still uses, and another server's data on a confined server.
+func (a adoption) checkOwner(disk *argonv1.AddDiskResponse) error {
+	label := disk.GetLabel()
+	if label == nil || label.GetServerId() == a.serverID {
+		return nil
+	}
+	if a.confined() && len(disk.GetReplicas()) > 0 && !disk.GetAttached() {
+		return fmt.Errorf("it holds another server's replicas, and server %s never votes and is not trusted to adopt them: add the disk to a server that may vote", ops.ServerName(a.st, a.serverID))
+	}
+	owner := a.st.Servers.Get(label.GetServerId())
+	for _, d := range owner.GetDisks() {
+		if d.GetId() == label.GetId() && record.Works(d) && placement.Alive(a.st, label.GetServerId()) {
+			return fmt.Errorf("server %s still uses it as disk %s: disconnect it there, or stop that server", owner.GetMeta().GetName(), d.GetName())
+		}
+	}
+	return nil
+}
+
+// plan returns a line for the operator about one replica, and the records that its adoption changes.
+func (a adoption) plan(found *argonv1.FoundReplica) (line string, changed []catalog.Record, err error) {
+	old := a.st.Volumes.Get(found.GetVolumeId())
+	if old == nil || old.GetRemoving() || record.Local(old) {
+		return fmt.Sprintf("volume ID %.40q is not in the catalog: its replica is left untouched on the disk", found.GetVolumeId()), nil, nil
+	}
+	v, name := proto.CloneOf(old), old.GetMeta().GetName()
+	outcome, err := mirror.Adopt(v, mirror.Candidate{
+		FoundReplica: found, ServerID: a.serverID, Disk: a.disk,
+		Reachable: func(r *argonv1.Replica) bool { return a.reachable(old, r) },
+	}, a.parts.Now())
+	if err != nil {
+		return "", nil, fmt.Errorf("replica %d of volume %s: %w", found.GetReplicaId(), name, err)
+	}
+	line = fmt.Sprintf("volume %s: replica %d ", name, found.GetReplicaId())
+	switch {
+	case proto.Equal(old, v):
+	case a.confined():
+		return line + "stays as recorded, because a server that never votes cannot adopt replicas", nil, nil
+	default:
+		changed = append(changed, v)
+	}
+	line += describeAdoption(outcome, name, ops.ServerName(a.st, a.serverID))
+	if i := a.st.Images.Get(v.GetBase().GetImageId()); i != nil && len(changed) > 0 && record.ReadsBase(v, a.serverID) &&
+		!slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == a.serverID }) {
+		i = proto.CloneOf(i)
+		i.Copies = append(i.Copies, &argonv1.ImageCopy{ServerId: a.serverID})
+		changed = append(changed, i)
+		line += fmt.Sprintf("; it is readable once image %s has been copied to this server", i.GetMeta().GetName())
+	}
+	return line, changed, nil
+}
+
+// reachable reports whether a recorded replica exists on a working disk of a live server.
+func (a adoption) reachable(v *argonv1.Volume, r *argonv1.Replica) bool {
+	id := r.GetServerId()
+	measured := a.st.Usage.Get(id) == nil || placement.ReplicaUsage(a.st, v, r) != nil
+	return placement.Alive(a.st, id) && !record.OnBadDisk(a.st.Servers.Get(id), r) && measured
+}
+
+func describeAdoption(outcome mirror.Adoption, volume, server string) string {
+	switch outcome {
+	case mirror.AlreadyRecorded:
+		return "is recorded on this disk"
+	case mirror.AdoptedInSync:
+		return "is adopted, and is in sync"
+	case mirror.AdoptedOutOfSync:
+		return "is adopted as out of sync; it is resynced, or removed if the volume has enough replicas"
+	case mirror.NeedsPromotion:
+		return fmt.Sprintf("is newer than the catalog; the volume is not served until a replica is chosen with `argon volume promote %s %s --accept-loss`", volume, server)
+	case mirror.Diverged:
+		return "is newer than the catalog, but the volume has other in-sync replicas; it is left untouched on the disk"
+	}
+	return "has been superseded; it is left untouched on the disk"
+}

@@ -1,0 +1,173 @@
+package serverops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+const maxParallel = 64
+
+// DrainServer answers once it is recorded that the server is to be emptied. Asked
+// again it changes how.
+func (s Servers) DrainServer(ctx context.Context, req *argonv1.DrainServerRequest) (*argonv1.DrainServerResponse, error) {
+	parallel := req.GetParallel()
+	if parallel == 0 {
+		parallel = record.DefaultParallel
+	}
+	if parallel > maxParallel {
+		return nil, ops.Invalidf("server %s: %d machines moved at once: at most %d", req.GetName(), parallel, maxParallel)
+	}
+	view, err := s.changeServer(ctx, req, "server-drained", "is drained: machines leave it, nothing is placed on it", func(st *catalog.State, server *argonv1.Server) error {
+		drain := &argonv1.Drain{Since: server.GetDrain().GetSince(), Evacuate: req.GetEvacuate(), Parallel: parallel, AllowDowntime: req.GetAllowDowntime()}
+		if drain.Since == nil {
+			drain.Since = timestamppb.New(s.Parts.Now())
+		}
+		server.Drain = drain
+		return cmp.Or(mayDrain(st, server), refuseDowntime(st, server))
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.DrainServerResponse{Server: view}, nil
+}
+
+// ActivateServer answers once it is recorded. Machines do not come back by
+// themselves.
+func (s Servers) ActivateServer(ctx context.Context, req *argonv1.ActivateServerRequest) (*argonv1.ActivateServerResponse, error) {
+	view, err := s.changeServer(ctx, req, "server-activated", "takes machines and replicas again", func(_ *catalog.State, server *argonv1.Server) error {
+		server.Drain = nil
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ActivateServerResponse{Server: view}, nil
+}
+
+// changeServer changes a server's record, and tells of it if it did; without a reason it is
+// no news.
+func (s Servers) changeServer(ctx context.Context, req ops.RecordRequest, reason, message string, change func(*catalog.State, *argonv1.Server) error) (*argonv1.ServerView, error) {
+	name, changed := req.GetName(), false
+	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		old, ok := ops.ByName(&st.Servers, name)
+		if !ok {
+			return ops.NotFound("server", name)
+		}
+		if err := ops.CheckRevision("server", old.GetMeta(), req); err != nil {
+			return err
+		}
+		next := proto.CloneOf(old)
+		if err := change(st, next); err != nil {
+			return err
+		}
+		if changed = !proto.Equal(old, next); changed {
+			s.Parts.SetChangedBy(ctx, st, next.GetMeta())
+			txn.Put(next)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	server, ok := ops.ByName(&st.Servers, name)
+	if !ok {
+		return nil, ops.NotFound("server", name)
+	}
+	if changed && reason != "" {
+		s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "server", server.GetMeta().GetId(), name, reason, message)
+	}
+	return apiview.Server(st, server), nil
+}
+
+// mayDrain refuses to drain a server when what is on it could go nowhere. next is
+// the server as it would be.
+func mayDrain(st *catalog.State, next *argonv1.Server) error {
+	id, name := next.GetMeta().GetId(), next.GetMeta().GetName()
+	if next.GetWitness() {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness: it has nothing to be drained of", ops.Resource{Kind: "server", Name: name})
+	}
+	others := slices.ContainsFunc(ops.SortedRecords(&st.Servers), func(o *argonv1.Server) bool {
+		return o.GetMeta().GetId() != id && record.Runs(o)
+	})
+	if !others {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is the last one that takes machines and replicas: activate or add another first", ops.Resource{Kind: "server", Name: name})
+	}
+	if !next.GetDrain().GetEvacuate() {
+		return nil
+	}
+	after := st.Clone()
+	after.Servers.Put(id, next)
+	var stuck, local []string
+	for _, v := range ops.SortByName(st.VolumesOn(id)) {
+		switch {
+		case v.GetRemoving():
+		case record.Local(v):
+			local = append(local, v.GetMeta().GetName())
+		case apiview.HasOnlyInSyncReplica(st, v, id) && !copyFits(after, v):
+			stuck = append(stuck, v.GetMeta().GetName())
+		}
+	}
+	if len(local) > 0 {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s can't be evacuated: %s, and can't leave it: remove what is not needed, or drain it without --evacuate",
+			ops.Resource{Kind: "server", Name: name}, isLocal(local))
+	}
+	if len(stuck) > 0 {
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s keeps the only replica in sync of %s, and no other server has room for one: add disk, or a server", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", stuck))
+	}
+	return nil
+}
+
+// refuseDowntime refuses a drain that could never complete, because switching the server off would cost
+// quorum or data availability however long the drain waits. next is the server with its drain set.
+func refuseDowntime(st *catalog.State, next *argonv1.Server) error {
+	drain := next.GetDrain()
+	var lasting []string
+	advice := "add --allow-downtime to drain it anyway"
+	for _, risk := range placement.ShutdownRisks(st, next.GetMeta().GetId()) {
+		if risk.Temporary || drain.GetAllowDowntime() || risk.Data && drain.GetEvacuate() {
+			continue
+		}
+		if lasting = append(lasting, risk.Text); risk.Data {
+			advice = "restore or add replicas, move the data with --evacuate, or add --allow-downtime"
+		}
+	}
+	if len(lasting) == 0 {
+		return nil
+	}
+	const shown = 3
+	if more := len(lasting) - shown; more > 0 {
+		lasting = append(lasting[:shown], fmt.Sprintf("%d more (see `argon server show`)", more))
+	}
+	return ops.Errorf(ops.ReasonInUse, "%s cannot be switched off safely: %s; %s", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, strings.Join(lasting, "; "), advice)
+}
+
+func isLocal(volumes []string) string {
+	if len(volumes) == 1 {
+		return ops.SummarizeNames("volume", volumes) + " is local to it"
+	}
+	return ops.SummarizeNames("volume", volumes) + " are local to it"
+}
+
+// copyFits reports whether another server has, or could get, a replica of a volume.
+func copyFits(st *catalog.State, v *argonv1.Volume) bool {
+	for _, r := range v.GetReplicas() {
+		if s := st.Servers.Get(r.GetServerId()); s != nil && s.GetDrain() == nil && !record.BeingRemoved(r) && placement.Alive(st, r.GetServerId()) {
+			return true // it is being copied to
+		}
+	}
+	found, _ := placement.PlaceReplicas(st, placement.More(st, v, 1))
+	return len(found) > 0
+}

@@ -1,0 +1,76 @@
+package serverops
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/host/logfile"
+)
+
+// ReadLog implements the service: from this server's files, or from another server.
+func (s Host) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest, stream ops.Sender[argonv1.ReadLogResponse]) error {
+	there, err := s.elsewhere(ctx, req.GetServer())
+	if err != nil {
+		return err
+	}
+	if there != nil {
+		return s.readThere(ctx, there, req, stream.Send)
+	}
+	q := logfile.Query{Lines: int(req.GetLines()), Follow: req.GetFollow()}
+	if req.GetSince() != nil {
+		q.Since = req.GetSince().AsTime()
+	}
+	if req.GetCursor() != "" {
+		if q.Lines != 0 || req.GetSince() != nil {
+			return ops.Invalidf("read log: give either a cursor, or lines and since")
+		}
+		if q.After, err = logfile.ParseCursor(req.GetCursor()); err != nil {
+			return err
+		}
+	}
+	begun := func(at logfile.Cursor) error {
+		if !q.Follow {
+			return nil
+		}
+		return stream.Send(&argonv1.ReadLogResponse{Cursor: at.String()})
+	}
+	return logfile.ReadWithCursors(ctx, s.Local.LogDir(), q, begun, func(line string, at logfile.Cursor) error {
+		// A protobuf string must be UTF-8, and a long line may be cut inside a character.
+		return stream.Send(&argonv1.ReadLogResponse{Lines: []string{strings.ToValidUTF8(line, "\uFFFD")}, Cursor: at.String()})
+	})
+}
+
+// elsewhere is the server that is asked about, where that is not this one; nil: it is.
+func (s Host) elsewhere(ctx context.Context, name string) (*argonv1.Server, error) {
+	if name == "" {
+		return nil, nil
+	}
+	p, err := ops.MemberParts(s.Local)
+	if err != nil {
+		return nil, err
+	}
+	return p.RemoteServer(ctx, name)
+}
+
+// readThere passes on another server's log.
+func (s Host) readThere(ctx context.Context, there *argonv1.Server, m *argonv1.ReadLogRequest, send func(*argonv1.ReadLogResponse) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	p, err := ops.MemberParts(s.Local)
+	if err != nil {
+		return err
+	}
+	servers, err := p.Peers.Servers(there.GetMeta().GetId())
+	if err == nil {
+		lines, opening := servers.ReadLog(ctx, m)
+		err = ops.CopyResponses(lines, opening, send)
+	}
+	var gone *ops.Error
+	if errors.As(err, &gone) && (ops.IsUnavailable(gone) || !gone.Remote) {
+		return ops.Errorf(ops.ReasonUnavailable, "%s does not answer (%s): read its log there, in log/argon.log of its data directory", ops.Resource{Kind: "server", Name: m.GetServer()}, gone.Error())
+	}
+	return err
+}

@@ -1,0 +1,148 @@
+package serverops
+
+import (
+	"context"
+	"io"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// Servers implements the operations on the servers of a cluster and their disks.
+type Servers struct {
+	Parts *ops.Parts
+	Local ops.Local
+}
+
+// Host implements the server operations that work without a catalog: discovery, logs and
+// diagnostics.
+type Host struct {
+	Local ops.Local
+	// WriteMetrics writes this server's metrics in the Prometheus text format.
+	WriteMetrics func(context.Context, io.Writer) error
+}
+
+func (s Servers) ListServers(ctx context.Context, req *argonv1.ListServersRequest) (*argonv1.ListServersResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	list, next, err := ops.Page(req, ops.ByNames(&st.Servers, req.GetNamePrefix()), func(s *argonv1.Server) bool {
+		return req.GetZone() == "" || record.InZone(s, req.GetZone())
+	})
+	servers := ops.MapViews(st, list, apiview.Server)
+	ops.CallerScope(ctx, st).RedactServers(servers...)
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListServersResponse{Servers: servers, NextPageToken: next}, nil
+}
+
+func (s Servers) GetServer(ctx context.Context, req *argonv1.GetServerRequest) (*argonv1.GetServerResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	server, ok := ops.ByName(&st.Servers, req.GetName())
+	if !ok {
+		return nil, ops.NotFound("server", req.GetName())
+	}
+	view := apiview.Server(st, server)
+	ops.CallerScope(ctx, st).RedactServers(view)
+	return &argonv1.GetServerResponse{Server: view}, nil
+}
+
+func (s Servers) RemoveServer(ctx context.Context, req *argonv1.RemoveServerRequest) (*argonv1.RemoveServerResponse, error) {
+	if req.GetForce() {
+		if err := evict(ctx, s.Parts, req); err != nil {
+			return nil, err
+		}
+	}
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		return PlanServerRemoval(st, txn, req)
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_WARNING, "server", "", req.GetName(), "server-removed", "removed from the cluster")
+	return &argonv1.RemoveServerResponse{}, nil
+}
+
+func PlanServerRemoval(st *catalog.State, txn *catalog.Txn, req *argonv1.RemoveServerRequest) error {
+	server, ok := ops.ByName(&st.Servers, req.GetName())
+	if !ok {
+		return ops.NotFound("server", req.GetName())
+	}
+	if err := ops.CheckRevision("server", server.GetMeta(), req); err != nil {
+		return err
+	}
+	if err := mayRemove(st, server, req.GetForce()); err != nil {
+		return err
+	}
+	// It may go because others stay. Two removals at once meet at one record:
+	// the oldest of those others, which both write, or one of them deletes.
+	others := st.Clone()
+	others.Servers.Delete(server.GetMeta().GetId())
+	txn.Delete(server).Put(proto.CloneOf(ops.OldestServer(others)))
+	return nil
+}
+
+// mayRemove refuses to remove a server that something needs. force gives up
+// what is on a server that is lost.
+func mayRemove(st *catalog.State, s *argonv1.Server, force bool) error {
+	id, name := s.GetMeta().GetId(), s.GetMeta().GetName()
+	alive := placement.Alive(st, id)
+	if st.Servers.Len() == 1 {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is the last one: a cluster has at least one", ops.Resource{Kind: "server", Name: name})
+	}
+	if force && alive {
+		return ops.Errorf(ops.ReasonRunning, "%s is alive: stop `argon server` there before it is removed by force", ops.Resource{Kind: "server", Name: name})
+	}
+	if force {
+		return nil
+	}
+	var machines, volumes, replicas, local []string
+	for _, m := range ops.SortByName(st.MachinesOn(id)) {
+		if m.GetAssignment().GetServerId() == id {
+			machines = append(machines, m.GetMeta().GetName())
+		}
+	}
+	for _, v := range ops.SortByName(st.VolumesOn(id)) {
+		switch {
+		case v.GetRemoving():
+		case alive && record.Home(v) == id:
+			local = append(local, v.GetMeta().GetName())
+		case apiview.HasOnlyInSyncReplica(st, v, id):
+			volumes = append(volumes, v.GetMeta().GetName())
+		case slices.Contains(record.ReplicaServers(v), id):
+			replicas = append(replicas, v.GetMeta().GetName())
+		}
+	}
+	images := apiview.SoleImageCopies(st, id)
+	switch {
+	case len(local) > 0:
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s: %s, and can't leave it: remove what is not needed, or stop `argon server` there and give up with --force what it has", ops.Resource{Kind: "server", Name: name}, isLocal(local))
+	case len(machines) > 0 && alive:
+		return ops.Errorf(ops.ReasonInUse, "%s runs %s: `argon server drain %s` moves them away", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("machine", machines), name)
+	case len(machines) > 0:
+		return ops.Errorf(ops.ReasonInUse, "%s runs %s: stop or remove them first", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("machine", machines))
+	case len(volumes) > 0 && alive:
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s keeps the only replica in sync of %s: `argon server drain %s --evacuate` makes others first", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", volumes), name)
+	case len(volumes) > 0:
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s keeps the only replica in sync of %s: start it, or give its data up with --force", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", volumes))
+	case len(replicas) > 0 && alive:
+		return ops.Errorf(ops.ReasonInUse, "%s keeps replicas of %s: `argon server drain %s --evacuate` moves them away", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", replicas), name)
+	case len(images) > 0 && alive:
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s keeps the only copy of %s: `argon server drain %s --evacuate` makes others first", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("image", images), name)
+	case len(images) > 0:
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s keeps the only copy of %s: start it, or give them up with --force", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("image", images))
+	}
+	return nil
+}

@@ -1,0 +1,91 @@
+package serverops
+
+import (
+	"context"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// SetServer changes a server's labels, or its address; that the server itself does, and
+// says so in its record once it is there.
+func (s Servers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (*argonv1.SetServerResponse, error) {
+	name, address := req.GetName(), req.GetAddress()
+	if len(req.GetLabels())+len(req.GetRemoveLabels()) > 0 && address+req.GetDataAddress() == "" {
+		view, err := s.changeServer(ctx, ops.AnyRevision(name), "", "", func(_ *catalog.State, server *argonv1.Server) error {
+			return ops.SetLabels("server", server.GetMeta(), req.GetLabels(), req.GetRemoveLabels())
+		})
+		if err != nil {
+			return nil, err
+		}
+		return &argonv1.SetServerResponse{Server: view}, nil
+	}
+	if (address == "") == (req.GetDataAddress() == "") {
+		return nil, ops.Invalidf("server %s: give an address, a data address or labels, one at a time", name)
+	}
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	server, ok := ops.ByName(&st.Servers, name)
+	if !ok {
+		return nil, ops.NotFound("server", name)
+	}
+	id := server.GetMeta().GetId()
+	if id == s.Parts.ServerID {
+		if err := s.readdress(ctx, req); err != nil {
+			return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: %w", ops.Resource{Kind: "server", Name: name}, err)
+		}
+		return &argonv1.SetServerResponse{Server: apiview.Server(st, server)}, nil
+	}
+	if ops.IsForwarded(ctx) {
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s is another one than was asked: try again", ops.Resource{Kind: "server", Name: name})
+	}
+	if !placement.Alive(st, id) && address == "" {
+		return nil, ops.Errorf(ops.ReasonServerDown, "%s does not answer: start it first", ops.Resource{Kind: "server", Name: name})
+	}
+	if !placement.Alive(st, id) {
+		return nil, ops.Errorf(ops.ReasonServerDown, "%s does not answer at %s: start it with --address %s, or, if it runs there already, `argon server meet %s`", ops.Resource{Kind: "server", Name: name}, server.GetAddress(), address, address)
+	}
+	servers, err := s.Parts.Peers.Servers(id)
+	if err != nil {
+		return nil, err
+	}
+	return servers.SetServer(ctx, req)
+}
+
+// readdress changes an address of this server.
+func (s Servers) readdress(ctx context.Context, req *argonv1.SetServerRequest) error {
+	switch data := req.GetDataAddress(); data {
+	case "":
+		return s.Local.Readdress(ctx, req.GetAddress())
+	case "none":
+		return s.Local.SetDataAddress(ctx, "")
+	default:
+		return s.Local.SetDataAddress(ctx, data)
+	}
+}
+
+// DiscoverServers works without a catalog.
+func (s Host) DiscoverServers(ctx context.Context, req *argonv1.DiscoverServersRequest) (*argonv1.DiscoverServersResponse, error) {
+	if len(req.GetAddresses()) == 0 {
+		return nil, ops.Invalidf("give the address of another server of the cluster")
+	}
+	met, err := s.Local.Meet(ctx, req.GetAddresses())
+	if err != nil {
+		return nil, ops.Errorf(ops.ReasonUnavailable, "%w", err)
+	}
+	return &argonv1.DiscoverServersResponse{Discovered: met}, nil
+}
+
+// Introduce works without a catalog.
+func (s Host) Introduce(ctx context.Context, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
+	res, err := s.Local.Introduce(ops.CallerFrom(ctx), req)
+	if err != nil {
+		return nil, ops.Errorf(ops.ReasonNotAllowed, "%w", err)
+	}
+	return res, nil
+}

@@ -1,0 +1,43 @@
+package serverops
+
+import (
+	"context"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/access"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// evict prepares the forced removal of a confined server that is alive. A compromised server neither
+// stops nor drains, so evict revokes its certificate and waits for its lease to expire. Deleting the
+// record at once would start its workloads elsewhere while they may still run.
+//
+// Other servers are left unchanged. If ctx ends early, the certificate stays revoked, and the removal
+// can be repeated.
+func evict(ctx context.Context, p *ops.Parts, req *argonv1.RemoveServerRequest) error {
+	var id string
+	err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		id = ""
+		s, ok := ops.ByName(&st.Servers, req.GetName())
+		if !ok || !record.Confined(s) || s.GetMemberId() != 0 || !placement.Alive(st, s.GetMeta().GetId()) {
+			return nil
+		}
+		if err := ops.CheckRevision("server", s.GetMeta(), req); err != nil {
+			return err
+		}
+		id, s = s.GetMeta().GetId(), proto.CloneOf(s)
+		s.CertificateSerial = access.RevokedSerial
+		txn.Put(s)
+		return nil
+	})
+	if err != nil || id == "" {
+		return err
+	}
+	_, err = p.Await(ctx, func(st *catalog.State) bool { return !placement.Alive(st, id) })
+	return err
+}

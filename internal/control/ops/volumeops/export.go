@@ -1,0 +1,355 @@
+package volumeops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/stream"
+)
+
+const (
+	formatRaw    = "raw"
+	formatQCOW2  = "qcow2"
+	formatStream = "stream"
+
+	// ExportChunkSize is how much data one message carries at most.
+	ExportChunkSize = 1 << 20
+)
+
+type exportStream = ops.Sender[argonv1.ExportVolumeResponse]
+
+// ExportVolume reads a snapshot on a server that has it. If none is named, one
+// is taken for the export only.
+func (s Volumes) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequest, to exportStream) error {
+	if !slices.Contains([]string{formatRaw, formatQCOW2, formatStream}, req.GetFormat()) {
+		return ops.Invalidf("volume %s: format %q: use raw, qcow2 or stream", req.GetVolume(), req.GetFormat())
+	}
+	if req.GetSince() != "" && req.GetFormat() != formatStream {
+		return ops.Invalidf("volume %s: only a stream can hold what differs from a snapshot", req.GetVolume())
+	}
+	if req.GetSnapshot() == "" {
+		name, remove, err := TemporarySnapshot(ctx, s.Parts, s.Freezer, req.GetVolume(), "", "export")
+		if err != nil {
+			return err
+		}
+		defer remove()
+		req.Snapshot = name
+	}
+	what, err := planExport(ctx, s.Parts, req)
+	if err != nil {
+		return err
+	}
+	isForwarded := ops.IsForwarded(ctx)
+	if !isForwarded && !slices.Contains(what.servers, s.Parts.ServerID) {
+		return forwardExport(ctx, s.Parts, req, what.servers[0], to)
+	}
+	err = export(ctx, s.Parts, what, to)
+	if errors.Is(err, volume.ErrDamaged) {
+		return ops.Errorf(ops.ReasonDamaged, "%w: run `argon volume scrub %s`, which repairs it if another server has a good copy", err, req.GetVolume())
+	}
+	return err
+}
+
+// toExport is what an export reads.
+type toExport struct {
+	volume         *argonv1.Volume
+	snapshot, base *argonv1.Snapshot // base is nil for all of it
+	cluster        string
+	format         string
+	// servers have the snapshot and live.
+	servers []string
+}
+
+func planExport(ctx context.Context, p *ops.Parts, m *argonv1.ExportVolumeRequest) (toExport, error) {
+	st, err := p.CurrentState(ctx)
+	if err != nil {
+		return toExport{}, err
+	}
+	v, s, err := findSnapshot(st, m.GetVolume(), m.GetSnapshot())
+	if err != nil {
+		return toExport{}, err
+	}
+	if err := usableSnapshot(v, s); err != nil {
+		return toExport{}, err
+	}
+	what := toExport{volume: v, snapshot: s, cluster: st.Cluster.GetId(), format: m.GetFormat()}
+	if m.GetSince() != "" {
+		if _, what.base, err = findSnapshot(st, m.GetVolume(), m.GetSince()); err != nil {
+			return toExport{}, err
+		}
+		if err := usableSnapshot(v, what.base); err != nil {
+			return toExport{}, err
+		}
+		if what.base.GetId() >= s.GetId() {
+			return toExport{}, ops.Invalidf("volume %s: snapshot %s was not taken before snapshot %s", m.GetVolume(), m.GetSince(), s.GetName())
+		}
+	}
+	var away []string
+	for _, id := range record.SnapshotServers(v, s) {
+		if placement.Alive(st, id) {
+			what.servers = append(what.servers, id)
+		} else {
+			away = append(away, ops.ServerName(st, id))
+		}
+	}
+	if len(what.servers) == 0 {
+		return toExport{}, ops.Errorf(ops.ReasonUnavailable, "%s is only on server %s, which is down: start it", ops.Resource{Kind: "snapshot", Name: m.GetVolume() + "/" + s.GetName()}, strings.Join(away, ", "))
+	}
+	return what, nil
+}
+
+// header is that of a stream.
+func (e toExport) header() stream.Header {
+	h := stream.Header{
+		ClusterID: e.cluster, VolumeID: e.volume.GetMeta().GetId(), VolumeName: e.volume.GetMeta().GetName(),
+		Size: int64(e.snapshot.GetSizeBytes()), Taken: e.snapshot.GetCreated().GetSeconds(), Snapshot: pointOf(e.snapshot),
+	}
+	if e.base != nil {
+		h.Base = pointOf(e.base)
+	}
+	return h
+}
+
+func pointOf(s *argonv1.Snapshot) stream.Point {
+	return stream.Point{ID: s.GetId(), Generation: s.GetGeneration(), Name: s.GetName()}
+}
+
+// open finds the replica here that has the snapshot.
+func openSnapshot(p *ops.Parts, e toExport) (ops.SnapshotView, error) {
+	own := p.View.State().Servers.Get(p.ServerID)
+	better := func(a, b *argonv1.Replica) int { return cmp.Compare(promise(own, b), promise(own, a)) }
+	for _, r := range slices.SortedFunc(slices.Values(e.volume.GetReplicas()), better) {
+		if r.GetServerId() == p.ServerID && slices.Contains(e.snapshot.GetReplicaIds(), r.GetId()) {
+			view, err := p.Volumes.OpenSnapshot(e.volume.GetMeta().GetId(), r.GetId(), e.snapshot.GetId())
+			if err != nil {
+				return nil, fmt.Errorf("snapshot %s of volume %s: %w", e.snapshot.GetName(), e.volume.GetMeta().GetName(), err)
+			}
+			return view, nil
+		}
+	}
+	return nil, ops.Errorf(ops.ReasonUnavailable, "this server has %s of volume %s no more: try again", ops.Resource{Kind: "snapshot", Name: e.snapshot.GetName()}, e.volume.GetMeta().GetName())
+}
+
+// export reads the snapshot here.
+func export(ctx context.Context, p *ops.Parts, e toExport, to exportStream) error {
+	view, err := openSnapshot(p, e)
+	if err != nil {
+		return err
+	}
+	defer view.Close()
+	h := e.header()
+	err = to.Send(&argonv1.ExportVolumeResponse{Part: &argonv1.ExportVolumeResponse_Header_{Header: &argonv1.ExportVolumeResponse_Header{
+		Volume: h.VolumeName, Snapshot: h.Snapshot.Name, SizeBytes: uint64(h.Size),
+	}}})
+	if err != nil {
+		return err
+	}
+	tell := &exportProgress{to: to}
+	switch e.format {
+	case formatRaw:
+		out := &rawSink{to: to}
+		if err := stream.Walk(ctx, view, h.Size, 0, out, func(int64) {}); err != nil {
+			return err
+		}
+		return out.skip(h.Size)
+	case formatQCOW2:
+		return exportQCOW2(ctx, p, view, h.Size, to, tell)
+	}
+	w, err := stream.NewWriter(dataWriter{to}, h)
+	if err != nil {
+		return err
+	}
+	err = stream.Walk(ctx, view, h.Size, h.Base.Generation, w, func(done int64) { tell.show("exporting", done, h.Size) })
+	if err != nil {
+		return err
+	}
+	return w.Close()
+}
+
+// exportQCOW2 makes the file here first: its parts are not written in order.
+func exportQCOW2(ctx context.Context, p *ops.Parts, view ops.SnapshotView, size int64, to exportStream, tell *exportProgress) error {
+	fill := func(f *os.File) error {
+		return stream.Walk(ctx, view, size, 0, fileSink{f}, func(done int64) { tell.show("reading", done, size) })
+	}
+	f, err := p.Images.QCOW2(ctx, size, fill, func(g image.Progress) { tell.show(g.Phase, g.Done, g.Total) })
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if _, err := io.CopyBuffer(dataWriter{to}, struct{ io.Reader }{f}, make([]byte, ExportChunkSize)); err != nil {
+		return fmt.Errorf("sending the qcow2 file: %w", err)
+	}
+	return ctx.Err()
+}
+
+// forwardExport has a server that has the snapshot export it.
+func forwardExport(ctx context.Context, p *ops.Parts, m *argonv1.ExportVolumeRequest, serverID string, to exportStream) error {
+	volumes, err := p.Peers.Volumes(serverID)
+	if err != nil {
+		return err
+	}
+	there, err := volumes.ExportVolume(ctx, m)
+	if err != nil {
+		return err
+	}
+	defer there.Close()
+	for there.Receive() {
+		if err := to.Send(there.Msg()); err != nil {
+			return err
+		}
+	}
+	return there.Err()
+}
+
+// dataWriter sends what is written.
+type dataWriter struct{ to exportStream }
+
+func (w dataWriter) Write(p []byte) (int, error) {
+	for at := 0; at < len(p); at += ExportChunkSize {
+		part := p[at:min(at+ExportChunkSize, len(p))]
+		if err := w.to.Send(&argonv1.ExportVolumeResponse{Part: &argonv1.ExportVolumeResponse_Data{Data: part}}); err != nil {
+			return at, err
+		}
+	}
+	return len(p), nil
+}
+
+// rawSink sends a disk from its beginning to its end.
+type rawSink struct {
+	to   exportStream
+	next int64
+}
+
+func (r *rawSink) Data(off int64, p []byte) error {
+	if err := r.skip(off); err != nil {
+		return err
+	}
+	r.next += int64(len(p))
+	_, err := dataWriter{r.to}.Write(p)
+	return err
+}
+
+func (r *rawSink) Zeros(int64, int64) error { return nil }
+
+// skip says that there is nothing up to an offset.
+func (r *rawSink) skip(off int64) error {
+	n := off - r.next
+	if n <= 0 {
+		return nil
+	}
+	r.next = off
+	return r.to.Send(&argonv1.ExportVolumeResponse{Part: &argonv1.ExportVolumeResponse_Zeros{Zeros: uint64(n)}})
+}
+
+// fileSink writes into an empty file of the right size.
+type fileSink struct{ f *os.File }
+
+func (s fileSink) Data(off int64, p []byte) error {
+	_, err := s.f.WriteAt(p, off)
+	return err
+}
+
+func (fileSink) Zeros(int64, int64) error { return nil }
+
+// exportProgress tells the caller how far the server is, now and then. That it
+// can't be told shows when data is sent.
+type exportProgress struct {
+	to    exportStream
+	last  time.Time
+	phase string
+}
+
+func (e *exportProgress) show(phase string, done, total int64) {
+	if e.phase == phase && time.Since(e.last) < ops.ProgressInterval {
+		return
+	}
+	e.last, e.phase = time.Now(), phase
+	_ = e.to.Send(&argonv1.ExportVolumeResponse{Part: &argonv1.ExportVolumeResponse_Progress{Progress: &argonv1.Progress{
+		Phase: phase, DoneBytes: uint64(done), TotalBytes: uint64(total),
+	}}})
+}
+
+// differs reports whether a volume was written to between two snapshots, on
+// whichever server can tell.
+func differs(ctx context.Context, p *ops.Parts, volume, since, until string) (bool, error) {
+	m := &argonv1.ExportVolumeRequest{Volume: volume, Snapshot: until, Since: since, Format: formatStream}
+	what, err := planExport(ctx, p, m)
+	if err != nil {
+		return false, err
+	}
+	if slices.Contains(what.servers, p.ServerID) {
+		view, err := openSnapshot(p, what)
+		if err != nil {
+			return false, err
+		}
+		defer view.Close()
+		h := what.header()
+		err = stream.Walk(ctx, view, h.Size, h.Base.Generation, tripwire{}, func(int64) {})
+		return errors.Is(err, errTouched), ignore(err, errTouched)
+	}
+	volumes, err := p.Peers.Volumes(what.servers[0])
+	if err != nil {
+		return false, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	there, err := volumes.ExportVolume(ctx, m)
+	if err != nil {
+		return false, err
+	}
+	defer there.Close()
+	r, err := stream.NewReader(&exportReader{there: there})
+	if err == nil {
+		_, err = r.Next()
+	}
+	return err == nil, ignore(err, io.EOF)
+}
+
+var errTouched = errors.New("something is there")
+
+// tripwire ends a walk at the first thing that it finds.
+type tripwire struct{}
+
+func (tripwire) Data(int64, []byte) error { return errTouched }
+func (tripwire) Zeros(_, n int64) error   { return errTouched }
+
+func ignore(err, expected error) error {
+	if errors.Is(err, expected) {
+		return nil
+	}
+	return err
+}
+
+// exportReader reads the data of another server's export.
+type exportReader struct {
+	there ops.PeerResponses[argonv1.ExportVolumeResponse]
+	rest  []byte
+}
+
+func (r *exportReader) Read(p []byte) (int, error) {
+	for len(r.rest) == 0 {
+		if !r.there.Receive() {
+			if err := r.there.Err(); err != nil {
+				return 0, err
+			}
+			return 0, io.EOF
+		}
+		r.rest = r.there.Msg().GetData()
+	}
+	n := copy(p, r.rest)
+	r.rest = r.rest[n:]
+	return n, nil
+}

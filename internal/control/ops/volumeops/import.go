@@ -1,0 +1,452 @@
+package volumeops
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/volume/stream"
+)
+
+// Labels say where an imported snapshot comes from, and that a volume is being
+// filled.
+const (
+	labelImporting = "argon/importing"
+	labelOrigin    = "argon/origin"
+)
+
+type importVolumeStream = ops.Stream[argonv1.ImportVolumeRequest, argonv1.ImportVolumeResponse]
+
+// ImportVolume makes a volume of what it is sent, or brings one up to date with
+// a stream. All of it is received and checked before anything is changed: a
+// stream that is damaged, or cut off, leaves nothing behind.
+func (s Volumes) ImportVolume(ctx context.Context, from importVolumeStream) error {
+	first, err := from.Receive()
+	if err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	header := first.GetHeader()
+	if header == nil {
+		return ops.Invalidf("an import begins with the volume's header")
+	}
+	if err := ops.CheckName("volume", header.GetName()); err != nil {
+		return err
+	}
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	if st.Servers.Get(s.Parts.ServerID).GetWitness() {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and keeps no data: import on another", ops.Resource{Kind: "server", Name: ops.ServerName(st, s.Parts.ServerID)})
+	}
+	i := &importing{Parts: s.Parts, freezer: s.Freezer, header: header, tell: ops.ThrottleProgress(func(g image.Progress) error {
+		return from.Send(&argonv1.ImportVolumeResponse{Progress: &argonv1.Progress{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)}})
+	})}
+	data := bufio.NewReaderSize(&ops.UploadReader[argonv1.ImportVolumeRequest_Header, *argonv1.ImportVolumeRequest]{Receive: from.Receive}, 64<<10)
+	head, err := data.Peek(8)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	var v *argonv1.Volume
+	if header.GetFormat() == formatStream || header.GetFormat() == "" && stream.Looks(head) {
+		v, err = i.stream(ctx, data)
+	} else {
+		v, err = i.image(ctx, data)
+	}
+	if err != nil {
+		return about("volume "+header.GetName(), err)
+	}
+	if st, err = s.Parts.CurrentState(ctx); err != nil {
+		return err
+	}
+	res := &argonv1.ImportVolumeResponse{Volume: apiview.Volume(st, v)}
+	if now := st.Volumes.Get(v.GetMeta().GetId()); now != nil {
+		res.Volume, res.Warnings = apiview.Volume(st, now), MissingReplicaWarnings(st, now)
+	}
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", v.GetMeta().GetId(), header.GetName(), "volume-imported", i.said)
+	return from.Send(res)
+}
+
+// about puts in front what an error is about.
+func about(what string, err error) error {
+	var coded *ops.Error
+	if errors.As(err, &coded) {
+		return ops.WithMessage(coded, fmt.Sprintf("%s: %s", what, coded.Error()))
+	}
+	return fmt.Errorf("%s: %w", what, err)
+}
+
+// importing is one import under way.
+type importing struct {
+	*ops.Parts
+	freezer *Freezer
+	header  *argonv1.ImportVolumeRequest_Header
+	tell    func(image.Progress)
+	// said is what was imported, for the event.
+	said string
+}
+
+// image makes a volume of a disk image.
+func (i *importing) image(ctx context.Context, data io.Reader) (*argonv1.Volume, error) {
+	if err := i.nameIsFree(ctx); err != nil {
+		return nil, err
+	}
+	given, err := i.Images.Receive(ctx, image.Request{
+		Data: data, Format: image.Format(i.header.GetFormat()), Size: int64(i.header.GetSizeBytes()),
+	}, i.tell)
+	if err != nil {
+		return nil, err
+	}
+	defer given.Close()
+	disks := given.Disks()
+	if len(disks) != 1 {
+		return nil, ops.Invalidf("the file holds %d disks: a volume is one", len(disks))
+	}
+	i.said = "imported from a " + string(given.Format) + " file"
+	size := RoundUpMiB(uint64(disks[0]))
+	return i.fill(ctx, size, func(ctx context.Context, c ops.Connection) error { return given.Fill(ctx, c.URI(), i.tell) })
+}
+
+func (i *importing) nameIsFree(ctx context.Context) error {
+	st, err := i.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	if _, ok := ops.ByName(&st.Volumes, i.header.GetName()); ok {
+		return ops.Errorf(ops.ReasonExists, "it exists already: choose another name (only a stream of what differs from its newest snapshot can be imported into it)")
+	}
+	return nil
+}
+
+// fill makes a new volume and has it written to. Until that is done nobody
+// else can use it, and if it fails the volume goes.
+func (i *importing) fill(ctx context.Context, size uint64, write func(context.Context, ops.Connection) error) (*argonv1.Volume, error) {
+	run, err := CurrentDaemonRun(ctx, i.Parts)
+	if err != nil {
+		return nil, err
+	}
+	var v *argonv1.Volume
+	err = i.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		v, err = PlanCreate(i.Parts, st, txn, CreateOptions{
+			Name: i.header.GetName(), Size: size, Replicas: i.header.GetReplicas(), labels: map[string]string{labelImporting: i.ServerID},
+			TemporaryFor: run,
+		})
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	id := v.GetMeta().GetId()
+	_, err = i.Await(ctx, func(st *catalog.State) bool {
+		return st.Volumes.Get(id) == nil || ReplicasSettled(st, st.Volumes.Get(id))
+	})
+	if err == nil {
+		err = i.connected(ctx, id, write)
+	}
+	if err == nil {
+		v, err = i.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+			if v.GetRemoving() {
+				return ops.Errorf(ops.ReasonBeingRemoved, "the volume was removed during the import")
+			}
+			delete(v.GetMeta().GetLabels(), labelImporting)
+			v.TemporaryFor = nil
+			return nil
+		})
+	}
+	if err != nil {
+		return nil, errors.Join(err, i.giveUp(ctx, id))
+	}
+	return v, nil
+}
+
+// connected writes to a volume while it is attached here.
+func (i *importing) connected(ctx context.Context, id string, write func(context.Context, ops.Connection) error) error {
+	c, err := i.Volumes.Connect(ctx, id)
+	if err != nil {
+		return ops.Errorf(ops.ReasonInUse, "connecting it: %w", err)
+	}
+	defer c.Close()
+	if err := distrust(ctx, i.Parts, id); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	over := make(chan struct{})
+	defer func() { <-over }()
+	stop, end := context.WithCancel(ctx)
+	defer end()
+	go func() {
+		defer close(over)
+		select {
+		case <-c.Done():
+			cancel(fmt.Errorf("it is not attached here any more: %w", c.Err()))
+		case <-stop.Done():
+		}
+	}()
+	if err := write(ctx, c); err != nil {
+		return errors.Join(err, ignore(context.Cause(ctx), context.Canceled))
+	}
+	return nil
+}
+
+// giveUp removes a volume that was not filled.
+func (i *importing) giveUp(ctx context.Context, id string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*ops.CatalogTimeout)
+	defer cancel()
+	err := i.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		if v := st.Volumes.Get(id); v != nil && !v.GetRemoving() {
+			return PlanRemove(i.Parts, st, txn, v)
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("what was made of it is left: remove it with `argon volume rm %s`: %w", i.header.GetName(), err)
+	}
+	return nil
+}
+
+// stream receives a stream, checks it, and only then applies it.
+func (i *importing) stream(ctx context.Context, data io.Reader) (*argonv1.Volume, error) {
+	spool, err := i.Images.Spool()
+	if err != nil {
+		return nil, err
+	}
+	defer spool.Close()
+	h, err := stream.Verify(&spooling{ctx: ctx, from: data, to: spool, total: int64(i.header.GetSizeBytes()), tell: i.tell})
+	if err != nil {
+		if errors.Is(err, stream.ErrDamaged) || errors.Is(err, stream.ErrUnknown) {
+			return nil, ops.Invalidf("%w; nothing was changed", err)
+		}
+		return nil, fmt.Errorf("receiving the stream: %w", err)
+	}
+	if err := ops.CheckName("snapshot", h.Snapshot.Name); err != nil {
+		return nil, err
+	}
+	apply := func(ctx context.Context, c ops.Connection) error { return i.apply(ctx, spool, c) }
+	if !h.Whole() {
+		return i.advance(ctx, h, apply)
+	}
+	if err := i.nameIsFree(ctx); err != nil {
+		return nil, err
+	}
+	i.said = fmt.Sprintf("imported from a stream of snapshot %s/%s", h.VolumeName, h.Snapshot.Name)
+	v, err := i.fill(ctx, (uint64(h.Size)+ops.MiB-1)/ops.MiB*ops.MiB, apply)
+	if err != nil {
+		return nil, err
+	}
+	return v, i.mark(ctx, h)
+}
+
+// mark keeps what was imported as a snapshot, which a later stream begins from.
+func (i *importing) mark(ctx context.Context, h stream.Header) error {
+	ids, err := askForSnapshots(ctx, i.Parts, &argonv1.CreateSnapshotRequest{
+		Volume: i.header.GetName(), Name: h.Snapshot.Name, Labels: map[string]string{labelOrigin: originLabel(h.VolumeID, h.Snapshot)},
+	}, nil)
+	if err == nil {
+		_, err = awaitSnapshots(ctx, i.Parts, ids, h.Snapshot.Name)
+	}
+	if err != nil {
+		return fmt.Errorf("it was imported, but without a snapshot that a later stream could begin from: %w", err)
+	}
+	return nil
+}
+
+// originLabel names a snapshot for all clusters and times.
+func originLabel(volumeID string, p stream.Point) string {
+	return volumeID + "/" + strconv.FormatUint(uint64(p.ID), 10) + "/" + strconv.FormatUint(p.Generation, 10)
+}
+
+// isOrigin reports whether a snapshot is the one that a stream speaks of: itself,
+// or as it was imported here.
+func isOrigin(v *argonv1.Volume, s *argonv1.Snapshot, volumeID string, p stream.Point) bool {
+	return s.GetLabels()[labelOrigin] == originLabel(volumeID, p) ||
+		v.GetMeta().GetId() == volumeID && s.GetId() == p.ID && s.GetGeneration() == p.Generation
+}
+
+// advance brings a volume up to date that has the stream's base as its newest
+// snapshot and was not written to since.
+func (i *importing) advance(ctx context.Context, h stream.Header, apply func(context.Context, ops.Connection) error) (*argonv1.Volume, error) {
+	name := i.header.GetName()
+	st, err := i.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	v, ok := ops.ByName(&st.Volumes, name)
+	if !ok {
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "the stream is what differs from %s: import that one first", ops.Resource{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
+	}
+	base, err := advanceable(st, v, h)
+	if err != nil {
+		return nil, err
+	}
+	if want := RoundUpMiB(uint64(h.Size)); want > v.GetSizeBytes() {
+		i.tell(image.Progress{Phase: "growing"})
+		if err := i.grow(ctx, v, want); err != nil {
+			return nil, err
+		}
+	}
+	id := v.GetMeta().GetId()
+	begun := false
+	err = i.connected(ctx, id, func(ctx context.Context, c ops.Connection) error {
+		if err := i.unwritten(ctx, base); err != nil {
+			return err
+		}
+		begun = true
+		return apply(ctx, c)
+	})
+	if err != nil {
+		if begun {
+			err = errors.Join(err, i.takeBack(ctx, id, base))
+		}
+		return nil, err
+	}
+	i.said = fmt.Sprintf("brought from snapshot %s to %s by a stream", base.GetName(), h.Snapshot.Name)
+	return v, i.mark(ctx, h)
+}
+
+// advanceable finds the snapshot that the stream begins from.
+func advanceable(st *catalog.State, v *argonv1.Volume, h stream.Header) (*argonv1.Snapshot, error) {
+	if err := CheckIdle(st, v, "importing"); err != nil {
+		return nil, err
+	}
+	if err := CheckImportComplete(v); err != nil {
+		return nil, err
+	}
+	if err := served(st, v, "importing"); err != nil {
+		return nil, err
+	}
+	var newest *argonv1.Snapshot
+	if n := len(v.GetSnapshots()); n > 0 {
+		newest = v.GetSnapshots()[n-1]
+	}
+	switch {
+	case newest == nil || !isOrigin(v, newest, h.VolumeID, h.Base):
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "the stream is what differs from %s, and that is not the newest snapshot here", ops.Resource{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
+	case !record.Taken(newest) || newest.GetRemoving():
+		return nil, ops.Errorf(ops.ReasonBusy, "its %s is still being taken, or removed: try again", ops.Resource{Kind: "snapshot", Name: newest.GetName()})
+	case snapshotOf(v, h.Snapshot.Name) != nil:
+		return nil, ops.Errorf(ops.ReasonExists, "it has a %s already", ops.Resource{Kind: "snapshot", Name: h.Snapshot.Name})
+	}
+	return newest, nil
+}
+
+// CheckImportComplete refuses a volume that an import fills, or should have filled.
+func CheckImportComplete(v *argonv1.Volume) error {
+	if v.GetMeta().GetLabels()[labelImporting] != "" || v.GetTemporaryFor() != nil {
+		return ops.Errorf(ops.ReasonBusy, "%s is being imported, or its import was cut short: then remove it", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
+	}
+	return nil
+}
+
+func (i *importing) grow(ctx context.Context, v *argonv1.Volume, size uint64) error {
+	id, err := changeVolume(ctx, i.Parts, ops.AnyRevision(v.GetMeta().GetName()), func(_ *catalog.State, v *argonv1.Volume) error {
+		v.DesiredSizeBytes = max(v.GetDesiredSizeBytes(), size)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	_, err = i.Await(ctx, func(st *catalog.State) bool {
+		return st.Volumes.Get(id) == nil || st.Volumes.Get(id).GetSizeBytes() >= size
+	})
+	return err
+}
+
+// unwritten refuses a volume that has more than its newest snapshot.
+func (i *importing) unwritten(ctx context.Context, base *argonv1.Snapshot) error {
+	name := i.header.GetName()
+	now, remove, err := TemporarySnapshot(ctx, i.Parts, i.freezer, name, "", "import")
+	if err != nil {
+		return err
+	}
+	defer remove()
+	differs, err := differs(ctx, i.Parts, name, base.GetName(), now)
+	if err != nil {
+		return err
+	}
+	if differs {
+		return ops.Errorf(ops.ReasonUnsuitable, "it was written to since its %s: go back to that with `argon snapshot rollback %s %s`, then import again", ops.Resource{Kind: "snapshot", Name: base.GetName()}, name, base.GetName())
+	}
+	return nil
+}
+
+// takeBack undoes what was applied of a stream that could not be applied whole.
+func (i *importing) takeBack(ctx context.Context, id string, base *argonv1.Snapshot) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*ops.CatalogTimeout)
+	defer cancel()
+	err := i.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		if v := proto.CloneOf(st.Volumes.Get(id)); v != nil {
+			v.RollbackTo = base.GetId()
+			txn.Put(v)
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("a part of it was applied: take it back with `argon snapshot rollback %s %s`: %w", i.header.GetName(), base.GetName(), err)
+	}
+	return nil
+}
+
+// apply writes a stream that was found whole to the volume.
+func (i *importing) apply(ctx context.Context, spool *image.Spool, c ops.Connection) error {
+	if _, err := spool.Seek(0, io.SeekStart); err != nil {
+		return fmt.Errorf("reading what was received: %w", err)
+	}
+	r, err := stream.NewReader(spool)
+	if err != nil {
+		return err
+	}
+	w := newDeviceWriter(c.Device())
+	for {
+		rec, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			return w.finish()
+		}
+		if err == nil {
+			err = ctx.Err()
+		}
+		if err == nil {
+			err = w.put(rec)
+		}
+		if err != nil {
+			return errors.Join(err, w.wait())
+		}
+		i.tell(image.Progress{Phase: "applying", Done: rec.Off + rec.Len, Total: r.Header().Size})
+	}
+}
+
+// spooling keeps what is read, and reports how much that is.
+type spooling struct {
+	ctx   context.Context
+	from  io.Reader
+	to    io.Writer
+	done  int64
+	total int64
+	tell  func(image.Progress)
+}
+
+func (s *spooling) Read(p []byte) (int, error) {
+	if err := s.ctx.Err(); err != nil {
+		return 0, err
+	}
+	n, err := s.from.Read(p)
+	if n > 0 {
+		if _, werr := s.to.Write(p[:n]); werr != nil {
+			return 0, fmt.Errorf("keeping what was received: %w", werr)
+		}
+		s.done += int64(n)
+		s.tell(image.Progress{Phase: "receiving", Done: s.done, Total: s.total})
+	}
+	return n, err
+}

@@ -1,0 +1,50 @@
+package volumeops
+
+import (
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// VolumeLosses lists the snapshots and checkpoints that are lost with a volume.
+func VolumeLosses(st *catalog.State, v *argonv1.Volume) (losses []string) {
+	for _, s := range v.GetSnapshots() {
+		if s.GetRemoving() || s.GetTemporaryFor() != nil {
+			continue
+		}
+		if checkpoints := snapshotLosses(st, v, s); len(checkpoints) > 0 {
+			losses = append(losses, checkpoints...)
+			continue
+		}
+		losses = append(losses, "snapshot "+v.GetMeta().GetName()+"/"+s.GetName())
+	}
+	return losses
+}
+
+// snapshotLosses lists the checkpoints that cannot be resumed without a snapshot.
+func snapshotLosses(st *catalog.State, v *argonv1.Volume, s *argonv1.Snapshot) []string {
+	id := v.GetMeta().GetId()
+	return checkpointLosses(slices.DeleteFunc(slices.Collect(st.CheckpointsWith(id)), func(c *argonv1.Checkpoint) bool {
+		return c.GetSnapshots()[id] != s.GetId()
+	}))
+}
+
+// MachineLosses lists the checkpoints that are lost with a machine or with a program's container.
+func MachineLosses(st *catalog.State, m *argonv1.Machine) []string {
+	return checkpointLosses(slices.Collect(st.CheckpointsOf(m.GetMeta().GetId())))
+}
+
+func checkpointLosses(checkpoints []*argonv1.Checkpoint) (losses []string) {
+	for _, c := range checkpoints {
+		switch {
+		case c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_FAILED || c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_REMOVING:
+		case record.ForSuspend(c):
+			losses = append(losses, "the saved memory of the suspended machine")
+		default:
+			losses = append(losses, "checkpoint "+c.GetMeta().GetName())
+		}
+	}
+	return losses
+}

@@ -1,0 +1,170 @@
+package volumeops
+
+import (
+	"context"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// This file: growing, flattening and scrubbing volumes. Each is a wish in the
+// record that the holder or the agents carry out.
+
+// ResizeVolume returns once the volume, and the workload that uses it, have the new size.
+func (s Volumes) ResizeVolume(ctx context.Context, req *argonv1.ResizeVolumeRequest) (*argonv1.ResizeVolumeResponse, error) {
+	size := req.GetSizeBytes()
+	id, err := changeVolume(ctx, s.Parts, req, func(st *catalog.State, v *argonv1.Volume) error {
+		if err := checkGrowth(v, size); err != nil {
+			return err
+		}
+		if size > v.GetSizeBytes() {
+			if err := CheckFileSizeLimit(st, v, size); err != nil {
+				return err
+			}
+			v.DesiredSizeBytes = size
+			return served(st, v, "growing")
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	st, err := s.Parts.Await(ctx, func(st *catalog.State) bool {
+		v := st.Volumes.Get(id)
+		return v == nil || v.GetRemoving() || v.GetSizeBytes() >= size
+	})
+	if err != nil {
+		return nil, err
+	}
+	v := st.Volumes.Get(id)
+	if v == nil || v.GetRemoving() {
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it grew", ops.Resource{Kind: "volume", Name: req.GetName()})
+	}
+	if err := awaitOnlineResize(ctx, s.Parts, v); err != nil {
+		return nil, err
+	}
+	return &argonv1.ResizeVolumeResponse{Volume: apiview.Volume(st, v)}, nil
+}
+
+// checkGrowth refuses what is no growth.
+func checkGrowth(v *argonv1.Volume, size uint64) error {
+	name := v.GetMeta().GetName()
+	if size < v.GetSizeBytes() {
+		return ops.Invalidf("volume %s has %s: it can only grow, since what lies beyond %s would be lost; to have less, copy it to a smaller volume",
+			name, humanize.IBytes(v.GetSizeBytes()), humanize.IBytes(size))
+	}
+	if size < v.GetDesiredSizeBytes() {
+		return ops.Errorf(ops.ReasonBusy, "%s is growing to %s already: give at least that", ops.Resource{Kind: "volume", Name: name}, humanize.IBytes(v.GetDesiredSizeBytes()))
+	}
+	_, err := checkVolumeSize(name, size, origin{})
+	return err
+}
+
+// CheckFileSizeLimit refuses a size that a server with a replica can't keep.
+func CheckFileSizeLimit(st *catalog.State, v *argonv1.Volume, size uint64) error {
+	for _, id := range record.ReplicaServers(v) {
+		if s := st.Servers.Get(id); !placement.CanHold(s, size) {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s can't grow to %s: the file system of server %s, which has a replica, can't hold more than %s in a volume", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, humanize.IBytes(size), s.GetMeta().GetName(), humanize.IBytes(s.GetCapacity().GetLargestFileBytes()))
+		}
+	}
+	return nil
+}
+
+// Flatten answers at once; the copying goes on in the background.
+func (s Volumes) FlattenVolume(ctx context.Context, req *argonv1.FlattenVolumeRequest) (*argonv1.FlattenVolumeResponse, error) {
+	view, err := s.wish(ctx, req, func(_ *catalog.State, v *argonv1.Volume) error {
+		if v.GetBase() == nil {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s has no base: it needs no image and no other volume", ops.Resource{Kind: "volume", Name: req.GetName()})
+		}
+		v.Base.Flattening = true
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.FlattenVolumeResponse{Volume: view}, nil
+}
+
+// ScrubVolume answers at once; a scrub that is under way, or waits for its
+// turn, is the one that is meant.
+func (s Volumes) ScrubVolume(ctx context.Context, req *argonv1.ScrubVolumeRequest) (*argonv1.ScrubVolumeResponse, error) {
+	var number uint64
+	view, err := s.wish(ctx, req, func(st *catalog.State, v *argonv1.Volume) error {
+		if err := mirrored(v, "scrub"); err != nil {
+			return err
+		}
+		if err := served(st, v, "scrub"); err != nil {
+			return err
+		}
+		if v.GetScrub() == nil {
+			v.Scrub = &argonv1.Scrub{}
+		}
+		if !record.ScrubPending(v) {
+			v.Scrub.Requested = v.GetScrub().GetFinished() + 1
+		}
+		number = v.GetScrub().GetRequested()
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ScrubVolumeResponse{Volume: view, Number: number}, nil
+}
+
+// wish changes a volume's record, and returns the volume as it is then.
+func (s Volumes) wish(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.Volume) error) (*argonv1.VolumeView, error) {
+	id, err := changeVolume(ctx, s.Parts, req, change)
+	if err != nil {
+		return nil, err
+	}
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if v := st.Volumes.Get(id); v != nil {
+		return apiview.Volume(st, v), nil
+	}
+	return nil, ops.Errorf(ops.ReasonNotFound, "%s is gone", ops.Resource{Kind: "volume", Name: req.GetName()})
+}
+
+// changeVolume changes the record of a volume that is not being removed.
+func changeVolume(ctx context.Context, p *ops.Parts, req ops.RecordRequest, change func(*catalog.State, *argonv1.Volume) error) (id string, err error) {
+	return changeVolumes(ctx, p, req, func(st *catalog.State, v *argonv1.Volume, _ Drafts) error { return change(st, v) })
+}
+
+// changeVolumes is changeVolume for a change that others go with.
+func changeVolumes(ctx context.Context, p *ops.Parts, req ops.RecordRequest, change func(st *catalog.State, v *argonv1.Volume, others Drafts) error) (id string, err error) {
+	name := req.GetName()
+	err = p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		old, ok := ops.ByName(&st.Volumes, name)
+		if !ok {
+			return ops.NotFound("volume", name)
+		}
+		if old.GetRemoving() {
+			return ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed", ops.Resource{Kind: "volume", Name: name})
+		}
+		if err := ops.CheckRevision("volume", old.GetMeta(), req); err != nil {
+			return err
+		}
+		id = old.GetMeta().GetId()
+		all := Drafts{}
+		if err := change(st, all.of(old), all); err != nil {
+			return err
+		}
+		for id, v := range all {
+			if !proto.Equal(st.Volumes.Get(id), v) {
+				p.SetChangedBy(ctx, st, v.GetMeta())
+				txn.Put(v)
+			}
+		}
+		return nil
+	})
+	return id, err
+}

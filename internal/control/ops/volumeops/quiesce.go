@@ -1,0 +1,160 @@
+package volumeops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// freezeLimit bounds how long a guest's file systems stay frozen: its writers block meanwhile.
+const freezeLimit = 30 * time.Second
+
+// errFreezeEnded reports that a guest was thawed before the caller released the freeze.
+var errFreezeEnded = errors.New("guest file system freeze ended early")
+
+// Freezer lets one call at a time freeze each guest of this server. Freezes do not nest: the
+// first thaw would end them all. It is safe for concurrent use.
+type Freezer struct {
+	Limit time.Duration
+
+	mu   sync.Mutex
+	held map[string]chan struct{} // by machine ID; closed on unlock
+}
+
+// NewFreezer returns a freezes with the default time limit.
+func NewFreezer() *Freezer {
+	return &Freezer{Limit: freezeLimit, held: map[string]chan struct{}{}}
+}
+
+func (fr *Freezer) lock(ctx context.Context, machineID string) (unlock func(), err error) {
+	for {
+		fr.mu.Lock()
+		busy := fr.held[machineID]
+		if busy == nil {
+			done := make(chan struct{})
+			fr.held[machineID] = done
+			fr.mu.Unlock()
+			return func() {
+				fr.mu.Lock()
+				defer fr.mu.Unlock()
+				delete(fr.held, machineID)
+				close(done)
+			}, nil
+		}
+		fr.mu.Unlock()
+		select {
+		case <-busy:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// freeze is a freeze of a guest's file systems that is in force.
+type freeze struct {
+	// Ended is closed when the guest may have been thawed.
+	Ended <-chan struct{}
+	// Release thaws the guest. It reports whether the freeze lasted until the call.
+	Release func() (held bool)
+}
+
+// holdFreeze runs hold in a goroutine. hold returns when its context ends or the freeze does.
+func holdFreeze(ctx context.Context, cancel context.CancelFunc, hold func(context.Context), thaw func()) freeze {
+	ended := make(chan struct{})
+	var holding sync.WaitGroup
+	holding.Go(func() {
+		hold(ctx)
+		close(ended)
+		thaw()
+	})
+	return freeze{ended, func() bool {
+		held := true
+		select {
+		case <-ended:
+			held = false
+		default:
+		}
+		cancel()
+		holding.Wait()
+		return held
+	}}
+}
+
+// WithFrozen runs do while a machine's file systems are frozen, if its guest has an agent, and
+// otherwise without a freeze. It returns do's error, and in notQuiet why they were not frozen for
+// all of that time.
+func (fr *Freezer) WithFrozen(ctx context.Context, p *ops.Parts, m *argonv1.Machine, do func() error) (notQuiet, err error) {
+	var f freeze
+	switch m.GetAssignment().GetServerId() {
+	case "":
+		notQuiet = errors.New("machine is not running")
+	case p.ServerID:
+		f, notQuiet = fr.FreezeLocal(ctx, p, m)
+	default:
+		f, notQuiet = fr.freezeRemote(ctx, p, m)
+	}
+	if notQuiet != nil {
+		return notQuiet, do()
+	}
+	defer func() {
+		if !f.Release() {
+			notQuiet = errFreezeEnded
+		}
+	}()
+	return nil, do()
+}
+
+// FreezeLocal freezes a guest of this server.
+func (fr *Freezer) FreezeLocal(ctx context.Context, p *ops.Parts, m *argonv1.Machine) (freeze, error) {
+	id := m.GetMeta().GetId()
+	unlock, err := fr.lock(ctx, id)
+	if err != nil {
+		return freeze{}, err
+	}
+	thaw := func() {
+		defer unlock()
+		if err := p.Guests.Thaw(context.WithoutCancel(ctx), id); err != nil {
+			p.Log.Warn("could not thaw a guest's file systems", "machine", m.GetMeta().GetName(), "err", err)
+		}
+	}
+	switch err := p.Guests.Freeze(ctx, id); {
+	case ops.HasNoAgent(err):
+		unlock()
+		return freeze{}, err
+	case err != nil:
+		thaw() // some file systems may be frozen
+		return freeze{}, err
+	}
+	limited, cancel := context.WithTimeout(ctx, fr.Limit)
+	return holdFreeze(limited, cancel, func(ctx context.Context) { <-ctx.Done() }, thaw), nil
+}
+
+// freezeRemote has the machine's server freeze its guest. The report of a thaw there may arrive
+// late, so the time limit is also counted here, from before the request.
+func (fr *Freezer) freezeRemote(ctx context.Context, p *ops.Parts, m *argonv1.Machine) (freeze, error) {
+	machines, err := p.Peers.Machines(m.GetAssignment().GetServerId())
+	if err != nil {
+		return freeze{}, err
+	}
+	asked := time.Now()
+	ctx, cancel := context.WithCancel(ctx)
+	stream, err := machines.QuiesceMachine(ctx, &argonv1.QuiesceMachineRequest{Name: m.GetMeta().GetName()})
+	if err != nil {
+		cancel()
+		return freeze{}, err
+	}
+	if !stream.Receive() {
+		defer cancel()
+		return freeze{}, errors.Join(fmt.Errorf("freeze guest of machine %s", m.GetMeta().GetName()), stream.Err(), stream.Close())
+	}
+	f := holdFreeze(ctx, cancel, func(context.Context) { stream.Receive() }, func() { _ = stream.Close() })
+	return freeze{f.Ended, func() bool {
+		inTime := time.Since(asked) < fr.Limit
+		return f.Release() && inTime
+	}}, nil
+}

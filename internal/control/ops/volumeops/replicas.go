@@ -1,0 +1,137 @@
+package volumeops
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// This file changes the replica count of volumes. Only the desired count is recorded: the controller
+// adds replicas, and removes one only while enough others are in sync.
+
+// maxVolumesPerChange keeps a change of many volumes within one catalog transaction.
+const maxVolumesPerChange = 900
+
+// setReplicas sets a volume's replica count. It refuses a count that the volume's placement
+// constraints cannot satisfy.
+func setReplicas(st *catalog.State, v *argonv1.Volume, replicas uint32) error {
+	was := v.GetDesiredReplicas()
+	if err := recordReplicas(v, replicas); err != nil || replicas <= was {
+		return err
+	}
+	return SetStorage(st, v, v.GetStorage())
+}
+
+// recordReplicas is setReplicas for a caller that checks the placement itself.
+func recordReplicas(v *argonv1.Volume, replicas uint32) error {
+	if _, err := CheckReplicas(v.GetMeta().GetName(), replicas); err != nil || replicas == v.GetDesiredReplicas() {
+		return err
+	}
+	if err := mirrored(v, "change the replica count"); err != nil {
+		return err
+	}
+	v.DesiredReplicas = replicas
+	return nil
+}
+
+// replicaWarnings warns of a replica count that exceeds the number of storage servers.
+func replicaWarnings(st *catalog.State, v *argonv1.Volume) []string {
+	servers := 0
+	for s := range st.Servers.Values() {
+		if record.Keeps(s) {
+			servers++
+		}
+	}
+	if servers >= int(v.GetDesiredReplicas()) {
+		return nil
+	}
+	return []string{fmt.Sprintf("volume %s needs %d servers for its replicas and has %d: it stays degraded until more servers join",
+		v.GetMeta().GetName(), v.GetDesiredReplicas(), servers)}
+}
+
+// SetMachineReplicas sets the replica count of the volumes that were created with a machine, and of
+// the memory volumes of its checkpoints.
+func SetMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
+	if req.GetReplicas() == 0 {
+		return nil
+	}
+	id, name := m.GetMeta().GetId(), m.GetMeta().GetName()
+	if len(req.GetAttach())+len(req.GetDetach()) > 0 {
+		return ops.Invalidf("machine %s: change the replica count and the attached disks in separate requests", name)
+	}
+	var own []*argonv1.Volume
+	for _, volumeID := range m.GetSpec().GetVolumeIds() {
+		if v := st.Volumes.Get(volumeID); v.GetOwnerMachineId() == id && !record.Local(v) {
+			own = append(own, v)
+		}
+	}
+	for c := range st.CheckpointsOf(id) {
+		if v := st.Volumes.Get(c.GetMemoryVolumeId()); v != nil {
+			own = append(own, v)
+		}
+	}
+	if len(own) == 0 {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s has no replicated volume that was created with it: use `argon volume set VOLUME --replicas`", ops.Resource{Kind: "machine", Name: name})
+	}
+	changed := Drafts{}
+	if err := changed.setReplicas(st, own, req.GetReplicas()); err != nil {
+		return err
+	}
+	changed.Put(txn)
+	return nil
+}
+
+// SetAppReplicas applies the replica counts that differ between two specs of a program to its
+// existing volumes. Counts that the new spec leaves unset or unchanged are not applied, so an unrelated
+// update does not undo `argon volume set`.
+func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App) error {
+	changed := Drafts{}
+	for _, want := range next.GetSpec().GetVolumes() {
+		i := slices.IndexFunc(old.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool { return v.GetName() == want.GetName() })
+		if i < 0 || want.GetReplicas() == 0 || want.GetReplicas() == old.GetSpec().GetVolumes()[i].GetReplicas() {
+			continue
+		}
+		if err := changed.setReplicas(st, appVolumesOf(st, old, want), want.GetReplicas()); err != nil {
+			return err
+		}
+	}
+	if len(changed) > maxVolumesPerChange {
+		return ops.Errorf(ops.ReasonTooMany, "%s: cannot change the replica count of %d volumes at once (limit %d): use `argon volume set` first",
+			ops.Resource{Kind: "app", Name: old.GetMeta().GetName()}, len(changed), maxVolumesPerChange)
+	}
+	changed.Put(txn)
+	return nil
+}
+
+// appVolumesOf returns the existing volumes that a program's instances have for one entry of its spec.
+func appVolumesOf(st *catalog.State, g *argonv1.App, entry *argonv1.AppVolume) (found []*argonv1.Volume) {
+	last := cmp.Or(g.GetSpec().GetInstances(), 1)
+	for m := range st.CopiesOf(g.GetMeta().GetId()) {
+		last = max(last, m.GetInstanceOf().GetNumber())
+	}
+	for n := range last {
+		if v, ok := ops.ByName(&st.Volumes, apps.VolumeName(entry, n+1)); ok {
+			found = append(found, v)
+		}
+	}
+	return found
+}
+
+// setReplicas drafts a new replica count for those of the volumes that have another one.
+func (d Drafts) setReplicas(st *catalog.State, volumes []*argonv1.Volume, replicas uint32) error {
+	for _, v := range volumes {
+		if v.GetRemoving() || v.GetDesiredReplicas() == replicas {
+			continue
+		}
+		if err := setReplicas(st, d.of(v), replicas); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,469 @@
+package volumeops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+const (
+	// MaxSnapshots is how many a volume may have. Each makes reading a little
+	// dearer, and a replica keeps 100 in 128 layers, some of which may be of
+	// snapshots that are gone and not compacted yet.
+	MaxSnapshots = 96
+	// snapshotTimeout bounds how long a call waits for its snapshot.
+	snapshotTimeout = 2 * time.Minute
+
+	beingTaken = argonv1.SnapshotState_SNAPSHOT_STATE_CREATING
+)
+
+// Snapshots implements the operations on snapshots.
+type Snapshots struct {
+	Parts *ops.Parts
+	// Freezer freezes guest file systems. All operations of a server must share it.
+	Freezer *Freezer
+}
+
+// findSnapshot finds a snapshot by its names.
+func findSnapshot(st *catalog.State, volume, name string) (*argonv1.Volume, *argonv1.Snapshot, error) {
+	v, ok := ops.ByName(&st.Volumes, volume)
+	if !ok {
+		return nil, nil, ops.NotFound("volume", volume)
+	}
+	if s := snapshotOf(v, name); s != nil {
+		return v, s, nil
+	}
+	return nil, nil, ops.Errorf(ops.ReasonNotFound, "%s has no snapshot %q: see `argon snapshot ls %s`", ops.Resource{Kind: "volume", Name: volume}, name, volume)
+}
+
+// snapshotOf is nil if the volume has none of that name.
+func snapshotOf(v *argonv1.Volume, name string) *argonv1.Snapshot {
+	for _, s := range v.GetSnapshots() {
+		if s.GetName() == name {
+			return s
+		}
+	}
+	return nil
+}
+
+// usableSnapshot refuses one that nothing can be made from.
+func usableSnapshot(v *argonv1.Volume, s *argonv1.Snapshot) error {
+	name := v.GetMeta().GetName() + "/" + s.GetName()
+	switch {
+	case v.GetRemoving():
+		return ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
+	case s.GetRemoving():
+		return ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed", ops.Resource{Kind: "snapshot", Name: name})
+	case !record.Taken(s):
+		return ops.Errorf(ops.ReasonBusy, "%s is still being taken: try again", ops.Resource{Kind: "snapshot", Name: name})
+	}
+	return nil
+}
+
+// subjects are the volumes that a call about a volume, or about all of a
+// machine's, is about. The machine goes into the transaction, so that it has
+// the same disks when that is made.
+func subjects(st *catalog.State, txn *catalog.Txn, volume, machine string) ([]*argonv1.Volume, error) {
+	if (volume == "") == (machine == "") {
+		return nil, ops.Invalidf("name either a volume or a machine")
+	}
+	if volume != "" {
+		v, ok := ops.ByName(&st.Volumes, volume)
+		if !ok {
+			return nil, ops.NotFound("volume", volume)
+		}
+		return []*argonv1.Volume{v}, CheckNotInternal(st, v, "snapshots")
+	}
+	m, ok := ops.ByName(&st.Machines, machine)
+	if !ok {
+		return nil, ops.NotFound("machine", machine)
+	}
+	var volumes []*argonv1.Volume
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		if v := st.Volumes.Get(id); v != nil {
+			volumes = append(volumes, v)
+		}
+	}
+	if len(volumes) == 0 {
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s has no volumes", ops.Resource{Kind: "machine", Name: machine})
+	}
+	if txn != nil {
+		txn.Put(proto.CloneOf(m))
+	}
+	return volumes, nil
+}
+
+// CreateSnapshot records the wish and waits until the holders have carried it
+// out. If the caller goes away the snapshot is taken nevertheless.
+func (s Snapshots) CreateSnapshot(ctx context.Context, req *argonv1.CreateSnapshotRequest) (*argonv1.CreateSnapshotResponse, error) {
+	if err := checkSnapshot(req); err != nil {
+		return nil, err
+	}
+	set, err := takeSnapshots(ctx, s.Parts, s.Freezer, req, nil)
+	if err != nil {
+		return nil, err
+	}
+	ids, st := set.ids, set.state
+	res := &argonv1.CreateSnapshotResponse{Warnings: set.warnings}
+	for _, id := range slices.Sorted(maps.Keys(ids)) {
+		v := st.Volumes.Get(id)
+		if found := record.Snapshot(v, ids[id]); found != nil {
+			res.Snapshots = append(res.Snapshots, snapshotView(st, v, found))
+		}
+	}
+	if len(res.GetSnapshots()) < len(ids) {
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it was taken", ops.Resource{Kind: "snapshot", Name: req.GetName()})
+	}
+	return res, nil
+}
+
+func checkSnapshot(m *argonv1.CreateSnapshotRequest) error {
+	if err := ops.CheckName("snapshot", m.GetName()); err != nil {
+		return err
+	}
+	if n := len(m.GetLabels()); n > ops.MaxLabels {
+		return ops.Invalidf("snapshot %s: %d labels: at most %d", m.GetName(), n, ops.MaxLabels)
+	}
+	for k, v := range m.GetLabels() {
+		if len(k)+len(v) > 1024 {
+			return ops.Invalidf("snapshot %s: label %.20q is too long: use at most 1024 bytes", m.GetName(), k)
+		}
+	}
+	return nil
+}
+
+// askForSnapshots records snapshots as being taken, of all the volumes or of
+// none. It returns their ids by those of the volumes. They are temporary unless run is nil.
+func askForSnapshots(ctx context.Context, p *ops.Parts, m *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (map[string]uint32, error) {
+	ids := map[string]uint32{}
+	err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		clear(ids)
+		volumes, err := subjects(st, txn, m.GetVolume(), m.GetMachine())
+		if err != nil {
+			return err
+		}
+		group := ""
+		if m.GetMachine() != "" {
+			group = catalog.NewID()
+		}
+		for _, v := range volumes {
+			if err := CheckSnapshotPossible(st, v, m.GetName()); err != nil {
+				return err
+			}
+			v = proto.CloneOf(v)
+			v.NextSnapshotId = max(v.GetNextSnapshotId(), 1)
+			snapshot := &argonv1.Snapshot{
+				Id: v.GetNextSnapshotId(), Name: m.GetName(), State: beingTaken, SizeBytes: v.GetSizeBytes(),
+				Created: timestamppb.New(p.Now()), Labels: m.GetLabels(),
+				Consistency: argonv1.SnapshotConsistency_SNAPSHOT_CONSISTENCY_CRASH, TemporaryFor: run,
+			}
+			if group != "" {
+				snapshot.Group, snapshot.GroupSize = group, uint32(len(volumes))
+			}
+			v.NextSnapshotId++
+			v.Snapshots = append(v.Snapshots, snapshot)
+			ids[v.GetMeta().GetId()] = snapshot.GetId()
+			txn.Put(v)
+		}
+		return nil
+	})
+	return ids, err
+}
+
+// CheckSnapshotPossible refuses what a holder could not carry out now.
+func CheckSnapshotPossible(st *catalog.State, v *argonv1.Volume, name string) error {
+	volume := v.GetMeta().GetName()
+	if err := mirrored(v, "snapshot "+name); err != nil {
+		return err
+	}
+	if snapshotOf(v, name) != nil {
+		return ops.Errorf(ops.ReasonExists, "%s has a snapshot %s already: choose another name", ops.Resource{Kind: "volume", Name: volume}, name)
+	}
+	if err := served(st, v, "snapshot "+name); err != nil {
+		return err
+	}
+	switch {
+	case v.GetRollbackTo() != 0:
+		return ops.Errorf(ops.ReasonBusy, "%s: volume %s is being rolled back: wait until it is, see `argon volume show %s`", ops.Resource{Kind: "snapshot", Name: name}, volume, volume)
+	case len(v.GetSnapshots()) >= MaxSnapshots:
+		return ops.Errorf(ops.ReasonTooMany, "%s has %d snapshots, which is all it can have: remove some", ops.Resource{Kind: "volume", Name: volume}, MaxSnapshots)
+	}
+	return nil
+}
+
+// served refuses a volume that no holder could attach now.
+func served(st *catalog.State, v *argonv1.Volume, what string) error {
+	health, advice := apiview.VolumeHealth(st, v)
+	switch health {
+	case argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING:
+		return ops.Errorf(ops.ReasonBeingRemoved, "%s: %s is being removed", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
+	case argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE, argonv1.VolumeHealth_VOLUME_HEALTH_CREATING:
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is %s: %s", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, record.Word(health), advice)
+	}
+	if !ReplicasSettled(st, v) && v.GetEpoch() == 0 {
+		return ops.Errorf(ops.ReasonBusy, "%s: %s is still being made: try again", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
+	}
+	return nil
+}
+
+// awaitSnapshots waits until none of the snapshots is being taken any more.
+func awaitSnapshots(ctx context.Context, p *ops.Parts, ids map[string]uint32, name string) (*catalog.State, error) {
+	bounded, cancel := context.WithTimeout(ctx, snapshotTimeout)
+	defer cancel()
+	waits := ""
+	st, err := p.Await(bounded, func(st *catalog.State) bool {
+		for id, snapshot := range ids {
+			if record.Snapshot(st.Volumes.Get(id), snapshot).GetState() == beingTaken {
+				waits = st.Volumes.Get(id).GetMeta().GetName()
+				return false
+			}
+		}
+		return true
+	})
+	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		return nil, ops.Errorf(ops.ReasonUnavailable, "%s is not taken yet, and is as soon as volume %s can be: see `argon volume show %s`, or give it up with `argon snapshot rm`", ops.Resource{Kind: "snapshot", Name: name}, waits, waits)
+	}
+	return st, err
+}
+
+func (s Snapshots) ListSnapshots(ctx context.Context, req *argonv1.ListSnapshotsRequest) (*argonv1.ListSnapshotsResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	volumes := ops.ByNames(&st.Volumes, "")
+	if m := req; m.GetVolume() != "" || m.GetMachine() != "" {
+		of, err := subjects(st, nil, m.GetVolume(), m.GetMachine())
+		if err != nil {
+			return nil, err
+		}
+		volumes = ops.FromSlice(of, func(v *argonv1.Volume) string { return v.GetMeta().GetName() })
+	}
+	list, next, err := ops.Page(req, snapshotsOf(volumes), func(s ofVolume) bool {
+		return strings.HasPrefix(s.GetName(), req.GetNamePrefix()) && ops.HasLabels(s.GetLabels(), req.GetLabels())
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListSnapshotsResponse{
+		Snapshots: ops.MapViews(st, list, func(st *catalog.State, s ofVolume) *argonv1.SnapshotView {
+			return snapshotView(st, s.volume, s.Snapshot)
+		}),
+		NextPageToken: next,
+	}, nil
+}
+
+// ofVolume is a snapshot with its volume.
+type ofVolume struct {
+	*argonv1.Snapshot
+	volume *argonv1.Volume
+}
+
+// snapshotsOf gives the snapshots of volumes, for a list.
+func snapshotsOf(volumes func(string) iter.Seq2[string, *argonv1.Volume]) func(string) iter.Seq2[string, ofVolume] {
+	return func(from string) iter.Seq2[string, ofVolume] {
+		first, _, _ := strings.Cut(from, "\x00")
+		return func(yield func(string, ofVolume) bool) {
+			for name, v := range volumes(first) {
+				for _, s := range v.GetSnapshots() {
+					if !yield(fmt.Sprintf("%s\x00%010d", name, s.GetId()), ofVolume{s, v}) {
+						return
+					}
+				}
+			}
+		}
+	}
+}
+
+func (s Snapshots) GetSnapshot(ctx context.Context, req *argonv1.GetSnapshotRequest) (*argonv1.GetSnapshotResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	v, found, err := findSnapshot(st, req.GetVolume(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.GetSnapshotResponse{Snapshot: snapshotView(st, v, found)}, nil
+}
+
+func snapshotView(st *catalog.State, v *argonv1.Volume, s *argonv1.Snapshot) *argonv1.SnapshotView {
+	view := &argonv1.SnapshotView{
+		Snapshot: s, Volume: v.GetMeta().GetName(),
+		Clones: ops.NamesOf(placement.Clones(st, v.GetMeta().GetId(), s.GetId())),
+	}
+	for _, id := range record.SnapshotServers(v, s) {
+		view.Servers = append(view.Servers, ops.ServerName(st, id))
+	}
+	return view
+}
+
+// RemoveSnapshot takes the snapshot off the record; replicas give its space
+// back. It is refused while volumes are based on it, unless they are to be
+// flattened first.
+func (s Snapshots) RemoveSnapshot(ctx context.Context, req *argonv1.RemoveSnapshotRequest) (*argonv1.RemoveSnapshotResponse, error) {
+	res := &argonv1.RemoveSnapshotResponse{}
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		res.WaitsFor = nil
+		volumes, err := withSnapshot(st, txn, req.GetVolume(), req.GetMachine(), req.GetName())
+		if err != nil {
+			return err
+		}
+		d := Drafts{}
+		var losses []string
+		for _, v := range volumes {
+			losses = append(losses, snapshotLosses(st, v, snapshotOf(v, req.GetName()))...)
+			waits, err := planSnapshotRemoval(st, d, v, req.GetName(), req.GetFlatten())
+			if err != nil {
+				return err
+			}
+			res.WaitsFor = append(res.WaitsFor, waits...)
+		}
+		d.Put(txn)
+		return ops.CheckLosses(ops.Resource{Kind: "snapshot", Name: req.GetName()}, req, losses)
+	})
+	return res, err
+}
+
+// withSnapshot is like subjects, without those of a machine's volumes that do
+// not have the snapshot.
+func withSnapshot(st *catalog.State, txn *catalog.Txn, volume, machine, name string) ([]*argonv1.Volume, error) {
+	volumes, err := subjects(st, txn, volume, machine)
+	if err != nil {
+		return nil, err
+	}
+	if volume != "" {
+		_, _, err := findSnapshot(st, volume, name)
+		return volumes, err
+	}
+	volumes = slices.DeleteFunc(volumes, func(v *argonv1.Volume) bool { return snapshotOf(v, name) == nil })
+	if len(volumes) == 0 {
+		return nil, ops.Errorf(ops.ReasonNotFound, "%s has no snapshot %q: see `argon snapshot ls --machine %s`", ops.Resource{Kind: "machine", Name: machine}, name, machine)
+	}
+	return volumes, nil
+}
+
+func planSnapshotRemoval(st *catalog.State, d Drafts, v *argonv1.Volume, name string, detach bool) (waits []string, err error) {
+	full := v.GetMeta().GetName() + "/" + name
+	s := snapshotOf(v, name)
+	if v.GetRollbackTo() == s.GetId() {
+		return nil, ops.Errorf(ops.ReasonBusy, "%s: its volume is being rolled back to it: wait until it is", ops.Resource{Kind: "snapshot", Name: full})
+	}
+	clones := placement.Clones(st, v.GetMeta().GetId(), s.GetId())
+	switch {
+	case len(clones) == 0:
+		next := d.of(v)
+		next.Snapshots = slices.DeleteFunc(next.Snapshots, func(o *argonv1.Snapshot) bool { return o.GetId() == s.GetId() })
+	case !detach:
+		return nil, ops.Errorf(ops.ReasonInUse, "%s based on %s: remove them first, or have them copy what they need of it with --flatten", apiview.DescribeClones(clones), ops.Resource{Kind: "snapshot", Name: full})
+	default:
+		record.Snapshot(d.of(v), s.GetId()).Removing = true
+		d.Flatten(clones)
+	}
+	return ops.NamesOf(clones), nil
+}
+
+// Drafts are records of volumes, by id, that one transaction is to write: each
+// once, whatever changes it.
+type Drafts map[string]*argonv1.Volume
+
+func (d Drafts) of(v *argonv1.Volume) *argonv1.Volume {
+	id := v.GetMeta().GetId()
+	if d[id] == nil {
+		d[id] = proto.CloneOf(v)
+	}
+	return d[id]
+}
+
+// Flatten has volumes copy what they need of their bases.
+func (d Drafts) Flatten(volumes []*argonv1.Volume) {
+	for _, v := range volumes {
+		d.of(v).Base.Flattening = true
+	}
+}
+
+func (d Drafts) Put(txn *catalog.Txn) {
+	for _, v := range d {
+		txn.Put(v)
+	}
+}
+
+// RollBack records the wish; the holder, that an agent attaches for it if need
+// be, serves nobody until it has carried it out.
+func (s Snapshots) RollBack(ctx context.Context, req *argonv1.RollBackRequest) (*argonv1.RollBackResponse, error) {
+	var ids []string
+	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		ids = nil
+		volumes, err := subjects(st, txn, req.GetVolume(), req.GetMachine())
+		if err != nil {
+			return err
+		}
+		for _, v := range volumes {
+			if err := planRollback(ctx, s.Parts, st, txn, v, req.GetName()); err != nil {
+				return err
+			}
+			ids = append(ids, v.GetMeta().GetId())
+		}
+		// A machine must not start in between.
+		if owner := MachineUsing(st, volumes[0]); owner != nil && req.GetMachine() == "" {
+			txn.Put(proto.CloneOf(owner))
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	res := &argonv1.RollBackResponse{}
+	for _, id := range ids {
+		if v := st.Volumes.Get(id); v != nil {
+			s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", id, v.GetMeta().GetName(), "volume-rollback", "is rolled back to snapshot "+req.GetName())
+			res.Volumes = append(res.Volumes, apiview.Volume(st, v))
+		}
+	}
+	return res, nil
+}
+
+func planRollback(ctx context.Context, p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.Volume, name string) error {
+	_, s, err := findSnapshot(st, v.GetMeta().GetName(), name)
+	if err != nil {
+		return err
+	}
+	what := "rolling back to snapshot " + name
+	if err := usableSnapshot(v, s); err != nil {
+		return err
+	}
+	if err := CheckIdle(st, v, what); err != nil {
+		return err
+	}
+	if err := served(st, v, what); err != nil {
+		return err
+	}
+	if to := v.GetRollbackTo(); to != 0 {
+		return ops.Errorf(ops.ReasonBusy, "%s: %s is being rolled back to snapshot %s already: wait until it is", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, record.Snapshot(v, to).GetName())
+	}
+	for _, o := range v.GetSnapshots() {
+		if !record.Taken(o) {
+			return ops.Errorf(ops.ReasonBusy, "%s: %s of volume %s is being taken: wait until it is", what, ops.Resource{Kind: "snapshot", Name: o.GetName()}, v.GetMeta().GetName())
+		}
+	}
+	v = proto.CloneOf(v)
+	v.RollbackTo = s.GetId()
+	p.SetChangedBy(ctx, st, v.GetMeta())
+	txn.Put(v)
+	return nil
+}

@@ -1,0 +1,76 @@
+package volumeops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// snapshotSet is the result of takeSnapshots.
+type snapshotSet struct {
+	// ids are the snapshots' IDs by volume ID. They are set once the snapshots are requested,
+	// even if taking them fails.
+	ids map[string]uint32
+	// state has the snapshots.
+	state    *catalog.State
+	warnings []string
+}
+
+// takeSnapshots snapshots a volume, or all volumes of a machine with its file systems frozen if
+// possible. The snapshots are temporary unless run is nil.
+//
+// A snapshot is recorded as crash-consistent, and becomes quiesced only after the freeze is known
+// to have outlasted it. An interruption therefore never overstates the consistency.
+func takeSnapshots(ctx context.Context, p *ops.Parts, freezer *Freezer, req *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (set snapshotSet, err error) {
+	take := func() (err error) {
+		if set.ids, err = askForSnapshots(ctx, p, req, run); err == nil {
+			set.state, err = awaitSnapshots(ctx, p, set.ids, req.GetName())
+		}
+		return err
+	}
+	st, err := p.CurrentState(ctx)
+	if err != nil {
+		return set, err
+	}
+	m, ok := ops.ByName(&st.Machines, req.GetMachine())
+	if !ok { // a volume, or an unknown machine, which take reports
+		err = take()
+		return set, err
+	}
+	notQuiet, err := freezer.WithFrozen(ctx, p, m, take)
+	switch {
+	case err != nil:
+		return set, err
+	case errors.Is(notQuiet, errFreezeEnded):
+		set.warnings = append(set.warnings, fmt.Sprintf(
+			"snapshot %s is only crash-consistent: the guest was thawed before the snapshot was taken (a freeze lasts at most %v)", req.GetName(), freezer.Limit))
+		return set, nil
+	case notQuiet != nil:
+		p.Log.Debug("snapshot taken without a freeze", "machine", req.GetMachine(), "err", notQuiet)
+		return set, nil
+	}
+	if st, err = markQuiesced(ctx, p, set.ids); err != nil {
+		set.warnings = append(set.warnings, fmt.Sprintf("snapshot %s was quiesced, but may be listed as crash-consistent: %v", req.GetName(), err))
+		return set, nil
+	}
+	set.state = st
+	return set, nil
+}
+
+func markQuiesced(ctx context.Context, p *ops.Parts, ids map[string]uint32) (*catalog.State, error) {
+	return p.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		d := Drafts{}
+		for volumeID, id := range ids {
+			if v := st.Volumes.Get(volumeID); record.Snapshot(v, id) != nil {
+				record.Snapshot(d.of(v), id).Consistency = argonv1.SnapshotConsistency_SNAPSHOT_CONSISTENCY_QUIESCED
+			}
+		}
+		d.Put(txn)
+		return nil
+	})
+}

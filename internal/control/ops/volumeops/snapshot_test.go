@@ -1,0 +1,21 @@
+package volumeops
+
+import (
+	"fmt"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+)
+
+func TestTooManySnapshots(t *testing.T) {
+	st := opstest.NewState("a")
+	v := &argonv1.Volume{Meta: &argonv1.Meta{Name: "db"}, Epoch: 1, DesiredReplicas: 1, Replicas: []*argonv1.Replica{{ServerId: "a", State: opstest.InSync}}}
+	for i := range MaxSnapshots {
+		opstest.WantError(t, CheckSnapshotPossible(st, v, "next"), 0, "")
+		v.Snapshots = append(v.Snapshots, &argonv1.Snapshot{Name: fmt.Sprint(i)})
+	}
+	opstest.WantError(t, CheckSnapshotPossible(st, v, "next"), connect.CodeResourceExhausted, "remove some")
+}

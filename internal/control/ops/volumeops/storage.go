@@ -1,0 +1,130 @@
+package volumeops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/dustin/go-humanize/english"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+// This file: where volumes may lie.
+
+// SetVolume implements the service.
+func (s Volumes) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (*argonv1.SetVolumeResponse, error) {
+	id, err := changeVolumes(ctx, s.Parts, req, func(st *catalog.State, v *argonv1.Volume, others Drafts) error {
+		if err := ops.SetLabels("volume", v.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil {
+			return err
+		}
+		ops.SetProtection(v.GetMeta(), req.DeletionProtection)
+		replicas := cmp.Or(req.GetReplicas(), v.GetDesiredReplicas())
+		setsOthers := req.DeletionProtection != nil || req.GetReplicas() != 0 || len(req.GetLabels())+len(req.GetRemoveLabels()) > 0
+		if req.GetStorage() == nil && setsOthers {
+			return setReplicas(st, v, replicas)
+		}
+		if err := recordReplicas(v, replicas); err != nil {
+			return err
+		}
+		return planStorage(st, v, req.GetStorage(), others)
+	})
+	if err != nil {
+		return nil, err
+	}
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	v := st.Volumes.Get(id)
+	return &argonv1.SetVolumeResponse{Volume: apiview.Volume(st, v), Warnings: replicaWarnings(st, v)}, nil
+}
+
+// SetStorage says where a volume may lie, unless too few servers could have it then.
+func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) error {
+	if v.Storage = nil; proto.Size(want) == 0 {
+		return nil
+	}
+	is, suit, classes := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, 0, map[string]bool{"": true}
+	for s := range st.Servers.Values() {
+		for _, d := range s.GetDisks() {
+			classes[d.GetClass()] = true
+		}
+		if record.HasRole(s, record.RoleStore) && record.MayHold(s, want) && record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.Takes(d, want) }) {
+			suit++
+		}
+	}
+	switch {
+	case !classes[want.GetClass()]:
+		return ops.Invalidf("%s: no disk is of class %.60q: see `argon disk ls`", is, want.GetClass())
+	case suit < int(v.GetDesiredReplicas()):
+		return ops.Errorf(ops.ReasonNoCapacity, "%s needs %s with those labels and a disk of that class, and has %d: see `argon disk ls`",
+			is, english.Plural(int(v.GetDesiredReplicas()), "server", ""), suit)
+	}
+	v.Storage = want
+	return mirrored(v, "it can't be told where to lie")
+}
+
+// planStorage changes where a volume may lie, unless it could not get there. Its heirs are put among the others.
+func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, others Drafts) error {
+	was := v.GetStorage().GetServerLabels()
+	if err := SetStorage(st, v, want); err != nil {
+		return err
+	}
+	is, after := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, st.Clone()
+	for _, heir := range heirs(st, v) {
+		next, own := inherited(heir.GetStorage(), was, want.GetServerLabels())
+		if own != "" {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s has its data, and is to stay on %s: change that first, or remove it", is, heir.GetMeta().GetName(), own)
+		}
+		if maps.Equal(next.GetServerLabels(), heir.GetStorage().GetServerLabels()) {
+			continue
+		}
+		if err := SetStorage(st, others.of(heir), next); err != nil {
+			return fmt.Errorf("%s takes along what was made of it: %w", is, err)
+		}
+		after.Volumes.Put(heir.GetMeta().GetId(), others.of(heir))
+	}
+	if why := apiview.CloneBlocker(after, v); why != "" {
+		return ops.Errorf(ops.ReasonInUse, "%s: %s", is, why)
+	}
+	return nil
+}
+
+// heirs are the volumes that have a volume's data: its clones, theirs, and the memory of their checkpoints.
+func heirs(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume) {
+	id := v.GetMeta().GetId()
+	for c := range st.CheckpointsWith(id) {
+		if memory := st.Volumes.Get(c.GetMemoryVolumeId()); memory != nil && c.GetMemoryVolumeId() != id && !memory.GetRemoving() {
+			found = append(found, memory)
+		}
+	}
+	for _, clone := range placement.Clones(st, id, 0) {
+		found = append(append(found, clone), heirs(st, clone)...)
+	}
+	return found
+}
+
+// inherited is where an heir may lie when a volume's labels change. It loses none: it may have been given them for
+// its own sake. own is a label of its own that a new one contradicts.
+func inherited(has *argonv1.Storage, was, now map[string]string) (next *argonv1.Storage, own string) {
+	next = &argonv1.Storage{ServerLabels: map[string]string{}}
+	proto.Merge(next, has)
+	for _, key := range slices.Sorted(maps.Keys(now)) {
+		switch value, ok := next.GetServerLabels()[key]; {
+		case !ok || value == was[key]:
+			next.ServerLabels[key] = now[key]
+		case value != now[key] && was[key] != now[key]:
+			return nil, key + "=" + value
+		}
+	}
+	return next, ""
+}

@@ -1,0 +1,86 @@
+package volumeops
+
+import (
+	"context"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// This file manages records that a call needs only while it runs. The handler removes them.
+// They name the daemon run that made them, so that the controller removes them after a crash.
+
+// CurrentDaemonRun identifies this daemon in temporary records. It waits until the server's lease names
+// this run: before that, the controller would take the records for abandoned.
+func CurrentDaemonRun(ctx context.Context, p *ops.Parts) (*argonv1.DaemonRun, error) {
+	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
+	defer cancel()
+	st, err := p.Await(bounded, func(st *catalog.State) bool { return st.Leases.Get(p.ServerID).GetRunId() == p.RunID })
+	if err != nil && st != nil && ctx.Err() == nil {
+		err = ops.Errorf(ops.ReasonUnavailable, "%s does not hold its lease yet: try again", ops.Resource{Kind: "server", Name: ops.ServerName(st, p.ServerID)})
+	}
+	return &argonv1.DaemonRun{ServerId: p.ServerID, RunId: p.RunID}, err
+}
+
+// TemporarySnapshot takes a snapshot of a volume, or of all volumes of a machine, whose name begins
+// with purpose. The caller must call remove unless there is an error.
+func TemporarySnapshot(ctx context.Context, p *ops.Parts, freezer *Freezer, volume, machine, purpose string) (name string, remove func(), err error) {
+	run, err := CurrentDaemonRun(ctx, p)
+	if err != nil {
+		return "", nil, err
+	}
+	name = purpose + "-" + strings.ToLower(catalog.NewID())
+	set, err := takeSnapshots(ctx, p, freezer, &argonv1.CreateSnapshotRequest{Volume: volume, Machine: machine, Name: name}, run)
+	remove = func() {
+		if err := removeTemporarySnapshots(ctx, p, set.ids); err != nil {
+			p.Log.Warn("could not remove a temporary snapshot; it stays until this daemon restarts", "snapshot", name, "err", err)
+		}
+	}
+	if err != nil {
+		remove()
+		return "", nil, err
+	}
+	return name, remove, nil
+}
+
+// removeTemporarySnapshots removes the snapshots that are still temporary, even if ctx has ended.
+// A snapshot with clones goes when they no longer need it.
+func removeTemporarySnapshots(ctx context.Context, p *ops.Parts, ids map[string]uint32) error {
+	if len(ids) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*ops.CatalogTimeout)
+	defer cancel()
+	return p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		d := Drafts{}
+		for volumeID, id := range ids {
+			v := st.Volumes.Get(volumeID)
+			if s := record.Snapshot(v, id); s.GetTemporaryFor() != nil {
+				if _, err := planSnapshotRemoval(st, d, v, s.GetName(), true); err != nil {
+					return err
+				}
+			}
+		}
+		d.Put(txn)
+		return nil
+	})
+}
+
+// WithSnapshotKept returns a copy of st in which a volume's snapshot is no longer temporary. A
+// clone that is planned from that state writes the change with its parent.
+func WithSnapshotKept(st *catalog.State, v *argonv1.Volume, name string) *catalog.State {
+	v = proto.CloneOf(v)
+	s := snapshotOf(v, name)
+	if s == nil {
+		return st
+	}
+	s.TemporaryFor = nil
+	st = st.Clone()
+	st.Volumes.Put(v.GetMeta().GetId(), v)
+	return st
+}

@@ -1,0 +1,21 @@
+package volumeops
+
+import (
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+)
+
+func TestGone(t *testing.T) {
+	st := opstest.NewState("a")
+	st.Volumes.Put("half", &argonv1.Volume{Replicas: []*argonv1.Replica{{ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_REMOVING}, {ServerId: "b", State: argonv1.ReplicaState_REPLICA_STATE_REMOVING}}})
+	st.Volumes.Put("rest", &argonv1.Volume{Replicas: []*argonv1.Replica{{ServerId: "b", State: argonv1.ReplicaState_REPLICA_STATE_REMOVING}}})
+	st.Volumes.Put("new", &argonv1.Volume{Replicas: []*argonv1.Replica{{ServerId: "b", State: opstest.InSync}}})
+	st.Volumes.Put("empty", &argonv1.Volume{})
+	for id, want := range map[string]bool{"none": true, "half": false, "rest": true, "new": false, "empty": false} {
+		if got := IsRemoved(st, id); got != want {
+			t.Errorf("%s: got %v", id, got)
+		}
+	}
+}

@@ -1,0 +1,84 @@
+package volumeops
+
+import (
+	"context"
+	"fmt"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+const untrusted = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
+
+// TrustVolume records an operator's consent that servers mount the volume for containers.
+func (s Volumes) TrustVolume(ctx context.Context, req *argonv1.TrustVolumeRequest) (*argonv1.TrustVolumeResponse, error) {
+	view, err := s.wish(ctx, req, planTrust)
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.TrustVolumeResponse{Volume: view}, nil
+}
+
+// planTrust marks v as trusted. It fails while a machine or a client has write access,
+// because the consent would then cover content that does not exist yet.
+func planTrust(st *catalog.State, v *argonv1.Volume) error {
+	is := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}
+	for _, m := range []*argonv1.Machine{MachineUsing(st, v), st.Machines.Get(v.GetAttachment().GetMachineId())} {
+		if m != nil && !record.IsContainer(m) {
+			return ops.Errorf(ops.ReasonInUse, "trust %s: machine %s can write to it; detach the volume first", is, m.GetMeta().GetName())
+		}
+	}
+	if v.GetAttachment().GetConnected() {
+		return ops.Errorf(ops.ReasonInUse, "trust %s: a client is connected; end `argon volume connect`, the import or the export first", is)
+	}
+	if err := CheckImportComplete(v); err != nil {
+		return err
+	}
+	v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED
+	return nil
+}
+
+// initialTrust returns the trust of a new volume. A clone of a snapshot inherits it from the parent.
+func initialTrust(st *catalog.State, want CreateOptions) (argonv1.VolumeTrust, error) {
+	parent, isClone := ops.ByName(&st.Volumes, want.Parent)
+	switch {
+	case want.trust && want.Image == "" && !isClone:
+		return 0, ops.Invalidf("volume %s: trust applies only to a clone of an image or a snapshot; an empty volume is trusted already", want.Name)
+	case want.trust:
+		return argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED, nil
+	case want.Image != "", want.Machine != "", want.Untrusted, isClone && !record.Trusted(parent):
+		return untrusted, nil
+	}
+	return argonv1.VolumeTrust_VOLUME_TRUST_UNSPECIFIED, nil
+}
+
+// distrust marks a volume as untrusted before an import or a client writes to it. The caller must
+// have the volume connected, so that TrustVolume fails until the writer is done.
+func distrust(ctx context.Context, p *ops.Parts, id string) error {
+	ctx, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
+	defer cancel()
+	_, err := p.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+		v.Trust = untrusted
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("mark volume %s as untrusted: %w", id, err)
+	}
+	return nil
+}
+
+// CheckTrustedVolumes rejects a program whose copies would mount an untrusted volume. The agent
+// checks again at each start.
+func CheckTrustedVolumes(st *catalog.State, g *argonv1.App) error {
+	for _, place := range apps.Places(st, g) {
+		for _, mount := range g.GetSpec().GetVolumes() {
+			if v, ok := ops.ByName(&st.Volumes, apps.VolumeName(mount, place.Number)); ok && !record.Trusted(v) {
+				return ops.Errorf(ops.ReasonUnsuitable, "%s: %w", ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}, record.UntrustedError(v))
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,549 @@
+package rpc
+
+import (
+	"context"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/control/ops/imageops"
+	"github.com/argon-cluster/argon/internal/control/ops/machineops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/secretops"
+	"github.com/argon-cluster/argon/internal/control/ops/serverops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+)
+
+// This file maps each RPC to its operation.
+
+// appHandler implements argonv1connect.AppServiceHandler.
+type appHandler struct{ api *API }
+
+func (h appHandler) CreateApp(ctx context.Context, req *connect.Request[argonv1.CreateAppRequest]) (*connect.Response[argonv1.CreateAppResponse], error) {
+	return unary(ctx, req, h.api.apps, appops.Apps.CreateApp)
+}
+
+func (h appHandler) ListApps(ctx context.Context, req *connect.Request[argonv1.ListAppsRequest]) (*connect.Response[argonv1.ListAppsResponse], error) {
+	return unary(ctx, req, h.api.apps, appops.Apps.ListApps)
+}
+
+func (h appHandler) GetApp(ctx context.Context, req *connect.Request[argonv1.GetAppRequest]) (*connect.Response[argonv1.GetAppResponse], error) {
+	return unary(ctx, req, h.api.apps, appops.Apps.GetApp)
+}
+
+func (h appHandler) WatchApp(ctx context.Context, req *connect.Request[argonv1.WatchAppRequest], stream *connect.ServerStream[argonv1.WatchAppResponse]) error {
+	return serverStream(ctx, req, stream, h.api.apps, appops.Apps.WatchApp)
+}
+
+func (h appHandler) SetApp(ctx context.Context, req *connect.Request[argonv1.SetAppRequest]) (*connect.Response[argonv1.SetAppResponse], error) {
+	return unary(ctx, req, h.api.apps, appops.Apps.SetApp)
+}
+
+func (h appHandler) RollBackApp(ctx context.Context, req *connect.Request[argonv1.RollBackAppRequest]) (*connect.Response[argonv1.RollBackAppResponse], error) {
+	return unary(ctx, req, h.api.apps, appops.Apps.RollBackApp)
+}
+
+func (h appHandler) StartApp(ctx context.Context, req *connect.Request[argonv1.StartAppRequest]) (*connect.Response[argonv1.StartAppResponse], error) {
+	return unary(ctx, req, h.api.apps, appops.Apps.StartApp)
+}
+
+func (h appHandler) StopApp(ctx context.Context, req *connect.Request[argonv1.StopAppRequest]) (*connect.Response[argonv1.StopAppResponse], error) {
+	return unary(ctx, req, h.api.apps, appops.Apps.StopApp)
+}
+
+func (h appHandler) RestartApp(ctx context.Context, req *connect.Request[argonv1.RestartAppRequest]) (*connect.Response[argonv1.RestartAppResponse], error) {
+	return unary(ctx, req, h.api.apps, appops.Apps.RestartApp)
+}
+
+func (h appHandler) RemoveApp(ctx context.Context, req *connect.Request[argonv1.RemoveAppRequest]) (*connect.Response[argonv1.RemoveAppResponse], error) {
+	return unary(ctx, req, h.api.apps, appops.Apps.RemoveApp)
+}
+
+func (h appHandler) ReadAppLog(ctx context.Context, req *connect.Request[argonv1.ReadAppLogRequest], stream *connect.ServerStream[argonv1.ReadAppLogResponse]) error {
+	return serverStream(ctx, req, stream, h.api.apps, appops.Apps.ReadAppLog)
+}
+
+func (h appHandler) ExecInApp(ctx context.Context, stream *connect.BidiStream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse]) error {
+	return bidiStream(ctx, stream, h.api.apps, appops.Apps.ExecInApp)
+}
+
+func (h appHandler) SignAppCertificate(ctx context.Context, req *connect.Request[argonv1.SignAppCertificateRequest]) (*connect.Response[argonv1.SignAppCertificateResponse], error) {
+	return unary(ctx, req, h.api.apps, appops.Apps.SignAppCertificate)
+}
+
+// catalogHandler implements argonv1connect.CatalogServiceHandler.
+type catalogHandler struct{ api *API }
+
+func (h catalogHandler) FollowCatalog(ctx context.Context, stream *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
+	return bidiStream(ctx, stream, h.api.catalogFeed, clusterops.Catalog.FollowCatalog)
+}
+
+// checkpointHandler implements argonv1connect.CheckpointServiceHandler.
+type checkpointHandler struct{ api *API }
+
+func (h checkpointHandler) ListCheckpoints(ctx context.Context, req *connect.Request[argonv1.ListCheckpointsRequest]) (*connect.Response[argonv1.ListCheckpointsResponse], error) {
+	return unary(ctx, req, h.api.checkpoints, machineops.Checkpoints.ListCheckpoints)
+}
+
+func (h checkpointHandler) GetCheckpoint(ctx context.Context, req *connect.Request[argonv1.GetCheckpointRequest]) (*connect.Response[argonv1.GetCheckpointResponse], error) {
+	return unary(ctx, req, h.api.checkpoints, machineops.Checkpoints.GetCheckpoint)
+}
+
+func (h checkpointHandler) RemoveCheckpoint(ctx context.Context, req *connect.Request[argonv1.RemoveCheckpointRequest]) (*connect.Response[argonv1.RemoveCheckpointResponse], error) {
+	return unary(ctx, req, h.api.checkpoints, machineops.Checkpoints.RemoveCheckpoint)
+}
+
+// clusterHandler implements argonv1connect.ClusterServiceHandler.
+type clusterHandler struct{ api *API }
+
+func (h clusterHandler) Init(ctx context.Context, req *connect.Request[argonv1.InitRequest]) (*connect.Response[argonv1.InitResponse], error) {
+	return unary(ctx, req, h.api.bootstrap, clusterops.Bootstrap.Init)
+}
+
+func (h clusterHandler) Join(ctx context.Context, req *connect.Request[argonv1.JoinRequest]) (*connect.Response[argonv1.JoinResponse], error) {
+	return unary(ctx, req, h.api.bootstrap, clusterops.Bootstrap.Join)
+}
+
+func (h clusterHandler) Admit(ctx context.Context, req *connect.Request[argonv1.AdmitRequest]) (*connect.Response[argonv1.AdmitResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.Admit)
+}
+
+func (h clusterHandler) RenewCertificate(ctx context.Context, req *connect.Request[argonv1.RenewCertificateRequest]) (*connect.Response[argonv1.RenewCertificateResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.RenewCertificate)
+}
+
+func (h clusterHandler) RotateCa(ctx context.Context, req *connect.Request[argonv1.RotateCaRequest]) (*connect.Response[argonv1.RotateCaResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.RotateCa)
+}
+
+func (h clusterHandler) Status(ctx context.Context, req *connect.Request[argonv1.StatusRequest]) (*connect.Response[argonv1.StatusResponse], error) {
+	return unary(ctx, req, h.api.bootstrap, clusterops.Bootstrap.Status)
+}
+
+func (h clusterHandler) CreateToken(ctx context.Context, req *connect.Request[argonv1.CreateTokenRequest]) (*connect.Response[argonv1.CreateTokenResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.CreateToken)
+}
+
+func (h clusterHandler) ListTokens(ctx context.Context, req *connect.Request[argonv1.ListTokensRequest]) (*connect.Response[argonv1.ListTokensResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.ListTokens)
+}
+
+func (h clusterHandler) DeleteToken(ctx context.Context, req *connect.Request[argonv1.DeleteTokenRequest]) (*connect.Response[argonv1.DeleteTokenResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.DeleteToken)
+}
+
+func (h clusterHandler) IssueClientCertificate(ctx context.Context, req *connect.Request[argonv1.IssueClientCertificateRequest]) (*connect.Response[argonv1.IssueClientCertificateResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.IssueClientCertificate)
+}
+
+func (h clusterHandler) ListClients(ctx context.Context, req *connect.Request[argonv1.ListClientsRequest]) (*connect.Response[argonv1.ListClientsResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.ListClients)
+}
+
+func (h clusterHandler) RevokeClient(ctx context.Context, req *connect.Request[argonv1.RevokeClientRequest]) (*connect.Response[argonv1.RevokeClientResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.RevokeClient)
+}
+
+func (h clusterHandler) SetCluster(ctx context.Context, req *connect.Request[argonv1.SetClusterRequest]) (*connect.Response[argonv1.SetClusterResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.SetCluster)
+}
+
+func (h clusterHandler) ShowBalance(ctx context.Context, req *connect.Request[argonv1.ShowBalanceRequest]) (*connect.Response[argonv1.ShowBalanceResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.ShowBalance)
+}
+
+func (h clusterHandler) RunBalance(ctx context.Context, req *connect.Request[argonv1.RunBalanceRequest]) (*connect.Response[argonv1.RunBalanceResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.RunBalance)
+}
+
+func (h clusterHandler) BackupCluster(ctx context.Context, req *connect.Request[argonv1.BackupClusterRequest], stream *connect.ServerStream[argonv1.BackupClusterResponse]) error {
+	return serverStream(ctx, req, stream, h.api.cluster, clusterops.Cluster.BackupCluster)
+}
+
+// eventHandler implements argonv1connect.EventServiceHandler.
+type eventHandler struct{ api *API }
+
+func (h eventHandler) ListEvents(ctx context.Context, req *connect.Request[argonv1.ListEventsRequest]) (*connect.Response[argonv1.ListEventsResponse], error) {
+	return unary(ctx, req, h.api.events, clusterops.Events.ListEvents)
+}
+
+func (h eventHandler) WatchEvents(ctx context.Context, req *connect.Request[argonv1.WatchEventsRequest], stream *connect.ServerStream[argonv1.WatchEventsResponse]) error {
+	return serverStream(ctx, req, stream, h.api.events, clusterops.Events.WatchEvents)
+}
+
+// firewallHandler implements argonv1connect.FirewallServiceHandler.
+type firewallHandler struct{ api *API }
+
+func (h firewallHandler) CreateFirewallRule(ctx context.Context, req *connect.Request[argonv1.CreateFirewallRuleRequest]) (*connect.Response[argonv1.CreateFirewallRuleResponse], error) {
+	return unary(ctx, req, h.api.firewall, networkops.Firewall.CreateFirewallRule)
+}
+
+func (h firewallHandler) ListFirewallRules(ctx context.Context, req *connect.Request[argonv1.ListFirewallRulesRequest]) (*connect.Response[argonv1.ListFirewallRulesResponse], error) {
+	return unary(ctx, req, h.api.firewall, networkops.Firewall.ListFirewallRules)
+}
+
+func (h firewallHandler) GetFirewallRule(ctx context.Context, req *connect.Request[argonv1.GetFirewallRuleRequest]) (*connect.Response[argonv1.GetFirewallRuleResponse], error) {
+	return unary(ctx, req, h.api.firewall, networkops.Firewall.GetFirewallRule)
+}
+
+func (h firewallHandler) SetFirewallRule(ctx context.Context, req *connect.Request[argonv1.SetFirewallRuleRequest]) (*connect.Response[argonv1.SetFirewallRuleResponse], error) {
+	return unary(ctx, req, h.api.firewall, networkops.Firewall.SetFirewallRule)
+}
+
+func (h firewallHandler) RemoveFirewallRule(ctx context.Context, req *connect.Request[argonv1.RemoveFirewallRuleRequest]) (*connect.Response[argonv1.RemoveFirewallRuleResponse], error) {
+	return unary(ctx, req, h.api.firewall, networkops.Firewall.RemoveFirewallRule)
+}
+
+// floatingIPHandler implements argonv1connect.FloatingIPServiceHandler.
+type floatingIPHandler struct{ api *API }
+
+func (h floatingIPHandler) CreateFloatingIP(ctx context.Context, req *connect.Request[argonv1.CreateFloatingIPRequest]) (*connect.Response[argonv1.CreateFloatingIPResponse], error) {
+	return unary(ctx, req, h.api.floatingIPs, networkops.FloatingIPs.CreateFloatingIP)
+}
+
+func (h floatingIPHandler) ListFloatingIPs(ctx context.Context, req *connect.Request[argonv1.ListFloatingIPsRequest]) (*connect.Response[argonv1.ListFloatingIPsResponse], error) {
+	return unary(ctx, req, h.api.floatingIPs, networkops.FloatingIPs.ListFloatingIPs)
+}
+
+func (h floatingIPHandler) GetFloatingIP(ctx context.Context, req *connect.Request[argonv1.GetFloatingIPRequest]) (*connect.Response[argonv1.GetFloatingIPResponse], error) {
+	return unary(ctx, req, h.api.floatingIPs, networkops.FloatingIPs.GetFloatingIP)
+}
+
+func (h floatingIPHandler) SetFloatingIP(ctx context.Context, req *connect.Request[argonv1.SetFloatingIPRequest]) (*connect.Response[argonv1.SetFloatingIPResponse], error) {
+	return unary(ctx, req, h.api.floatingIPs, networkops.FloatingIPs.SetFloatingIP)
+}
+
+func (h floatingIPHandler) RemoveFloatingIP(ctx context.Context, req *connect.Request[argonv1.RemoveFloatingIPRequest]) (*connect.Response[argonv1.RemoveFloatingIPResponse], error) {
+	return unary(ctx, req, h.api.floatingIPs, networkops.FloatingIPs.RemoveFloatingIP)
+}
+
+// imageHandler implements argonv1connect.ImageServiceHandler.
+type imageHandler struct{ api *API }
+
+func (h imageHandler) ImportImage(ctx context.Context, stream *connect.BidiStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]) error {
+	return bidiStream(ctx, stream, h.api.images, imageops.Images.ImportImage)
+}
+
+func (h imageHandler) ListImages(ctx context.Context, req *connect.Request[argonv1.ListImagesRequest]) (*connect.Response[argonv1.ListImagesResponse], error) {
+	return unary(ctx, req, h.api.images, imageops.Images.ListImages)
+}
+
+func (h imageHandler) GetImage(ctx context.Context, req *connect.Request[argonv1.GetImageRequest]) (*connect.Response[argonv1.GetImageResponse], error) {
+	return unary(ctx, req, h.api.images, imageops.Images.GetImage)
+}
+
+func (h imageHandler) SetImage(ctx context.Context, req *connect.Request[argonv1.SetImageRequest]) (*connect.Response[argonv1.SetImageResponse], error) {
+	return unary(ctx, req, h.api.images, imageops.Images.SetImage)
+}
+
+func (h imageHandler) RemoveImage(ctx context.Context, req *connect.Request[argonv1.RemoveImageRequest]) (*connect.Response[argonv1.RemoveImageResponse], error) {
+	return unary(ctx, req, h.api.images, imageops.Images.RemoveImage)
+}
+
+func (h imageHandler) FetchImage(ctx context.Context, req *connect.Request[argonv1.FetchImageRequest], stream *connect.ServerStream[argonv1.FetchImageResponse]) error {
+	return serverStream(ctx, req, stream, h.api.images, imageops.Images.FetchImage)
+}
+
+func (h imageHandler) CheckImageAccess(ctx context.Context, req *connect.Request[argonv1.CheckImageAccessRequest]) (*connect.Response[argonv1.CheckImageAccessResponse], error) {
+	return unary(ctx, req, h.api.images, imageops.Images.CheckImageAccess)
+}
+
+// machineHandler implements argonv1connect.MachineServiceHandler.
+type machineHandler struct{ api *API }
+
+func (h machineHandler) CreateMachine(ctx context.Context, req *connect.Request[argonv1.CreateMachineRequest]) (*connect.Response[argonv1.CreateMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.CreateMachine)
+}
+
+func (h machineHandler) ListMachines(ctx context.Context, req *connect.Request[argonv1.ListMachinesRequest]) (*connect.Response[argonv1.ListMachinesResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.ListMachines)
+}
+
+func (h machineHandler) GetMachine(ctx context.Context, req *connect.Request[argonv1.GetMachineRequest]) (*connect.Response[argonv1.GetMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.GetMachine)
+}
+
+func (h machineHandler) WatchMachine(ctx context.Context, req *connect.Request[argonv1.WatchMachineRequest], stream *connect.ServerStream[argonv1.WatchMachineResponse]) error {
+	return serverStream(ctx, req, stream, h.api.machines, machineops.Machines.WatchMachine)
+}
+
+func (h machineHandler) StartMachine(ctx context.Context, req *connect.Request[argonv1.StartMachineRequest]) (*connect.Response[argonv1.StartMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.StartMachine)
+}
+
+func (h machineHandler) StopMachine(ctx context.Context, req *connect.Request[argonv1.StopMachineRequest]) (*connect.Response[argonv1.StopMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.StopMachine)
+}
+
+func (h machineHandler) RemoveMachine(ctx context.Context, req *connect.Request[argonv1.RemoveMachineRequest]) (*connect.Response[argonv1.RemoveMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.RemoveMachine)
+}
+
+func (h machineHandler) MigrateMachine(ctx context.Context, req *connect.Request[argonv1.MigrateMachineRequest]) (*connect.Response[argonv1.MigrateMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.MigrateMachine)
+}
+
+func (h machineHandler) CancelMigration(ctx context.Context, req *connect.Request[argonv1.CancelMigrationRequest]) (*connect.Response[argonv1.CancelMigrationResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.CancelMigration)
+}
+
+func (h machineHandler) SetCloudInit(ctx context.Context, req *connect.Request[argonv1.SetCloudInitRequest]) (*connect.Response[argonv1.SetCloudInitResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.SetCloudInit)
+}
+
+func (h machineHandler) SetMachine(ctx context.Context, req *connect.Request[argonv1.SetMachineRequest]) (*connect.Response[argonv1.SetMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.SetMachine)
+}
+
+func (h machineHandler) ResetMachine(ctx context.Context, req *connect.Request[argonv1.ResetMachineRequest]) (*connect.Response[argonv1.ResetMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.ResetMachine)
+}
+
+func (h machineHandler) RestartMachine(ctx context.Context, req *connect.Request[argonv1.RestartMachineRequest]) (*connect.Response[argonv1.RestartMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.RestartMachine)
+}
+
+func (h machineHandler) CopyMachine(ctx context.Context, req *connect.Request[argonv1.CopyMachineRequest]) (*connect.Response[argonv1.CopyMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.CopyMachine)
+}
+
+func (h machineHandler) CheckpointMachine(ctx context.Context, req *connect.Request[argonv1.CheckpointMachineRequest]) (*connect.Response[argonv1.CheckpointMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.CheckpointMachine)
+}
+
+func (h machineHandler) SuspendMachine(ctx context.Context, req *connect.Request[argonv1.SuspendMachineRequest]) (*connect.Response[argonv1.SuspendMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.SuspendMachine)
+}
+
+func (h machineHandler) ResumeMachine(ctx context.Context, req *connect.Request[argonv1.ResumeMachineRequest]) (*connect.Response[argonv1.ResumeMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.ResumeMachine)
+}
+
+func (h machineHandler) CloneMachine(ctx context.Context, req *connect.Request[argonv1.CloneMachineRequest]) (*connect.Response[argonv1.CloneMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.CloneMachine)
+}
+
+func (h machineHandler) Console(ctx context.Context, stream *connect.BidiStream[argonv1.ConsoleRequest, argonv1.ConsoleResponse]) error {
+	return bidiStream(ctx, stream, h.api.machines, machineops.Machines.Console)
+}
+
+func (h machineHandler) ReadConsoleLog(ctx context.Context, req *connect.Request[argonv1.ReadConsoleLogRequest]) (*connect.Response[argonv1.ReadConsoleLogResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.ReadConsoleLog)
+}
+
+func (h machineHandler) Display(ctx context.Context, stream *connect.BidiStream[argonv1.DisplayRequest, argonv1.DisplayResponse]) error {
+	return bidiStream(ctx, stream, h.api.machines, machineops.Machines.Display)
+}
+
+func (h machineHandler) Screenshot(ctx context.Context, req *connect.Request[argonv1.ScreenshotRequest], stream *connect.ServerStream[argonv1.ScreenshotResponse]) error {
+	return serverStream(ctx, req, stream, h.api.machines, machineops.Machines.Screenshot)
+}
+
+func (h machineHandler) QuiesceMachine(ctx context.Context, req *connect.Request[argonv1.QuiesceMachineRequest], stream *connect.ServerStream[argonv1.QuiesceMachineResponse]) error {
+	return serverStream(ctx, req, stream, h.api.machines, machineops.Machines.QuiesceMachine)
+}
+
+func (h machineHandler) ImportMachine(ctx context.Context, stream *connect.BidiStream[argonv1.ImportMachineRequest, argonv1.ImportMachineResponse]) error {
+	return bidiStream(ctx, stream, h.api.machines, machineops.Machines.ImportMachine)
+}
+
+func (h machineHandler) ExportMachine(ctx context.Context, req *connect.Request[argonv1.ExportMachineRequest], stream *connect.ServerStream[argonv1.ExportMachineResponse]) error {
+	return serverStream(ctx, req, stream, h.api.machines, machineops.Machines.ExportMachine)
+}
+
+// networkHandler implements argonv1connect.NetworkServiceHandler.
+type networkHandler struct{ api *API }
+
+func (h networkHandler) CreateNetwork(ctx context.Context, req *connect.Request[argonv1.CreateNetworkRequest]) (*connect.Response[argonv1.CreateNetworkResponse], error) {
+	return unary(ctx, req, h.api.networks, networkops.Networks.CreateNetwork)
+}
+
+func (h networkHandler) ListNetworks(ctx context.Context, req *connect.Request[argonv1.ListNetworksRequest]) (*connect.Response[argonv1.ListNetworksResponse], error) {
+	return unary(ctx, req, h.api.networks, networkops.Networks.ListNetworks)
+}
+
+func (h networkHandler) GetNetwork(ctx context.Context, req *connect.Request[argonv1.GetNetworkRequest]) (*connect.Response[argonv1.GetNetworkResponse], error) {
+	return unary(ctx, req, h.api.networks, networkops.Networks.GetNetwork)
+}
+
+func (h networkHandler) SetNetwork(ctx context.Context, req *connect.Request[argonv1.SetNetworkRequest]) (*connect.Response[argonv1.SetNetworkResponse], error) {
+	return unary(ctx, req, h.api.networks, networkops.Networks.SetNetwork)
+}
+
+func (h networkHandler) RemoveNetwork(ctx context.Context, req *connect.Request[argonv1.RemoveNetworkRequest]) (*connect.Response[argonv1.RemoveNetworkResponse], error) {
+	return unary(ctx, req, h.api.networks, networkops.Networks.RemoveNetwork)
+}
+
+func (h networkHandler) TraceNetwork(ctx context.Context, req *connect.Request[argonv1.TraceNetworkRequest]) (*connect.Response[argonv1.TraceNetworkResponse], error) {
+	return unary(ctx, req, h.api.networks, networkops.Networks.TraceNetwork)
+}
+
+// secretHandler implements argonv1connect.SecretServiceHandler.
+type secretHandler struct{ api *API }
+
+func (h secretHandler) SetSecret(ctx context.Context, req *connect.Request[argonv1.SetSecretRequest]) (*connect.Response[argonv1.SetSecretResponse], error) {
+	return unary(ctx, req, h.api.secrets, secretops.Secrets.SetSecret)
+}
+
+func (h secretHandler) ListSecrets(ctx context.Context, req *connect.Request[argonv1.ListSecretsRequest]) (*connect.Response[argonv1.ListSecretsResponse], error) {
+	return unary(ctx, req, h.api.secrets, secretops.Secrets.ListSecrets)
+}
+
+func (h secretHandler) RemoveSecret(ctx context.Context, req *connect.Request[argonv1.RemoveSecretRequest]) (*connect.Response[argonv1.RemoveSecretResponse], error) {
+	return unary(ctx, req, h.api.secrets, secretops.Secrets.RemoveSecret)
+}
+
+func (h secretHandler) RotateSecretKey(ctx context.Context, req *connect.Request[argonv1.RotateSecretKeyRequest], stream *connect.ServerStream[argonv1.RotateSecretKeyResponse]) error {
+	return serverStream(ctx, req, stream, h.api.secrets, secretops.Secrets.RotateSecretKey)
+}
+
+func (h secretHandler) FetchSecretKey(ctx context.Context, req *connect.Request[argonv1.FetchSecretKeyRequest]) (*connect.Response[argonv1.FetchSecretKeyResponse], error) {
+	return unary(ctx, req, h.api.secrets, secretops.Secrets.FetchSecretKey)
+}
+
+func (h secretHandler) FetchSecretValue(ctx context.Context, req *connect.Request[argonv1.FetchSecretValueRequest]) (*connect.Response[argonv1.FetchSecretValueResponse], error) {
+	return unary(ctx, req, h.api.secrets, secretops.Secrets.FetchSecretValue)
+}
+
+// serverHandler implements argonv1connect.ServerServiceHandler.
+type serverHandler struct{ api *API }
+
+func (h serverHandler) ListServers(ctx context.Context, req *connect.Request[argonv1.ListServersRequest]) (*connect.Response[argonv1.ListServersResponse], error) {
+	return unary(ctx, req, h.api.servers, serverops.Servers.ListServers)
+}
+
+func (h serverHandler) GetServer(ctx context.Context, req *connect.Request[argonv1.GetServerRequest]) (*connect.Response[argonv1.GetServerResponse], error) {
+	return unary(ctx, req, h.api.servers, serverops.Servers.GetServer)
+}
+
+func (h serverHandler) RemoveServer(ctx context.Context, req *connect.Request[argonv1.RemoveServerRequest]) (*connect.Response[argonv1.RemoveServerResponse], error) {
+	return unary(ctx, req, h.api.servers, serverops.Servers.RemoveServer)
+}
+
+func (h serverHandler) DrainServer(ctx context.Context, req *connect.Request[argonv1.DrainServerRequest]) (*connect.Response[argonv1.DrainServerResponse], error) {
+	return unary(ctx, req, h.api.servers, serverops.Servers.DrainServer)
+}
+
+func (h serverHandler) ActivateServer(ctx context.Context, req *connect.Request[argonv1.ActivateServerRequest]) (*connect.Response[argonv1.ActivateServerResponse], error) {
+	return unary(ctx, req, h.api.servers, serverops.Servers.ActivateServer)
+}
+
+func (h serverHandler) SetServer(ctx context.Context, req *connect.Request[argonv1.SetServerRequest]) (*connect.Response[argonv1.SetServerResponse], error) {
+	return unary(ctx, req, h.api.servers, serverops.Servers.SetServer)
+}
+
+func (h serverHandler) SetServerRoles(ctx context.Context, req *connect.Request[argonv1.SetServerRolesRequest]) (*connect.Response[argonv1.SetServerRolesResponse], error) {
+	return unary(ctx, req, h.api.servers, serverops.Servers.SetServerRoles)
+}
+
+func (h serverHandler) DiscoverServers(ctx context.Context, req *connect.Request[argonv1.DiscoverServersRequest]) (*connect.Response[argonv1.DiscoverServersResponse], error) {
+	return unary(ctx, req, h.api.host, serverops.Host.DiscoverServers)
+}
+
+func (h serverHandler) Introduce(ctx context.Context, req *connect.Request[argonv1.IntroduceRequest]) (*connect.Response[argonv1.IntroduceResponse], error) {
+	return unary(ctx, req, h.api.host, serverops.Host.Introduce)
+}
+
+func (h serverHandler) ReadLog(ctx context.Context, req *connect.Request[argonv1.ReadLogRequest], stream *connect.ServerStream[argonv1.ReadLogResponse]) error {
+	return serverStream(ctx, req, stream, h.api.host, serverops.Host.ReadLog)
+}
+
+func (h serverHandler) Diagnose(ctx context.Context, req *connect.Request[argonv1.DiagnoseRequest], stream *connect.ServerStream[argonv1.DiagnoseResponse]) error {
+	return serverStream(ctx, req, stream, h.api.host, serverops.Host.Diagnose)
+}
+
+func (h serverHandler) FindRoute(ctx context.Context, req *connect.Request[argonv1.FindRouteRequest]) (*connect.Response[argonv1.FindRouteResponse], error) {
+	return unary(ctx, req, h.api.networks, networkops.Networks.FindRoute)
+}
+
+func (h serverHandler) AddDisk(ctx context.Context, req *connect.Request[argonv1.AddDiskRequest]) (*connect.Response[argonv1.AddDiskResponse], error) {
+	return unary(ctx, req, h.api.servers, serverops.Servers.AddDisk)
+}
+
+func (h serverHandler) SetDisk(ctx context.Context, req *connect.Request[argonv1.SetDiskRequest]) (*connect.Response[argonv1.SetDiskResponse], error) {
+	return unary(ctx, req, h.api.servers, serverops.Servers.SetDisk)
+}
+
+// snapshotHandler implements argonv1connect.SnapshotServiceHandler.
+type snapshotHandler struct{ api *API }
+
+func (h snapshotHandler) CreateSnapshot(ctx context.Context, req *connect.Request[argonv1.CreateSnapshotRequest]) (*connect.Response[argonv1.CreateSnapshotResponse], error) {
+	return unary(ctx, req, h.api.snapshots, volumeops.Snapshots.CreateSnapshot)
+}
+
+func (h snapshotHandler) ListSnapshots(ctx context.Context, req *connect.Request[argonv1.ListSnapshotsRequest]) (*connect.Response[argonv1.ListSnapshotsResponse], error) {
+	return unary(ctx, req, h.api.snapshots, volumeops.Snapshots.ListSnapshots)
+}
+
+func (h snapshotHandler) GetSnapshot(ctx context.Context, req *connect.Request[argonv1.GetSnapshotRequest]) (*connect.Response[argonv1.GetSnapshotResponse], error) {
+	return unary(ctx, req, h.api.snapshots, volumeops.Snapshots.GetSnapshot)
+}
+
+func (h snapshotHandler) RemoveSnapshot(ctx context.Context, req *connect.Request[argonv1.RemoveSnapshotRequest]) (*connect.Response[argonv1.RemoveSnapshotResponse], error) {
+	return unary(ctx, req, h.api.snapshots, volumeops.Snapshots.RemoveSnapshot)
+}
+
+func (h snapshotHandler) RollBack(ctx context.Context, req *connect.Request[argonv1.RollBackRequest]) (*connect.Response[argonv1.RollBackResponse], error) {
+	return unary(ctx, req, h.api.snapshots, volumeops.Snapshots.RollBack)
+}
+
+// volumeHandler implements argonv1connect.VolumeServiceHandler.
+type volumeHandler struct{ api *API }
+
+func (h volumeHandler) CreateVolume(ctx context.Context, req *connect.Request[argonv1.CreateVolumeRequest]) (*connect.Response[argonv1.CreateVolumeResponse], error) {
+	return unary(ctx, req, h.api.volumes, volumeops.Volumes.CreateVolume)
+}
+
+func (h volumeHandler) ListVolumes(ctx context.Context, req *connect.Request[argonv1.ListVolumesRequest]) (*connect.Response[argonv1.ListVolumesResponse], error) {
+	return unary(ctx, req, h.api.volumes, volumeops.Volumes.ListVolumes)
+}
+
+func (h volumeHandler) GetVolume(ctx context.Context, req *connect.Request[argonv1.GetVolumeRequest]) (*connect.Response[argonv1.GetVolumeResponse], error) {
+	return unary(ctx, req, h.api.volumes, volumeops.Volumes.GetVolume)
+}
+
+func (h volumeHandler) WatchVolume(ctx context.Context, req *connect.Request[argonv1.WatchVolumeRequest], stream *connect.ServerStream[argonv1.WatchVolumeResponse]) error {
+	return serverStream(ctx, req, stream, h.api.volumes, volumeops.Volumes.WatchVolume)
+}
+
+func (h volumeHandler) RemoveVolume(ctx context.Context, req *connect.Request[argonv1.RemoveVolumeRequest]) (*connect.Response[argonv1.RemoveVolumeResponse], error) {
+	return unary(ctx, req, h.api.volumes, volumeops.Volumes.RemoveVolume)
+}
+
+func (h volumeHandler) ConnectVolume(ctx context.Context, req *connect.Request[argonv1.ConnectVolumeRequest], stream *connect.ServerStream[argonv1.ConnectVolumeResponse]) error {
+	return serverStream(ctx, req, stream, h.api.volumes, volumeops.Volumes.ConnectVolume)
+}
+
+func (h volumeHandler) PromoteReplica(ctx context.Context, req *connect.Request[argonv1.PromoteReplicaRequest]) (*connect.Response[argonv1.PromoteReplicaResponse], error) {
+	return unary(ctx, req, h.api.volumes, volumeops.Volumes.PromoteReplica)
+}
+
+func (h volumeHandler) ResizeVolume(ctx context.Context, req *connect.Request[argonv1.ResizeVolumeRequest]) (*connect.Response[argonv1.ResizeVolumeResponse], error) {
+	return unary(ctx, req, h.api.volumes, volumeops.Volumes.ResizeVolume)
+}
+
+func (h volumeHandler) SetVolume(ctx context.Context, req *connect.Request[argonv1.SetVolumeRequest]) (*connect.Response[argonv1.SetVolumeResponse], error) {
+	return unary(ctx, req, h.api.volumes, volumeops.Volumes.SetVolume)
+}
+
+func (h volumeHandler) FlattenVolume(ctx context.Context, req *connect.Request[argonv1.FlattenVolumeRequest]) (*connect.Response[argonv1.FlattenVolumeResponse], error) {
+	return unary(ctx, req, h.api.volumes, volumeops.Volumes.FlattenVolume)
+}
+
+func (h volumeHandler) TrustVolume(ctx context.Context, req *connect.Request[argonv1.TrustVolumeRequest]) (*connect.Response[argonv1.TrustVolumeResponse], error) {
+	return unary(ctx, req, h.api.volumes, volumeops.Volumes.TrustVolume)
+}
+
+func (h volumeHandler) ScrubVolume(ctx context.Context, req *connect.Request[argonv1.ScrubVolumeRequest]) (*connect.Response[argonv1.ScrubVolumeResponse], error) {
+	return unary(ctx, req, h.api.volumes, volumeops.Volumes.ScrubVolume)
+}
+
+func (h volumeHandler) ExportVolume(ctx context.Context, req *connect.Request[argonv1.ExportVolumeRequest], stream *connect.ServerStream[argonv1.ExportVolumeResponse]) error {
+	return serverStream(ctx, req, stream, h.api.volumes, volumeops.Volumes.ExportVolume)
+}
+
+func (h volumeHandler) ImportVolume(ctx context.Context, stream *connect.BidiStream[argonv1.ImportVolumeRequest, argonv1.ImportVolumeResponse]) error {
+	return bidiStream(ctx, stream, h.api.volumes, volumeops.Volumes.ImportVolume)
+}

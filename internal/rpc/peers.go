@@ -1,0 +1,212 @@
+package rpc
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// forwarded is the header that marks a call as forwarded. Its value is the forwarding server's ID.
+const forwarded = "Argon-Forwarded"
+
+// Peers reaches the API of other servers.
+type Peers interface {
+	Machines(serverID string) (argonv1connect.MachineServiceClient, error)
+	Apps(serverID string) (argonv1connect.AppServiceClient, error)
+	Volumes(serverID string) (argonv1connect.VolumeServiceClient, error)
+	Servers(serverID string) (argonv1connect.ServerServiceClient, error)
+	Images(serverID string) (argonv1connect.ImageServiceClient, error)
+	// API is for any call: where the server's API is, and what carries calls there.
+	API(serverID string) (base *url.URL, transport http.RoundTripper, err error)
+}
+
+// ForwardTo returns the ops.Peers through which the server with the ID self forwards operations.
+func ForwardTo(peers Peers, self string) ops.Peers { return peerClient{peers, self} }
+
+// peerClient implements ops.Peers with Connect clients.
+type peerClient struct {
+	peers Peers
+	self  string
+}
+
+func (p peerClient) Machines(serverID string) (ops.MachinePeer, error) {
+	client, err := p.peers.Machines(serverID)
+	if err != nil {
+		return nil, fromConnect(err)
+	}
+	return remoteMachines{p.self, client}, nil
+}
+
+func (p peerClient) Apps(serverID string) (ops.AppPeer, error) {
+	client, err := p.peers.Apps(serverID)
+	if err != nil {
+		return nil, fromConnect(err)
+	}
+	return remoteApps{p.self, client}, nil
+}
+
+func (p peerClient) Volumes(serverID string) (ops.VolumePeer, error) {
+	client, err := p.peers.Volumes(serverID)
+	if err != nil {
+		return nil, fromConnect(err)
+	}
+	return remoteVolumes{p.self, client}, nil
+}
+
+func (p peerClient) Servers(serverID string) (ops.ServerPeer, error) {
+	client, err := p.peers.Servers(serverID)
+	if err != nil {
+		return nil, fromConnect(err)
+	}
+	return remoteServers{p.self, client}, nil
+}
+
+func (p peerClient) Images(serverID string) (ops.ImagePeer, error) {
+	client, err := p.peers.Images(serverID)
+	if err != nil {
+		return nil, fromConnect(err)
+	}
+	return remoteImages{p.self, client}, nil
+}
+
+// remoteMachines implements ops.MachinePeer.
+type remoteMachines struct {
+	self   string
+	client argonv1connect.MachineServiceClient
+}
+
+func (r remoteMachines) Console(ctx context.Context) ops.PeerStream[argonv1.ConsoleRequest, argonv1.ConsoleResponse] {
+	return forwardBidiStream(r.self, r.client.Console(ctx))
+}
+
+func (r remoteMachines) Display(ctx context.Context) ops.PeerStream[argonv1.DisplayRequest, argonv1.DisplayResponse] {
+	return forwardBidiStream(r.self, r.client.Display(ctx))
+}
+
+func (r remoteMachines) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest) (ops.PeerResponses[argonv1.ScreenshotResponse], error) {
+	return forwardServerStream(ctx, r.self, req, r.client.Screenshot)
+}
+
+func (r remoteMachines) QuiesceMachine(ctx context.Context, req *argonv1.QuiesceMachineRequest) (ops.PeerResponses[argonv1.QuiesceMachineResponse], error) {
+	return forwardServerStream(ctx, r.self, req, r.client.QuiesceMachine)
+}
+
+func (r remoteMachines) ResetMachine(ctx context.Context, req *argonv1.ResetMachineRequest) (*argonv1.ResetMachineResponse, error) {
+	return forwardUnary(ctx, r.self, req, r.client.ResetMachine)
+}
+
+func (r remoteMachines) ReadConsoleLog(ctx context.Context, req *argonv1.ReadConsoleLogRequest) (*argonv1.ReadConsoleLogResponse, error) {
+	return forwardUnary(ctx, r.self, req, r.client.ReadConsoleLog)
+}
+
+// remoteApps implements ops.AppPeer.
+type remoteApps struct {
+	self   string
+	client argonv1connect.AppServiceClient
+}
+
+func (r remoteApps) ExecInApp(ctx context.Context) ops.PeerStream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse] {
+	return forwardBidiStream(r.self, r.client.ExecInApp(ctx))
+}
+
+func (r remoteApps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest) (ops.PeerResponses[argonv1.ReadAppLogResponse], error) {
+	return forwardServerStream(ctx, r.self, req, r.client.ReadAppLog)
+}
+
+// remoteVolumes implements ops.VolumePeer.
+type remoteVolumes struct {
+	self   string
+	client argonv1connect.VolumeServiceClient
+}
+
+func (r remoteVolumes) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequest) (ops.PeerResponses[argonv1.ExportVolumeResponse], error) {
+	return forwardServerStream(ctx, r.self, req, r.client.ExportVolume)
+}
+
+// remoteServers implements ops.ServerPeer.
+type remoteServers struct {
+	self   string
+	client argonv1connect.ServerServiceClient
+}
+
+func (r remoteServers) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest) (ops.PeerResponses[argonv1.ReadLogResponse], error) {
+	return forwardServerStream(ctx, r.self, req, r.client.ReadLog)
+}
+
+func (r remoteServers) Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest) (ops.PeerResponses[argonv1.DiagnoseResponse], error) {
+	return forwardServerStream(ctx, r.self, req, r.client.Diagnose)
+}
+
+func (r remoteServers) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
+	return forwardUnary(ctx, r.self, req, r.client.AddDisk)
+}
+
+func (r remoteServers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (*argonv1.SetServerResponse, error) {
+	return forwardUnary(ctx, r.self, req, r.client.SetServer)
+}
+
+func (r remoteServers) FindRoute(ctx context.Context, req *argonv1.FindRouteRequest) (*argonv1.FindRouteResponse, error) {
+	return forwardUnary(ctx, r.self, req, r.client.FindRoute)
+}
+
+// remoteImages implements ops.ImagePeer.
+type remoteImages struct {
+	self   string
+	client argonv1connect.ImageServiceClient
+}
+
+func (r remoteImages) ImportImage(ctx context.Context) ops.PeerStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse] {
+	return forwardBidiStream(r.self, r.client.ImportImage(ctx))
+}
+
+func forwardedRequest[Req any](self string, m *Req) *connect.Request[Req] {
+	req := connect.NewRequest(m)
+	req.Header().Set(forwarded, self)
+	return req
+}
+
+func forwardUnary[Req, Res any](ctx context.Context, self string, m *Req, call func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error)) (*Res, error) {
+	res, err := call(ctx, forwardedRequest(self, m))
+	if err != nil {
+		return nil, fromConnect(err)
+	}
+	return res.Msg, nil
+}
+
+func forwardServerStream[Req, Res any](ctx context.Context, self string, m *Req, call func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error)) (ops.PeerResponses[Res], error) {
+	stream, err := call(ctx, forwardedRequest(self, m))
+	if err != nil {
+		return nil, fromConnect(err)
+	}
+	return remoteResponses[Res]{stream}, nil
+}
+
+func forwardBidiStream[Req, Res any](self string, stream *connect.BidiStreamForClient[Req, Res]) ops.PeerStream[Req, Res] {
+	stream.RequestHeader().Set(forwarded, self)
+	return remoteStream[Req, Res]{stream}
+}
+
+// remoteResponses implements ops.PeerResponses.
+type remoteResponses[Res any] struct {
+	*connect.ServerStreamForClient[Res]
+}
+
+func (r remoteResponses[Res]) Err() error { return fromConnect(r.ServerStreamForClient.Err()) }
+
+// remoteStream implements ops.PeerStream.
+type remoteStream[Req, Res any] struct {
+	*connect.BidiStreamForClient[Req, Res]
+}
+
+func (r remoteStream[Req, Res]) Send(m *Req) error { return fromConnect(r.BidiStreamForClient.Send(m)) }
+
+func (r remoteStream[Req, Res]) Receive() (*Res, error) {
+	m, err := r.BidiStreamForClient.Receive()
+	return m, fromConnect(err)
+}
