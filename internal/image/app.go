@@ -12,33 +12,34 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// This file keeps images of programs beside those of disks: as archives, in files like theirs.
+// This file stores app images as archives, alongside the disk images.
 
-// App is an image of a program: an archive as `docker save` writes it, an OCI layout, a program
-// that needs nothing else, or a tarball of files.
+// App is the format of app images: a `docker save` archive, an OCI layout, a self-contained
+// executable, or a tarball of files.
 const App Format = "app"
 
-// AppDisk is a disk that boots a program. It is made of all that Program is.
+// AppDisk is a bootable disk that runs an app. It can be built from any input that App accepts.
 const AppDisk Format = "app-disk"
 
-// Registry begins the URL of an image that a registry has: oci://nginx:1.27.
+// RegistryScheme is the URL prefix of an image in a registry, as in oci://nginx:1.27.
 const Registry = "oci://"
 
-// Kept begins the URL of an image of a program that the cluster has, of which a disk is to be made:
+// ClusterScheme is the URL prefix of an app image in this cluster from which a disk is built, as in
 // image://nginx.
 const Kept = "image://"
 
-// Apps makes one kind of archive of images of programs.
+// Apps converts app images to a single archive format.
 type Apps interface {
-	// Pack makes it of a file. name is what a program is called in its image.
+	// Pack writes the archive for the file at path. If the file is an executable, name is its name
+	// inside the image.
 	Pack(path, name string, w io.Writer) error
-	// Pull makes it of what a registry has, by a reference such as nginx:1.27.
+	// Pull writes the archive for a registry reference such as nginx:1.27.
 	Pull(ctx context.Context, reference string, w io.Writer) error
-	// Disk makes a disk of an archive, in an empty file: one that boots the program.
+	// Disk builds a bootable disk from an archive. The disk file must be empty.
 	Disk(ctx context.Context, archive string, disk *os.File) error
 }
 
-// importApp is Import of an image of a program, and of a disk that boots one.
+// importApp implements Import for the App and AppDisk formats.
 func (s *Store) importApp(ctx context.Context, id string, r Request, progress func(Progress)) (*Staged, error) {
 	path, err := s.path(id)
 	if err != nil {
@@ -82,7 +83,7 @@ func (s *Store) importApp(ctx context.Context, id string, r Request, progress fu
 	return staged, nil
 }
 
-// archive is a temporary file with the archive of what is asked for.
+// archive returns a temporary file that contains the archive for r.
 func (s *Store) archive(ctx context.Context, r Request, progress func(Progress)) (*os.File, error) {
 	reference, pulled := strings.CutPrefix(r.URL, Registry)
 	if redacted := fetch.Redact(r.URL); pulled && redacted != r.URL {
@@ -109,7 +110,7 @@ func (s *Store) archive(ctx context.Context, r Request, progress func(Progress))
 	return archive, nil
 }
 
-// packed takes a file in, and writes the archive of it.
+// receiveAndPack receives a file and writes its archive to w.
 func (s *Store) packed(ctx context.Context, r Request, w io.Writer, progress func(Progress)) error {
 	in, err := s.begin(ctx, r, progress)
 	if err != nil {
@@ -121,11 +122,11 @@ func (s *Store) packed(ctx context.Context, r Request, w io.Writer, progress fun
 		return err
 	}
 	defer discard(given)
-	if err := os.Chmod(given.Name(), 0o700); err != nil { // it may be a program
+	if err := os.Chmod(given.Name(), 0o700); err != nil { // the file may be an executable
 		return err
 	}
 	if _, err := copyWith(ctx, s.within(given), in.source, MaxSize); err != nil {
-		return fmt.Errorf("%s the image: %w", in.phase, err)
+		return fmt.Errorf("%s image: %w", in.phase, err)
 	}
 	if err := in.check(r.SHA256); err != nil {
 		return err
@@ -136,7 +137,7 @@ func (s *Store) packed(ctx context.Context, r Request, w io.Writer, progress fun
 	return nil
 }
 
-// counted tells how much was written.
+// progressWriter reports the total number of bytes written after each write.
 type counted struct {
 	io.Writer
 	n    int64

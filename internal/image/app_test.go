@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// archives packs files as they are, and makes disks of them that begin with a word.
+// fakeApps packs files unchanged and builds disks by prefixing the archive with a marker.
 type archives struct{ err error }
 
 func (archives) Pack(path, _ string, w io.Writer) error {
@@ -21,7 +21,7 @@ func (archives) Pack(path, _ string, w io.Writer) error {
 }
 
 func (archives) Pull(context.Context, string, io.Writer) error {
-	return errors.New("there is no registry")
+	return errors.New("no registry in this test")
 }
 
 func (a archives) Disk(_ context.Context, archive string, disk *os.File) error {
@@ -32,9 +32,9 @@ func (a archives) Disk(_ context.Context, archive string, disk *os.File) error {
 	return errors.Join(a.err, err)
 }
 
-// A disk is made of a program's archive, and only that is kept.
+// An app disk is built from the app's archive, and only the disk is stored.
 func TestAppDisk(t *testing.T) {
-	broken := errors.New("it can't be made")
+	broken := errors.New("disk build failed")
 	for _, want := range []error{nil, broken} {
 		s := newStore(t, func(o *Options) { o.Apps = archives{want} })
 		staged, err := s.Import(t.Context(), "a", Request{Data: bytes.NewReader([]byte("web")), Format: AppDisk}, func(Progress) {})
@@ -47,14 +47,14 @@ func TestAppDisk(t *testing.T) {
 		}
 		if want != nil {
 			if len(left) > 0 {
-				t.Errorf("an import that failed leaves %v", left)
+				t.Errorf("failed import left files behind: %v", left)
 			}
 			continue
 		}
 		staged.Done()
 		data, err := os.ReadFile(s.Path("a"))
 		if err != nil || !bytes.HasPrefix(data, []byte("disk of web")) || staged.Size != sector || staged.Format != AppDisk || len(left) != 1 {
-			t.Errorf("it is %q, %v, recorded as %+v, beside %v", data, err, staged, left)
+			t.Errorf("stored image is %q (error %v), staged as %+v, directory has %v", data, err, staged, left)
 		}
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"strings"
 )
 
-// measure checks a disk, and finds its size. What would make QEMU open other
-// files of this server is refused before QEMU gets to see it.
+// measure validates a disk and determines its virtual size. Disks that would make QEMU open other
+// files on this server are rejected before QEMU sees them.
 func (s *Store) measure(ctx context.Context, g *Given, d *disk) error {
 	if d.empty {
 		return checkSize(uint64(d.virtual))
@@ -29,7 +29,7 @@ func (s *Store) measure(ctx context.Context, g *Given, d *disk) error {
 		d.virtual = d.size
 		return nil
 	}
-	if err := s.fitsDisk(int64(virtual)); err != nil { // 0: not known yet
+	if err := s.fitsDisk(int64(virtual)); err != nil { // 0 if not yet known
 		return err
 	}
 	if out, err := s.run(ctx, g.input(*d), "check", "-q", "--image-opts"); err != nil && !onlyLeaks(err) {
@@ -47,8 +47,8 @@ func (s *Store) measure(ctx context.Context, g *Given, d *disk) error {
 	return s.fitsData(ctx, g, *d)
 }
 
-// fitsData refuses a disk whose data has no room here. What a qcow2 file would
-// need is what is not zeros; a raw one is measured with its holes.
+// checkDataFits returns an error if the disk's data does not fit on this server. It measures for
+// qcow2 output, which counts only non-zero data; a raw measurement would include holes.
 func (s *Store) fitsData(ctx context.Context, g *Given, d disk) error {
 	out, err := s.run(ctx, g.input(d), "measure", "--output=json", "--image-opts", "-O", "qcow2")
 	if err != nil {
@@ -58,12 +58,13 @@ func (s *Store) fitsData(ctx context.Context, g *Given, d disk) error {
 		Required int64 `json:"required"`
 	}
 	if err := json.Unmarshal(out, &m); err != nil {
-		return fmt.Errorf("measuring the image: %w", err)
+		return fmt.Errorf("measure image: %w", err)
 	}
 	return s.fits(m.Required)
 }
 
-// inspect reads what a disk says of itself; 0 for a size that only QEMU finds.
+// inspect validates a disk's metadata and returns its virtual size, or 0 if only QEMU can determine
+// it.
 func inspect(content *io.SectionReader, d *disk, trusted bool) (uint64, error) {
 	switch d.format {
 	case Raw:
@@ -88,15 +89,14 @@ func inspect(content *io.SectionReader, d *disk, trusted bool) (uint64, error) {
 	return 0, nil
 }
 
-// onlyLeaks: qemu-img check ends with 3 when clusters are unused but not free,
-// which does no harm.
+// onlyLeaks reports whether qemu-img check exited with status 3, which indicates harmless leaked
+// clusters.
 func onlyLeaks(err error) bool {
 	var exit *exec.ExitError
 	return errors.As(err, &exit) && exit.ExitCode() == 3
 }
 
-// virtualSize asks QEMU for a disk's size, and looks once more whether it is a
-// disk of its own.
+// virtualSize asks QEMU for a disk's size and verifies again that the disk is self-contained.
 func (s *Store) virtualSize(ctx context.Context, g *Given, d disk) (int64, error) {
 	out, err := s.run(ctx, g.input(d), "info", "--output=json", "--image-opts")
 	if err != nil {
@@ -109,7 +109,7 @@ func (s *Store) virtualSize(ctx context.Context, g *Given, d disk) (int64, error
 		Encrypted bool   `json:"encrypted"`
 	}
 	if err := json.Unmarshal(out, &info); err != nil {
-		return 0, fmt.Errorf("measuring the image: %w", err)
+		return 0, fmt.Errorf("measure image: %w", err)
 	}
 	switch {
 	case info.Backing != "":
@@ -117,13 +117,12 @@ func (s *Store) virtualSize(ctx context.Context, g *Given, d disk) (int64, error
 	case info.Encrypted:
 		return 0, refuse("the %s file is encrypted: decrypt it first", d.format)
 	case info.Format != string(d.format):
-		return 0, fmt.Errorf("measuring the image: it is %s, expected %s", info.Format, d.format)
+		return 0, fmt.Errorf("measure image: format is %s, expected %s", info.Format, d.format)
 	}
 	return info.Size, nil
 }
 
-// convertTo writes a disk to a file, or, of the format "nbd", to a volume that
-// has only zeros.
+// convertTo writes a disk to a file or, if format is "nbd", to a zeroed volume.
 func (s *Store) convertTo(ctx context.Context, g *Given, d disk, format string, to operand, progress func(Progress)) error {
 	args := []string{"convert", "-p", "--image-opts", "-O", "raw", "-S", "4k"}
 	if format == "nbd" {
@@ -140,7 +139,7 @@ func (s *Store) convert(ctx context.Context, args []string, from, to operand, si
 	if err != nil && bytes.Contains(stderr, []byte("No space left")) {
 		return s.noSpace()
 	}
-	return explainTool("the disk could not be converted", stderr, err)
+	return explainTool("convert disk", stderr, err)
 }
 
 // runWithProgress runs a command and reports the percentages on its standard output.
@@ -167,12 +166,12 @@ func (s *Store) run(ctx context.Context, disk operand, args ...string) ([]byte, 
 	return s.qemuImg(ctx, args, []operand{disk}, nil)
 }
 
-// mostSaid bounds what is kept of what qemu-img prints, in bytes. It has a line for
-// each thing that is wrong with a file, which may be more than the file.
+// maxToolOutput limits the captured output of qemu-img, in bytes. It prints a line for every
+// defect, so its output can be larger than the file.
 const mostSaid = 1 << 20
 
-// firstWords keeps the beginning of what is printed. One goroutine writes at a time,
-// also where it is both standard output and error.
+// limitedBuffer keeps the first maxToolOutput bytes written to it. Only one goroutine writes at a
+// time, even when it is both stdout and stderr.
 type firstWords struct{ said []byte }
 
 // Write implements io.Writer.
@@ -183,13 +182,13 @@ func (w *firstWords) Write(p []byte) (int, error) {
 
 func (s *Store) noTool(err error) error {
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("all images but raw ones need %s, which is not installed: install qemu-utils, or give a raw image", s.tool)
+		return fmt.Errorf("non-raw images require %s, which is not installed: install qemu-utils or use a raw image", s.tool)
 	}
 	return err
 }
 
-// explainTool makes one line of what qemu-img said. The name of the temporary
-// file in it would tell the user nothing.
+// explainTool condenses the output of a failed qemu-img to a one-line error. It strips the
+// temporary file's name, which means nothing to the user.
 func explainTool(what string, out []byte, err error) error {
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) {
@@ -217,7 +216,7 @@ func scanProgress(data []byte, atEOF bool) (int, []byte, error) {
 	return 0, nil, nil
 }
 
-// parsePercent reads "    (12.34/100%)".
+// parsePercent parses a progress line such as "    (12.34/100%)".
 func parsePercent(line string) (float64, bool) {
 	number, _, ok := strings.Cut(strings.TrimPrefix(strings.TrimSpace(line), "("), "/")
 	if !ok {

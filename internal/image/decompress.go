@@ -6,8 +6,8 @@ import (
 	"io"
 )
 
-// Decompress is what a file holds that is compressed as a whole, with any of the programs
-// that images may be compressed with; nil if it is not.
+// Decompress returns a reader for the decompressed content of r, or nil if r is not compressed in
+// one of the formats supported for images.
 func Decompress(r io.Reader) (io.ReadCloser, error) {
 	src := &source{r: r, read: func(int64) {}}
 	from := bufio.NewReader(src)

@@ -1,7 +1,6 @@
-// Package image keeps disk images as raw files on this server.
+// Package image stores disk images as raw files on this server.
 //
-// What lives here: finding out what a file is, checking and converting it,
-// storing it durably, moving it between servers. What must not: the catalog
-// (internal/rpc records images), and copying an image into a volume
-// (internal/agent).
+// It detects a file's format, validates and converts it, stores it durably and transfers it between
+// servers. It does not use the catalog (internal/rpc records images) or copy images into volumes
+// (internal/agent does).
 package image

@@ -7,14 +7,14 @@ import (
 	"os"
 )
 
-// Fill writes the only disk of the file to an NBD export that has nothing but
-// zeros and is as large at least.
+// Fill writes the file's only disk to an NBD export, which must be zeroed and at least as large as
+// the disk.
 func (g *Given) Fill(ctx context.Context, uri string, progress func(Progress)) error {
 	return g.WriteDisk(ctx, 0, uri, progress)
 }
 
-// Spool is a file that goes with its end, for what is on its way. Writing fails with
-// ErrNoSpace before it takes what images may not.
+// Spool is a temporary file for data in transit. It is deleted when closed. Writes fail with
+// ErrNoSpace instead of using space that is not available to images.
 type Spool struct {
 	file *os.File
 	to   io.Writer
@@ -24,25 +24,25 @@ func (s *Spool) Read(p []byte) (int, error)                { return s.file.Read(
 func (s *Spool) Write(p []byte) (int, error)               { return s.to.Write(p) }
 func (s *Spool) Seek(off int64, whence int) (int64, error) { return s.file.Seek(off, whence) }
 
-// Close gives the space back.
+// Close closes the file and frees its space.
 func (s *Spool) Close() error { return s.file.Close() }
 
-// Spool makes one, which the caller closes.
+// Spool creates a Spool. The caller must close it.
 func (s *Store) Spool() (*Spool, error) {
 	f, err := s.temp()
 	if err != nil {
 		return nil, err
 	}
-	// It is found by its descriptor only, and is gone after a crash.
+	// Unlink the file so that a crash leaves nothing behind.
 	if err := os.Remove(f.Name()); err != nil {
 		_ = f.Close()
-		return nil, fmt.Errorf("making a file for what is on its way: %w", err)
+		return nil, fmt.Errorf("create spool file: %w", err)
 	}
 	return &Spool{file: f, to: s.within(f)}, nil
 }
 
-// QCOW2 makes a qcow2 file of a disk that fill writes into an empty raw file of
-// that size. The caller closes it, and it is gone then.
+// QCOW2 calls fill to write a disk into an empty raw file of the given size, and returns the disk
+// converted to qcow2. The returned file is deleted when the caller closes it.
 func (s *Store) QCOW2(ctx context.Context, size int64, fill func(*os.File) error, progress func(Progress)) (*os.File, error) {
 	raw, err := s.temp()
 	if err != nil {
@@ -50,7 +50,7 @@ func (s *Store) QCOW2(ctx context.Context, size int64, fill func(*os.File) error
 	}
 	defer discard(raw)
 	if err := raw.Truncate(size); err != nil {
-		return nil, fmt.Errorf("making a raw file: %w", s.explain(err))
+		return nil, fmt.Errorf("create raw file: %w", s.explain(err))
 	}
 	if err := fill(raw); err != nil {
 		return nil, s.explain(err)

@@ -22,7 +22,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// convert makes a disk of another format with QEMU's own tool.
+// convert converts a raw disk to another format with qemu-img.
 func convert(t testing.TB, raw []byte, options ...string) []byte {
 	t.Helper()
 	dir := t.TempDir()
@@ -41,7 +41,7 @@ func convert(t testing.TB, raw []byte, options ...string) []byte {
 	return b
 }
 
-// pack compresses with the program of that name.
+// pack compresses b with the named program.
 func pack(t *testing.T, app string, b []byte, args ...string) []byte {
 	t.Helper()
 	cmd := exec.Command(app, append(args, "-c")...)
@@ -53,7 +53,7 @@ func pack(t *testing.T, app string, b []byte, args ...string) []byte {
 	return out
 }
 
-// fewBytes reads an odd number of bytes at once.
+// oddReader returns at most 997 bytes per read.
 type fewBytes struct{ r io.Reader }
 
 func (f fewBytes) Read(p []byte) (int, error) { return f.r.Read(p[:min(len(p), 997)]) }
@@ -81,7 +81,7 @@ func tarOf(t testing.TB, entries ...entry) []byte {
 	return b.Bytes()
 }
 
-// ovf describes a machine with disks, as VMware's tools do it.
+// ovf returns an OVF descriptor for a machine with the given disks, in the style of VMware's tools.
 func ovf(disks ...string) []byte {
 	var b strings.Builder
 	b.WriteString(`<?xml version="1.0" encoding="UTF-8"?>
@@ -98,7 +98,7 @@ func ovf(disks ...string) []byte {
 	b.WriteString(`</DiskSection><VirtualSystem ovf:id="web"><VirtualHardwareSection>
 <Item><rasd:ResourceType>3</rasd:ResourceType><rasd:VirtualQuantity>3</rasd:VirtualQuantity></Item>
 <Item><rasd:AllocationUnits>byte * 2^20</rasd:AllocationUnits><rasd:ResourceType>4</rasd:ResourceType><rasd:VirtualQuantity>1536</rasd:VirtualQuantity></Item>`)
-	for i := len(disks) - 1; i >= 0; i-- { // the last one boots
+	for i := len(disks) - 1; i >= 0; i-- { // the last disk is the boot disk
 		fmt.Fprintf(&b, `<Item><rasd:HostResource>ovf:/disk/vmdisk%d</rasd:HostResource><rasd:ResourceType>17</rasd:ResourceType></Item>`, i)
 	}
 	b.WriteString(`<vmw:Config ovf:required="false" vmw:key="firmware" vmw:value="efi"/></VirtualHardwareSection></VirtualSystem></Envelope>`)
@@ -132,25 +132,25 @@ func TestFormats(t *testing.T) {
 		data   []byte
 		format Format
 	}{
-		"qcow2 that ends within a sector":          {odd, QCOW2},
-		"ova of a qcow2 that ends within a sector": {tarOf(t, entry{"web.ovf", ovf("d")}, entry{"d", odd}), OVA},
-		"vmdk": {convert(t, disk, "vmdk"), VMDK},
-		"tar.gz of a raw disk, as clouds have it": {pack(t, "gzip", sparseTar(t, disk)), Raw},
-		"tar.xz of a qcow2":                       {pack(t, "xz", tarOf(t, entry{"./disk.qcow2", odd})), QCOW2},
-		"vmdk, streamOptimized":                   {stream, VMDK},
-		"vdi":                                     {convert(t, disk, "vdi"), VDI},
-		"vdi, static":                             {convert(t, disk, "vdi", "-o", "static=on"), VDI},
-		"vhdx":                                    {convert(t, disk, "vhdx"), VHDX},
-		"ova":                                     {ova, OVA},
-		"raw.gz":                                  {pack(t, "gzip", disk), Raw},
-		"raw.xz":                                  {pack(t, "xz", disk), Raw},
-		"raw.bz2":                                 {pack(t, "bzip2", disk), Raw},
-		"raw.zst":                                 {zst.Bytes(), Raw},
-		"raw.gz, two streams":                     {append(pack(t, "gzip", disk[:mib]), pack(t, "gzip", disk[mib:])...), Raw},
-		"raw.xz, two streams":                     {append(pack(t, "xz", disk[:mib]), pack(t, "xz", disk[mib:])...), Raw},
-		"qcow2.gz":                                {pack(t, "gzip", toQCOW2(t, disk)), QCOW2},
-		"vmdk.xz":                                 {pack(t, "xz", stream), VMDK},
-		"ova.gz":                                  {pack(t, "gzip", ova), OVA},
+		"qcow2, unaligned length":          {odd, QCOW2},
+		"ova of a qcow2, unaligned length": {tarOf(t, entry{"web.ovf", ovf("d")}, entry{"d", odd}), OVA},
+		"vmdk":                             {convert(t, disk, "vmdk"), VMDK},
+		"tar.gz of a raw cloud image":      {pack(t, "gzip", sparseTar(t, disk)), Raw},
+		"tar.xz of a qcow2":                {pack(t, "xz", tarOf(t, entry{"./disk.qcow2", odd})), QCOW2},
+		"vmdk, streamOptimized":            {stream, VMDK},
+		"vdi":                              {convert(t, disk, "vdi"), VDI},
+		"vdi, static":                      {convert(t, disk, "vdi", "-o", "static=on"), VDI},
+		"vhdx":                             {convert(t, disk, "vhdx"), VHDX},
+		"ova":                              {ova, OVA},
+		"raw.gz":                           {pack(t, "gzip", disk), Raw},
+		"raw.xz":                           {pack(t, "xz", disk), Raw},
+		"raw.bz2":                          {pack(t, "bzip2", disk), Raw},
+		"raw.zst":                          {zst.Bytes(), Raw},
+		"raw.gz, two streams":              {append(pack(t, "gzip", disk[:mib]), pack(t, "gzip", disk[mib:])...), Raw},
+		"raw.xz, two streams":              {append(pack(t, "xz", disk[:mib]), pack(t, "xz", disk[mib:])...), Raw},
+		"qcow2.gz":                         {pack(t, "gzip", toQCOW2(t, disk)), QCOW2},
+		"vmdk.xz":                          {pack(t, "xz", stream), VMDK},
+		"ova.gz":                           {pack(t, "gzip", ova), OVA},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStore(t)
@@ -166,13 +166,13 @@ func TestFormats(t *testing.T) {
 				t.Error("the stored bytes differ")
 			}
 			if want := (Hints{CPUs: 3, MemoryBytes: 1536 * mib, Firmware: "uefi"}); c.format == OVA && staged.Hints != want {
-				t.Errorf("the OVA's machine had %+v, want %+v", staged.Hints, want)
+				t.Errorf("OVA hints are %+v, want %+v", staged.Hints, want)
 			}
 		})
 	}
 }
 
-// withSnapshot is a sound qcow2 file whose length is no multiple of a sector.
+// withSnapshot returns a valid qcow2 file whose length is not a multiple of the sector size.
 func withSnapshot(t *testing.T, disk []byte) []byte {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "a.qcow2")
@@ -184,36 +184,36 @@ func withSnapshot(t *testing.T, disk []byte) []byte {
 	}
 	b := mustRead(t, path)
 	if len(b)%sector == 0 {
-		t.Fatalf("the file has %d bytes, which are whole sectors", len(b))
+		t.Fatalf("file length %d is sector-aligned, want unaligned", len(b))
 	}
 	return b
 }
 
-// TestRawThatIsSaid: what looks cut off is taken when the user says that it is
-// raw, and refused with that advice when he does not.
+// A raw disk that appears truncated is accepted if the format is explicitly raw, and otherwise
+// rejected with that advice.
 func TestRawThatIsSaid(t *testing.T) {
 	beyond := rawDisk(4 * mib)
 	copy(beyond[446:], []byte{0x80, 0, 0, 0, 0x83, 0, 0, 0, 63, 0, 0, 0, 0, 64, 0, 0}) // 16,384 sectors
 	beyond[510], beyond[511] = 0x55, 0xaa
 	for name, data := range map[string][]byte{
-		"a partition that ends beyond the disk": beyond,
-		"an end within a sector":                rawDisk(4 * mib)[:4*mib-100],
+		"partition extends beyond the disk": beyond,
+		"unaligned length":                  rawDisk(4 * mib)[:4*mib-100],
 	} {
 		s := newStore(t)
 		_, err := s.Import(t.Context(), "A", Request{Data: bytes.NewReader(data)}, ignore)
-		if !errors.Is(err, ErrNotImage) || !strings.Contains(err.Error(), "say that the format is raw") {
+		if !errors.Is(err, ErrNotImage) || !strings.Contains(err.Error(), "set the format to raw") {
 			t.Errorf("%s: %v", name, err)
 		}
 		staged, err := s.Import(t.Context(), "A", Request{Data: bytes.NewReader(data), Format: Raw}, ignore)
 		if err != nil || staged.Size != 4*mib {
-			t.Errorf("%s, said to be raw: %+v, %v", name, staged, err)
+			t.Errorf("%s, with format raw: %+v, %v", name, staged, err)
 		} else if got := mustRead(t, filepath.Join(s.dir, "A.raw")); !bytes.Equal(got[:len(data)], data) {
 			t.Errorf("%s: the stored bytes differ", name)
 		}
 	}
 }
 
-// sparseTar is disk.raw in an archive of GNU's old kind, with its holes.
+// sparseTar returns a sparse tar archive in the old GNU format that contains disk.raw.
 func sparseTar(t *testing.T, disk []byte) []byte {
 	t.Helper()
 	dir := t.TempDir()
@@ -235,8 +235,7 @@ func sparseTar(t *testing.T, disk []byte) []byte {
 	return out
 }
 
-// TestDisksOfOVA: in the order that the machine has them, not that of the
-// archive.
+// An OVA's disks are ordered as in the machine's descriptor, not as in the archive.
 func TestDisksOfOVA(t *testing.T) {
 	small, large := convert(t, rawDisk(2*mib), "vmdk", "-o", "subformat=streamOptimized"), convert(t, rawDisk(4*mib), "qcow2")
 	ova := tarOf(t, entry{"web.ovf", ovf("a", "b")}, entry{"a", small}, entry{"b", large})
@@ -251,13 +250,13 @@ func TestDisksOfOVA(t *testing.T) {
 	g.Close()
 	onlyFiles(t, s)
 	_, err = s.Import(t.Context(), "A", Request{Data: bytes.NewReader(ova)}, ignore)
-	if !errors.Is(err, ErrNotImage) || !strings.Contains(err.Error(), "holds 2 disks") {
-		t.Errorf("as an image: %v", err)
+	if !errors.Is(err, ErrNotImage) || !strings.Contains(err.Error(), "contains 2 disks") {
+		t.Errorf("import as an image: got error %v", err)
 	}
 	onlyFiles(t, s)
 }
 
-// lie changes a number in an image's header.
+// patch32 overwrites a little-endian integer in an image's header.
 func lie32(b []byte, at int, n uint32) []byte {
 	return patch(b, at, binary.LittleEndian.AppendUint32(nil, n)...)
 }
@@ -269,13 +268,13 @@ func lie64(b []byte, at int, n uint64) []byte {
 func replaced(t *testing.T, b []byte, old, with string) []byte {
 	t.Helper()
 	if !bytes.Contains(b, []byte(old)) {
-		t.Fatalf("there is no %q", old)
+		t.Fatalf("%q not found", old)
 	}
 	return bytes.Replace(b, []byte(old), append([]byte(with), make([]byte, max(0, len(old)-len(with)))...)[:max(len(old), len(with))], 1)
 }
 
-// manyGrains is a vmdk file whose directory names its first table wherever it can,
-// or whose tables name one grain.
+// manyGrains returns a VMDK whose directory entries all point to the first grain table. If grains
+// is set, that table's entries all point to one grain.
 func manyGrains(t *testing.T, vmdk []byte, grains bool) []byte {
 	t.Helper()
 	h, err := parseVMDK(vmdk)
@@ -289,7 +288,7 @@ func manyGrains(t *testing.T, vmdk []byte, grains bool) []byte {
 	for i := 0; grains && i < entries; i++ {
 		le.PutUint32(b[int(first)*vmdkSector+4*i:], first)
 	}
-	// The directory goes to the end, and is as large as the rest of the file.
+	// Append the directory and make it as large as the rest of the file.
 	at := (len(b) + vmdkSector - 1) / vmdkSector
 	tables := at * vmdkSector / 4
 	b = append(b, make([]byte, at*vmdkSector-len(b)+4*tables)...)
@@ -299,12 +298,12 @@ func manyGrains(t *testing.T, vmdk []byte, grains bool) []byte {
 	return lie64(lie64(b, 56, uint64(at)), 12, uint64(tables*entries)*h.grain)
 }
 
-// What qemu-img says of a file that is wrong throughout is not kept in memory.
+// The output of qemu-img for a thoroughly corrupt file is not held in memory in full.
 func TestToolThatSaysMuch(t *testing.T) {
 	s := newStore(t, func(o *Options) { o.Tool = "sh" })
 	out, err := s.qemuImg(t.Context(), []string{"-c", "yes 'qemu-img: wrong' | head -c 20000000 >&2; exit 1"}, nil, nil)
 	if err == nil || len(out) != mostSaid {
-		t.Errorf("%d bytes are kept: %v", len(out), err)
+		t.Errorf("captured %d bytes, error %v", len(out), err)
 	}
 	if err := explainTool("no", out, err); err.Error() != "no: wrong" {
 		t.Errorf("got %q", err)
@@ -319,7 +318,7 @@ func TestFormatsThatLie(t *testing.T) {
 	if err := os.WriteFile(secret, bytes.Repeat([]byte("secret"), 100_000), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// What QEMU would follow: a description with files of this server's.
+	// A descriptor that references a file on this server, which QEMU would open.
 	elsewhere := "# Disk DescriptorFile\nversion=1\nCID=1\nparentCID=ffffffff\ncreateType=\"monolithicFlat\"\nRW 1024 FLAT \"" + secret + "\" 0\n"
 	inside := bytes.Clone(vmdk)
 	copy(inside[512:], append([]byte(elsewhere), make([]byte, 512)...))
@@ -329,80 +328,80 @@ func TestFormatsThatLie(t *testing.T) {
 		data []byte
 		says string
 	}{
-		"vmdk, only a mark":                  {vmdk[:20], "truncated"},
-		"vmdk, only a header":                {vmdk[:512], "names no data"},
-		"vmdk, cut in the tables":            {vmdk[:66_000], "truncated"},
-		"vmdk, cut in the last grain":        {vmdk[:len(vmdk)-5000], "truncated"},
-		"vmdk, nothing inside":               {lie64(vmdk, 12, 0), "other files"},
-		"vmdk, 2^63":                         {lie64(vmdk, 12, 1<<63), "at most"},
-		"vmdk, -1":                           {lie64(vmdk, 12, 1<<64-1), "at most"},
-		"vmdk, larger than the disk":         {lie64(vmdk, 12, 1<<36), "truncated"},
-		"vmdk, larger than it is":            {lie64(vmdk, 12, 1<<20), ""},
-		"vmdk, grains of nothing":            {lie64(vmdk, 20, 0), "damaged"},
-		"vmdk, tables of 2^31":               {lie32(vmdk, 44, 1<<31), "damaged"},
-		"vmdk, tables elsewhere":             {lie64(vmdk, 56, 1<<40), "truncated"},
-		"vmdk, tables far elsewhere":         {lie64(vmdk, 56, 1<<63), "truncated"},
-		"vmdk, the same table over and over": {manyGrains(t, vmdk, false), "more than it has room for"},
-		"vmdk, the same grain over and over": {manyGrains(t, vmdk, true), "more than it has room for"},
-		"vmdk, description elsewhere":        {lie64(vmdk, 28, 1<<40), "one part of several"},
-		"vmdk, no description":               {lie64(vmdk, 28, 0), "one part of several"},
-		"vmdk, names other files":            {inside, "monolithicFlat"},
-		"vmdk, names other files and none":   {lie64(inside, 12, 0), "other files"},
-		"vmdk, flat extent":                  {replaced(t, vmdk, "8192 SPARSE", "8192 FLAT"), "other files"},
-		"vmdk, has a parent":                 {replaced(t, vmdk, "parentCID=ffffffff", "parentCID=12345678"), "backing file"},
-		"vmdk, has a parent's name":          {replaced(t, vmdk, "# Extent description", `parentFileNameHint="x"`), "backing file"},
-		"vmdk, of another kind":              {replaced(t, vmdk, "monolithicSparse", "vmfsSparse"), "vmfsSparse"},
-		"vmdk description":                   {[]byte(elsewhere), "in other files"},
-		"vmdk, stream, cut":                  {stream[:len(stream)-40_000], "truncated"},
-		"vmdk, stream, footer that is none":  {lie64(stream, 56, vmdkAtEnd), "truncated"},
-		"vdi, only a header":                 {vdi[:512], "truncated"},
-		"vdi, half a header":                 {vdi[:200], "truncated"},
-		"vdi, cut":                           {vdi[:len(vdi)-5000], "truncated"},
-		"vdi, a difference":                  {lie32(vdi, 0x4c, 4), "difference"},
-		"vdi, has a parent":                  {patch(vdi, 0x1b8, 1, 2, 3, 4), "vdi file is damaged"},
-		"vdi, 2^63":                          {lie64(vdi, 0x170, 1<<63), "at most"},
-		"vdi, larger than the disk":          {lie64(vdi, 0x170, 1<<45), "no space"},
-		"vdi, more blocks":                   {lie32(vdi, 0x184, 1<<31), "damaged"},
-		"vdi, some more blocks":              {lie32(vdi, 0x184, 100), "truncated"},
-		"vdi, blocks of nothing":             {lie32(vdi, 0x178, 0), "damaged"},
-		"vdi, huge block map":                {lie32(vdi, 0x180, 1<<22), "its block map"},
-		"vdi, of nothing":                    {lie64(vdi, 0x170, 0), "empty"},
-		"vhdx, only a mark":                  {vhdx[:64<<10], "damaged or truncated"},
-		"vhdx, cut":                          {vhdx[:11*mib], "damaged or truncated"},
-		"vhdx, no headers":                   {patch(vhdx, 64<<10, make([]byte, 128<<10)...), "damaged or truncated"},
-		"ova, no disk":                       {tarOf(t, entry{"a.ovf", ovf()}), "no disk"},
-		"ova, disk not there":                {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}), "does not hold"},
-		"ova, disk of another directory":     {tarOf(t, entry{"a.ovf", ovf("../../d.vmdk")}, entry{"../../d.vmdk", stream}), "has no path"},
-		"ova, absolute path":                 {tarOf(t, entry{"a.ovf", ovf(secret)}, entry{secret, stream}), "has no path"},
-		"ova, disk named by a path":          {tarOf(t, entry{"a.ovf", ovf(secret)}, good), "does not hold"},
-		"ova, twice the same":                {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, good, good), "twice"},
-		"ova, two descriptions":              {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, entry{"b.ovf", ovf("d.vmdk")}, good), "several"},
-		"ova, description is no XML":         {tarOf(t, entry{"a.ovf", []byte("hello")}, good), "can't be read"},
-		"ova, long description":              {tarOf(t, entry{"a.ovf", make([]byte, 5*mib)}, good), "no description"},
-		"ova, cut":                           {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, good)[:100_000], "truncated"},
-		"ova, wrong manifest":                {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, manifest(entry{"d.vmdk", disk}), good), "manifest"},
-		"ova, manifest that repeats itself":  {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, manifest(good, good), good), "twice"},
-		"ova, manifest of more":              {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, manifest(entry{"e.vmdk", disk}), good), "not whole"},
-		"ova, manifest of an unknown kind":   {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, entry{"a.mf", []byte("MD5(d.vmdk)= 00")}, good), "of kind \"MD5\""},
-		"ova, manifest that is none":         {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, entry{"a.mf", []byte("hello")}, good), "manifest can't be read"},
-		"ova, wrong SHA-512":                 {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, entry{"a.mf", fmt.Appendf(nil, "SHA512(d.vmdk)= %x", sha512.Sum512(disk))}, good), "manifest"},
-		"tar of nothing that is known":       {tarOf(t, entry{"disk.raw", make([]byte, mib)}), "neither qcow2"},
-		"tar of a tar":                       {tarOf(t, entry{"disk.raw", tarOf(t, good)}), "holds an archive"},
-		"tar, cut":                           {tarOf(t, entry{"disk.raw", disk})[:mib], "truncated"},
-		"tar of two disks":                   {tarOf(t, entry{"a.raw", disk}, entry{"b.raw", disk}), "no .ovf"},
-		"ova in an ova":                      {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, entry{"d.vmdk", tarOf(t, good)}), "archive"},
-		"ova, disk with other files":         {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, entry{"d.vmdk", []byte(elsewhere)}), "in other files"},
-		"ova, link":                          {link(t, secret), "not an ordinary file"},
-		"gzip, cut":                          {pack(t, "gzip", disk)[:1000], "gzip, and damaged or truncated"},
-		"xz, cut":                            {pack(t, "xz", disk)[:1000], "xz, and damaged or truncated"},
-		"bzip2, cut":                         {pack(t, "bzip2", disk)[:1000], "bzip2, and damaged or truncated"},
-		"gzip in gzip":                       {pack(t, "gzip", pack(t, "gzip", disk)), "compressed with gzip, not a disk"},
-		"gzip and more":                      {append(pack(t, "gzip", disk), "more"...), "gzip"},
-		"gzip of nothing":                    {pack(t, "gzip", nil), "empty"},
-		"gzip bomb":                          {bomb, "no space"},
-		"xz that wants memory":               {hungryXZ(t, disk, 0), "window of 4095 MiB"},
-		"xz that wants memory later":         {hungryXZ(t, disk, 2), "window of 4095 MiB"},
-		"zstd that wants memory":             {[]byte("\x28\xb5\x2f\xfd\x00\xff00000000"), "zstd"},
+		"vmdk, magic only":                        {vmdk[:20], "truncated"},
+		"vmdk, only a header":                     {vmdk[:512], "lists no extents"},
+		"vmdk, truncated in the tables":           {vmdk[:66_000], "truncated"},
+		"vmdk, truncated in the last grain":       {vmdk[:len(vmdk)-5000], "truncated"},
+		"vmdk, zero capacity":                     {lie64(vmdk, 12, 0), "other files"},
+		"vmdk, 2^63":                              {lie64(vmdk, 12, 1<<63), "at most"},
+		"vmdk, -1":                                {lie64(vmdk, 12, 1<<64-1), "at most"},
+		"vmdk, larger than the host disk":         {lie64(vmdk, 12, 1<<36), "truncated"},
+		"vmdk, overstated capacity":               {lie64(vmdk, 12, 1<<20), ""},
+		"vmdk, zero grain size":                   {lie64(vmdk, 20, 0), "damaged"},
+		"vmdk, tables of 2^31":                    {lie32(vmdk, 44, 1<<31), "damaged"},
+		"vmdk, directory out of range":            {lie64(vmdk, 56, 1<<40), "truncated"},
+		"vmdk, directory offset overflows":        {lie64(vmdk, 56, 1<<63), "truncated"},
+		"vmdk, repeated table":                    {manyGrains(t, vmdk, false), "too many tables or grains"},
+		"vmdk, repeated grain":                    {manyGrains(t, vmdk, true), "too many tables or grains"},
+		"vmdk, descriptor out of range":           {lie64(vmdk, 28, 1<<40), "part of a multi-file disk"},
+		"vmdk, no descriptor":                     {lie64(vmdk, 28, 0), "part of a multi-file disk"},
+		"vmdk, external extent":                   {inside, "monolithicFlat"},
+		"vmdk, external extent and zero capacity": {lie64(inside, 12, 0), "other files"},
+		"vmdk, flat extent":                       {replaced(t, vmdk, "8192 SPARSE", "8192 FLAT"), "other files"},
+		"vmdk, has a parent":                      {replaced(t, vmdk, "parentCID=ffffffff", "parentCID=12345678"), "backing file"},
+		"vmdk, has a parent file name":            {replaced(t, vmdk, "# Extent description", `parentFileNameHint="x"`), "backing file"},
+		"vmdk, unsupported type":                  {replaced(t, vmdk, "monolithicSparse", "vmfsSparse"), "vmfsSparse"},
+		"vmdk descriptor":                         {[]byte(elsewhere), "in other files"},
+		"vmdk, stream, truncated":                 {stream[:len(stream)-40_000], "truncated"},
+		"vmdk, stream, missing footer":            {lie64(stream, 56, vmdkAtEnd), "truncated"},
+		"vdi, only a header":                      {vdi[:512], "truncated"},
+		"vdi, half a header":                      {vdi[:200], "truncated"},
+		"vdi, truncated":                          {vdi[:len(vdi)-5000], "truncated"},
+		"vdi, differencing image":                 {lie32(vdi, 0x4c, 4), "difference"},
+		"vdi, has a parent":                       {patch(vdi, 0x1b8, 1, 2, 3, 4), "vdi file is damaged"},
+		"vdi, 2^63":                               {lie64(vdi, 0x170, 1<<63), "at most"},
+		"vdi, larger than the host disk":          {lie64(vdi, 0x170, 1<<45), "no space"},
+		"vdi, 2^31 blocks":                        {lie32(vdi, 0x184, 1<<31), "damaged"},
+		"vdi, overstated block count":             {lie32(vdi, 0x184, 100), "truncated"},
+		"vdi, zero block size":                    {lie32(vdi, 0x178, 0), "damaged"},
+		"vdi, huge block map":                     {lie32(vdi, 0x180, 1<<22), "its block map"},
+		"vdi, zero size":                          {lie64(vdi, 0x170, 0), "empty"},
+		"vhdx, magic only":                        {vhdx[:64<<10], "damaged or truncated"},
+		"vhdx, truncated":                         {vhdx[:11*mib], "damaged or truncated"},
+		"vhdx, no headers":                        {patch(vhdx, 64<<10, make([]byte, 128<<10)...), "damaged or truncated"},
+		"ova, no disk":                            {tarOf(t, entry{"a.ovf", ovf()}), "no disk"},
+		"ova, missing disk":                       {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}), "does not contain"},
+		"ova, path traversal":                     {tarOf(t, entry{"a.ovf", ovf("../../d.vmdk")}, entry{"../../d.vmdk", stream}), "must not have a path"},
+		"ova, absolute path":                      {tarOf(t, entry{"a.ovf", ovf(secret)}, entry{secret, stream}), "must not have a path"},
+		"ova, disk named by a path":               {tarOf(t, entry{"a.ovf", ovf(secret)}, good), "does not contain"},
+		"ova, duplicate file":                     {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, good, good), "twice"},
+		"ova, two descriptors":                    {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, entry{"b.ovf", ovf("d.vmdk")}, good), "several"},
+		"ova, descriptor is not XML":              {tarOf(t, entry{"a.ovf", []byte("hello")}, good), "parse OVA descriptor"},
+		"ova, oversized descriptor":               {tarOf(t, entry{"a.ovf", make([]byte, 5*mib)}, good), "too large for a descriptor"},
+		"ova, truncated":                          {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, good)[:100_000], "truncated"},
+		"ova, wrong manifest":                     {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, manifest(entry{"d.vmdk", disk}), good), "manifest"},
+		"ova, duplicate manifest entry":           {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, manifest(good, good), good), "twice"},
+		"ova, manifest lists a missing file":      {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, manifest(entry{"e.vmdk", disk}), good), "is incomplete"},
+		"ova, unknown manifest algorithm":         {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, entry{"a.mf", []byte("MD5(d.vmdk)= 00")}, good), "algorithm \"MD5\""},
+		"ova, malformed manifest":                 {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, entry{"a.mf", []byte("hello")}, good), "malformed line in OVA manifest"},
+		"ova, wrong SHA-512":                      {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, entry{"a.mf", fmt.Appendf(nil, "SHA512(d.vmdk)= %x", sha512.Sum512(disk))}, good), "manifest"},
+		"tar of an unknown format":                {tarOf(t, entry{"disk.raw", make([]byte, mib)}), "neither qcow2"},
+		"tar of a tar":                            {tarOf(t, entry{"disk.raw", tarOf(t, good)}), "holds an archive"},
+		"tar, truncated":                          {tarOf(t, entry{"disk.raw", disk})[:mib], "truncated"},
+		"tar of two disks":                        {tarOf(t, entry{"a.raw", disk}, entry{"b.raw", disk}), "no .ovf"},
+		"ova in an ova":                           {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, entry{"d.vmdk", tarOf(t, good)}), "archive"},
+		"ova, disk with external extent":          {tarOf(t, entry{"a.ovf", ovf("d.vmdk")}, entry{"d.vmdk", []byte(elsewhere)}), "in other files"},
+		"ova, link":                               {link(t, secret), "not a regular file"},
+		"gzip, truncated":                         {pack(t, "gzip", disk)[:1000], "gzip file is damaged or truncated"},
+		"xz, truncated":                           {pack(t, "xz", disk)[:1000], "xz file is damaged or truncated"},
+		"bzip2, truncated":                        {pack(t, "bzip2", disk)[:1000], "bzip2 file is damaged or truncated"},
+		"gzip in gzip":                            {pack(t, "gzip", pack(t, "gzip", disk)), "compressed with gzip, not a disk"},
+		"gzip with trailing data":                 {append(pack(t, "gzip", disk), "more"...), "gzip"},
+		"gzip, empty":                             {pack(t, "gzip", nil), "empty"},
+		"gzip bomb":                               {bomb, "no space"},
+		"xz, huge window":                         {hungryXZ(t, disk, 0), "window of 4095 MiB"},
+		"xz, huge window in a later block":        {hungryXZ(t, disk, 2), "window of 4095 MiB"},
+		"zstd, huge window":                       {[]byte("\x28\xb5\x2f\xfd\x00\xff00000000"), "zstd"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStore(t, func(o *Options) {
@@ -413,14 +412,15 @@ func TestFormatsThatLie(t *testing.T) {
 				t.Errorf("got %v, want ErrNotImage or ErrNoSpace with %q", err, c.says)
 			}
 			if err != nil && (strings.Contains(err.Error(), "\n") || strings.Contains(err.Error(), ".part-")) {
-				t.Errorf("not an error for a user: %q", err)
+				t.Errorf("error is not user-friendly: %q", err)
 			}
 			onlyFiles(t, s)
 		})
 	}
 }
 
-// formatOf lets a bomb of zeros through to where it bursts.
+// formatOf returns Raw for the gzip bomb, so that it passes format detection and reaches the size
+// limit.
 func formatOf(b []byte) Format {
 	if len(b) > 60_000 && len(b) < 70_000 && b[0] == 0x1f {
 		return Raw
@@ -428,7 +428,7 @@ func formatOf(b []byte) Format {
 	return ""
 }
 
-// link is an OVA whose disk is a link out of it.
+// link returns an OVA whose disk is a symlink to a file outside the archive.
 func link(t *testing.T, to string) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -442,7 +442,7 @@ func link(t *testing.T, to string) []byte {
 	return b.Bytes()
 }
 
-// hungryXZ lets one of the blocks of a file ask for the largest window there is.
+// hugeWindowXZ returns an xz file in which the given block declares the largest possible window.
 func hungryXZ(t *testing.T, b []byte, block int) []byte {
 	t.Helper()
 	out := pack(t, "xz", b, "--block-size=1MiB")
@@ -450,14 +450,14 @@ func hungryXZ(t *testing.T, b []byte, block int) []byte {
 	for range block + 1 {
 		i := bytes.Index(out[at:], []byte{0x21, 1, 0x16}) // LZMA2 with 8 MiB
 		if i < 0 {
-			t.Fatalf("there is no block %d", block)
+			t.Fatalf("block %d not found", block)
 		}
 		at += i + 3
 	}
 	return patch(out, at-1, 40)
 }
 
-// The watch sees all blocks, whatever way the compressor has chosen.
+// The xz scanner follows every block, whichever options the compressor used.
 func TestXZWatch(t *testing.T) {
 	disk := rawDisk(4 * mib)
 	for _, args := range [][]string{
@@ -476,14 +476,14 @@ func TestXZWatch(t *testing.T) {
 				t.Errorf("%v, %s: %v", args, name, err)
 			}
 			if fmt.Sprintf("%p", w.then) != fmt.Sprintf("%p", w.afterStream) || w.skip > 0 {
-				t.Errorf("%v, %s: it does not know where the end is", args, name)
+				t.Errorf("%v, %s: scanner did not reach the end of the stream", args, name)
 			}
 		}
 	}
 }
 
-// TestDamagedFormats imports files with random damage: whatever comes out,
-// nothing may be left behind after an error, and nobody may panic.
+// TestDamagedFormats imports randomly corrupted files. An import may succeed or fail, but must not
+// panic or leave files behind after an error.
 func TestDamagedFormats(t *testing.T) {
 	disk := rawDisk(2 * mib)
 	stream := convert(t, disk, "vmdk", "-o", "subformat=streamOptimized")
@@ -508,7 +508,7 @@ func TestDamagedFormats(t *testing.T) {
 	}
 }
 
-// TestDownloadOverHTTP: only with a checksum.
+// A plain HTTP download requires a checksum.
 func TestDownloadOverHTTP(t *testing.T) {
 	packed := pack(t, "gzip", rawDisk(2*mib))
 	plain := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(packed) }))
@@ -520,11 +520,11 @@ func TestDownloadOverHTTP(t *testing.T) {
 		t.Errorf("without a checksum: %v", err)
 	}
 	if _, err = s.Import(t.Context(), "A", Request{URL: plain.URL + "/a.gz", SHA256: sum(nil)}, ignore); !errors.Is(err, ErrChecksum) {
-		t.Errorf("with a wrong one: %v", err)
+		t.Errorf("with a wrong checksum: %v", err)
 	}
 	onlyFiles(t, s)
 	if _, err = s.Import(t.Context(), "A", Request{URL: plain.URL + "/a.gz", SHA256: sum(packed)}, ignore); err != nil {
-		t.Errorf("with the right one: %v", err)
+		t.Errorf("with the correct checksum: %v", err)
 	}
 }
 
@@ -542,15 +542,15 @@ func FuzzFormats(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, size := bytes.NewReader(b), int64(len(b))
 		if n, err := checkVMDK(r, size); err == nil && (n == 0 || n > MaxSize) {
-			t.Errorf("vmdk: size %d let through", n)
+			t.Errorf("vmdk: accepted size %d", n)
 		}
 		if n, err := checkVDI(r, size); err == nil && (n == 0 || n > MaxSize) {
-			t.Errorf("vdi: size %d let through", n)
+			t.Errorf("vdi: accepted size %d", n)
 		}
 		if held, err := readOVA(t.Context(), r, size); err == nil {
 			for _, d := range held.disks {
 				if d.off < 0 || d.size < 0 || d.off+d.size > size || d.virtual < 0 || d.virtual > MaxSize {
-					t.Errorf("ova: %+v of %d bytes let through", d, size)
+					t.Errorf("ova: accepted disk %+v in a file of %d bytes", d, size)
 				}
 			}
 		}

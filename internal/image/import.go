@@ -20,61 +20,59 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// Request says what to import. Exactly one of Data and URL is given.
+// Request describes an import. Exactly one of Data and URL must be set.
 type Request struct {
 	Data io.Reader
-	// URL is downloaded: https only, also after redirects; http too if there is
-	// a checksum.
+	// URL is the address to download. It and any redirects must use https, or http if SHA256 is
+	// set.
 	URL string
-	// Format is "" (found by looking) or one of the formats: of what is inside,
-	// if the file is compressed.
+	// Format is the format after decompression. If empty, it is detected.
 	Format Format
-	// SHA256 of the file as given, hex; empty: not checked.
+	// SHA256 is the expected hex digest of the file as supplied. If empty, it is not checked.
 	SHA256 string
-	// Size of Data in bytes, where it is known; 0: unknown.
+	// Size is the length of Data in bytes, or 0 if unknown.
 	Size int64
-	// Name is what a program is called in its image, where Data is that program.
+	// Name is the executable's name inside the image, if Data is an executable.
 	Name string
 }
 
-// Progress is told while an import goes on.
+// Progress reports the state of a running import.
 type Progress struct {
 	Phase       string // "receiving", "downloading", "converting", "checking"
-	Done, Total int64  // bytes; Total 0: unknown
+	Done, Total int64  // bytes; Total is 0 if unknown
 }
 
-// Staged is an imported image that the catalog does not have yet. List does not
-// show it until Done was called, so that nobody takes it for a leftover.
+// Staged is an imported image that is not yet in the catalog. List omits it until Done is called,
+// so that it is not mistaken for an orphan.
 type Staged struct {
 	Format Format
 	Hints  Hints
-	// Size of the disk inside, in bytes; a multiple of 512.
+	// Size is the virtual disk size in bytes, a multiple of 512.
 	Size int64
-	// SHA256 of the raw form, hex.
+	// SHA256 is the hex digest of the raw image.
 	SHA256 string
 
 	store *Store
 	id    string
 }
 
-// Done says that the image is in the catalog.
+// Done marks the image as recorded in the catalog.
 func (g *Staged) Done() {
 	g.store.mu.Lock()
 	defer g.store.mu.Unlock()
 	delete(g.store.fresh, g.id)
 }
 
-// Discard deletes the image again.
+// Discard deletes the image.
 func (g *Staged) Discard() error {
 	err := g.store.Remove(g.id)
 	g.Done()
 	return err
 }
 
-// Import stores an image under an id that is new. When it returns without an
-// error the image is durable; the caller then calls Done or Discard. On an
-// error nothing is left behind. Errors: ErrNotImage, ErrChecksum, ErrNoSpace,
-// or what reading Data returned. progress is called from this goroutine.
+// Import stores an image under a new ID. On success the image is durable, and the caller must call
+// Done or Discard. On error nothing is left behind. Errors include ErrNotImage, ErrChecksum,
+// ErrNoSpace and any error from reading Data. progress is called on the calling goroutine.
 func (s *Store) Import(ctx context.Context, id string, r Request, progress func(Progress)) (*Staged, error) {
 	if r.Format == App || r.Format == AppDisk {
 		return s.importApp(ctx, id, r, progress)
@@ -89,10 +87,10 @@ func (s *Store) Import(ctx context.Context, id string, r Request, progress func(
 	}
 	defer g.Close()
 	if n := len(g.Disks()); n != 1 {
-		return nil, refuse("the OVA holds %d disks, and an image is one: `argon machine import` takes them all", n)
+		return nil, refuse("the OVA contains %d disks, but an image holds only one: use `argon machine import` to import them all", n)
 	}
 	if g.disks[0].empty {
-		return nil, refuse("the OVA's only disk is empty: there is nothing to make an image of")
+		return nil, refuse("cannot create an image: the OVA's only disk is empty")
 	}
 	raw, size, err := g.raw(ctx, progress)
 	if err != nil {
@@ -109,7 +107,7 @@ func (s *Store) Import(ctx context.Context, id string, r Request, progress func(
 	staged := &Staged{Format: g.Format, Hints: g.Hints, Size: size, SHA256: sum, store: s, id: id}
 	head := make([]byte, min(size, peekSize))
 	if err := readAt(io.NewSectionReader(raw, 0, size), head, 0); err != nil {
-		return nil, errors.Join(fmt.Errorf("reading the image's first bytes: %w", err), staged.Discard())
+		return nil, errors.Join(fmt.Errorf("read image header: %w", err), staged.Discard())
 	}
 	if g.Format == Raw && iso9660.in(head) {
 		staged.Format = ISO
@@ -120,36 +118,36 @@ func (s *Store) Import(ctx context.Context, id string, r Request, progress func(
 	return staged, nil
 }
 
-// Given is a file that was received and found usable, as it was given but for
-// its compression.
+// Received is a file that has been received, decompressed and validated, but not converted.
 type Given struct {
 	Format Format
-	// Hints are those of an OVA, and MACs the addresses of its machine's network
-	// cards; empty where one is not said.
+	// Hints and MACs come from an OVA. MACs holds the address of each NIC, or "" if it is
+	// unspecified.
 	Hints Hints
 	MACs  []string
-	// Model is the hardware that is nearest to that of an OVA's machine, or nil; Notes say what differs.
+	// Model is the hardware model closest to that of an OVA's machine, or nil. Notes describes the
+	// differences.
 	Model *argonv1.Model
 	Notes []string
 
 	store *Store
 	file  *os.File
 	disks []disk
-	// trusted: the user said that it is raw, whatever its partition table says.
+	// trusted is set if the user specified the raw format, which skips the partition table check.
 	trusted bool
 }
 
-// disk is one in a file that was given.
+// disk is one disk in a received file.
 type disk struct {
 	format Format
 	section
 	virtual int64 // bytes
-	// empty: it has no file, and holds nothing.
+	// empty is set for a blank disk, which has no file.
 	empty bool
 }
 
-// Receive takes a file in for as long as it is needed: until Close. See Import
-// for its errors.
+// Receive stores and validates a file, which is kept until Close. It returns the same errors as
+// Import.
 func (s *Store) Receive(ctx context.Context, r Request, progress func(Progress)) (*Given, error) {
 	f, err := s.temp()
 	if err != nil {
@@ -173,7 +171,7 @@ func (s *Store) Receive(ctx context.Context, r Request, progress func(Progress))
 // Close deletes the file.
 func (g *Given) Close() { discard(g.file) }
 
-// Disks are the sizes of those in the file, in bytes.
+// Disks returns the virtual sizes of the file's disks, in bytes.
 func (g *Given) Disks() []int64 {
 	sizes := make([]int64, len(g.disks))
 	for i, d := range g.disks {
@@ -182,7 +180,7 @@ func (g *Given) Disks() []int64 {
 	return sizes
 }
 
-// raw is a file with the only disk.
+// raw returns a raw file with the only disk, and its size.
 func (g *Given) raw(ctx context.Context, progress func(Progress)) (*os.File, int64, error) {
 	d := g.disks[0]
 	if g.Format == Raw {
@@ -206,15 +204,15 @@ func (g *Given) raw(ctx context.Context, progress func(Progress)) (*os.File, int
 func hasSize(f *os.File, size int64) error {
 	st, err := f.Stat()
 	if err != nil {
-		return fmt.Errorf("converting the image: %w", err)
+		return fmt.Errorf("convert image: %w", err)
 	}
 	if st.Size() != size {
-		return fmt.Errorf("converting the image: %d bytes came out, expected %d", st.Size(), size)
+		return fmt.Errorf("convert image: output has %d bytes, expected %d", st.Size(), size)
 	}
 	return nil
 }
 
-// take brings the file here, and finds out what it is.
+// ingest copies the file to local storage and detects its format and disks.
 func (s *Store) take(ctx context.Context, g *Given, r Request, progress func(Progress)) error {
 	in, err := s.begin(ctx, r, progress)
 	if err != nil {
@@ -226,7 +224,7 @@ func (s *Store) take(ctx context.Context, g *Given, r Request, progress func(Pro
 		if errors.Is(err, ErrNotImage) || errors.Is(err, ErrNoSpace) {
 			return err
 		}
-		return fmt.Errorf("%s the image: %w", in.phase, err)
+		return fmt.Errorf("%s image: %w", in.phase, err)
 	}
 	if err := in.check(r.SHA256); err != nil {
 		return err
@@ -259,16 +257,16 @@ func (s *Store) take(ctx context.Context, g *Given, r Request, progress func(Pro
 	return nil
 }
 
-// incoming is a file on its way here.
+// incoming is a file being received.
 type incoming struct {
 	*source
 	phase string // as in Progress
-	total int64  // bytes; 0: unknown
+	total int64  // bytes; 0 if unknown
 	sum   hash.Hash
 	close func()
 }
 
-// begin opens what is to be imported, if there is room for it.
+// openInput opens the input of an import and checks that there is enough free space.
 func (s *Store) begin(ctx context.Context, r Request, progress func(Progress)) (*incoming, error) {
 	in := &incoming{phase: "receiving", total: r.Size, sum: sha256.New(), close: func() {}}
 	from := r.Data
@@ -287,19 +285,19 @@ func (s *Store) begin(ctx context.Context, r Request, progress func(Progress)) (
 	return in, nil
 }
 
-// check finds what came to be less, or something else, than was announced. want is its checksum;
-// empty: any.
+// check verifies the received data against the announced size and the checksum want. An empty want
+// matches any data.
 func (in *incoming) check(want string) error {
 	if in.total > 0 && in.n != in.total {
-		return refuse("the image is truncated: %d of %d bytes came", in.n, in.total)
+		return refuse("image is truncated: received %d of %d bytes", in.n, in.total)
 	}
 	if got := hex.EncodeToString(in.sum.Sum(nil)); want != "" && !strings.EqualFold(got, want) {
-		return fmt.Errorf("the image's %w: SHA-256 is %s, expected %s", ErrChecksum, got, strings.ToLower(want))
+		return fmt.Errorf("image %w: SHA-256 is %s, expected %s", ErrChecksum, got, strings.ToLower(want))
 	}
 	return nil
 }
 
-// copyIn writes the file as it is, or what is inside if it is compressed.
+// copyIn writes the input to g's file, decompressing it if necessary.
 func (s *Store) copyIn(ctx context.Context, g *Given, src *source, want Format) (int64, error) {
 	buffered := bufio.NewReaderSize(src, peekSize)
 	head, err := peek(buffered)
@@ -326,7 +324,7 @@ func (s *Store) copyIn(ctx context.Context, g *Given, src *source, want Format) 
 		return 0, err
 	}
 	if g.Format == QCOW2 {
-		// At once, before much is copied.
+		// Reject a bad header before copying the rest.
 		if _, err := parseQCOW2(head); err != nil {
 			return 0, err
 		}
@@ -342,15 +340,15 @@ func (s *Store) copyIn(ctx context.Context, g *Given, src *source, want Format) 
 	return n, out.finish()
 }
 
-// padded makes a file end with a sector, as QEMU reads it. A qcow2 file may end
-// anywhere: after a snapshot's table, for one.
+// padToSector extends a file to a sector boundary, as QEMU does when reading it, and returns the
+// new size. A qcow2 file can end at any offset, for example after a snapshot table.
 func padded(f *os.File, size int64) (int64, error) {
 	whole := wholeSectors(size)
 	if whole == size {
 		return size, nil
 	}
 	if err := f.Truncate(whole); err != nil {
-		return 0, fmt.Errorf("keeping the image: %w", err)
+		return 0, fmt.Errorf("pad image: %w", err)
 	}
 	return whole, nil
 }
@@ -365,8 +363,8 @@ func peek(r *bufio.Reader) ([]byte, error) {
 	return head, nil
 }
 
-// mostUnpacked bounds what a compressed file may turn into: what the disk could
-// ever hold.
+// maxDecompressedSize returns the size limit for decompressed data: the file system's capacity,
+// capped at MaxSize.
 func (s *Store) mostUnpacked() (int64, error) {
 	_, total, err := s.free(s.dir)
 	return int64(min(total, MaxSize)), err
@@ -382,7 +380,7 @@ func copyWith(ctx context.Context, w io.Writer, r io.Reader, most int64) (int64,
 		n, err := r.Read(buf)
 		if n > 0 {
 			if done += int64(n); done > most {
-				return done, fmt.Errorf("%w: it has more than %s, all that the disk can hold", ErrNoSpace, humanize.IBytes(uint64(most)))
+				return done, fmt.Errorf("%w: image exceeds the disk capacity of %s", ErrNoSpace, humanize.IBytes(uint64(most)))
 			}
 			if _, werr := w.Write(buf[:n]); werr != nil {
 				return done, werr
@@ -397,39 +395,40 @@ func copyWith(ctx context.Context, w io.Writer, r io.Reader, most int64) (int64,
 	}
 }
 
-// fits refuses early what cannot be stored.
+// checkFreeSpace returns ErrNoSpace if fewer than need bytes are free.
 func (s *Store) fits(need int64) error {
 	free, _, err := s.free(s.dir)
 	if err != nil {
 		return err
 	}
 	if need > 0 && uint64(need) > free {
-		return fmt.Errorf("%w: it needs %s, %s of %s are free", ErrNoSpace, humanize.IBytes(uint64(need)), humanize.IBytes(free), s.dir)
+		return fmt.Errorf("%w: need %s, but only %s is free in %s", ErrNoSpace, humanize.IBytes(uint64(need)), humanize.IBytes(free), s.dir)
 	}
 	return nil
 }
 
-// fitsDisk refuses a disk that no file system of this size can ever hold.
+// checkCapacity returns ErrNoSpace if a disk's virtual size exceeds the file system's total
+// capacity.
 func (s *Store) fitsDisk(virtual int64) error {
 	_, total, err := s.free(s.dir)
 	if err != nil {
 		return err
 	}
 	if uint64(virtual) > total {
-		return fmt.Errorf("%w: the disk inside has %s, the disk of %s only %s", ErrNoSpace, humanize.IBytes(uint64(virtual)), s.dir, humanize.IBytes(total))
+		return fmt.Errorf("%w: virtual disk size is %s, but the file system of %s holds only %s", ErrNoSpace, humanize.IBytes(uint64(virtual)), s.dir, humanize.IBytes(total))
 	}
 	return nil
 }
 
-// download opens a URL. One that anybody on the way can change is taken only
-// with a checksum.
+// download opens a URL. Plain HTTP can be tampered with in transit, so it is allowed only with a
+// checksum.
 func (s *Store) download(ctx context.Context, address string, checked bool) (io.ReadCloser, int64, error) {
 	may := func(u *url.URL) bool { return u.Scheme == "https" || u.Scheme == "http" && checked }
 	u, err := url.Parse(address)
 	address = fetch.Redact(address) // from here on it is used in messages only
 	switch {
 	case err == nil && u.Scheme == "http" && u.Host != "" && !checked:
-		return nil, 0, refuse("%q is not https: anybody on the way could change the image: give its --sha256, or an https URL", address)
+		return nil, 0, refuse("%q is not https, so the image could be modified in transit: pass --sha256 or use an https URL", address)
 	case err != nil || u.Host == "" || !may(u):
 		return nil, 0, refuse("%q is not an https URL", address)
 	}
@@ -440,10 +439,10 @@ func (s *Store) download(ctx context.Context, address string, checked bool) (io.
 	client := *s.http
 	client.CheckRedirect = func(req *http.Request, via []*http.Request) error {
 		if !may(req.URL) {
-			return fmt.Errorf("%s leads to %s, which is not https", address, fetch.Redact(req.URL.String()))
+			return fmt.Errorf("%s redirects to %s, which is not https", address, fetch.Redact(req.URL.String()))
 		}
 		if len(via) >= 10 {
-			return fmt.Errorf("%s leads to more than 10 other addresses", address)
+			return fmt.Errorf("%s redirects more than 10 times", address)
 		}
 		return nil
 	}
@@ -453,12 +452,12 @@ func (s *Store) download(ctx context.Context, address string, checked bool) (io.
 		if errors.As(err, &failed) {
 			failed.URL = fetch.Redact(failed.URL)
 		}
-		return nil, 0, fmt.Errorf("downloading the image: %w", err)
+		return nil, 0, fmt.Errorf("download image: %w", err)
 	}
 	if res.StatusCode != http.StatusOK {
 		_ = res.Body.Close()
-		return nil, 0, refuse("downloading %s: the server answered %s", address, res.Status)
+		return nil, 0, refuse("download %s: server returned %s", address, res.Status)
 	}
-	// What the transport unpacked by itself has no length.
+	// The length is unknown if the transport decompressed the body.
 	return res.Body, max(res.ContentLength, 0), nil
 }

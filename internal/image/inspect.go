@@ -13,48 +13,50 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// Format is what a file given for import is.
+// Format is the format of an imported file.
 type Format string
 
 // The formats that can be imported.
 const (
 	QCOW2 Format = "qcow2"
 	Raw   Format = "raw"
-	// VMDK in one file: monolithicSparse or streamOptimized.
+	// VMDK is a single-file VMDK: monolithicSparse or streamOptimized.
 	VMDK Format = "vmdk"
 	VDI  Format = "vdi"
 	VHDX Format = "vhdx"
-	// ISO is a CD, with ISO 9660: a raw file that is found to be one.
+	// ISO is a raw file that was detected as an ISO 9660 CD image.
 	ISO Format = "iso"
-	// OVA is a tar archive of a machine's description and its disks.
+	// OVA is a tar archive of a machine's OVF descriptor and its disks.
 	OVA Format = "ova"
 )
 
-// formats are all of them, for those who are asked for one.
+// formats lists the formats that a user can specify.
 var formats = []Format{QCOW2, Raw, VMDK, VDI, VHDX, OVA, App}
 
-// ParseFormat checks a user's word for a format; "" is to be found by looking.
+// ParseFormat validates a user-supplied format name. The empty string means automatic detection.
 func ParseFormat(word string) (Format, error) {
 	if f := Format(word); word == "" || slices.Contains(formats, f) {
 		return f, nil
 	}
-	return "", refuse("format %q is not known: use qcow2, raw, vmdk, vdi, vhdx, ova or program", word)
+	return "", refuse("unknown format %q: use qcow2, raw, vmdk, vdi, vhdx, ova or app", word)
 }
 
-// ErrNotImage: the file can not be used as an image: it is something else, is
-// truncated, or refers to other files. The error says which.
+// ErrNotImage indicates that a file cannot be used as an image because it has an unsupported
+// format, is truncated or references other files. The error text gives the reason.
 var ErrNotImage = errors.New("not a usable image")
 
-// MaxSize is the largest disk an image may hold, in bytes: volumes are made of it.
+// MaxSize is the maximum virtual size of an image in bytes. It equals the limit for volumes, which
+// are created from images.
 const MaxSize = volume.MaxSize
 
-// sector is what disks are made of, in bytes.
+// sector is the disk sector size in bytes.
 const sector = volume.SectorSize
 
-// peekSize covers every mark that look knows.
+// peekSize covers every signature that detectFormat recognizes.
 const peekSize = 128 << 10
 
-// refuse makes an ErrNotImage whose text is only what the user needs.
+// notImagef returns an error that matches ErrNotImage but has only the formatted text as its
+// message.
 func refuse(format string, args ...any) error {
 	return &notImage{fmt.Sprintf(format, args...)}
 }
@@ -64,9 +66,8 @@ type notImage struct{ text string }
 func (e *notImage) Error() string        { return e.text }
 func (e *notImage) Is(target error) bool { return target == ErrNotImage }
 
-// look finds out from a file's first bytes what it is. want is what the user
-// said, or "". An ordinary file that could be anything is raw only if the user
-// says so.
+// detectFormat determines a file's format from its first bytes. want is the format that the user
+// specified, or "". A file without a known signature is treated as raw only if want is Raw.
 func look(head []byte, want Format) (Format, error) {
 	if _, err := ParseFormat(string(want)); err != nil {
 		return "", err
@@ -79,20 +80,20 @@ func look(head []byte, want Format) (Format, error) {
 	case known != "" && (want == "" || want == known):
 		return known, nil
 	case known != "" && want == Raw:
-		return "", refuse("the file is %s, not raw: leave the format to be found", found)
+		return "", refuse("the file is %s, not raw: omit the format to detect it automatically", found)
 	case want != "" && want != Raw:
-		return "", refuse("the file is not %s: its first bytes say %s", want, orUnknown(found))
+		return "", refuse("the file is not %s: its header indicates %s", want, orUnknown(found))
 	case found != "":
-		return "", refuse("the file is %s, not a disk that can be imported: give qcow2, raw, vmdk, vdi, vhdx or ova", found)
+		return "", refuse("the file is %s, not a disk that can be imported: use qcow2, raw, vmdk, vdi, vhdx or ova", found)
 	case want == Raw || isDisk(head):
 		return Raw, nil
 	}
-	return "", refuse("the file is neither qcow2, vmdk, vdi, vhdx or ova, nor a raw disk with a partition table or file system: if it is raw all the same, say so with the format")
+	return "", refuse("the file is neither qcow2, vmdk, vdi, vhdx or ova, nor a raw disk with a partition table or file system: if it is a raw disk, set the format to raw")
 }
 
 func orUnknown(s string) string {
 	if s == "" {
-		return "nothing known"
+		return "an unknown format"
 	}
 	return s
 }
@@ -103,15 +104,15 @@ type mark struct {
 	bytes string
 }
 
-// iso9660 is the descriptor of a CD's volume (ECMA-119, section 8.4).
+// iso9660 is the signature of a CD's volume descriptor (ECMA-119, section 8.4).
 var iso9660 = mark{"ISO 9660", 0x8001, "CD001"}
 
 func (m mark) in(head []byte) bool {
 	return len(head) >= m.at+len(m.bytes) && string(head[m.at:m.at+len(m.bytes)]) == m.bytes
 }
 
-// foreign names what a file is by its mark; "" when there is none. format is
-// set for what can be imported.
+// identify describes a file by its signature, or returns "" if none matches. format is set only for
+// formats that can be imported.
 func foreign(head []byte) (name string, format Format) {
 	for _, f := range []struct {
 		mark
@@ -122,8 +123,8 @@ func foreign(head []byte) (name string, format Format) {
 		{mark{"vhdx", 0, "vhdxfile"}, VHDX},
 		{mark{"vdi", 0x40, "\x7f\x10\xda\xbe"}, VDI},
 		{mark{"ova", 257, "ustar"}, OVA},
-		{mark{"the description of a VMDK whose data is in other files", 0, "# Disk DescriptorFile"}, ""},
-		{mark{"a VMDK of an old kind", 0, "COWD"}, ""},
+		{mark{"a VMDK descriptor whose data is in other files", 0, "# Disk DescriptorFile"}, ""},
+		{mark{"a legacy VMDK", 0, "COWD"}, ""},
 		{mark{"a VHD image", 0, "conectix"}, ""},
 		{mark{"a QED image", 0, "QED\x00"}, ""},
 		{mark{"compressed with gzip", 0, "\x1f\x8b"}, ""},
@@ -131,8 +132,8 @@ func foreign(head []byte) (name string, format Format) {
 		{mark{"compressed with zstd", 0, "\x28\xb5\x2f\xfd"}, ""},
 		{mark{"compressed with bzip2", 0, "BZh"}, ""},
 		{mark{"a zip archive", 0, "PK\x03\x04"}, ""},
-		{mark{"an OVF description: import the OVA that holds it", 0, "<?xml"}, ""},
-		{mark{"an ELF program", 0, "\x7fELF"}, ""},
+		{mark{"an OVF descriptor (import the OVA that contains it)", 0, "<?xml"}, ""},
+		{mark{"an ELF executable", 0, "\x7fELF"}, ""},
 	} {
 		if f.in(head) {
 			return f.name, f.format
@@ -141,8 +142,7 @@ func foreign(head []byte) (name string, format Format) {
 	return "", ""
 }
 
-// isDisk reports whether the head is that of a disk that something can boot from
-// or mount.
+// isDisk reports whether head is the start of a bootable or mountable disk.
 func isDisk(head []byte) bool {
 	for _, m := range []mark{
 		{"boot sector", 510, "\x55\xaa"},
@@ -167,31 +167,31 @@ func isDisk(head []byte) bool {
 func checkSize(n uint64) error {
 	switch {
 	case n == 0:
-		return refuse("the disk inside is empty")
+		return refuse("the virtual disk is empty")
 	case n%512 != 0:
-		return refuse("the disk inside has %d bytes, not a multiple of 512: the file is probably truncated; if it is whole all the same, say that the format is raw", n)
+		return refuse("virtual disk size %d is not a multiple of 512, so the file is probably truncated; if it is complete, set the format to raw", n)
 	case n > MaxSize:
-		return refuse("the disk inside would have %s: at most %s can be imported", humanize.IBytes(n), humanize.IBytes(MaxSize))
+		return refuse("virtual disk size is %s, but at most %s can be imported", humanize.IBytes(n), humanize.IBytes(MaxSize))
 	}
 	return nil
 }
 
-// checkRaw finds raw disks that end before their partition table says. One is
-// trusted of which the user has said that it is raw: where partitions were
-// made by cylinders, the last one may end beyond the disk.
+// checkRaw rejects a raw disk that is shorter than its partition table declares. The check is
+// skipped if the user specified the raw format (trusted), because the last of a set of
+// cylinder-aligned partitions can extend beyond the disk.
 func checkRaw(r io.ReaderAt, size int64, trusted bool) error {
 	if err := checkSize(uint64(size)); err != nil || trusted {
 		return err
 	}
 	err := CheckRawLength(r, size)
 	if errors.Is(err, ErrNotImage) {
-		return fmt.Errorf("%w; if it is whole all the same, say that the format is raw", err)
+		return fmt.Errorf("%w; if the file is complete, set the format to raw", err)
 	}
 	return err
 }
 
 // CheckRawLength returns ErrNotImage if a raw disk is shorter than its partition table or file
-// system says.
+// system declares.
 func CheckRawLength(r io.ReaderAt, size int64) error {
 	head, err := readHead(r, size)
 	if err != nil {
@@ -207,13 +207,13 @@ func CheckRawLength(r io.ReaderAt, size int64) error {
 func readHead(r io.ReaderAt, size int64) ([]byte, error) {
 	head := make([]byte, min(size, peekSize))
 	if err := readAt(r, head, 0); err != nil {
-		return nil, fmt.Errorf("reading the image's first bytes: %w", err)
+		return nil, fmt.Errorf("read image header: %w", err)
 	}
 	return head, nil
 }
 
-// partitionsEnd returns how many bytes a disk must have by its partition
-// table; 0 when nothing can be said.
+// partitionsEnd returns the minimum disk size in bytes implied by the partition table, or 0 if
+// unknown.
 func partitionsEnd(head []byte) uint64 {
 	switch {
 	case len(head) < 1024, iso9660.in(head), !bytes.Equal(head[510:512], []byte{0x55, 0xaa}):

@@ -18,7 +18,7 @@ import (
 	"github.com/dustin/go-humanize"
 )
 
-// The limits of an OVA: far above what there is, far below what hurts.
+// Limits on an OVA. They are far above real-world values, but low enough to bound resource use.
 const (
 	ovaEntries     = 64
 	ovaDescription = 4 << 20
@@ -26,22 +26,20 @@ const (
 	ovaItems       = 4096
 )
 
-// Hints are what a file says of the machine that its disk is from. Zero: it
-// does not say.
+// Hints describes the machine that a disk came from. Zero values mean unspecified.
 type Hints struct {
 	CPUs        int
 	MemoryBytes int64
 	Firmware    string // "bios" or "uefi"
-	// Networks is the number of network cards.
+	// Networks is the number of NICs.
 	Networks int
 }
 
-// section is a file in the archive: a part of the archive's own file, so that
-// nothing needs to be unpacked, and no name ever becomes a path.
+// section is the byte range of a member within the archive. Members are read in place, so nothing
+// is extracted and member names are never used as paths.
 type section struct{ off, size int64 }
 
-// readOVA finds the disks of an OVA, in the order in which its machine has
-// them. See DMTF's DSP0243.
+// readOVA parses an OVA (DMTF DSP0243) and returns its disks in the machine's order.
 func readOVA(ctx context.Context, f io.ReaderAt, size int64) (*described, error) {
 	files, err := readTar(f, size)
 	if err != nil {
@@ -52,7 +50,7 @@ func readOVA(ctx context.Context, f io.ReaderAt, size int64) (*described, error)
 		switch strings.ToLower(path.Ext(name)) {
 		case ".ovf":
 			if description != "" {
-				return nil, refuse("the OVA holds several descriptions: %.60q and %.60q", description, name)
+				return nil, refuse("the OVA contains several descriptors: %.60q and %.60q", description, name)
 			}
 			description = name
 		case ".mf":
@@ -60,7 +58,7 @@ func readOVA(ctx context.Context, f io.ReaderAt, size int64) (*described, error)
 		}
 	}
 	if description == "" {
-		return nil, refuse("the tar archive is no OVA: it holds no .ovf file")
+		return nil, refuse("the tar archive is not an OVA: it contains no .ovf file")
 	}
 	text, err := readSmall(f, files[description], description)
 	if err != nil {
@@ -74,7 +72,7 @@ func readOVA(ctx context.Context, f io.ReaderAt, size int64) (*described, error)
 	return parseOVF(text, files, f)
 }
 
-// readTar lists the archive. It reads no names but to compare them.
+// readTar indexes the archive's members by name. The names are used only for comparison.
 func readTar(f io.ReaderAt, size int64) (map[string]section, error) {
 	files := map[string]section{}
 	in := io.NewSectionReader(f, 0, size)
@@ -89,29 +87,30 @@ func readTar(f io.ReaderAt, size int64) (map[string]section, error) {
 		}
 		at, err := in.Seek(0, io.SeekCurrent)
 		if err != nil {
-			return nil, fmt.Errorf("reading the OVA: %w", err)
+			return nil, fmt.Errorf("read OVA: %w", err)
 		}
 		name := strings.TrimPrefix(h.Name, "./")
 		switch {
 		case h.Typeflag == tar.TypeDir && name == "":
-			continue // "./", as tar writes it of a folder's content
+			continue // the "./" entry that tar writes when archiving a directory
 		case len(files) == ovaEntries:
-			return nil, refuse("the OVA holds more than %d files", ovaEntries)
+			return nil, refuse("the OVA contains more than %d files", ovaEntries)
 		case h.Typeflag != tar.TypeReg || isSparse(h):
-			return nil, refuse("the OVA holds %.60q, which is not an ordinary file", h.Name)
+			return nil, refuse("OVA member %.60q is not a regular file", h.Name)
 		case name == "" || name != path.Base(name) || name == ".." || strings.ContainsAny(name, "\\\x00"):
-			return nil, refuse("the OVA holds %.60q: a file of an OVA has no path", h.Name)
+			return nil, refuse("OVA member %.60q must not have a path", h.Name)
 		case h.Size > size-at:
-			return nil, refuse("the OVA is truncated: %.60q ends beyond it", name)
+			return nil, refuse("the OVA is truncated: %.60q extends beyond its end", name)
 		}
 		if _, twice := files[name]; twice {
-			return nil, refuse("the OVA holds %.60q twice", name)
+			return nil, refuse("the OVA contains %.60q twice", name)
 		}
 		files[name] = section{at, h.Size}
 	}
 }
 
-// isSparse: the file's bytes are not those in the archive.
+// isSparse reports whether a member is a GNU sparse file, whose content differs from its bytes in
+// the archive.
 func isSparse(h *tar.Header) bool {
 	for key := range h.PAXRecords {
 		if strings.HasPrefix(key, "GNU.sparse.") {
@@ -123,24 +122,24 @@ func isSparse(h *tar.Header) bool {
 
 func readSmall(f io.ReaderAt, s section, name string) ([]byte, error) {
 	if s.size > ovaDescription {
-		return nil, refuse("the OVA's %.60q has %s: that is no description", name, humanize.IBytes(uint64(s.size)))
+		return nil, refuse("OVA member %.60q is too large for a descriptor or manifest (%s)", name, humanize.IBytes(uint64(s.size)))
 	}
 	text := make([]byte, s.size)
 	if err := readAt(f, text, s.off); err != nil {
-		return nil, fmt.Errorf("reading the OVA: %w", err)
+		return nil, fmt.Errorf("read OVA: %w", err)
 	}
 	return text, nil
 }
 
-// manifestHashes are the kinds of checksums that a manifest may have. SHA-1 finds
-// damage, not malice.
+// manifestHashes lists the supported manifest algorithms. SHA-1 detects corruption but not
+// tampering.
 var manifestHashes = map[string]func() hash.Hash{
 	"SHA1": sha1.New, "SHA256": sha256.New, "SHA384": sha512.New384, "SHA512": sha512.New,
 }
 
-// checkManifest compares the files with their checksums: lines such as
-// "SHA256(disk.vmdk)= 9f86...". Each file has one: to read a large one for each of
-// thousands of lines would take days.
+// checkManifest verifies the members against manifest lines such as "SHA256(disk.vmdk)= 9f86...".
+// Each member may be listed only once, because hashing a large file for each of thousands of lines
+// would take days.
 func checkManifest(ctx context.Context, f io.ReaderAt, files map[string]section, name string) error {
 	text, err := readSmall(f, files[name], name)
 	if err != nil {
@@ -154,27 +153,27 @@ func checkManifest(ctx context.Context, f io.ReaderAt, files map[string]section,
 			continue
 		}
 		if !ok || !ok2 {
-			return refuse("the OVA's manifest can't be read: %.60q", line)
+			return refuse("malformed line in OVA manifest: %.60q", line)
 		}
 		known, ok := manifestHashes[strings.ReplaceAll(strings.ToUpper(strings.TrimSpace(kind)), "-", "")]
 		if !ok {
-			return refuse("the OVA's manifest has checksums of kind %.20q: those that can be checked are SHA1, SHA256, SHA384 and SHA512", strings.TrimSpace(kind))
+			return refuse("unsupported OVA manifest algorithm %.20q (want SHA1, SHA256, SHA384 or SHA512)", strings.TrimSpace(kind))
 		}
 		h := known()
 		file = strings.TrimPrefix(file, "./")
 		s, ok := files[file]
 		switch {
 		case !ok:
-			return refuse("the OVA is not whole: its manifest names %.60q, which it does not hold", file)
+			return refuse("the OVA is incomplete: %.60q is listed in its manifest but missing", file)
 		case seen[file]:
-			return refuse("the OVA is damaged: its manifest names %.60q twice", file)
+			return refuse("the OVA is damaged: its manifest lists %.60q twice", file)
 		}
 		seen[file] = true
 		if _, err := copyWith(ctx, h, io.NewSectionReader(f, s.off, s.size), s.size); err != nil {
-			return fmt.Errorf("reading the OVA: %w", err)
+			return fmt.Errorf("read OVA: %w", err)
 		}
 		if got := hex.EncodeToString(h.Sum(nil)); !strings.EqualFold(got, strings.TrimSpace(sum)) {
-			return refuse("the OVA is damaged: %.60q does not have the checksum of its manifest", file)
+			return refuse("the OVA is damaged: the checksum of %.60q does not match the manifest", file)
 		}
 	}
 	return nil

@@ -15,21 +15,21 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file reads the description in an OVA. See DMTF's DSP0243.
+// This file parses the OVF descriptor of an OVA (DMTF DSP0243).
 
-// described is what an OVA holds.
+// ovaContents describes the disks and machine in an OVA.
 type described struct {
 	disks []disk
 	hints Hints
-	// macs are the addresses of its network cards, where they are said.
+	// macs holds the address of each NIC, or "" if it is unspecified.
 	macs []string
-	// model is the hardware that is nearest to its machine's; notes say what differs.
+	// model is the closest hardware model, and notes describes the differences.
 	model *argonv1.Model
 	notes []string
 }
 
-// envelope is what is read of an OVF description. Names of other namespaces
-// with the same end are taken, too.
+// envelope is the subset of an OVF descriptor that is parsed. Elements match by local name in any
+// namespace.
 type envelope struct {
 	Files []struct {
 		ID          string `xml:"id,attr"`
@@ -40,7 +40,7 @@ type envelope struct {
 	Disks   []ovfDisk `xml:"DiskSection>Disk"`
 	Systems []struct {
 		Hardware struct {
-			// OVF 2 has elements of their own for disks and network cards.
+			// OVF 2 has dedicated elements for disks and NICs.
 			Items    []ovfItem `xml:"Item"`
 			Storage  []ovfItem `xml:"StorageItem"`
 			Ethernet []ovfItem `xml:"EthernetPortItem"`
@@ -48,7 +48,7 @@ type envelope struct {
 				Key   string `xml:"key,attr"`
 				Value string `xml:"value,attr"`
 			} `xml:"Config"`
-			// Model is Argon's own, as JSON.
+			// Model is Argon's hardware model, as JSON.
 			Model string `xml:"urn:argon:ovf Model"`
 		} `xml:"VirtualHardwareSection"`
 		VirtualBox virtualBoxHardware `xml:"Machine>Hardware"`
@@ -74,7 +74,7 @@ type ovfItem struct {
 	OnParent string `xml:"AddressOnParent"`
 }
 
-// The resource types of CIM that matter here.
+// The relevant CIM resource types.
 const (
 	ovfCPU      = 3
 	ovfMemory   = 4
@@ -88,10 +88,10 @@ const (
 func parseOVF(text []byte, files map[string]section, f io.ReaderAt) (*described, error) {
 	var e envelope
 	if err := xml.Unmarshal(text, &e); err != nil {
-		return nil, refuse("the OVA's description can't be read: %.120s", err)
+		return nil, refuse("parse OVA descriptor: %.120s", err)
 	}
 	if len(e.Systems) != 1 {
-		return nil, refuse("the OVA describes %d machines: one that holds a single one can be imported", len(e.Systems))
+		return nil, refuse("the OVA describes %d machines, but only single-machine OVAs can be imported", len(e.Systems))
 	}
 	hardware := e.Systems[0].Hardware
 	if len(hardware.Items)+len(hardware.Storage)+len(hardware.Ethernet) > ovaItems { // ordering the drives is quadratic
@@ -127,8 +127,7 @@ func parseOVF(text []byte, files map[string]section, f io.ReaderAt) (*described,
 	return &d, err
 }
 
-// ovfMAC is a network card's address as everybody writes it; empty if none is
-// said, or none that a card can have.
+// ovfMAC returns a MAC address in canonical form, or "" if it is missing or not valid for a NIC.
 func ovfMAC(s string) string {
 	s = strings.TrimSpace(s)
 	if len(s) == 12 {
@@ -141,9 +140,9 @@ func ovfMAC(s string) string {
 	return mac
 }
 
-// drives are what the machine's disks are made of, as its firmware finds them:
-// by the controller's address, then by that on the controller. What says no
-// address stays in the order of the text. first is the controller of the first one.
+// drives returns the host resources of the machine's disks in firmware order: by controller
+// address, then by address on the controller. Items without an address keep their document order.
+// first is the first disk's controller.
 func drives(items []ovfItem) (hosts []string, first ovfItem) {
 	type place struct {
 		controller, address int
@@ -156,8 +155,7 @@ func drives(items []ovfItem) (hosts []string, first ovfItem) {
 		}
 		return n
 	}
-	// Controllers of one type are in the order of their addresses, the types in
-	// that of the text.
+	// Sort controllers by type, in document order, and then by address.
 	var controllers []ovfItem
 	types := map[int]int{}
 	for i, item := range items {
@@ -190,15 +188,14 @@ func drives(items []ovfItem) (hosts []string, first ovfItem) {
 	return hosts, first
 }
 
-// ovfDisks are first those that the machine has, in its order, then those that
-// nothing refers to.
+// ovfDisks returns the machine's disks in order, followed by any unreferenced disks.
 func ovfDisks(e envelope, drives []string, files map[string]section, f io.ReaderAt) ([]disk, error) {
 	byID, order := map[string]ovfDisk{}, []ovfDisk{}
 	for _, d := range e.Disks {
 		byID[d.ID] = d
 	}
 	for _, host := range drives {
-		// "ovf:/disk/ID", or "ovf:/file/ID" of a disk that is described no closer.
+		// host is "ovf:/disk/ID", or "ovf:/file/ID" for a disk without a Disk element.
 		if id := path.Base(host); path.Base(path.Dir(host)) == "file" {
 			order = append(order, ovfDisk{ID: host, File: id})
 		} else if d, ok := byID[id]; ok {
@@ -213,7 +210,7 @@ func ovfDisks(e envelope, drives []string, files map[string]section, f io.Reader
 		}
 		seen[d.ID], seen["file "+d.File] = true, true
 		if len(disks) == ovaDisks {
-			return nil, refuse("the OVA holds more than %d disks", ovaDisks)
+			return nil, refuse("the OVA contains more than %d disks", ovaDisks)
 		}
 		found, err := ovfDiskOf(e, d, files, f)
 		if err != nil {
@@ -222,18 +219,18 @@ func ovfDisks(e envelope, drives []string, files map[string]section, f io.Reader
 		disks = append(disks, found)
 	}
 	if len(disks) == 0 {
-		return nil, refuse("the OVA holds no disk")
+		return nil, refuse("the OVA contains no disk")
 	}
 	return disks, nil
 }
 
-// ovfDiskOf finds a disk's file. One without a file is an empty disk.
+// ovfDiskOf locates a disk's file. A disk without a file is blank.
 func ovfDiskOf(e envelope, d ovfDisk, files map[string]section, f io.ReaderAt) (disk, error) {
 	if d.File == "" {
 		n, err := strconv.ParseUint(strings.TrimSpace(d.Capacity), 10, 62)
 		unit := uint64(ovfUnit(d.Units, 1))
 		if err != nil || n == 0 || n > MaxSize/unit {
-			return disk{}, refuse("the OVA's disk %.60q has no file, and %.60q is no size to make it of", d.ID, d.Capacity)
+			return disk{}, refuse("OVA disk %.60q has no file and an invalid capacity %.60q", d.ID, d.Capacity)
 		}
 		return disk{empty: true, virtual: wholeSectors(int64(n * unit))}, nil
 	}
@@ -244,24 +241,24 @@ func ovfDiskOf(e envelope, d ovfDisk, files map[string]section, f io.ReaderAt) (
 		s, ok := files[ovfName(file.Href, files)]
 		switch {
 		case !ok:
-			return disk{}, refuse("the OVA does not hold %.60q, which its description names", file.Href)
+			return disk{}, refuse("the OVA does not contain %.60q, which its descriptor references", file.Href)
 		case file.Compression != "" && file.Compression != "identity", file.Chunk != "":
-			return disk{}, refuse("the OVA's %.60q is compressed or split: unpack it first", file.Href)
+			return disk{}, refuse("OVA member %.60q is compressed or split: unpack it first", file.Href)
 		}
 		format, err := lookAt(io.NewSectionReader(f, s.off, s.size), s.size)
 		if err != nil {
-			return disk{}, fmt.Errorf("the OVA's %.60q: %w", file.Href, err)
+			return disk{}, fmt.Errorf("OVA member %.60q: %w", file.Href, err)
 		}
 		if format == OVA {
-			return disk{}, refuse("the OVA's %.60q is an archive, not a disk", file.Href)
+			return disk{}, refuse("OVA member %.60q is an archive, not a disk", file.Href)
 		}
 		return disk{format: format, section: s}, nil
 	}
-	return disk{}, refuse("the OVA's description has no file %.60q, which its disk %.60q is made of", d.File, d.ID)
+	return disk{}, refuse("the OVA descriptor does not define file %.60q for disk %.60q", d.File, d.ID)
 }
 
-// ovfName is the name of a file that a description refers to: an URI, where
-// some write the name as it is.
+// ovfName resolves a descriptor's file reference to a member name. The reference is a URI, but some
+// tools write the name unescaped.
 func ovfName(href string, files map[string]section) string {
 	name := strings.TrimPrefix(href, "./")
 	if _, ok := files[name]; ok {
@@ -276,13 +273,13 @@ func ovfName(href string, files map[string]section) string {
 func lookAt(r io.ReaderAt, size int64) (Format, error) {
 	head := make([]byte, min(size, peekSize))
 	if err := readAt(r, head, 0); err != nil {
-		return "", fmt.Errorf("reading it: %w", err)
+		return "", fmt.Errorf("read header: %w", err)
 	}
 	return look(head, "")
 }
 
-// ovfUnit is a unit such as "byte * 2^20" or "MegaBytes", in bytes; usual is
-// what it is where none is said, or none that is known.
+// ovfUnit converts a unit such as "byte * 2^20" or "MegaBytes" to bytes. It returns fallback if the
+// unit is missing or unknown.
 func ovfUnit(s string, usual int64) int64 {
 	s = strings.ToLower(strings.ReplaceAll(s, " ", ""))
 	if power, ok := strings.CutPrefix(s, "byte*2^"); ok {

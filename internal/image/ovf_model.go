@@ -11,10 +11,10 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
-// This file translates between a machine's model and the words of an OVF.
+// This file translates between a machine's hardware model and OVF terms.
 
-// ovfModel is what an export of Argon has said, else what is nearest to the controller of the boot disk and
-// the first card.
+// ovfModel returns the model stored by an Argon export, if there is one. Otherwise it returns the
+// closest match for the boot disk's controller and the first NIC.
 func ovfModel(own string, controller ovfItem, items []ovfItem) (*argonv1.Model, []string) {
 	m := &argonv1.Model{}
 	if (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal([]byte(own), m) == nil && hardware.Check(m) == nil {
@@ -30,7 +30,8 @@ func ovfModel(own string, controller ovfItem, items []ovfItem) (*argonv1.Model, 
 	return hardware.Nearest(had)
 }
 
-// ovfController is what other products have that is nearest to a model's bus, and how many disks it takes.
+// ovfController returns the OVF controller closest to the model's disk bus, and the number of disks
+// that it supports.
 func ovfController(m *argonv1.Model) (kind int, subtype string, disks int) {
 	switch hardware.Of(m).GetDiskBus() {
 	case argonv1.DiskBus_DISK_BUS_IDE:
@@ -41,13 +42,13 @@ func ovfController(m *argonv1.Model) (kind int, subtype string, disks int) {
 	return ovfSCSI, "lsilogic", 7
 }
 
-// ovfNIC is the same for its cards.
+// ovfNIC returns the OVF NIC subtype closest to the model's NIC.
 func ovfNIC(m *argonv1.Model) string {
 	words := map[argonv1.NicModel]string{argonv1.NicModel_NIC_MODEL_E1000E: "E1000e", argonv1.NicModel_NIC_MODEL_PCNET: "PCNet32"}
 	return cmp.Or(words[hardware.Of(m).GetNic()], "E1000")
 }
 
-// virtualBoxHardware is what VirtualBox says only in a section of its own.
+// virtualBoxHardware holds the settings that VirtualBox writes only in its own section.
 type virtualBoxHardware struct {
 	Firmware struct {
 		Type string `xml:"type,attr"`

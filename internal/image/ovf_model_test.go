@@ -10,7 +10,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// A product that drops our own element still passes on bus and card. VirtualBox adds its own.
+// The disk bus and NIC model survive a product that drops Argon's own element. VirtualBox adds its
+// own section.
 func TestModelInOthersWords(t *testing.T) {
 	const vbox = `<Machine><Hardware><Firmware type="EFI64"/><Network><Adapter MACAddress="080027000001"/>
 <Adapter enabled="true" MACAddress="080027000002"/></Network></Hardware></Machine></VirtualSystem>`

@@ -10,9 +10,8 @@ import (
 	"testing"
 )
 
-// virtualBox is an OVF 2 description with elements of their own for disks and
-// cards, as VirtualBox writes it: the disk of the second port comes first, and
-// the file's name is an URI.
+// virtualBox is an OVF 2 descriptor as VirtualBox writes it, with dedicated elements for disks and
+// NICs. The disk on the second port is listed first, and one file name is URI-escaped.
 const virtualBox = `<?xml version="1.0"?>
 <Envelope ovf:version="2.0" xmlns="http://schemas.dmtf.org/ovf/envelope/2" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/2"
  xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData"
@@ -34,8 +33,8 @@ const virtualBox = `<?xml version="1.0"?>
   </VirtualHardwareSection></VirtualSystem>
 </Envelope>`
 
-// vmware has two controllers, the second of which comes first, a disk that has
-// no file, ten disks' worth of addresses, and a card with its address.
+// vmware has two controllers listed in reverse order, a disk without a file, a two-digit disk
+// address and a NIC with a MAC address.
 const vmware = `<?xml version="1.0" encoding="UTF-8"?>
 <Envelope vmw:buildId="build-1" xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1"
  xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData" xmlns:vmw="http://www.vmware.com/schema/ovf">
@@ -55,7 +54,7 @@ const vmware = `<?xml version="1.0" encoding="UTF-8"?>
   </VirtualHardwareSection></VirtualSystem>
 </Envelope>`
 
-// TestDescriptions: what those who write OVAs say of machines is what comes in.
+// Descriptors written by other products are imported faithfully.
 func TestDescriptions(t *testing.T) {
 	boot, data := convert(t, rawDisk(4*mib), "vmdk", "-o", "subformat=streamOptimized"), convert(t, rawDisk(2*mib), "vmdk", "-o", "subformat=streamOptimized")
 	for name, c := range map[string]struct {
@@ -77,14 +76,13 @@ func TestDescriptions(t *testing.T) {
 			}
 			defer g.Close()
 			if !slices.Equal(g.Disks(), c.disks) || g.Hints != c.hints || !slices.Equal(g.MACs, c.macs) {
-				t.Errorf("disks of %v bytes, %+v, cards %q; want %v, %+v, %q", g.Disks(), g.Hints, g.MACs, c.disks, c.hints, c.macs)
+				t.Errorf("got disk sizes %v, hints %+v, MACs %q; want %v, %+v, %q", g.Disks(), g.Hints, g.MACs, c.disks, c.hints, c.macs)
 			}
 		})
 	}
 }
 
-// TestOnlyAnEmptyDisk: there is nothing to write of it, and nothing to make an
-// image of.
+// An OVA with only a blank disk has nothing to write and cannot become an image.
 func TestOnlyAnEmptyDisk(t *testing.T) {
 	description := `<Envelope><DiskSection><Disk diskId="d" capacity="3" capacityAllocationUnits="byte * 2^20"/></DiskSection><VirtualSystem/></Envelope>`
 	ova := tarOf(t, entry{"a.ovf", []byte(description)}, entry{"a.mf", nil})
@@ -94,14 +92,14 @@ func TestOnlyAnEmptyDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !slices.Equal(g.Disks(), []int64{3 * mib}) {
-		t.Errorf("disks of %v bytes", g.Disks())
+		t.Errorf("unexpected disk sizes %v", g.Disks())
 	}
 	if err := g.Fill(t.Context(), "nbd:unix:/nonexistent", ignore); err != nil {
-		t.Errorf("it was written: %v", err)
+		t.Errorf("Fill tried to write a blank disk: %v", err)
 	}
 	g.Close()
 	if _, err := s.Import(t.Context(), "A", Request{Data: bytes.NewReader(ova)}, ignore); !errors.Is(err, ErrNotImage) {
-		t.Errorf("as an image: %v", err)
+		t.Errorf("import as an image: got %v, want ErrNotImage", err)
 	}
 	onlyFiles(t, s)
 }

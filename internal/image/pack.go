@@ -17,23 +17,23 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Source is a disk that is to be packed.
+// Source is a disk to export.
 type Source struct {
-	URI  string // of its NBD export
+	URI  string // NBD export URI
 	Size int64
 }
 
-// Description is what an OVA says of its machine.
+// Description describes the machine in an exported OVA.
 type Description struct {
 	Name string
 	Hints
-	// MACs are those of its network cards; of one without, it is empty.
+	// MACs holds the address of each NIC, or "" if it has none.
 	MACs  []string
 	Model *argonv1.Model
 }
 
-// Packed is a file made of disks: qcow2 of one, or an OVA of all. It needs room
-// until Close.
+// Packed is an export file: a qcow2 of one disk or an OVA of several. It occupies disk space until
+// Close.
 type Packed struct {
 	files []packedFile
 	ova   bool
@@ -41,24 +41,24 @@ type Packed struct {
 
 type packedFile struct {
 	name string
-	text []byte // or
+	text []byte // either text or file is set
 	file *os.File
 	size int64
 }
 
-// Pack makes a file of disks that nobody writes to meanwhile. Errors: ErrNoSpace,
-// ErrNotImage for a format that is no format for this.
+// Pack exports disks, which must not be written to meanwhile. It returns ErrNoSpace if the result
+// does not fit and ErrNotImage if the format is unsuitable.
 func (s *Store) Pack(ctx context.Context, format Format, about Description, disks []Source, progress func(Progress)) (*Packed, error) {
 	var options []string
 	switch {
 	case format == QCOW2 && len(disks) == 1:
 		options = []string{"-O", "qcow2"}
 	case format == QCOW2:
-		return nil, refuse("a qcow2 file has one disk, and there are %d: choose one, or export as ova", len(disks))
+		return nil, refuse("a qcow2 file holds one disk, but there are %d: choose one or export as ova", len(disks))
 	case format == OVA:
 		options = []string{"-O", "vmdk", "-o", "subformat=streamOptimized"}
 	default:
-		return nil, refuse("format %q is not one to export as: use qcow2 or ova", format)
+		return nil, refuse("unsupported export format %q: use qcow2 or ova", format)
 	}
 	p := &Packed{ova: format == OVA}
 	for i, d := range disks {
@@ -80,13 +80,13 @@ func (s *Store) Pack(ctx context.Context, format Format, about Description, disk
 func (s *Store) packDisk(ctx context.Context, d Source, options []string, progress func(Progress)) (*os.File, error) {
 	out, err := s.run(ctx, nbdExport(d.URI), "measure", "--output=json", "-f", "raw", "-O", "qcow2")
 	if err != nil {
-		return nil, explainTool("the volume can't be read", out, err)
+		return nil, explainTool("read volume", out, err)
 	}
 	var m struct {
 		Required int64 `json:"required"`
 	}
 	if err := json.Unmarshal(out, &m); err != nil {
-		return nil, fmt.Errorf("measuring the volume: %w", err)
+		return nil, fmt.Errorf("measure volume: %w", err)
 	}
 	if err := s.fits(m.Required); err != nil {
 		return nil, err
@@ -103,12 +103,12 @@ func (s *Store) packDisk(ctx context.Context, d Source, options []string, progre
 	return f, nil
 }
 
-// describe finds the files' sizes and, for an OVA, adds what comes before them.
+// describe records the file sizes and, for an OVA, prepends the descriptor and manifest.
 func (p *Packed) describe(about Description, disks []Source) error {
 	for i := range p.files {
 		st, err := p.files[i].file.Stat()
 		if err != nil {
-			return fmt.Errorf("packing the disks: %w", err)
+			return fmt.Errorf("pack disks: %w", err)
 		}
 		p.files[i].size = st.Size()
 	}
@@ -121,7 +121,7 @@ func (p *Packed) describe(about Description, disks []Source) error {
 	for _, f := range p.files {
 		h := sha256.New()
 		if _, err := io.Copy(h, io.NewSectionReader(f.file, 0, f.size)); err != nil {
-			return fmt.Errorf("packing the disks: %w", err)
+			return fmt.Errorf("pack disks: %w", err)
 		}
 		fmt.Fprintf(&sums, "SHA256(%s)= %x\n", f.name, h.Sum(nil))
 	}
@@ -132,13 +132,13 @@ func (p *Packed) describe(about Description, disks []Source) error {
 	return nil
 }
 
-// Size is how many bytes WriteTo writes.
+// Size returns the number of bytes that WriteTo writes.
 func (p *Packed) Size() int64 {
 	if !p.ova {
 		return p.files[0].size
 	}
 	const block = 512
-	n := int64(2 * block) // the end
+	n := int64(2 * block) // end-of-archive marker
 	for _, f := range p.files {
 		n += block + (f.size+block-1)/block*block
 	}
@@ -155,11 +155,11 @@ func (p *Packed) WriteTo(w io.Writer) (int64, error) {
 	for _, f := range p.files {
 		h := &tar.Header{Name: f.name, Mode: 0o644, Size: f.size, Typeflag: tar.TypeReg, Format: tar.FormatUSTAR}
 		if f.size >= 8<<30 {
-			h.Format = tar.FormatGNU // more than the number there holds
+			h.Format = tar.FormatGNU // too large for the USTAR size field
 		}
 		err := archive.WriteHeader(h)
 		if err != nil {
-			return counted.n, fmt.Errorf("writing the OVA: %w", err)
+			return counted.n, fmt.Errorf("write OVA: %w", err)
 		}
 		if f.file != nil {
 			_, err = io.Copy(archive, io.NewSectionReader(f.file, 0, f.size))
@@ -184,7 +184,7 @@ func (c *countingWriter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Close gives the room back.
+// Close deletes the temporary files.
 func (p *Packed) Close() {
 	for _, f := range p.files {
 		if f.file != nil {
@@ -193,11 +193,10 @@ func (p *Packed) Close() {
 	}
 }
 
-// WriteDisk copies a disk of a given file into an NBD export that is at least as
-// large, and holds nothing but zeros.
+// WriteDisk copies disk i to an NBD export, which must be zeroed and at least as large as the disk.
 func (g *Given) WriteDisk(ctx context.Context, i int, uri string, progress func(Progress)) error {
 	if i < 0 || i >= len(g.disks) {
-		return errors.New("there is no such disk in the file")
+		return errors.New("disk index out of range")
 	}
 	if g.disks[i].empty {
 		return nil
@@ -205,7 +204,7 @@ func (g *Given) WriteDisk(ctx context.Context, i int, uri string, progress func(
 	return g.store.convertTo(ctx, g, g.disks[i], "nbd", nbdExport(uri), progress)
 }
 
-// writeOVF describes a machine as VMware's and VirtualBox's tools do.
+// writeOVF returns an OVF descriptor in the style of VMware's and VirtualBox's tools.
 func writeOVF(about Description, disks []Source, files []packedFile) string {
 	var b strings.Builder
 	name := escapeXML(about.Name)
@@ -223,7 +222,7 @@ func writeOVF(about Description, disks []Source, files []packedFile) string {
 	b.WriteString("  </DiskSection>\n  <NetworkSection>\n    <Info>The networks</Info>\n    <Network ovf:name=\"network\"/>\n  </NetworkSection>\n")
 	fmt.Fprintf(&b, "  <VirtualSystem ovf:id=\"%s\">\n    <Info>A machine</Info>\n    <Name>%s</Name>\n    <OperatingSystemSection ovf:id=\"101\"><Info>Linux or other</Info></OperatingSystemSection>\n    <VirtualHardwareSection>\n      <Info>What it has</Info>\n", name, name)
 	fmt.Fprintf(&b, "      <System><vssd:ElementName>Virtual Hardware Family</vssd:ElementName><vssd:InstanceID>0</vssd:InstanceID><vssd:VirtualSystemIdentifier>%s</vssd:VirtualSystemIdentifier><vssd:VirtualSystemType>vmx-10</vssd:VirtualSystemType></System>\n", name)
-	// The schema wants an item's parts in the order of the alphabet.
+	// The schema requires an item's elements in alphabetical order.
 	item := func(id int, name, before, after string) {
 		fmt.Fprintf(&b, "      <Item>%s<rasd:ElementName>%s</rasd:ElementName><rasd:InstanceID>%d</rasd:InstanceID>%s</Item>\n", before, name, id, after)
 	}
@@ -251,7 +250,7 @@ func writeOVF(about Description, disks []Source, files []packedFile) string {
 	if about.Firmware == "uefi" {
 		b.WriteString("      <vmw:Config ovf:required=\"false\" vmw:key=\"firmware\" vmw:value=\"efi\"/>\n")
 	}
-	model, _ := protojson.Marshal(about.Model) // it has come from the catalog
+	model, _ := protojson.Marshal(about.Model) // the model comes from the catalog, so it is valid
 	fmt.Fprintf(&b, "      <argon:Model xmlns:argon=\"urn:argon:ovf\" ovf:required=\"false\">%s</argon:Model>\n", escapeXML(string(model)))
 	b.WriteString("    </VirtualHardwareSection>\n  </VirtualSystem>\n</Envelope>\n")
 	return b.String()
@@ -259,6 +258,6 @@ func writeOVF(about Description, disks []Source, files []packedFile) string {
 
 func escapeXML(s string) string {
 	var b strings.Builder
-	_ = xml.EscapeText(&b, []byte(s)) // a Builder never fails
+	_ = xml.EscapeText(&b, []byte(s)) // writes to a Builder never fail
 	return b.String()
 }

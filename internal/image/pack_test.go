@@ -9,8 +9,7 @@ import (
 	"testing"
 )
 
-// What is written into an OVA is what is read out of one, and its size is known
-// before.
+// An exported OVA round-trips through import, and Size predicts its length.
 func TestPackedOVA(t *testing.T) {
 	disk := rawDisk(4 * mib)
 	path := filepath.Join(t.TempDir(), "d.vmdk")
@@ -28,7 +27,7 @@ func TestPackedOVA(t *testing.T) {
 	}
 	var out bytes.Buffer
 	if n, err := p.WriteTo(&out); err != nil || n != p.Size() || n != int64(out.Len()) {
-		t.Errorf("%d bytes were written, %d came out, %d were announced, %v", n, out.Len(), p.Size(), err)
+		t.Errorf("WriteTo returned %d, wrote %d bytes, Size is %d, error %v", n, out.Len(), p.Size(), err)
 	}
 	p.Close()
 	s := newStore(t)
@@ -38,7 +37,7 @@ func TestPackedOVA(t *testing.T) {
 	}
 	defer g.Close()
 	if !slices.Equal(g.MACs, about.MACs) {
-		t.Errorf("the cards have %q", g.MACs)
+		t.Errorf("unexpected MACs %q", g.MACs)
 	}
 	staged, err := s.Import(t.Context(), "A", Request{Data: &out}, ignore)
 	if err != nil {
@@ -49,7 +48,7 @@ func TestPackedOVA(t *testing.T) {
 	}
 }
 
-// A name can't break out of its place, and the text is XML.
+// The machine name is escaped, so the descriptor is well-formed XML.
 func TestOVFText(t *testing.T) {
 	text := writeOVF(Description{Name: `a"<&>`, Hints: Hints{CPUs: 1, MemoryBytes: mib, Firmware: "bios"}}, []Source{{Size: mib}, {Size: mib}}, []packedFile{{name: "a"}, {name: "b"}})
 	var any struct{}

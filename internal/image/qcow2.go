@@ -2,8 +2,7 @@ package image
 
 import "encoding/binary"
 
-// qcow2Header is the part of the header that import decides by.
-// See QEMU's docs/interop/qcow2.rst.
+// qcow2Header holds the header fields that import needs. See QEMU's docs/interop/qcow2.rst.
 type qcow2Header struct {
 	version     uint32
 	size        uint64
@@ -14,7 +13,7 @@ type qcow2Header struct {
 	subclusters, zstd bool
 }
 
-// The header's incompatible features.
+// Incompatible feature bits in the header.
 const (
 	featureDirty       = 1 << 0
 	featureCorrupt     = 1 << 1
@@ -23,8 +22,8 @@ const (
 	featureSubclusters = 1 << 4
 )
 
-// parseQCOW2 reads a header before QEMU gets to see the file. What would make
-// QEMU open other files of this server is refused here.
+// parseQCOW2 validates a header before QEMU sees the file. It rejects anything that would make QEMU
+// open other files on this server.
 func parseQCOW2(head []byte) (qcow2Header, error) {
 	h, err := parseQCOW2Layer(head)
 	if err == nil && (binary.BigEndian.Uint64(head[8:]) != 0 || binary.BigEndian.Uint32(head[16:]) != 0) {
@@ -45,7 +44,7 @@ func parseQCOW2Layer(head []byte) (qcow2Header, error) {
 	h.size = be.Uint64(head[24:])
 	h.l1Entries, h.l1Offset = be.Uint32(head[36:]), be.Uint64(head[40:])
 	if h.version != 2 && h.version != 3 {
-		return h, refuse("qcow2 version %d is not known", h.version)
+		return h, refuse("unsupported qcow2 version %d", h.version)
 	}
 	if be.Uint32(head[32:]) != 0 {
 		return h, refuse("the qcow2 file is encrypted: decrypt it first")
@@ -61,7 +60,7 @@ func parseQCOW2Layer(head []byte) (qcow2Header, error) {
 		}
 	}
 	if h.clusterBits < 9 || h.clusterBits > 21 {
-		return h, refuse("the qcow2 file is damaged: clusters of 2^%d bytes", h.clusterBits)
+		return h, refuse("the qcow2 file is damaged: invalid cluster size 2^%d", h.clusterBits)
 	}
 	return h, checkSize(h.size)
 }
@@ -69,11 +68,11 @@ func parseQCOW2Layer(head []byte) (qcow2Header, error) {
 func checkFeatures(f uint64) error {
 	switch {
 	case f&featureDataFile != 0:
-		return refuse("the qcow2 file keeps its data in another file: flatten it first with `qemu-img convert -O qcow2`")
+		return refuse("the qcow2 file stores its data in another file: flatten it first with `qemu-img convert -O qcow2`")
 	case f&featureCorrupt != 0:
 		return refuse("the qcow2 file is marked as corrupt: repair it first with `qemu-img check -r all`")
 	case f&^(featureDirty|featureCompression|featureSubclusters) != 0:
-		return refuse("the qcow2 file uses features that are not known (%#x)", f)
+		return refuse("the qcow2 file uses unknown features (%#x)", f)
 	}
 	return nil
 }

@@ -85,7 +85,7 @@ func (w *qcow2Walk) read(p []byte, offset uint64) error {
 	return nil
 }
 
-// checkL2 checks the clusters of a table that maps the disk from the offset guest on.
+// checkL2 checks the clusters of an L2 table whose first entry maps the disk offset guest.
 func (w *qcow2Walk) checkL2(table []byte, guest uint64) error {
 	for ; len(table) > 0 && guest < w.size; table, guest = table[w.entrySize():], guest+w.clusterSize() {
 		entry, used := binary.BigEndian.Uint64(table), w.clusterSize()
@@ -95,7 +95,7 @@ func (w *qcow2Walk) checkL2(table []byte, guest uint64) error {
 				return err
 			}
 			continue
-		case w.subclusters: // up to the last allocated one of 32
+		case w.subclusters: // up to the last allocated subcluster of 32
 			used = uint64(bits.Len32(binary.BigEndian.Uint32(table[12:]))) * (w.clusterSize() / 32)
 		case entry&qcow2Zero != 0:
 			continue

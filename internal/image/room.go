@@ -5,11 +5,12 @@ import (
 	"io"
 )
 
-// checkRoomEvery is after how many bytes it is looked at again what is free.
+// spaceCheckInterval is the number of bytes written between free space checks.
 const checkRoomEvery = 16 << 20
 
-// roomCheck is to be asked before bytes are written: it fails once nothing is free
-// any more of what images may take (Options.Free), though the disk has some left.
+// newSpaceCheck returns a function to call before each write of n bytes. The function fails once
+// the space available to images (Options.Free) is exhausted, even if the file system itself is not
+// full.
 func (s *Store) roomCheck() func(n int) error {
 	unchecked := checkRoomEvery
 	return func(n int) error {
@@ -26,10 +27,10 @@ func (s *Store) roomCheck() func(n int) error {
 }
 
 func (s *Store) noSpace() error {
-	return fmt.Errorf("%w in %s: free some, or import on another server", ErrNoSpace, s.dir)
+	return fmt.Errorf("%w in %s: free up space or import on another server", ErrNoSpace, s.dir)
 }
 
-// within is a writer that leaves what images may not take.
+// limitToFreeSpace wraps w so that writes fail once the space available to images is exhausted.
 func (s *Store) within(w io.Writer) io.Writer { return roomWriter{w, s.roomCheck()} }
 
 type roomWriter struct {

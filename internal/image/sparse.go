@@ -14,16 +14,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// blockSize is the unit in which zeros become holes, in bytes.
+// blockSize is the granularity of holes, in bytes.
 const blockSize = 4096
 
-// pieceSize is the most that one read, write or message carries, in bytes.
+// chunkSize is the maximum size of one read, write or message, in bytes.
 const pieceSize = 1 << 20
 
 var zeros [pieceSize]byte
 
-// sparseWriter writes one byte after the other into an empty file and leaves
-// holes where whole blocks are zero.
+// sparseWriter writes sequentially to an empty file and leaves holes for all-zero blocks.
 type sparseWriter struct {
 	f   *os.File
 	off int64
@@ -45,10 +44,10 @@ func (w *sparseWriter) Write(p []byte) (int, error) {
 	return done, nil
 }
 
-// finish gives the file its length, which a hole at its end does not.
+// finish sets the file's length, which a trailing hole would not extend.
 func (w *sparseWriter) finish() error { return w.f.Truncate(w.off) }
 
-// WriteSparse copies a raw disk into an empty file, with holes for its zeros.
+// WriteSparse copies a raw disk into an empty file, leaving holes for zero blocks.
 func WriteSparse(ctx context.Context, to *os.File, from io.Reader) error {
 	out := &sparseWriter{f: to}
 	if _, err := copyWith(ctx, out, from, MaxSize); err != nil {
@@ -57,19 +56,19 @@ func WriteSparse(ctx context.Context, to *os.File, from io.Reader) error {
 	return out.finish()
 }
 
-// eachExtent calls do for the parts of the file that are not holes, in order.
+// eachExtent calls do for each data extent of the file, in order.
 func eachExtent(f *os.File, size int64, do func(off, n int64) error) error {
 	for off := int64(0); off < size; {
 		data, err := f.Seek(off, unix.SEEK_DATA)
 		if errors.Is(err, syscall.ENXIO) {
-			return nil // only a hole is left
+			return nil // only a hole remains
 		}
 		if err != nil {
-			return fmt.Errorf("looking for data in %s: %w", f.Name(), err)
+			return fmt.Errorf("seek to data in %s: %w", f.Name(), err)
 		}
 		hole, err := f.Seek(data, unix.SEEK_HOLE)
 		if err != nil {
-			return fmt.Errorf("looking for holes in %s: %w", f.Name(), err)
+			return fmt.Errorf("seek to hole in %s: %w", f.Name(), err)
 		}
 		hole = min(hole, size)
 		if data < hole {
@@ -82,7 +81,7 @@ func eachExtent(f *os.File, size int64, do func(off, n int64) error) error {
 	return nil
 }
 
-// sumFile returns the SHA-256 of the whole file, hex. Holes are not read.
+// sumFile returns the hex SHA-256 digest of the whole file without reading its holes.
 func sumFile(ctx context.Context, f *os.File, size int64, progress func(done int64)) (string, error) {
 	h := sha256.New()
 	buf := make([]byte, pieceSize)
@@ -103,7 +102,7 @@ func sumFile(ctx context.Context, f *os.File, size int64, progress func(done int
 		for at < off+n {
 			part := buf[:min(off+n-at, pieceSize)]
 			if _, err := f.ReadAt(part, at); err != nil {
-				return fmt.Errorf("reading %s: %w", f.Name(), err)
+				return fmt.Errorf("read %s: %w", f.Name(), err)
 			}
 			h.Write(part)
 			at += int64(len(part))
@@ -123,15 +122,15 @@ func sumFile(ctx context.Context, f *os.File, size int64, progress func(done int
 	return hex.EncodeToString(h.Sum(nil)), nil
 }
 
-// sendFile hands out the parts of the file that are not zero, at most
-// pieceSize bytes at once. data is valid during the call only.
+// sendFile calls send for the non-zero parts of the file, in chunks of at most chunkSize bytes.
+// data is valid only during the call.
 func sendFile(ctx context.Context, f *os.File, size int64, send func(off int64, data []byte) error) error {
 	buf := make([]byte, pieceSize)
 	return eachExtent(f, size, func(off, n int64) error {
 		for end := off + n; off < end; {
 			part := buf[:min(end-off, pieceSize)]
 			if _, err := f.ReadAt(part, off); err != nil && !errors.Is(err, io.EOF) {
-				return fmt.Errorf("reading %s: %w", f.Name(), err)
+				return fmt.Errorf("read %s: %w", f.Name(), err)
 			}
 			if !bytes.Equal(part, zeros[:len(part)]) {
 				if err := send(off, part); err != nil {

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// What is on its way is refused in time, not when the disk has nothing left for
-// anybody.
+// Spool writes fail when the space for images is exhausted, before the file system is completely
+// full.
 func TestSpoolLeavesRoom(t *testing.T) {
 	s, err := NewStore(Options{Dir: t.TempDir(), Free: func(string) (uint64, uint64, error) { return 0, 1 << 30, nil }})
 	if err != nil {
@@ -18,6 +18,6 @@ func TestSpoolLeavesRoom(t *testing.T) {
 	}
 	defer spool.Close()
 	if _, err := spool.Write([]byte("x")); !errors.Is(err, ErrNoSpace) {
-		t.Errorf("writing: %v", err)
+		t.Errorf("Write: got %v, want ErrNoSpace", err)
 	}
 }

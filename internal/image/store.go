@@ -25,30 +25,29 @@ const (
 	tempPrefix = ".part-"
 )
 
-// ErrNoSpace: the disk that keeps the images is full, or would be.
+// ErrNoSpace indicates that the image file system is full or would become full.
 var ErrNoSpace = errors.New("no space left for the image")
 
-// ErrChecksum: the bytes are not those that were announced.
+// ErrChecksum indicates that the data does not match the expected checksum.
 var ErrChecksum = errors.New("wrong checksum")
 
-// Options are what a Store is made with.
+// Options configures a Store.
 type Options struct {
-	// Dir is made if it is not there.
+	// Dir is the image directory. It is created if it does not exist.
 	Dir string
 	Log *slog.Logger
-	// Tool is the qemu-img program; empty: "qemu-img" from PATH.
+	// Tool is the qemu-img executable. It defaults to "qemu-img" from PATH.
 	Tool string
-	// HTTP downloads URLs; nil: a client that connects to public addresses only.
+	// HTTP is the client for downloads. The default client connects only to public addresses.
 	HTTP *http.Client
-	// Free says how many bytes of Dir's file system are free, and how many it
-	// has; nil: ask the kernel.
+	// Free returns the free and total bytes of Dir's file system. It defaults to statfs.
 	Free func(dir string) (free, total uint64, err error)
-	// Apps makes images of programs; nil: there are none.
+	// Apps builds app images. If nil, app images are not supported.
 	Apps Apps
 }
 
-// Store keeps images as DIR/<id>.raw: sparse, complete, and durable once there
-// is a file of that name. Safe for concurrent use.
+// Store keeps images as sparse files named DIR/<id>.raw. A file with such a name is always complete
+// and durable. Store is safe for concurrent use.
 type Store struct {
 	dir  string
 	log  *slog.Logger
@@ -59,12 +58,11 @@ type Store struct {
 	apps Apps
 
 	mu sync.Mutex
-	// Stored, but perhaps not recorded yet: see Staged.
+	// staged holds the images that are stored but may not be in the catalog yet. See Staged.
 	fresh map[string]bool
 }
 
-// NewStore opens the images of a directory and deletes what an interrupted
-// import left in it.
+// NewStore opens an image directory and deletes the temporary files of interrupted imports.
 func NewStore(o Options) (*Store, error) {
 	s := &Store{dir: o.Dir, log: o.Log, tool: o.Tool, http: o.HTTP, free: o.Free, apps: o.Apps, fresh: map[string]bool{}}
 	if s.tool == "" {
@@ -77,16 +75,16 @@ func NewStore(o Options) (*Store, error) {
 		s.free = diskFree
 	}
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
-		return nil, fmt.Errorf("making the directory for images: %w", err)
+		return nil, fmt.Errorf("create image directory: %w", err)
 	}
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {
-		return nil, fmt.Errorf("reading the directory for images: %w", err)
+		return nil, fmt.Errorf("read image directory: %w", err)
 	}
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), tempPrefix) {
 			if err := os.Remove(filepath.Join(s.dir, e.Name())); err != nil {
-				return nil, fmt.Errorf("removing what an interrupted import left: %w", err)
+				return nil, fmt.Errorf("remove file of interrupted import: %w", err)
 			}
 		}
 	}
@@ -96,12 +94,12 @@ func NewStore(o Options) (*Store, error) {
 func diskFree(dir string) (free, total uint64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
-		return 0, 0, fmt.Errorf("asking for the free space of %s: %w", dir, err)
+		return 0, 0, fmt.Errorf("get free space of %s: %w", dir, err)
 	}
 	return st.Bavail * uint64(st.Bsize), st.Blocks * uint64(st.Bsize), nil
 }
 
-// path refuses what could name another directory's file.
+// path returns an image's path. It rejects IDs that could escape the directory.
 func (s *Store) path(id string) (string, error) {
 	if id == "" || strings.ContainsAny(id, "/\x00") || strings.HasPrefix(id, ".") {
 		return "", fmt.Errorf("image id %q: %w", id, fs.ErrInvalid)
@@ -109,18 +107,18 @@ func (s *Store) path(id string) (string, error) {
 	return filepath.Join(s.dir, id+suffix), nil
 }
 
-// Path is the file of an image, for those who copy it by its name. It may not
-// be there.
+// Path returns the path of an image's file, for callers that copy it by name. The file may not
+// exist.
 func (s *Store) Path(id string) string { return filepath.Join(s.dir, id+suffix) }
 
-// List returns the ids of the stored images, sorted, without those that are
-// just being imported and may not be in the catalog yet.
+// List returns the sorted IDs of the stored images. It omits staged images, which may not be in the
+// catalog yet.
 func (s *Store) List() ([]string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {
-		return nil, fmt.Errorf("reading the directory for images: %w", err)
+		return nil, fmt.Errorf("read image directory: %w", err)
 	}
 	var ids []string
 	for _, e := range entries {
@@ -133,8 +131,7 @@ func (s *Store) List() ([]string, error) {
 	return ids, nil
 }
 
-// Has reports whether an image is here, whole, even one that is just being
-// imported.
+// Has reports whether a complete image is stored here, including one that is still staged.
 func (s *Store) Has(id string) (bool, error) {
 	path, err := s.path(id)
 	if err != nil {
@@ -146,12 +143,12 @@ func (s *Store) Has(id string) (bool, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return false, nil
 	default:
-		return false, fmt.Errorf("looking for image %s: %w", id, err)
+		return false, fmt.Errorf("stat image %s: %w", id, err)
 	}
 }
 
-// Open opens an image for reading. fs.ErrNotExist when it is not here. An open
-// image stays readable while it is removed.
+// Open opens an image for reading. It returns fs.ErrNotExist if the image is not stored here. An
+// open image remains readable after it is removed.
 func (s *Store) Open(id string) (*os.File, error) {
 	path, err := s.path(id)
 	if err != nil {
@@ -159,25 +156,25 @@ func (s *Store) Open(id string) (*os.File, error) {
 	}
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, fmt.Errorf("opening image %s: %w", id, err)
+		return nil, fmt.Errorf("open image %s: %w", id, err)
 	}
 	return f, nil
 }
 
-// Remove deletes an image's file. One that is not here is no error.
+// Remove deletes an image's file. It is not an error if the image does not exist.
 func (s *Store) Remove(id string) error {
 	path, err := s.path(id)
 	if err != nil {
 		return err
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("removing image %s: %w", id, err)
+		return fmt.Errorf("remove image %s: %w", id, err)
 	}
 	return nil
 }
 
-// Send hands out an image's bytes in order, in pieces of at most 1 MiB, without
-// those that are zero. data is valid during the call only.
+// Send calls send for an image's non-zero data, in order and in chunks of at most 1 MiB. data is
+// valid only during the call.
 func (s *Store) Send(ctx context.Context, id string, send func(off int64, data []byte) error) error {
 	f, err := s.Open(id)
 	if err != nil {
@@ -191,23 +188,23 @@ func (s *Store) Send(ctx context.Context, id string, send func(off int64, data [
 	return sendFile(ctx, f, st.Size(), send)
 }
 
-// Piece is a part of an image on its way between servers.
+// Chunk is a part of an image in transit between servers.
 type Piece struct {
 	Offset int64
 	Data   []byte
 }
 
-// Fetch stores an image of the given size from the pieces that next returns
-// until io.EOF. What no piece covers is zero. The image is there only once its
-// SHA-256 (hex) was found right. progress is called from this goroutine, with the
-// phases "receiving" and "checking".
+// Fetch stores an image of the given size from the chunks that next returns until io.EOF. Ranges
+// that no chunk covers are zero. The image becomes visible only after its SHA-256 digest matches
+// sum (hex). progress is called on the calling goroutine with the phases "receiving" and
+// "checking".
 func (s *Store) Fetch(ctx context.Context, id string, size int64, sum string, next func() (Piece, error), progress func(Progress)) error {
 	path, err := s.path(id)
 	if err != nil {
 		return err
 	}
 	if size <= 0 || size > MaxSize {
-		return fmt.Errorf("fetching image %s: a size of %d bytes cannot be", id, size)
+		return fmt.Errorf("fetch image %s: invalid size %d", id, size)
 	}
 	f, err := s.temp()
 	if err != nil {
@@ -215,14 +212,14 @@ func (s *Store) Fetch(ctx context.Context, id string, size int64, sum string, ne
 	}
 	defer discard(f)
 	if err := s.receive(ctx, f, size, next, func(done int64) { progress(Progress{"receiving", done, size}) }); err != nil {
-		return fmt.Errorf("fetching image %s: %w", id, s.explain(err))
+		return fmt.Errorf("fetch image %s: %w", id, s.explain(err))
 	}
 	got, err := sumFile(ctx, f, size, func(done int64) { progress(Progress{"checking", done, size}) })
 	if err != nil {
-		return fmt.Errorf("fetching image %s: %w", id, err)
+		return fmt.Errorf("fetch image %s: %w", id, err)
 	}
 	if got != sum {
-		return fmt.Errorf("fetching image %s: %w: got %s, its record says %s", id, ErrChecksum, got, sum)
+		return fmt.Errorf("fetch image %s: %w: got %s, expected %s", id, ErrChecksum, got, sum)
 	}
 	return s.keep(f, path)
 }
@@ -238,7 +235,7 @@ func (s *Store) receive(ctx context.Context, f *os.File, size int64, next func()
 			return err
 		}
 		if p.Offset < 0 || p.Offset > size || int64(len(p.Data)) > size-p.Offset {
-			return fmt.Errorf("the sender speaks of bytes beyond the image's end")
+			return fmt.Errorf("received data beyond the end of the image")
 		}
 		if err := room(len(p.Data)); err != nil {
 			return err
@@ -256,37 +253,38 @@ func (s *Store) receive(ctx context.Context, f *os.File, size int64, next func()
 func (s *Store) temp() (*os.File, error) {
 	f, err := os.CreateTemp(s.dir, tempPrefix)
 	if err != nil {
-		return nil, fmt.Errorf("making a file for the image: %w", s.explain(err))
+		return nil, fmt.Errorf("create temporary image file: %w", s.explain(err))
 	}
 	return f, nil
 }
 
-// discard ends the use of a temporary file that may have been kept.
+// discard closes and removes a temporary file. A file that has already been committed is only
+// closed.
 func discard(f *os.File) {
 	_ = f.Close()
 	_ = os.Remove(f.Name())
 }
 
-// keep makes a temporary file durable under its final name.
+// commit makes a temporary file durable under its final name.
 func (s *Store) keep(f *os.File, path string) error {
 	if err := f.Sync(); err != nil {
-		return fmt.Errorf("writing the image to the disk: %w", s.explain(err))
+		return fmt.Errorf("sync image file: %w", s.explain(err))
 	}
 	if err := os.Rename(f.Name(), path); err != nil {
-		return fmt.Errorf("naming the image's file: %w", err)
+		return fmt.Errorf("rename image file: %w", err)
 	}
 	d, err := os.Open(s.dir)
 	if err != nil {
-		return fmt.Errorf("writing the directory for images: %w", err)
+		return fmt.Errorf("open image directory: %w", err)
 	}
 	defer d.Close()
 	if err := d.Sync(); err != nil {
-		return fmt.Errorf("writing the directory for images: %w", err)
+		return fmt.Errorf("sync image directory: %w", err)
 	}
 	return nil
 }
 
-// explain turns a full disk into words.
+// wrapNoSpace converts ENOSPC and EDQUOT to ErrNoSpace.
 func (s *Store) explain(err error) error {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return s.noSpace()

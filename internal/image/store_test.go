@@ -40,7 +40,7 @@ func newStore(t *testing.T, change ...func(*Options)) *Store {
 	return s
 }
 
-// rawDisk is a disk with a partition table, some data and many zeros.
+// rawDisk returns a disk with a partition table, some data and mostly zeros.
 func rawDisk(size int) []byte {
 	d := make([]byte, size)
 	d[446+4] = 0x83
@@ -91,7 +91,7 @@ func sum(b []byte) string {
 
 func ignore(Progress) {}
 
-// onlyFiles fails unless the store's directory holds just these names.
+// onlyFiles fails the test unless the store's directory contains exactly these names.
 func onlyFiles(t *testing.T, s *Store, want ...string) {
 	t.Helper()
 	entries, err := os.ReadDir(s.dir)
@@ -103,7 +103,7 @@ func onlyFiles(t *testing.T, s *Store, want ...string) {
 		got = append(got, e.Name())
 	}
 	if fmt.Sprint(got) != fmt.Sprint(want) {
-		t.Errorf("the directory holds %v, want %v", got, want)
+		t.Errorf("directory contains %v, want %v", got, want)
 	}
 }
 
@@ -113,13 +113,13 @@ func TestImport(t *testing.T) {
 		request Request
 		format  Format
 	}{
-		"raw":            {Request{Data: bytes.NewReader(disk)}, Raw},
-		"raw, said":      {Request{Data: bytes.NewReader(disk), Format: Raw, Size: 4 * mib, SHA256: strings.ToUpper(sum(disk))}, Raw},
-		"qcow2":          {Request{Data: bytes.NewReader(toQCOW2(t, disk))}, QCOW2},
-		"qcow2, packed":  {Request{Data: bytes.NewReader(toQCOW2(t, disk, "-c")), Format: QCOW2}, QCOW2},
-		"qcow2, old":     {Request{Data: bytes.NewReader(toQCOW2(t, disk, "-o", "compat=0.10"))}, QCOW2},
-		"qcow2, el2":     {Request{Data: bytes.NewReader(toQCOW2(t, disk, "-o", "extended_l2=on"))}, QCOW2},
-		"one byte reads": {Request{Data: oneByte{bytes.NewReader(disk)}}, Raw},
+		"raw":                  {Request{Data: bytes.NewReader(disk)}, Raw},
+		"raw, explicit format": {Request{Data: bytes.NewReader(disk), Format: Raw, Size: 4 * mib, SHA256: strings.ToUpper(sum(disk))}, Raw},
+		"qcow2":                {Request{Data: bytes.NewReader(toQCOW2(t, disk))}, QCOW2},
+		"qcow2, compressed":    {Request{Data: bytes.NewReader(toQCOW2(t, disk, "-c")), Format: QCOW2}, QCOW2},
+		"qcow2, version 2":     {Request{Data: bytes.NewReader(toQCOW2(t, disk, "-o", "compat=0.10"))}, QCOW2},
+		"qcow2, el2":           {Request{Data: bytes.NewReader(toQCOW2(t, disk, "-o", "extended_l2=on"))}, QCOW2},
+		"one byte reads":       {Request{Data: oneByte{bytes.NewReader(disk)}}, Raw},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStore(t)
@@ -132,7 +132,7 @@ func TestImport(t *testing.T) {
 				t.Errorf("got %+v", staged)
 			}
 			if last.Done != 4*mib || last.Total != 4*mib {
-				t.Errorf("the last progress was %+v", last)
+				t.Errorf("unexpected final progress %+v", last)
 			}
 			if ids, _ := s.List(); len(ids) != 0 {
 				t.Errorf("listed before it was recorded: %v", ids)
@@ -169,7 +169,7 @@ func TestImportIsSparse(t *testing.T) {
 		t.Fatal(err)
 	}
 	if data > 8*mib {
-		t.Errorf("%d bytes are not holes", data)
+		t.Errorf("%d bytes are allocated, want a sparse file", data)
 	}
 }
 
@@ -207,40 +207,40 @@ func TestBadImages(t *testing.T) {
 		format Format
 		says   string
 	}{
-		"empty":                    {nil, "", "empty"},
-		"garbage":                  {garbage, "", "nor a raw disk"},
-		"garbage called qcow2":     {garbage, QCOW2, "not qcow2"},
-		"qcow2 called raw":         {qcow2, Raw, "is qcow2, not raw"},
-		"unknown format":           {disk, "floppy", "not known"},
-		"another format":           {disk, VMDK, "not vmdk"},
-		"a zip":                    {append([]byte("PK\x03\x04"), garbage...), "", "zip"},
-		"not really compressed":    {append([]byte("\x1f\x8b"), disk...), "", "gzip"},
-		"not really a VMDK":        {append([]byte("KDMV"), disk...), "", "vmdk"},
-		"raw, odd length":          {disk[:4*mib-100], "", "multiple of 512"},
-		"raw, cut":                 {disk[:3*mib], "", "partition table"},
-		"raw, cut, GPT":            {gpt[:3*mib], "", "partition table"},
-		"raw, GPT without end":     {gptForever, "", "partition table"},
-		"raw without anything":     {make([]byte, mib), "", "neither"},
-		"only a qcow2 mark":        {qcow2[:5], "", "truncated"},
-		"half a header":            {qcow2[:80], "", "truncated"},
-		"only a header":            {qcow2[:112], "", "damaged or truncated"},
-		"cut in the tables":        {qcow2[:200_000], "", "damaged or truncated"},
-		"cut in the data":          {qcow2[:len(qcow2)-70_000], "", "damaged or truncated"},
-		"version 9":                {patch(qcow2, 4, 0, 0, 0, 9), "", "version 9"},
-		"clusters of 2^63":         {patch(qcow2, 20, 0, 0, 0, 63), "", "damaged"},
-		"corrupt":                  {patch(qcow2, 79, 2), "", "corrupt"},
-		"unknown features":         {patch(qcow2, 72, 1), "", "features"},
-		"encrypted":                {patch(qcow2, 35, 1), "", "encrypted"},
-		"backing file":             {mustRead(t, backed), "", "backing file"},
-		"backing file, no name":    {patch(qcow2, 15, 200), "", "backing file"},
-		"data in another file":     {mustRead(t, outside), "", "another file"},
-		"says it is larger":        {patch(qcow2, 24, size(1<<30)...), "", "damaged or truncated"},
-		"says it is much larger":   {patch(qcow2, 24, size(1<<50)...), "", "at most"},
-		"says it is 2^63":          {patch(qcow2, 24, size(1<<63)...), "", "at most"},
-		"says it is odd":           {patch(qcow2, 24, size(1000)...), "", "multiple of 512"},
-		"says it is nothing":       {patch(qcow2, 24, size(0)...), "", "empty"},
-		"tables point to nowhere":  {patch(qcow2, 40, size(1<<40)...), "", "damaged or truncated"},
-		"refcounts are far beyond": {patch(qcow2, 48, size(1<<45)...), "", "damaged or truncated"},
+		"empty":                        {nil, "", "empty"},
+		"garbage":                      {garbage, "", "nor a raw disk"},
+		"garbage as qcow2":             {garbage, QCOW2, "not qcow2"},
+		"qcow2 as raw":                 {qcow2, Raw, "is qcow2, not raw"},
+		"unknown format":               {disk, "floppy", "unknown format"},
+		"wrong format":                 {disk, VMDK, "not vmdk"},
+		"a zip":                        {append([]byte("PK\x03\x04"), garbage...), "", "zip"},
+		"fake gzip header":             {append([]byte("\x1f\x8b"), disk...), "", "gzip"},
+		"fake VMDK header":             {append([]byte("KDMV"), disk...), "", "vmdk"},
+		"raw, odd length":              {disk[:4*mib-100], "", "multiple of 512"},
+		"raw, truncated":               {disk[:3*mib], "", "partition table"},
+		"raw, truncated, GPT":          {gpt[:3*mib], "", "partition table"},
+		"raw, GPT backup out of range": {gptForever, "", "partition table"},
+		"raw, all zeros":               {make([]byte, mib), "", "neither"},
+		"qcow2 magic only":             {qcow2[:5], "", "truncated"},
+		"half a header":                {qcow2[:80], "", "truncated"},
+		"only a header":                {qcow2[:112], "", "damaged or truncated"},
+		"truncated in the tables":      {qcow2[:200_000], "", "damaged or truncated"},
+		"truncated in the data":        {qcow2[:len(qcow2)-70_000], "", "damaged or truncated"},
+		"version 9":                    {patch(qcow2, 4, 0, 0, 0, 9), "", "version 9"},
+		"clusters of 2^63":             {patch(qcow2, 20, 0, 0, 0, 63), "", "damaged"},
+		"corrupt":                      {patch(qcow2, 79, 2), "", "corrupt"},
+		"unknown features":             {patch(qcow2, 72, 1), "", "features"},
+		"encrypted":                    {patch(qcow2, 35, 1), "", "encrypted"},
+		"backing file":                 {mustRead(t, backed), "", "backing file"},
+		"backing file, no name":        {patch(qcow2, 15, 200), "", "backing file"},
+		"data in another file":         {mustRead(t, outside), "", "another file"},
+		"overstated size":              {patch(qcow2, 24, size(1<<30)...), "", "damaged or truncated"},
+		"size above the limit":         {patch(qcow2, 24, size(1<<50)...), "", "at most"},
+		"size 2^63":                    {patch(qcow2, 24, size(1<<63)...), "", "at most"},
+		"unaligned size":               {patch(qcow2, 24, size(1000)...), "", "multiple of 512"},
+		"zero size":                    {patch(qcow2, 24, size(0)...), "", "empty"},
+		"L1 table out of range":        {patch(qcow2, 40, size(1<<40)...), "", "damaged or truncated"},
+		"refcount table out of range":  {patch(qcow2, 48, size(1<<45)...), "", "damaged or truncated"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStore(t)
@@ -249,15 +249,15 @@ func TestBadImages(t *testing.T) {
 				t.Errorf("got %v, want ErrNotImage with %q", err, c.says)
 			}
 			if err != nil && (strings.Contains(err.Error(), "\n") || strings.Contains(err.Error(), s.dir)) {
-				t.Errorf("not an error for a user: %q", err)
+				t.Errorf("error is not user-friendly: %q", err)
 			}
 			onlyFiles(t, s)
 		})
 	}
 }
 
-// TestDamagedImages imports qcow2 files with random damage: whatever comes
-// out, nothing may be left behind after an error.
+// TestDamagedImages imports randomly corrupted qcow2 files. A failed import must leave no files
+// behind.
 func TestDamagedImages(t *testing.T) {
 	good := toQCOW2(t, rawDisk(2*mib))
 	for seed := range uint64(30) {
@@ -281,7 +281,7 @@ func TestImportThatFailsLeavesNothing(t *testing.T) {
 	little := func(o *Options) {
 		o.Free = func(string) (uint64, uint64, error) { return mib, 2 * mib, nil }
 	}
-	// It becomes full while more than one look at it is written.
+	// Free space runs out between two checks during the write.
 	filling := func(o *Options) {
 		left := uint64(3)
 		o.Free = func(string) (uint64, uint64, error) {
@@ -296,16 +296,16 @@ func TestImportThatFailsLeavesNothing(t *testing.T) {
 		request Request
 		want    error
 	}{
-		"wrong checksum":        {t.Context(), plenty, Request{Data: bytes.NewReader(disk), SHA256: sum(nil)}, ErrChecksum},
-		"fewer bytes than said": {t.Context(), plenty, Request{Data: bytes.NewReader(disk), Size: 5 * mib}, ErrNotImage},
-		"the reader fails":      {t.Context(), plenty, Request{Data: io.MultiReader(bytes.NewReader(disk), failing{broken})}, broken},
-		"fails at once":         {t.Context(), plenty, Request{Data: failing{broken}}, broken},
-		"the caller goes away":  {cancelled, plenty, Request{Data: bytes.NewReader(disk)}, context.Canceled},
-		"no room, raw":          {t.Context(), little, Request{Data: bytes.NewReader(disk), Size: 4 * mib}, ErrNoSpace},
-		"no room, qcow2":        {t.Context(), little, Request{Data: bytes.NewReader(toQCOW2(t, disk))}, ErrNoSpace},
-		"no room later":         {t.Context(), filling, Request{Data: bytes.NewReader(rawDisk(3 * checkRoomEvery))}, ErrNoSpace},
-		"no URL":                {t.Context(), plenty, Request{URL: "file:///etc/passwd"}, ErrNotImage},
-		"not https":             {t.Context(), plenty, Request{URL: "http://localhost/a"}, ErrNotImage},
+		"wrong checksum":         {t.Context(), plenty, Request{Data: bytes.NewReader(disk), SHA256: sum(nil)}, ErrChecksum},
+		"shorter than announced": {t.Context(), plenty, Request{Data: bytes.NewReader(disk), Size: 5 * mib}, ErrNotImage},
+		"the reader fails":       {t.Context(), plenty, Request{Data: io.MultiReader(bytes.NewReader(disk), failing{broken})}, broken},
+		"fails immediately":      {t.Context(), plenty, Request{Data: failing{broken}}, broken},
+		"canceled":               {cancelled, plenty, Request{Data: bytes.NewReader(disk)}, context.Canceled},
+		"no space, raw":          {t.Context(), little, Request{Data: bytes.NewReader(disk), Size: 4 * mib}, ErrNoSpace},
+		"no space, qcow2":        {t.Context(), little, Request{Data: bytes.NewReader(toQCOW2(t, disk))}, ErrNoSpace},
+		"space runs out":         {t.Context(), filling, Request{Data: bytes.NewReader(rawDisk(3 * checkRoomEvery))}, ErrNoSpace},
+		"file URL":               {t.Context(), plenty, Request{URL: "file:///etc/passwd"}, ErrNotImage},
+		"not https":              {t.Context(), plenty, Request{URL: "http://localhost/a"}, ErrNotImage},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStore(t, c.options)
@@ -330,7 +330,7 @@ func TestWithoutQEMU(t *testing.T) {
 	}
 	onlyFiles(t, s)
 	if _, err := s.Import(t.Context(), "A", Request{Data: bytes.NewReader(rawDisk(2 * mib))}, ignore); err != nil {
-		t.Errorf("a raw image needs no qemu-img: %v", err)
+		t.Errorf("import of a raw image without qemu-img: %v", err)
 	}
 }
 
@@ -390,7 +390,7 @@ func TestFetch(t *testing.T) {
 		t.Fatal(err)
 	}
 	if sent > 3*mib {
-		t.Errorf("%d bytes were sent, most of them zero", sent)
+		t.Errorf("sent %d bytes, want zeros to be skipped", sent)
 	}
 	if err := fetchPieces(t, b, pieces, 8*mib, staged.SHA256); err != nil {
 		t.Fatal(err)
@@ -405,13 +405,13 @@ func TestFetch(t *testing.T) {
 		pieces []Piece
 		size   int64
 	}{
-		"damaged":         {damaged, 8 * mib},
-		"a piece missing": {pieces[1:], 8 * mib},
-		"beyond the end":  {[]Piece{{8*mib - 1, []byte{1, 2}}}, 8 * mib},
-		"negative":        {[]Piece{{-1, []byte{1}}}, 8 * mib},
-		"overflow":        {[]Piece{{1<<63 - 1, []byte{1}}}, 8 * mib},
-		"another size":    {pieces, 16 * mib},
-		"no size":         {pieces, 0},
+		"damaged":        {damaged, 8 * mib},
+		"missing chunk":  {pieces[1:], 8 * mib},
+		"beyond the end": {[]Piece{{8*mib - 1, []byte{1, 2}}}, 8 * mib},
+		"negative":       {[]Piece{{-1, []byte{1}}}, 8 * mib},
+		"overflow":       {[]Piece{{1<<63 - 1, []byte{1}}}, 8 * mib},
+		"wrong size":     {pieces, 16 * mib},
+		"zero size":      {pieces, 0},
 	} {
 		s := newStore(t)
 		if err := fetchPieces(t, s, c.pieces, c.size, staged.SHA256); err == nil {
@@ -433,7 +433,7 @@ func fetchPieces(t *testing.T, s *Store, pieces []Piece, size int64, sum string)
 		return p, nil
 	}, func(p Progress) { last = p })
 	if want := (Progress{"checking", size, size}); err == nil && last != want {
-		t.Errorf("in the end it is at %+v, want %+v", last, want)
+		t.Errorf("final progress is %+v, want %+v", last, want)
 	}
 	return err
 }
@@ -441,7 +441,7 @@ func fetchPieces(t *testing.T, s *Store, pieces []Piece, size int64, sum string)
 func TestRemoveAndNames(t *testing.T) {
 	s := newStore(t)
 	if _, err := s.Open("A"); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("opening what is not there: %v", err)
+		t.Errorf("open missing image: got %v, want fs.ErrNotExist", err)
 	}
 	for _, id := range []string{"", "../A", "a/b", ".part-1", "a\x00"} {
 		if _, err := s.Open(id); !errors.Is(err, fs.ErrInvalid) {
@@ -486,7 +486,7 @@ func FuzzHeaders(f *testing.F) {
 		format, err := look(head, "")
 		if err == nil && format == QCOW2 {
 			if h, err := parseQCOW2(head); err == nil && (h.size == 0 || h.size > MaxSize) {
-				t.Errorf("size %d let through", h.size)
+				t.Errorf("accepted size %d", h.size)
 			}
 		}
 		partitionsEnd(head)

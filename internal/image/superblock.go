@@ -52,7 +52,7 @@ func extSize(super []byte) uint64 {
 	return product(blocks, 1024<<logBlockSize)
 }
 
-// product multiplies, and saturates above MaxSize.
+// saturatingMul returns a*b, or MaxSize+1 if the product exceeds MaxSize.
 func product(a, b uint64) uint64 {
 	if hi, lo := bits.Mul64(a, b); hi == 0 && lo <= MaxSize {
 		return lo

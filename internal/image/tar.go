@@ -12,11 +12,11 @@ import (
 	"strings"
 )
 
-// This file takes a disk out of a tar archive that holds nothing else, as some
-// images for clouds are shipped: disk.raw in a tar.gz or tar.xz.
+// This file extracts a disk from a single-file tar archive. Some cloud images are shipped this way,
+// as disk.raw in a tar.gz or tar.xz.
 
-// holdsOneFile reports whether an archive is one file, and not the description
-// of a machine.
+// holdsOneFile reports whether an archive contains exactly one file and that file is not an OVF
+// descriptor.
 func holdsOneFile(f io.ReaderAt, size int64) (bool, error) {
 	archive, n := tar.NewReader(io.NewSectionReader(f, 0, size)), 0
 	for {
@@ -36,11 +36,10 @@ func holdsOneFile(f io.ReaderAt, size int64) (bool, error) {
 	}
 }
 
-// isFile: an ordinary one, with holes or without.
+// isFile reports whether h is a regular or sparse file.
 func isFile(h *tar.Header) bool { return h.Typeflag == tar.TypeReg || h.Typeflag == tar.TypeGNUSparse }
 
-// takeOut puts the archive's only file in the place of the archive. Its name
-// does not matter.
+// extractOnlyFile replaces the received archive with its only file, whatever that file's name.
 func (s *Store) takeOut(ctx context.Context, g *Given, size int64) error {
 	archive := tar.NewReader(io.NewSectionReader(g.file, 0, size))
 	for {
@@ -63,7 +62,7 @@ func (s *Store) takeOut(ctx context.Context, g *Given, size int64) error {
 	}
 	format, err := look(head, "")
 	if err != nil {
-		return fmt.Errorf("the file in the tar archive: %w", err)
+		return fmt.Errorf("file in tar archive: %w", err)
 	}
 	if format == OVA {
 		return refuse("the tar archive holds an archive, not a disk: unpack it first")

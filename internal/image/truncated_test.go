@@ -91,7 +91,7 @@ func TestQemuImgIsUnprivileged(t *testing.T) {
 	}
 	s := newStore(t, func(o *Options) { o.Tool = "id" })
 	if out, err := s.qemuImg(t.Context(), []string{"-u"}, nil, nil); err != nil || string(out) == "0\n" {
-		t.Errorf("the tool runs as user %s: %v", out, err)
+		t.Errorf("qemu-img runs as user %s, error %v; want an unprivileged user", out, err)
 	}
 }
 

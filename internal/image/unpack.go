@@ -11,14 +11,13 @@ import (
 	"github.com/ulikunitz/xz"
 )
 
-// maxWindow is how far back compressed data may refer, in bytes: what the
-// compressors' own tools accept unless told otherwise. A file could ask for
-// gigabytes of memory with it.
+// maxWindow limits the decompression window, in bytes. It matches the default of the compressors'
+// own tools. Without it, a file could demand gigabytes of memory.
 const maxWindow = 128 << 20
 
-// packed is a file that is compressed as a whole.
+// codec is a supported whole-file compression format.
 type packed struct {
-	name string // the program's
+	name string // name of the compression program
 	mark string
 	open func(head []byte, r io.Reader) (io.Reader, func(), error)
 }
@@ -30,8 +29,8 @@ var packers = []packed{
 	{"bzip2", "BZh", openBzip2},
 }
 
-// unpacked is what a compressed file holds. Reading it tells damage from what
-// the source's own reader returned.
+// decompressor reads the content of a compressed file. Its errors distinguish corrupt data from
+// failures of the underlying reader.
 type unpacked struct {
 	io.Reader
 	name   string
@@ -39,7 +38,7 @@ type unpacked struct {
 	close  func()
 }
 
-// unpack opens what is compressed; nil if the file is not.
+// openDecompressor returns a decompressor for the file, or nil if the file is not compressed.
 func unpack(head []byte, from *bufio.Reader, src *source) (*unpacked, error) {
 	for _, p := range packers {
 		if !(mark{p.name, 0, p.mark}).in(head) {
@@ -71,7 +70,7 @@ func (u *unpacked) explain(err error) error {
 	if errors.As(err, &ours) {
 		return err
 	}
-	return refuse("the file is compressed with %s, and damaged or truncated: %v", u.name, err)
+	return refuse("the %s file is damaged or truncated: %v", u.name, err)
 }
 
 func openGzip(_ []byte, r io.Reader) (io.Reader, func(), error) {
@@ -91,16 +90,15 @@ func openZstd(_ []byte, r io.Reader) (io.Reader, func(), error) {
 	return z, z.Close, nil
 }
 
-// openXZ watches what each block asks for before the library sees it: that makes
-// room for whatever window there is.
+// openXZ checks each block's window size before the library sees it, because the library allocates
+// whatever size the block declares.
 func openXZ(_ []byte, r io.Reader) (io.Reader, func(), error) {
 	w := newXZWatch(r)
 	z, err := xz.NewReader(w)
 	return &watchedXZ{z, w}, func() {}, errors.Join(err, w.err)
 }
 
-// source is the file as it is given: it counts, and keeps the reader's own
-// error.
+// source wraps the input as supplied. It counts bytes and records the underlying reader's error.
 type source struct {
 	r    io.Reader
 	read func(done int64)
@@ -120,15 +118,14 @@ func (s *source) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// rest reads what follows the compressed data: nothing, or the file is more
-// than it seems.
+// checkNoTrailingData returns an error if any data follows the compressed stream.
 func (u *unpacked) rest(from io.Reader) error {
 	n, err := io.Copy(io.Discard, from)
 	if err != nil {
 		return err
 	}
 	if n > 0 {
-		return refuse("the file is compressed with %s, and %d bytes follow that belong to nothing", u.name, n)
+		return refuse("the %s file has %d bytes of trailing data", u.name, n)
 	}
 	return nil
 }

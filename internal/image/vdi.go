@@ -7,8 +7,9 @@ import (
 	"io"
 )
 
-// checkVDI finds what is missing at a VDI file's end, which QEMU would take for
-// zeros. VDI names no other files; QEMU refuses those that are differences.
+// checkVDI returns the virtual size of a VDI file and rejects a truncated one, whose missing data
+// QEMU would read as zeros. VDI files cannot reference other files by name, and QEMU rejects
+// differencing images.
 func checkVDI(r io.ReaderAt, size int64) (uint64, error) {
 	const (
 		header   = 512
@@ -20,7 +21,7 @@ func checkVDI(r io.ReaderAt, size int64) (uint64, error) {
 	if err := readAt(r, b, 0); errors.Is(err, io.EOF) {
 		return 0, refuse("the vdi file is truncated: it ends inside its header")
 	} else if err != nil {
-		return 0, fmt.Errorf("reading the vdi file: %w", err)
+		return 0, fmt.Errorf("read vdi file: %w", err)
 	}
 	le := binary.LittleEndian
 	kind, data, disk := le.Uint32(b[0x4c:]), uint64(le.Uint32(b[0x158:])), le.Uint64(b[0x170:])
@@ -30,11 +31,11 @@ func checkVDI(r io.ReaderAt, size int64) (uint64, error) {
 	}
 	switch {
 	case kind != dynamic && kind != static:
-		return 0, refuse("the vdi file is not a disk of its own, but a difference to another file (kind %d)", kind)
+		return 0, refuse("the vdi file stores only the difference from a parent image (type %d)", kind)
 	case block == 0 || block > 1<<30 || allocated > mostData/block:
 		return 0, refuse("the vdi file is damaged: %d blocks of %d bytes", allocated, block)
 	case data+block*allocated > uint64(size):
-		return 0, refuse("the vdi file is damaged or truncated: it has %d bytes, its header speaks of %d", size, data+block*allocated)
+		return 0, refuse("the vdi file is damaged or truncated: it has %d bytes, but its header declares %d", size, data+block*allocated)
 	case uint64(le.Uint32(b[0x154:]))+4*uint64(le.Uint32(b[0x180:])) > uint64(size): // QEMU would allocate it
 		return 0, refuse("the vdi file is damaged or truncated: its block map ends beyond its %d bytes", size)
 	}

@@ -9,24 +9,25 @@ import (
 	"strings"
 )
 
-// vmdkHeader is what import decides by of a VMDK extent's header; see VMware's
-// "Virtual Disk Format 5.0". All places and sizes are in sectors.
+// vmdkHeader holds the fields of a VMDK extent header that import needs; see VMware's "Virtual Disk
+// Format 5.0". Offsets and sizes are in sectors.
 type vmdkHeader struct {
 	version, flags       uint32
 	capacity, grain      uint64
 	descAt, descSize     uint64
-	entries              uint32 // of a grain table
+	entries              uint32 // per grain table
 	directory, overheads uint64
 }
 
 const (
 	vmdkSector     = 512
 	vmdkCompressed = 1 << 16
-	// vmdkAtEnd: the header at the file's end says where the directory is.
+	// vmdkAtEnd as the directory offset means that the footer holds the real offset.
 	vmdkAtEnd = 1<<64 - 1
-	// vmdkMaxDescription bounds what is read of a description, in bytes.
+	// vmdkMaxDescriptor limits how much of a descriptor is read, in bytes.
 	vmdkMaxDescription = 64 << 10
-	// vmdkLooksHere is where QEMU itself reads a description.
+	// vmdkQEMUDescriptorBytes is the size of the area after the header from which QEMU reads a
+	// descriptor.
 	vmdkLooksHere = 20 * vmdkSector
 )
 
@@ -44,30 +45,31 @@ func parseVMDK(b []byte) (vmdkHeader, error) {
 	}
 	switch {
 	case string(b[:4]) != "KDMV" || h.version < 1 || h.version > 3:
-		return h, refuse("the vmdk file is damaged: its header is not one")
+		return h, refuse("the vmdk file is damaged: invalid header")
 	case h.capacity == 0:
-		// QEMU would read the description then, and open the files it names.
-		return h, refuse("the vmdk file has no disk of its own: its data is in other files")
+		// With zero capacity, QEMU would read the descriptor and open the files that it lists.
+		return h, refuse("the vmdk file is not self-contained: its data is in other files")
 	case h.capacity > MaxSize/vmdkSector:
 		return h, checkSize(MaxSize + vmdkSector)
 	case h.grain < 1 || h.grain > 1<<16 || h.grain&(h.grain-1) != 0, h.entries < 1 || h.entries > 512:
-		return h, refuse("the vmdk file is damaged: grains of %d sectors, tables of %d", h.grain, h.entries)
+		return h, refuse("the vmdk file is damaged: %d sectors per grain, %d entries per table", h.grain, h.entries)
 	}
 	return h, nil
 }
 
-// checkVMDK finds what would make QEMU open other files of this server, and
-// what is missing at a file's end, which QEMU would take for zeros.
+// checkVMDK returns the virtual size of a VMDK file. It rejects a file that would make QEMU open
+// other files on this server, and a truncated one, whose missing data QEMU would read as zeros.
 func checkVMDK(r io.ReaderAt, size int64) (uint64, error) { return checkExtent(r, size, true) }
 
-// CheckVMDKPiece refuses a sparse extent that is truncated, or that QEMU would take for a description of
-// other files. It may have a parent, or be one of several. ErrNotImage.
+// CheckVMDKExtent returns ErrNotImage if a sparse extent is truncated or if QEMU would treat it as
+// a descriptor of other files. The extent may have a parent or be one of several.
 func CheckVMDKPiece(r io.ReaderAt, size int64) error {
 	_, err := checkExtent(r, size, false)
 	return err
 }
 
-// checkExtent returns the size of its data in bytes. whole: it has to be a disk by itself.
+// checkExtent validates an extent and returns its capacity in bytes. If standalone is set, the
+// extent must be a complete disk.
 func checkExtent(r io.ReaderAt, size int64, whole bool) (uint64, error) {
 	b := make([]byte, vmdkSector)
 	if err := readAt(r, b, 0); err != nil {
@@ -81,13 +83,13 @@ func checkExtent(r io.ReaderAt, size int64, whole bool) (uint64, error) {
 		return 0, err
 	}
 	if h.directory == vmdkAtEnd {
-		// Footer: its marker, the header again, the end of the stream.
+		// The file ends with a footer marker, a copy of the header and an end-of-stream marker.
 		if err := readAt(r, b, size-2*vmdkSector); err != nil {
 			return 0, vmdkCut(err)
 		}
 		footer, err := parseVMDK(b)
 		if err != nil || footer.capacity != h.capacity || footer.directory == vmdkAtEnd {
-			return 0, refuse("the vmdk file is truncated: what belongs at its end is not there")
+			return 0, refuse("the vmdk file is truncated: missing footer")
 		}
 		h = footer
 	}
@@ -96,12 +98,12 @@ func checkExtent(r io.ReaderAt, size int64, whole bool) (uint64, error) {
 
 func vmdkCut(err error) error {
 	if errors.Is(err, io.EOF) {
-		return refuse("the vmdk file is damaged or truncated: it refers to what is beyond its end")
+		return refuse("the vmdk file is damaged or truncated: it refers to data beyond its end")
 	}
-	return fmt.Errorf("reading the vmdk file: %w", err)
+	return fmt.Errorf("read vmdk file: %w", err)
 }
 
-// checkDescription reads the description inside the file.
+// checkDescriptor validates the embedded descriptor.
 func checkDescription(r io.ReaderAt, size int64, h vmdkHeader) error {
 	here := make([]byte, min(vmdkLooksHere, max(0, size-vmdkSector)))
 	if err := readAt(r, here, vmdkSector); err != nil {
@@ -111,7 +113,7 @@ func checkDescription(r io.ReaderAt, size int64, h vmdkHeader) error {
 		return refuse("the vmdk file needs a backing file: flatten it first with `qemu-img convert -O vmdk`")
 	}
 	if h.descAt == 0 || h.descSize == 0 || h.descAt > uint64(size)/vmdkSector {
-		return refuse("the vmdk file is one part of several: convert it first with `qemu-img convert -O qcow2`")
+		return refuse("the vmdk file is part of a multi-file disk: convert it first with `qemu-img convert -O qcow2`")
 	}
 	text := make([]byte, min(h.descSize*vmdkSector, vmdkMaxDescription, uint64(size)-h.descAt*vmdkSector))
 	if err := readAt(r, text, int64(h.descAt*vmdkSector)); err != nil {
@@ -121,7 +123,8 @@ func checkDescription(r io.ReaderAt, size int64, h vmdkHeader) error {
 	return readDescription(string(text))
 }
 
-// readDescription accepts the description of a disk that is this one file.
+// checkDescriptorText returns an error unless the descriptor describes a self-contained,
+// single-file disk.
 func readDescription(text string) error {
 	extents := 0
 	for line := range strings.Lines(text) {
@@ -136,25 +139,24 @@ func readDescription(text string) error {
 			}
 		case "createType":
 			if value != "monolithicSparse" && value != "streamOptimized" {
-				return refuse("the vmdk file is of the kind %.40q: only monolithicSparse and streamOptimized can be imported", value)
+				return refuse("unsupported vmdk type %.40q: only monolithicSparse and streamOptimized can be imported", value)
 			}
 		}
 		if fields := strings.Fields(line); len(fields) >= 3 && (fields[0] == "RW" || fields[0] == "RDONLY" || fields[0] == "NOACCESS") {
 			if extents++; fields[2] != "SPARSE" || extents > 1 {
-				return refuse("the vmdk file keeps its data in other files: convert it first with `qemu-img convert -O qcow2`")
+				return refuse("the vmdk file stores its data in other files: convert it first with `qemu-img convert -O qcow2`")
 			}
 		}
 	}
 	if extents == 0 {
-		return refuse("the vmdk file is damaged: its description names no data")
+		return refuse("the vmdk file is damaged: its descriptor lists no extents")
 	}
 	return nil
 }
 
-// checkGrains follows the tables and finds grains that are not all there. Each
-// table and each grain has a place of its own, so there are no more of them than
-// the file has room for: a small file that names the same ones again and again
-// would keep a processor busy for days.
+// checkGrains walks the grain tables and verifies that every grain is inside the file. Tables and
+// grains cannot overlap, so the file size bounds their number. Without that bound, a small file
+// that repeats the same entries could consume days of CPU time.
 func checkGrains(r io.ReaderAt, size int64, h vmdkHeader) error {
 	tables := (h.capacity + uint64(h.entries)*h.grain - 1) / (uint64(h.entries) * h.grain)
 	if h.directory > uint64(size)/vmdkSector || tables*4 > uint64(size) {
@@ -192,22 +194,22 @@ func checkGrains(r io.ReaderAt, size int64, h vmdkHeader) error {
 }
 
 func errTooManyGrains() error {
-	return refuse("the vmdk file is damaged: it names more than it has room for")
+	return refuse("the vmdk file is damaged: too many tables or grains for its size")
 }
 
-// checkTable returns how many grains a table has: at most most.
+// checkTable validates a grain table and returns its number of grains, which must not exceed limit.
 func checkTable(r io.ReaderAt, size int64, h vmdkHeader, table []byte, most int64) (n int64, err error) {
 	for ; len(table) > 0; table = table[4:] {
 		at := int64(binary.LittleEndian.Uint32(table))
 		if at <= 1 {
-			continue // not there, or zeros
+			continue // unallocated or zero grain
 		}
 		if n++; n > most {
 			return n, errTooManyGrains()
 		}
 		end := at*vmdkSector + int64(min(h.grain, h.capacity))*vmdkSector
 		if h.flags&vmdkCompressed != 0 {
-			var head [12]byte // place on the disk, size
+			var head [12]byte // grain marker: LBA and size
 			if err := readAt(r, head[:], at*vmdkSector); err != nil {
 				return n, vmdkCut(err)
 			}
@@ -220,7 +222,7 @@ func checkTable(r io.ReaderAt, size int64, h vmdkHeader, table []byte, most int6
 	return n, nil
 }
 
-// readAt fills p or fails; io.EOF if the file ends before.
+// readAt fills p or returns an error, which is io.EOF if the file is too short.
 func readAt(r io.ReaderAt, p []byte, off int64) error {
 	if off < 0 {
 		return io.EOF

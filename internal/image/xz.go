@@ -7,16 +7,16 @@ import (
 	"github.com/ulikunitz/xz"
 )
 
-// Sizes of the xz file format, version 1.0.4.
+// Sizes from the xz file format specification, version 1.0.4.
 const (
 	xzStreamHeader = 12
 	xzStreamFooter = 12
 	xzIndexSum     = 4
 )
 
-var errXZ = errors.New("its blocks are not as they should be")
+var errXZ = errors.New("malformed xz block structure")
 
-// watchedXZ is what an xz file holds, or what its watch says against it.
+// checkedXZReader decompresses an xz file and returns any error from its scanner.
 type watchedXZ struct {
 	*xz.Reader
 	watch *xzWatch
@@ -30,20 +30,19 @@ func (w *watchedXZ) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// xzWatch passes an xz file on, and follows its structure so far that it sees
-// each block's header before it hands it on. What asks for more than maxWindow
-// goes no further.
+// xzScanner passes an xz stream through while parsing enough of it to inspect each block header
+// before the decompressor does. It stops at a block whose window exceeds maxWindow.
 type xzWatch struct {
 	r   io.Reader
 	err error
 
-	// skip bytes are of no interest; then need are, all at once, to then.
+	// The scanner skips skip bytes, then collects need bytes in part and passes them to then.
 	skip, need int
 	then       func(part []byte) error
 	part       []byte
 
-	sum    int // bytes behind each block, of the stream that this is
-	packed int // bytes of a block or an index so far, for its padding
+	sum    int // size of each block's checksum in the current stream
+	packed int // bytes of the current block or index so far, to compute its padding
 }
 
 func newXZWatch(r io.Reader) *xzWatch {
@@ -89,7 +88,7 @@ func (w *xzWatch) see(p []byte) error {
 func (w *xzWatch) streamHeader(b []byte) error {
 	w.sum = 0
 	if kind := int(b[7] & 0xf); kind > 0 {
-		w.sum = 4 << ((kind - 1) / 3) // three kinds of 4 bytes, three of 8 ...
+		w.sum = 4 << ((kind - 1) / 3) // three check types of 4 bytes, three of 8, and so on
 	}
 	w.want(1, w.blockBegins)
 	return nil
@@ -106,23 +105,23 @@ func (w *xzWatch) blockBegins(b []byte) error {
 }
 
 func (w *xzWatch) blockHeader(b []byte) error {
-	window, err := xzWindow(b[:len(b)-4]) // without its sum
+	window, err := xzWindow(b[:len(b)-4]) // without the CRC
 	if err != nil {
 		return err
 	}
 	if window > maxWindow {
-		return refuse("the file is compressed with xz and asks for a window of %d MiB: at most %d", window>>20, maxWindow>>20)
+		return refuse("the xz file requires a window of %d MiB (limit %d MiB)", window>>20, maxWindow>>20)
 	}
 	w.packed = 0
 	w.want(1, w.chunk)
 	return nil
 }
 
-// chunk is the first byte of one of LZMA2's.
+// chunk handles the control byte of an LZMA2 chunk.
 func (w *xzWatch) chunk(b []byte) error {
 	w.packed++
 	switch kind := b[0]; {
-	case kind == 0: // none follows
+	case kind == 0: // end of block
 		w.skip = -w.packed&3 + w.sum
 		w.want(1, w.blockBegins)
 	case kind < 3:
@@ -142,7 +141,8 @@ func (w *xzWatch) plainSize(b []byte) error {
 	return nil
 }
 
-// packedSize: the first two bytes are the size of what comes out.
+// packedSize handles the header of a compressed chunk. The first two bytes are the uncompressed
+// size.
 func (w *xzWatch) packedSize(b []byte) error {
 	w.data(len(b), int(b[2])<<8+int(b[3])+1)
 	return nil
@@ -154,7 +154,7 @@ func (w *xzWatch) data(header, size int) {
 	w.want(1, w.chunk)
 }
 
-// index is a number of pairs of numbers, each with seven bits in a byte.
+// index skips the index: a record count followed by that many pairs, all varints.
 func (w *xzWatch) index() {
 	w.number(w.records)
 }
@@ -187,7 +187,8 @@ func (w *xzWatch) number(then func(uint64)) {
 	})
 }
 
-// afterStream: zeros, or another stream.
+// afterStream handles the byte after a stream, which is zero padding or the start of another
+// stream.
 func (w *xzWatch) afterStream(b []byte) error {
 	if first := b[0]; first != 0 {
 		w.want(xzStreamHeader-1, func(rest []byte) error { return w.streamHeader(append([]byte{first}, rest...)) })
@@ -195,10 +196,10 @@ func (w *xzWatch) afterStream(b []byte) error {
 	return nil
 }
 
-// xzWindow is the dictionary size of a block's LZMA2 filter, by the block's
-// header without its own size and its sum; see the xz file format, 3.1 and 5.3.1.
+// xzWindow returns the dictionary size of a block's LZMA2 filter. header is the block header
+// without its size byte and CRC; see sections 3.1 and 5.3.1 of the xz file format.
 func xzWindow(header []byte) (int64, error) {
-	bad := errors.New("a block's header is not as it should be")
+	bad := errors.New("malformed xz block header")
 	if len(header) == 0 {
 		return 0, bad
 	}
@@ -211,7 +212,7 @@ func xzWindow(header []byte) (int64, error) {
 			more = header[at]&0x80 != 0
 		}
 	}
-	// Other filters would stand before it; the library knows none.
+	// Other filters would precede LZMA2, but the library supports none.
 	if at+2 >= len(header) || header[at] != 0x21 || header[at+1] != 1 {
 		return 0, bad
 	}

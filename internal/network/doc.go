@@ -1,14 +1,12 @@
-// Package network makes machines reachable.
+// Package network forwards published ports to machines.
 //
-// What lives here: published TCP ports. Every server listens on its own address
-// for each published port of each machine, and forwards what comes to the
-// machine's server: directly to the local port that its hypervisor forwards to
-// the guest, or through a tunnel between servers. What must not: the catalog
-// (the daemon says what is published), the hypervisor, and which ports may be
-// published (internal/rpc).
+// Every server listens on its own address for each published port, and forwards connections to the
+// server that runs the machine: directly to the local port that the hypervisor forwards to the
+// guest, or through a tunnel between servers. The package does not use the catalog (the daemon
+// supplies the published ports) or the hypervisor, and internal/rpc decides which ports may be
+// published.
 //
-// The tunnel's protocol ("argon-port/1" by ALPN, over mutual TLS): the server
-// that accepted the connection sends a header, the other answers with one byte,
-// then both directions carry the connection's bytes. The end of one direction
-// is TLS's close_notify.
+// The tunnel protocol is "argon-port/1", negotiated by ALPN over mutual TLS. The server that
+// accepted the connection sends a header, its peer replies with one byte, and both directions then
+// carry the connection's data. TLS close_notify signals a half-close.
 package network

@@ -13,13 +13,13 @@ func TestLocalAddress(t *testing.T) {
 		for port := range uint16(64) {
 			a := LocalAddress("S", fmt.Sprint(guest), port)
 			if a != LocalAddress("S", fmt.Sprint(guest), port) {
-				t.Fatal("not the same twice")
+				t.Fatal("LocalAddress is not deterministic")
 			}
 			if !inside.Contains(a.Addr()) || a.Port() < 10000 || a.Port() >= 60000 {
-				t.Fatalf("%v is outside", a)
+				t.Fatalf("%v is out of range", a)
 			}
 			if seen[a] {
-				t.Fatalf("%v twice", a)
+				t.Fatalf("duplicate address %v", a)
 			}
 			seen[a] = true
 		}

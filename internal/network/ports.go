@@ -13,52 +13,52 @@ import (
 	"time"
 )
 
-// Publication is one published port as it should be: what comes to Port on
-// every server's address goes to the machine.
+// Publication is the desired state of one published port: traffic to Port on any server's address
+// is forwarded to the machine.
 type Publication struct {
 	Port    uint16
 	Target  Target
-	Machine string // its name, for messages
-	// ServerID is where the machine runs; empty: nowhere now.
+	Machine string // the machine's name, for messages
+	// ServerID is the server that runs the machine, or empty if it is not running.
 	ServerID string
-	// Placement tells one start of the machine from the next: connections end
-	// when it changes.
+	// Placement distinguishes one start of the machine from the next. Connections are closed when
+	// it changes.
 	Placement uint64
-	// Unwell: others of the same port are better. Several of one are copies of a program.
+	// Unhealthy makes other publications of the same port preferred. A port has several
+	// publications if it belongs to the instances of an app.
 	Unhealthy bool
 }
 
-// leadsTo reports whether two publications lead to the same guest.
+// sameBackend reports whether two publications forward to the same guest.
 func (p Publication) leadsTo(o Publication) bool {
 	return p.Target == o.Target && p.ServerID == o.ServerID && p.Placement == o.Placement
 }
 
-// Options are what Ports is made with.
+// Options configures Ports.
 type Options struct {
-	// Address is the one this server listens on.
+	// Address is the address on which this server listens.
 	Address  string
 	ServerID string
-	// Published returns what is published now, and a channel that is closed
-	// when that may have changed.
+	// Published returns the current publications, and a channel that is closed when they may have
+	// changed.
 	Published func() ([]Publication, <-chan struct{})
-	// LocalPort finds where on 127.0.0.1 the hypervisor forwards to a guest that
-	// runs here.
+	// LocalPort returns the loopback address that the hypervisor forwards to a local guest's port.
 	LocalPort func(Target) (address string, ok bool)
 	// Dial opens a connection to another server's data port with [ALPN].
 	Dial func(ctx context.Context, serverID string) (net.Conn, error)
-	// Busy is told when a port can not be listened on, once until it could, and with
-	// nil when it can after all, or is published no more.
+	// Busy is called once with the error when listening on a port starts to fail. It is called with
+	// nil when listening later succeeds or the port is unpublished.
 	Busy func(Publication, error)
 	Log  *slog.Logger
-	// Rate is how many bytes per second a machine's published ports may carry
-	// each way; 0: no limit. nil: nobody has one.
+	// Rate returns the bandwidth limit of a machine's published ports, in bytes per second in each
+	// direction. Zero means no limit. If Rate is nil, no machine has a limit.
 	Rate func(machineID string) uint64
-	// MaxConns bounds the connections carried at once, each way of counting:
-	// those accepted here, and the tunnels served here.
+	// MaxConns limits concurrent connections. It applies separately to the connections accepted
+	// here and to the tunnels served here.
 	MaxConns int
-	// RetryAfter is the pause before a port that was in use is tried again.
+	// RetryAfter is the delay before retrying a port that was in use.
 	RetryAfter time.Duration
-	// Listen is net.ListenConfig's, or a test's.
+	// Listen defaults to net.ListenConfig.Listen. Tests replace it.
 	Listen func(ctx context.Context, network, address string) (net.Listener, error)
 }
 
@@ -73,13 +73,13 @@ type Ports struct {
 	listeners map[door]*listener
 }
 
-// door is where a port is published: UDP has numbers of its own.
+// portKey identifies a published port. TCP and UDP have separate port numbers.
 type door struct {
 	port uint16
 	udp  bool
 }
 
-// NewPorts fills in what Options leave open: 4096 connections, 2 s.
+// NewPorts returns a Ports. MaxConns defaults to 4096 and RetryAfter to 2 seconds.
 func NewPorts(o Options) *Ports {
 	if o.MaxConns == 0 {
 		o.MaxConns = 4096
@@ -99,8 +99,8 @@ func NewPorts(o Options) *Ports {
 	}
 }
 
-// Run makes what is listened on equal to what is published, until ctx ends.
-// Then all connections are closed.
+// Run reconciles the listeners with the published ports until ctx is done, and then closes all
+// connections.
 func (p *Ports) Run(ctx context.Context) error {
 	defer p.reconcile(ctx, nil)
 	for {
@@ -118,7 +118,7 @@ func (p *Ports) Run(ctx context.Context) error {
 	}
 }
 
-// reconcile reports whether everything is as it should be.
+// reconcile opens and closes listeners, and reports whether every published port is open.
 func (p *Ports) reconcile(ctx context.Context, published []Publication) bool {
 	want := map[door][]Publication{}
 	for _, pub := range published {
@@ -147,12 +147,12 @@ func (p *Ports) reconcile(ctx context.Context, published []Publication) bool {
 	return good
 }
 
-// listener serves one published port. Its fields from mu on are those of its connections, too;
-// the others belong to reconcile.
+// listener serves one published port. The fields from mu on are shared with its connections. The
+// others are owned by reconcile.
 type listener struct {
 	ports  *Ports
-	socket io.Closer // nil: the port is not open
-	told   bool      // that the port is in use
+	socket io.Closer // nil if the port is not open
+	told   bool      // whether Options.Busy was called with an error
 	cancel context.CancelFunc
 	done   sync.WaitGroup
 
@@ -160,20 +160,20 @@ type listener struct {
 	pub Publication
 
 	mu sync.Mutex
-	// pubs are those of the port, and turn is whose turn it is.
+	// pubs holds the port's publications, and next is the round-robin position.
 	pubs  []Publication
 	turn  int
 	conns map[*carried]struct{}
 }
 
-// carried is one accepted connection.
+// forwardedConn is one accepted connection.
 type carried struct {
 	to     Publication
 	cancel context.CancelFunc
 }
 
-// point sends new connections to where the machine, or the copies of a program, are now, and
-// ends those to where none is any more.
+// setBackends directs new connections to the current location of the machine or app instances, and
+// closes connections to backends that are gone.
 func (l *listener) point(pubs []Publication) {
 	l.pub = pubs[0]
 	l.mu.Lock()
@@ -186,8 +186,8 @@ func (l *listener) point(pubs []Publication) {
 	}
 }
 
-// turns are where a new connection may lead to: each has its turn to be the first, but for those
-// that are not well.
+// candidates returns the backends to try for a new connection, in round-robin order with unhealthy
+// backends last.
 func (l *listener) turns() []Publication {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -216,7 +216,7 @@ func (l *listener) open(ctx context.Context) bool {
 	if err != nil {
 		if !l.told && ctx.Err() == nil {
 			l.told = true
-			o.Log.Warn("published port cannot be served", "machine", l.pub.Machine, "port", l.pub.Port, "err", err)
+			o.Log.Warn("failed to listen on published port", "machine", l.pub.Machine, "port", l.pub.Port, "err", err)
 			o.Busy(l.pub, err)
 		}
 		return false
@@ -237,7 +237,7 @@ func (l *listener) listen(ctx context.Context, address string) (io.Closer, func(
 	return ln, func(ctx context.Context) { l.serve(ctx, ln) }, err
 }
 
-// repaired tells that the port is in use no more, if it was told that it is.
+// clearBusy reports that the port is no longer in use, if it was reported as busy.
 func (l *listener) repaired() {
 	if l.told {
 		l.told = false
@@ -262,7 +262,7 @@ func (l *listener) serve(ctx context.Context, ln net.Listener) {
 			return
 		}
 		if err != nil {
-			l.ports.o.Log.Warn("published port: accepting a connection", "port", l.pub.Port, "err", err)
+			l.ports.o.Log.Warn("failed to accept connection on published port", "port", l.pub.Port, "err", err)
 			select {
 			case <-time.After(100 * time.Millisecond): // too many open files
 				continue
@@ -283,8 +283,7 @@ func (l *listener) serve(ctx context.Context, ln net.Listener) {
 	}
 }
 
-// carry serves one accepted connection until it ends, or until the machine is
-// somewhere else.
+// forward serves one accepted connection until it ends or the machine moves.
 func (l *listener) carry(ctx context.Context, conn net.Conn) {
 	ctx, guest, end := l.lead(ctx)
 	if guest == nil {
@@ -295,8 +294,9 @@ func (l *listener) carry(ctx context.Context, conn net.Conn) {
 	spliceUntil(ctx, conn, guest)
 }
 
-// lead connects to a guest that the port is published for; nil if there is no way to any. The
-// context ends when the guest is not there any more; end is to be called at the connection's end.
+// dialBackend connects to one of the port's backends, and returns a nil guest if none is reachable.
+// The returned context is canceled when that backend is removed. The caller must call end when the
+// connection ends.
 func (l *listener) lead(ctx context.Context) (_ context.Context, guest net.Conn, end func()) {
 	for _, pub := range l.turns() {
 		while, end := l.begin(ctx, pub)
@@ -305,13 +305,13 @@ func (l *listener) lead(ctx context.Context) (_ context.Context, guest net.Conn,
 			return while, guest, end
 		}
 		end()
-		l.ports.o.Log.Debug("published port: no way to the machine", "machine", pub.Machine, "port", pub.Port, "err", err)
+		l.ports.o.Log.Debug("published port backend is unreachable", "machine", pub.Machine, "port", pub.Port, "err", err)
 	}
 	return nil, nil, nil
 }
 
-// begin notes a connection to a guest, which ends when that is not there any more. end is to be
-// called at its end.
+// track registers a connection to a backend, and returns a context that is canceled when the
+// backend is removed. The caller must call end when the connection ends.
 func (l *listener) begin(ctx context.Context, to Publication) (_ context.Context, end func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	c := &carried{to, cancel}
@@ -321,7 +321,7 @@ func (l *listener) begin(ctx context.Context, to Publication) (_ context.Context
 		l.conns = map[*carried]struct{}{}
 	}
 	l.conns[c] = struct{}{}
-	if !slices.ContainsFunc(l.pubs, to.leadsTo) { // it has just gone
+	if !slices.ContainsFunc(l.pubs, to.leadsTo) { // the backend was just removed
 		cancel()
 	}
 	return ctx, func() {
@@ -332,13 +332,13 @@ func (l *listener) begin(ctx context.Context, to Publication) (_ context.Context
 	}
 }
 
-// reach connects to the guest, wherever it is.
+// dial connects to the guest, locally or through a tunnel.
 func (p *Ports) reach(ctx context.Context, pub Publication) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, headerTimeout)
 	defer cancel()
 	switch pub.ServerID {
 	case "":
-		return nil, fmt.Errorf("machine %s does not run", pub.Machine)
+		return nil, fmt.Errorf("machine %s is not running", pub.Machine)
 	case p.o.ServerID:
 		return p.reachLocal(ctx, pub.Target)
 	}
@@ -359,24 +359,23 @@ func (p *Ports) reach(ctx context.Context, pub Publication) (net.Conn, error) {
 func (p *Ports) reachLocal(ctx context.Context, t Target) (net.Conn, error) {
 	address, ok := p.o.LocalPort(t)
 	if !ok {
-		return nil, fmt.Errorf("machine %s: port %d is not forwarded here", t.MachineID, t.GuestPort)
+		return nil, fmt.Errorf("machine %s: port %d is not forwarded on this server", t.MachineID, t.GuestPort)
 	}
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, t.network(), address)
 	if err != nil {
 		return nil, err
 	}
-	// The dialling's end is not the connection's.
+	// The connection outlives the dial context.
 	return p.rates.of(context.WithoutCancel(ctx), t.MachineID, conn), nil
 }
 
-// ServeTunnel serves a tunnel that another server opened, until it ends or ctx
-// does. It closes conn. The caller has checked that the peer is a server of
-// this cluster.
+// ServeTunnel serves a tunnel opened by another server until the tunnel ends or ctx is done, and
+// closes conn. The caller must have verified that the peer is a server in this cluster.
 func (p *Ports) ServeTunnel(ctx context.Context, conn net.Conn) {
 	guest, target, err := p.acceptTunnel(ctx, conn)
 	if err != nil {
-		p.o.Log.Debug("tunnel to a machine refused", "err", err)
+		p.o.Log.Debug("rejected port tunnel", "err", err)
 		_ = conn.Close()
 		return
 	}
@@ -388,7 +387,8 @@ func (p *Ports) ServeTunnel(ctx context.Context, conn net.Conn) {
 	spliceUntil(ctx, conn, guest)
 }
 
-// acceptTunnel takes a token of tunnelled when it succeeds.
+// acceptTunnel reads a tunnel's header and connects to the guest. On success, it holds a token of
+// p.tunnelled.
 func (p *Ports) acceptTunnel(ctx context.Context, conn net.Conn) (guest net.Conn, target Target, err error) {
 	answer := func(b byte) error {
 		_, err := conn.Write([]byte{b})
@@ -425,7 +425,7 @@ func (p *Ports) acceptTunnel(ctx context.Context, conn net.Conn) (guest net.Conn
 	return guest, target, nil
 }
 
-// spliceUntil is splice with an end from outside.
+// spliceUntil is like splice, but resets both connections when ctx is done.
 func spliceUntil(ctx context.Context, a, b net.Conn) {
 	stop := context.AfterFunc(ctx, func() {
 		reset(a)

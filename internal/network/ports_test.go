@@ -18,7 +18,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// world is two servers, a and b; guests run where a test says.
+// testCluster has two servers, a and b. Each test chooses where its guests run.
 type world struct {
 	t    *testing.T
 	a, b *Ports
@@ -82,7 +82,7 @@ func newWorld(t *testing.T, change ...func(*Options)) *world {
 	return w
 }
 
-// dialTunnel connects two TCP ends and lets b serve one of them.
+// dialTunnel creates a TCP connection and makes b serve its other end.
 func (w *world) dialTunnel(ctx context.Context, done *sync.WaitGroup) (net.Conn, error) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -136,8 +136,7 @@ func (w *world) dial(address string) *net.TCPConn {
 	return conn.(*net.TCPConn)
 }
 
-// guest serves a target: what comes in goes back, in capitals, when the client
-// has ended its direction.
+// guest serves a target that echoes its input in upper case after the client half-closes.
 func (w *world) guest(target Target) {
 	w.listens(target, func(conn net.Conn) {
 		b, err := io.ReadAll(conn)
@@ -147,7 +146,7 @@ func (w *world) guest(target Target) {
 	})
 }
 
-// listens has serve answer connections to a target. It need not close them.
+// serveTarget handles connections to a target with serve, which need not close them.
 func (w *world) listens(target Target, serve func(net.Conn)) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -193,7 +192,7 @@ func TestEveryServerLeadsToTheGuest(t *testing.T) {
 			w.guest(web)
 			w.publish(Publication{Port: 8080, Target: web, ServerID: "b"})
 			conn := w.dial(<-w.where(at, "8080"))
-			// Longer than any buffer on the way.
+			// The payload is larger than any buffer on the path.
 			long := strings.Repeat("abc", 1<<20)
 			got, err := ask(t, conn, long)
 			if err != nil || got != strings.ToUpper(long) {
@@ -218,7 +217,7 @@ func TestMachineThatIsNotThere(t *testing.T) {
 	}
 }
 
-// wantReset fails unless a new connection is reset, even while it is made.
+// wantReset fails the test unless a new connection is reset, possibly during the handshake.
 func wantReset(t *testing.T, address string) {
 	t.Helper()
 	conn, err := net.Dial("tcp", address)
@@ -250,7 +249,7 @@ func TestConnectionsEndWhenTheMachineMoves(t *testing.T) {
 	}
 }
 
-// waitCarried waits until a's listener knows of a connection.
+// waitForConn waits until a's listener has registered a connection.
 func (w *world) waitCarried(port uint16) {
 	w.t.Helper()
 	for w.t.Context().Err() == nil {
@@ -313,11 +312,11 @@ func TestPortInUse(t *testing.T) {
 	}
 	for _, want := range []told{{8080, true}, {8080, false}} {
 		if got := <-busy; got != want {
-			t.Errorf("told %+v, want %+v", got, want)
+			t.Errorf("Busy called with %+v, want %+v", got, want)
 		}
 	}
 	if len(busy) > 0 {
-		t.Error("told more than once")
+		t.Error("Busy was called too often")
 	}
 }
 
@@ -377,15 +376,15 @@ func FuzzHeader(f *testing.F) {
 	})
 }
 
-// TestCopies: a port that is published for several guests leads to each in its turn, to one that
-// is not well only if there is no other, and past those that do not answer.
+// TestLoadBalancing checks that a port with several backends is balanced round-robin, uses an
+// unhealthy backend only as a last resort, and skips backends that do not respond.
 func TestCopies(t *testing.T) {
 	w := newWorld(t)
 	var pubs []Publication
 	for _, id := range []string{"M1", "M2", "M3", "M4"} {
 		at := Target{MachineID: id, GuestPort: 80}
 		pubs = append(pubs, Publication{Port: 8080, Target: at, ServerID: "a", Unhealthy: id == "M3"})
-		if id != "M4" { // that does not listen
+		if id != "M4" { // M4 does not listen
 			w.listens(at, func(conn net.Conn) { _, _ = io.WriteString(conn, id) })
 		}
 	}
@@ -403,7 +402,7 @@ func TestCopies(t *testing.T) {
 		return n
 	}
 	if n := count(); n["M1"] < 3 || n["M2"] < 3 || n["M1"]+n["M2"] != 12 {
-		t.Errorf("connections led to %v", n)
+		t.Errorf("connections per backend: %v", n)
 	}
 	w.publish(pubs[2:]...)
 	for range 100 {
@@ -412,5 +411,5 @@ func TestCopies(t *testing.T) {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	t.Error("nobody is led to the only one that answers")
+	t.Error("no connection reached the only responsive backend")
 }

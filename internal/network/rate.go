@@ -8,28 +8,28 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// rates keep machines' published ports to so many bytes per second, all of a
-// machine's connections together, each way for itself. They are kept where the
-// machine runs, which all connections come to. Safe for concurrent use.
+// rates limits the bandwidth of machines' published ports. A limit covers all of a machine's
+// connections together, and each direction separately. It is enforced on the machine's server,
+// through which every connection passes. rates is safe for concurrent use.
 type rates struct {
-	// limit is a machine's, now; 0: none.
+	// limit returns a machine's current limit in bytes per second, or 0 for no limit.
 	limit func(machineID string) uint64
 
 	mu  sync.Mutex
 	all map[string]*pace
 }
 
-// pace is one machine's.
+// machineLimiter holds one machine's rate limiters.
 type pace struct {
 	to, from *rate.Limiter
 	users    int
 }
 
-// piece is how much is carried at once when there is a limit, in bytes: small, so
-// that several connections get their turns.
+// chunkSize is the number of bytes transferred at once under a limit. It is small so that
+// connections share the bandwidth fairly.
 const piece = 16 << 10
 
-// of wraps a connection to a machine. It closes with the connection.
+// wrap applies a machine's limit to conn. Closing the result closes conn.
 func (r *rates) of(ctx context.Context, machineID string, conn net.Conn) net.Conn {
 	if r.limit == nil {
 		return conn
@@ -49,7 +49,7 @@ func (r *rates) of(ctx context.Context, machineID string, conn net.Conn) net.Con
 	return &paced{Conn: conn, rates: r, machineID: machineID, pace: p, ctx: ctx, cancel: cancel}
 }
 
-// paced is a connection to a machine, which may have a limit at any time.
+// limitedConn is a connection to a machine whose rate limit may change at any time.
 type paced struct {
 	net.Conn
 	rates     *rates
@@ -60,7 +60,7 @@ type paced struct {
 	closing   sync.Once
 }
 
-// wait waits until n bytes may pass one way.
+// wait blocks until l admits n bytes.
 func (c *paced) wait(l *rate.Limiter, n int) error {
 	limit := rate.Inf
 	if bytes := c.rates.limit(c.machineID); bytes > 0 {
@@ -72,14 +72,14 @@ func (c *paced) wait(l *rate.Limiter, n int) error {
 	for n > 0 {
 		now := min(n, piece)
 		if err := l.WaitN(c.ctx, now); err != nil {
-			return net.ErrClosed // with the connection, which is why nobody waits any more
+			return net.ErrClosed // the wait was canceled because the connection closed
 		}
 		n -= now
 	}
 	return nil
 }
 
-// Read implements net.Conn. What was read is paid for before more is.
+// Read implements net.Conn. It charges the data to the limiter before it returns.
 func (c *paced) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 {
@@ -95,7 +95,7 @@ func (c *paced) Write(b []byte) (int, error) {
 	done := 0
 	for len(b) > 0 {
 		part := b[:min(len(b), piece)]
-		if _, whole := c.Conn.(*net.UDPConn); whole { // a datagram can't be divided
+		if _, whole := c.Conn.(*net.UDPConn); whole { // a datagram cannot be split
 			part = b
 		}
 		if err := c.wait(c.pace.to, len(part)); err != nil {
@@ -123,5 +123,5 @@ func (c *paced) Close() error {
 	return c.Conn.Close()
 }
 
-// CloseWrite closes one direction.
+// CloseWrite half-closes the connection.
 func (c *paced) CloseWrite() error { return c.Conn.(interface{ CloseWrite() error }).CloseWrite() }

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// pair is two ends of a TCP connection.
+// pair returns both ends of a TCP connection.
 func pair(t *testing.T) (a, b net.Conn) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -29,8 +29,8 @@ func pair(t *testing.T) (a, b net.Conn) {
 	return a, b
 }
 
-// All connections of a machine share one pace each way, which follows its record;
-// what is carried is whole.
+// A machine's connections share one limiter per direction, which follows the configured limit. Data
+// arrives intact.
 func TestRates(t *testing.T) {
 	var limit atomic.Uint64
 	r := &rates{limit: func(string) uint64 { return limit.Load() }}
@@ -39,9 +39,9 @@ func TestRates(t *testing.T) {
 	one, two := r.of(t.Context(), "m", guest1).(*paced), r.of(t.Context(), "m", guest2).(*paced)
 	other := r.of(t.Context(), "n", guest2).(*paced)
 	if one.pace != two.pace || one.pace == other.pace {
-		t.Error("a pace is not a machine's own")
+		t.Error("want one limiter per machine")
 	}
-	data := bytes.Repeat([]byte("0123456789abcdef"), 10<<10) // ten pieces
+	data := bytes.Repeat([]byte("0123456789abcdef"), 10<<10) // ten chunks
 	received := make(chan []byte, 1)
 	go func() {
 		got, _ := io.ReadAll(far1)
@@ -57,23 +57,23 @@ func TestRates(t *testing.T) {
 			want = rate.Limit(l)
 		}
 		if got := one.pace.to.Limit(); got != want {
-			t.Errorf("the pace is %v, want %v", got, want)
+			t.Errorf("limit = %v, want %v", got, want)
 		}
 	}
 	if err := one.CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
 	if got := <-received; !bytes.Equal(got, bytes.Repeat(data, 3)) {
-		t.Errorf("%d bytes came, or others; %d were sent", len(got), 3*len(data))
+		t.Errorf("received data differs: got %d bytes, sent %d", len(got), 3*len(data))
 	}
 	_, _, _ = one.Close(), two.Close(), other.Close()
 	if len(r.all) != 0 {
-		t.Errorf("paces are left: %v", r.all)
+		t.Errorf("limiters leaked: %v", r.all)
 	}
 }
 
-// A limit costs its time: so much by the limiter's own account, whatever the
-// machine that this runs on is doing.
+// A limited write takes at least the time that the limit implies. This lower bound holds regardless
+// of the load on the test host.
 func TestRateIsKept(t *testing.T) {
 	r := &rates{limit: func(string) uint64 { return 64 << 10 }}
 	guest, far := pair(t)
@@ -83,14 +83,14 @@ func TestRateIsKept(t *testing.T) {
 	if _, err := conn.Write(make([]byte, 3*piece)); err != nil {
 		t.Fatal(err)
 	}
-	// The first piece is free.
+	// The first chunk fits in the burst.
 	if took := time.Since(began); took < 2*time.Second*piece/(64<<10) {
 		t.Errorf("%d bytes at 64 KiB/s took %v", 3*piece, took)
 	}
 	_ = conn.Close()
 }
 
-// Closing ends a wait, and so does a reset.
+// Closing or resetting a connection interrupts a rate-limited write.
 func TestRateEndsWithItsConnection(t *testing.T) {
 	for name, end := range map[string]func(net.Conn){
 		"closed": func(c net.Conn) { _ = c.Close() },
@@ -105,13 +105,13 @@ func TestRateEndsWithItsConnection(t *testing.T) {
 				_, err := conn.Write(make([]byte, 10*piece))
 				done <- err
 			}()
-			// The first piece is free; then it waits.
+			// The first chunk fits in the burst, and then the write blocks.
 			if _, err := io.ReadFull(far, make([]byte, piece)); err != nil {
 				t.Fatal(err)
 			}
 			end(conn)
 			if err := <-done; err == nil {
-				t.Error("all was written to a connection that has ended")
+				t.Error("write to a closed connection succeeded")
 			}
 			_ = conn.Close()
 		})

@@ -8,14 +8,14 @@ import (
 	"sync"
 )
 
-// Splice carries bytes both ways until both directions have ended, one broke, or
-// ctx ended. It closes both connections. What broke on one side breaks on the
-// other: a cut stream must not look like a complete one.
+// Splice copies data in both directions until both reach EOF, one fails, or ctx is done. It closes
+// both connections. A failure on one side resets the other, so that a truncated stream does not
+// look complete.
 func Splice(ctx context.Context, a, b net.Conn) { spliceUntil(ctx, a, b) }
 
-// splice carries bytes both ways until both directions have ended, or one
-// broke, or the connections were closed. It closes both. What broke on one side
-// breaks on the other: a cut stream must not look like a complete one.
+// splice copies data in both directions until both reach EOF, one fails, or the connections are
+// closed. It closes both connections. A failure on one side resets the other, so that a truncated
+// stream does not look complete.
 func splice(a, b net.Conn) {
 	var wg sync.WaitGroup
 	for _, d := range [2][2]net.Conn{{a, b}, {b, a}} {
@@ -31,28 +31,27 @@ func splice(a, b net.Conn) {
 	_ = b.Close()
 }
 
-// carry copies one direction, and hands on its end: the other direction may go
-// on after that.
+// copyHalf copies one direction and propagates its EOF as a half-close. The other direction may
+// continue.
 func carry(to, from net.Conn) error {
 	if _, err := io.Copy(to, from); err != nil {
 		return err
 	}
 	half, ok := to.(interface{ CloseWrite() error })
 	if !ok {
-		return errors.New("the connection cannot be closed in one direction")
+		return errors.New("connection does not support half-close")
 	}
 	return half.CloseWrite()
 }
 
-// reset closes a connection so that the other side sees an error and not an
-// end.
+// reset closes a connection so that the peer sees an error instead of EOF.
 func reset(conn net.Conn) {
 	if slow, ok := conn.(*paced); ok {
-		slow.cancel() // whoever waits for his turn need not
+		slow.cancel() // unblocks rate-limited I/O
 		conn = slow.Conn
 	}
 	if inner, ok := conn.(interface{ NetConn() net.Conn }); ok {
-		conn = inner.NetConn() // of a TLS connection
+		conn = inner.NetConn() // unwraps a TLS connection
 	}
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		_ = tcp.SetLinger(0)

@@ -13,17 +13,17 @@ import (
 // ALPN names the tunnel's protocol on a server's data port.
 const ALPN = "argon-port/1"
 
-// maxID bounds a machine's id in a header, in bytes.
+// maxID is the maximum length of a machine ID in a header, in bytes.
 const maxID = 64
 
-// headerTimeout bounds how long the first bytes of a tunnel may take.
+// headerTimeout bounds the tunnel handshake.
 const headerTimeout = 5 * time.Second
 
 // Target is a guest's port.
 type Target struct {
 	MachineID string
 	GuestPort uint16
-	// UDP: it is a UDP port; else TCP.
+	// UDP selects a UDP port instead of a TCP port.
 	UDP bool
 }
 
@@ -34,23 +34,24 @@ func (t Target) network() string {
 	return "tcp"
 }
 
-// datagrams marks a header whose connection carries datagrams, see packets. Servers that do not
-// know it take the id for too long.
+// udpFlag marks the header of a tunnel that carries datagrams (see packetStream). Servers that
+// predate the flag reject the ID as too long.
 const datagrams = 1 << 7
 
-// The answers to a header.
+// Responses to a header.
 const (
 	tunnelReady byte = 1
-	// tunnelNowhere: the machine does not run here, or not with that port.
+	// tunnelNotFound means that the machine does not run on this server, or does not have that
+	// port.
 	tunnelNowhere byte = 2
 	tunnelBusy    byte = 3
 )
 
-// errHeader: the bytes are not a tunnel's header.
-var errHeader = errors.New("not a tunnel header")
+// errHeader indicates a malformed tunnel header.
+var errHeader = errors.New("invalid tunnel header")
 
-// appendHeader encodes a target: the id's length (1 byte), the id, the guest's
-// port (2 bytes, big endian). The length's highest bit says that it is a UDP port.
+// appendHeader encodes a target as the ID's length (1 byte), the ID, and the guest port (2 bytes,
+// big endian). The high bit of the length marks a UDP port.
 func appendHeader(b []byte, t Target) ([]byte, error) {
 	if t.MachineID == "" || len(t.MachineID) > maxID || t.GuestPort == 0 {
 		return nil, fmt.Errorf("%w: machine id %q, port %d", errHeader, t.MachineID, t.GuestPort)
@@ -64,7 +65,7 @@ func appendHeader(b []byte, t Target) ([]byte, error) {
 	return binary.BigEndian.AppendUint16(b, t.GuestPort), nil
 }
 
-// readHeader reads just the bytes of a header.
+// readHeader reads a header, and nothing after it.
 func readHeader(r io.Reader) (Target, error) {
 	var buf [1 + maxID + 2]byte
 	if _, err := io.ReadFull(r, buf[:1]); err != nil {
@@ -72,7 +73,7 @@ func readHeader(r io.Reader) (Target, error) {
 	}
 	n := int(buf[0] &^ datagrams)
 	if n == 0 || n > maxID {
-		return Target{}, fmt.Errorf("%w: a machine id of %d bytes", errHeader, n)
+		return Target{}, fmt.Errorf("%w: machine id of %d bytes", errHeader, n)
 	}
 	if _, err := io.ReadFull(r, buf[1:1+n+2]); err != nil {
 		return Target{}, err
@@ -89,7 +90,7 @@ func readHeader(r io.Reader) (Target, error) {
 	return t, nil
 }
 
-// openTunnel asks the server at the other end of conn for a target.
+// openTunnel asks the peer on conn to connect to a target.
 func openTunnel(ctx context.Context, conn net.Conn, t Target) error {
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -116,6 +117,6 @@ func openTunnel(ctx context.Context, conn net.Conn, t Target) error {
 	case tunnelBusy:
 		return errors.New("the machine's server has too many connections")
 	default:
-		return errors.New("the machine does not run there")
+		return errors.New("the machine is not running on the target server")
 	}
 }

@@ -11,21 +11,21 @@ import (
 	"time"
 )
 
-// This file carries datagrams. Each sender has a way to the machine of its own, as a
-// connection would be, which ends when nothing has come either way for a while: who goes on
-// later gets a new one.
+// This file forwards UDP. Each client address gets its own flow to the machine, similar to a
+// connection. A flow expires when it is idle in both directions, and a later datagram creates a new
+// one.
 
 const (
-	// silence is how long a way may be unused (RFC 4787, REQ-5).
+	// flowIdleTimeout is how long a flow may be idle (RFC 4787, REQ-5).
 	silence = 2 * time.Minute
-	// largest is what one datagram can have, in bytes.
+	// maxDatagram is the maximum size of a datagram, in bytes.
 	largest = 1<<16 - 1
-	// waiting is how many datagrams of one sender wait for their way; more are lost, as on
+	// flowQueueLen is the number of datagrams queued per flow. Further datagrams are dropped, as on
 	// any network.
 	waiting = 64
 )
 
-// servePackets carries what comes to a published port until that is closed.
+// servePackets forwards the datagrams that arrive on a published port until the port is closed.
 func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 	ways := map[netip.AddrPort]*sender{}
 	buf := make([]byte, largest)
@@ -36,7 +36,7 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 		}
 		from, ok := address.(*net.UDPAddr)
 		if err != nil || !ok {
-			continue // an answer that could not be sent, which is its sender's loss
+			continue // an undeliverable reply, which affects only that client
 		}
 		s := ways[from.AddrPort()]
 		if s == nil || s.ended() {
@@ -51,9 +51,9 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 	}
 }
 
-// way makes one for a new sender; nil: there are too many.
+// newFlow creates the flow for a new client. It returns nil if there are too many.
 func (l *listener) way(ctx context.Context, conn net.PacketConn, from *net.UDPAddr, ways map[netip.AddrPort]*sender) *sender {
-	for key, s := range ways { // those that have ended since the last new one
+	for key, s := range ways { // prune flows that ended since the last call
 		if s.ended() {
 			delete(ways, key)
 		}
@@ -79,12 +79,12 @@ func (l *listener) way(ctx context.Context, conn net.PacketConn, from *net.UDPAd
 	return s
 }
 
-// sender is somebody outside who sends to a published port.
+// udpFlow is the state of one external client of a published port.
 type sender struct {
 	conn    net.PacketConn
 	address net.Addr
 	came    chan []byte
-	// end is closed when the way has ended.
+	// end is closed when the flow has ended.
 	end chan struct{}
 }
 
@@ -97,7 +97,7 @@ func (s *sender) ended() bool {
 	}
 }
 
-// reader is a sender as one end of a way.
+// flowConn adapts the client side of a flow to io.ReadWriteCloser.
 type reader struct {
 	*sender
 	ctx    context.Context
@@ -120,8 +120,8 @@ func (r *reader) Read(b []byte) (int, error) {
 
 func (r *reader) Write(b []byte) (int, error) { return r.conn.WriteTo(b, r.address) }
 
-// splicePackets carries datagrams both ways until one way breaks, nothing has come for long,
-// or ctx ended. Each Read and Write is one. It closes both.
+// splicePackets copies datagrams in both directions until one direction fails, the flow times out,
+// or ctx is done. Each Read and Write transfers one datagram. It closes both ends.
 func splicePackets(ctx context.Context, a, b io.ReadWriteCloser) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -154,10 +154,10 @@ func splicePackets(ctx context.Context, a, b io.ReadWriteCloser) {
 	<-back
 }
 
-// packets carries datagrams over a stream: each comes after its length (2 bytes, big endian).
+// packetStream frames datagrams on a stream, each prefixed by its length (2 bytes, big endian).
 type packets struct{ net.Conn }
 
-// Read reads one. What does not fit is lost.
+// Read reads one datagram, and discards any part that does not fit in b.
 func (p *packets) Read(b []byte) (int, error) {
 	var length [2]byte
 	if _, err := io.ReadFull(p.Conn, length[:]); err != nil {
@@ -172,10 +172,10 @@ func (p *packets) Read(b []byte) (int, error) {
 	return fits, err
 }
 
-// Write writes one.
+// Write writes one datagram.
 func (p *packets) Write(b []byte) (int, error) {
 	if len(b) > largest {
-		return 0, errors.New("the datagram is too long")
+		return 0, errors.New("datagram is too long")
 	}
 	_, err := p.Conn.Write(append(binary.BigEndian.AppendUint16(make([]byte, 0, 2+len(b)), uint16(len(b))), b...))
 	return len(b), err

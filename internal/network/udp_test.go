@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// Datagrams find a guest on this server and on another, whole and apart, and its answers the
-// one who asked. A TCP port of the same number is another.
+// Datagrams reach a local or remote guest with their boundaries intact, and replies reach the right
+// client. A TCP port with the same number is independent.
 func TestUDPPort(t *testing.T) {
 	for _, on := range []string{"a", "b"} {
 		t.Run("guest on "+on, func(t *testing.T) {
@@ -23,13 +23,13 @@ func TestUDPPort(t *testing.T) {
 			port := freeUDPPort(t)
 			w.publish(Publication{Port: port, Target: names, ServerID: on}, Publication{Port: port, Target: web, ServerID: on})
 			if got, err := ask(t, w.dial(<-w.where("a", strconv.Itoa(int(port)))), "x"); err != nil || got != "X" {
-				t.Errorf("its TCP port: %q, %v", got, err)
+				t.Errorf("TCP port: %q, %v", got, err)
 			}
 			var all sync.WaitGroup
 			for _, size := range []int{1, 1400, 40000} {
 				all.Go(func() {
 					if got := askUDP(t, port, strings.Repeat("a", size)); got != strings.Repeat("A", size) {
-						t.Errorf("%d bytes come back as %d: %.20q", size, len(got), got)
+						t.Errorf("sent %d bytes, got %d back: %.20q", size, len(got), got)
 					}
 				})
 			}
@@ -38,7 +38,7 @@ func TestUDPPort(t *testing.T) {
 	}
 }
 
-// askUDP asks until there is an answer: the port may not be open yet.
+// roundTripUDP resends until it gets a reply, because the port may not be open yet.
 func askUDP(t *testing.T, port uint16, question string) string {
 	conn, err := net.DialUDP("udp", nil, &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(port)})
 	if err != nil {
@@ -58,7 +58,7 @@ func askUDP(t *testing.T, port uint16, question string) string {
 	return ""
 }
 
-// guestUDP serves a target: each datagram goes back, in capitals.
+// guestUDP serves a target that echoes each datagram in upper case.
 func (w *world) guestUDP(target Target) {
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {

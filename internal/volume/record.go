@@ -9,15 +9,15 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Primary names who attaches a volume.
+// Primary identifies the server, and optionally the machine, that attaches a volume.
 type Primary struct {
 	ServerID  string
 	MachineID string
 }
 
-// Take gives the volume to a holder with the next epoch; it is called inside of a
-// compare-and-swap. It returns whether the last attachment had ended clean, which only
-// the taker gets to know: from now on the record says that it did not.
+// Take assigns the volume to a new primary and increments the epoch. It must be called inside a
+// compare-and-swap. It reports whether the previous attachment ended cleanly. Only the caller
+// learns this, because Take clears the record's clean flag.
 func Take(v *argonv1.Volume, h Primary, now time.Time) (wasClean bool, err error) {
 	if v.GetRemoving() {
 		return false, fmt.Errorf("volume %s is being removed", v.GetMeta().GetName())
@@ -29,11 +29,11 @@ func Take(v *argonv1.Volume, h Primary, now time.Time) (wasClean bool, err error
 	return wasClean, nil
 }
 
-// Deposed is ErrDeposed if the record is in another epoch than it was decided by, or
-// than the holder has.
+// Deposed returns ErrDeposed if the record's epoch differs from epoch, which is either the
+// primary's epoch or the one on which a decision was based.
 func Deposed(v *argonv1.Volume, epoch uint64) error {
 	if v.GetEpoch() == epoch {
 		return nil
 	}
-	return fmt.Errorf("volume %s is in epoch %d, not %d any more: %w", v.GetMeta().GetName(), v.GetEpoch(), epoch, ErrDeposed)
+	return fmt.Errorf("volume %s is in epoch %d, expected %d: %w", v.GetMeta().GetName(), v.GetEpoch(), epoch, ErrDeposed)
 }

@@ -7,127 +7,130 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Store is an engine for volumes, as one server has it: what lies on this server's disk,
-// and the volumes that this server holds. storetest has the tests that each one passes.
+// Store is one server's instance of a volume engine. It manages the replicas on the server's disks
+// and the volumes for which the server is primary. Every implementation must pass the tests in
+// storetest.
 //
-// What is wanted of a volume stands in its record: its size, a snapshot that is to be
-// taken, one to go back to. Whoever wants something writes it there; an attachment sees
-// that, does it, and writes there that it is done. So all of it survives the loss of
-// whoever asked, and of whoever was asked.
+// A volume's desired state, such as its size, a snapshot to take or a snapshot to revert to, is
+// stored in its record. A requester writes the change to the record; the attachment observes it,
+// carries it out and records its completion. Operations therefore survive the failure of either
+// side.
 //
-// Safe for concurrent use, but for two calls that make or delete the same replica.
+// A Store is safe for concurrent use, except that calls that create or delete the same replica must
+// not overlap.
 type Store interface {
-	// List names the replicas that lie here, whole: by volume, their ids.
+	// List returns the IDs of the complete replicas on this server, keyed by volume ID.
 	List() map[string][]uint32
-	// Create makes one: whole or not at all. One that is here already stays as it is.
+	// Create creates a replica atomically. An existing replica is left unchanged.
 	Create(spec ReplicaSpec) (Made, error)
-	// Remove deletes one. That there is none is no error.
+	// Remove deletes a replica. It is not an error if the replica does not exist.
 	Remove(volumeID string, replicaID uint32) error
-	// Used is how many bytes one takes on the disk.
+	// Used returns a replica's disk usage.
 	Used(volumeID string, replicaID uint32) (Used, error)
-	// Attach makes this server the volume's holder, in the next epoch. It returns once
-	// that is taken; requests wait until the volume serves. ctx bounds only the taking.
+	// Attach makes this server the volume's primary in the next epoch. It returns once the epoch is
+	// acquired; requests wait until the volume is serving. ctx bounds only the acquisition.
 	Attach(ctx context.Context, req AttachRequest) (Attachment, error)
 }
 
-// Layered is implemented by a store whose replicas have snapshots, and may begin with an
-// image or with another volume's snapshot.
+// Layered is implemented by stores whose replicas have snapshots and can be based on an image or on
+// another volume's snapshot.
 type Layered interface {
-	// Inside looks into a replica. An error: it is not here.
+	// Inspect describes a replica. It returns an error if the replica is not on this server.
 	Inside(volumeID string, replicaID uint32) (Inside, error)
-	// Forget deletes a snapshot; Compact gives its space back. That there is none
-	// is no error.
+	// DeleteSnapshot deletes a snapshot, whose space Compact later reclaims. It is not an error if
+	// the snapshot does not exist.
 	Forget(volumeID string, replicaID, snapshotID uint32) error
-	// Compact and Flatten do a bounded part of their work; more: call again.
+	// Compact and Flatten each do a bounded amount of work. The caller repeats the call while more
+	// is true.
 	Compact(ctx context.Context, volumeID string, replicaID uint32) (more bool, err error)
 	Flatten(ctx context.Context, volumeID string, replicaID uint32) (more bool, err error)
 }
 
 // ReplicaSpec describes a new replica.
 type ReplicaSpec struct {
-	// Store is the one that the volume's record names.
+	// Store is the engine named in the volume's record.
 	Store     argonv1.VolumeStore
 	VolumeID  string
 	ReplicaID uint32
 	SizeBytes uint64
-	// Disk is the name of the one that it is to lie on.
+	// Disk is the name of the disk on which to place the replica.
 	Disk string
-	// Base is what it begins with, an image or a snapshot that lies here; nil:
-	// zeros.
+	// Base is the initial content: an image or snapshot on this server. If nil, the replica starts
+	// with zeros.
 	Base *argonv1.Base
-	// Behind: it has nothing in common with the others, and is to be copied to.
+	// Behind means that the replica shares no data with the others and needs a full resync.
 	Behind bool
 }
 
-// Made is a replica as it begins.
+// CreateResult describes a newly created replica.
 type Made struct {
-	// Incarnation tells it from one that was there before.
+	// Incarnation distinguishes the replica from an earlier one with the same ID.
 	Incarnation uint64
-	// EqualBefore is the generation before which it equals all others; 0: it has
-	// nothing in common with them.
+	// EqualBefore is the generation before which the replica equals all others. Zero means that it
+	// shares no data with them.
 	EqualBefore uint64
 }
 
-// Inside is what a replica holds.
+// ReplicaInfo describes the layers of a replica.
 type Inside struct {
-	// Based: it reads from a base.
+	// Based is true if the replica reads from a base.
 	Based bool
-	// Snapshots are the ids of those that it has.
+	// Snapshots lists the IDs of the replica's snapshots.
 	Snapshots []uint32
-	// Compactable: there is something to give back of snapshots that are gone.
+	// Compactable is true if space from deleted snapshots can be reclaimed.
 	Compactable bool
 }
 
-// Used is what a replica takes on the disk, in bytes.
+// Used is a replica's disk usage in bytes.
 type Used struct {
 	Bytes uint64
-	// Snapshots is the part that only they need.
+	// Snapshots is the part of Bytes that only snapshots need.
 	Snapshots uint64
-	// Flattened is how far copying from the base has come, of the volume's size.
+	// Flattened is how much of the volume's size has been copied from the base.
 	Flattened uint64
 }
 
-// AttachRequest says what to attach, and what that was decided by.
+// AttachRequest identifies the volume to attach and the state on which that decision was based.
 type AttachRequest struct {
-	// Store is the one that the volume's record names.
+	// Store is the engine named in the volume's record.
 	Store    argonv1.VolumeStore
 	VolumeID string
 	// MachineID is empty for an attachment that is not for a machine.
 	MachineID string
-	// Epoch is the volume's at the decision. Attach fails with ErrDeposed if the
-	// record is in another one: somebody was faster, and it has to be decided anew
-	// whether to take it from them.
+	// Epoch is the volume's epoch at the time of the decision. Attach fails with ErrDeposed if the
+	// record has a different epoch. Another server then attached first, and the caller must decide
+	// again whether to take over.
 	Epoch uint64
-	// GuestRuns: a guest that ran on this server's last attachment is still there, and
-	// must find every write that was acknowledged, flushed or not.
+	// GuestRuns means that a guest from this server's previous attachment is still running. It must
+	// see every acknowledged write, flushed or not.
 	GuestRuns bool
 }
 
-// Attachment is a volume that this server holds: a device that waits while it cannot
-// serve, and fails only when it is over. Safe for concurrent use.
+// Attachment is a volume for which this server is primary. Requests block while it cannot serve,
+// and fail only after it has ended. It is safe for concurrent use.
 type Attachment interface {
 	Device
-	// Ready is closed when it serves for the first time, or is over.
+	// Ready is closed when the attachment first serves requests, or ends.
 	Ready() <-chan struct{}
-	// Done is closed when it is over, and nothing of it runs any more.
+	// Done is closed when the attachment has ended and all of its work has stopped.
 	Done() <-chan struct{}
-	// Err is why it is over; nil after Detach.
+	// Err returns the reason that the attachment ended, or nil after Detach.
 	Err() error
-	// Detach ends it clean: requests under way are finished and flushed, the record is
-	// released. When ctx ends first it is abandoned, and ctx's error returned.
+	// Detach ends the attachment cleanly: it completes and flushes in-flight requests and releases
+	// the record. If ctx is done first, Detach abandons the attachment and returns ctx's error.
 	Detach(ctx context.Context) error
-	// Abandon ends it at once, as a crash would.
+	// Abandon ends the attachment immediately, as a crash would.
 	Abandon()
-	// Status is what an operator sees.
+	// Status returns the status shown to operators.
 	Status() *argonv1.VolumeStatus
 }
 
-// Note is what an operator should know of a volume: it becomes an event.
+// Note is a message for operators about a volume. It is recorded as an event.
 type Note struct {
 	Severity argonv1.Severity
 	Reason   string
 	Message  string
 }
 
-// ErrDeposed ends an attachment, or refuses one: the volume has a newer holder.
+// ErrDeposed ends or rejects an attachment because the volume has a newer primary.
 var ErrDeposed = errors.New("the volume was attached elsewhere")

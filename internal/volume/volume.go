@@ -1,9 +1,8 @@
-// Package volume is the interface to a store: what an engine for volumes does for the
-// rest, and what a block device is to the NBD server in front of it and to the attachment
-// behind it.
+// Package volume defines the interfaces of volume storage: the Store that an engine implements, and
+// the block Device between the NBD server and an attachment.
 //
-// What lives here: the store, the request, the device, the errors both sides agree on.
-// What must not: any store (mirror/, local/), any protocol (nbd/, wire/).
+// It contains those interfaces, the request type and the shared errors. Store implementations
+// (mirror, local) and protocols (nbd, wire) are in subpackages.
 package volume
 
 import (
@@ -19,21 +18,21 @@ const SectorSize = 512
 // more, as they carry no data.
 const MaxRequest = 32 << 20
 
-// MaxSize is the largest volume, in bytes: what the on-disk format and NBD clients
-// handle well.
+// MaxSize is the largest volume size in bytes that the on-disk format and NBD clients handle well.
 const MaxSize = 64 << 40
 
-// Depth is how many requests of a volume a replica gives its disk at once: enough to keep the disk's queue filled
-// by all cores.
+// QueueDepth returns how many of a volume's requests a replica issues to its disk concurrently. It
+// is enough for all cores to keep the disk's queue full.
 func Depth() int { return min(max(32, 16*runtime.GOMAXPROCS(0)), MaxInFlight) }
 
-// MaxInFlight is how many requests of its users a volume carries at once.
+// MaxInFlight is the maximum number of concurrent client requests per volume.
 const MaxInFlight = 256
 
-// SmallRead is what is copied in less time than it takes to hand it to another goroutine, in bytes.
+// SmallRead is the size in bytes up to which copying the data is faster than handing the read to
+// another goroutine.
 const SmallRead = 16 << 10
 
-// Op says what a request asks for.
+// Op is the type of a request.
 type Op uint8
 
 // The operations of a block device.
@@ -42,11 +41,10 @@ const (
 	OpWrite
 	// OpZero makes the range read as zeros; the store may free its space.
 	OpZero
-	// OpTrim says that the content is not needed any more. It reads as zeros
-	// afterwards, so that all replicas stay equal.
+	// OpTrim discards the range's content. The range reads as zeros afterwards, so that all
+	// replicas stay identical.
 	OpTrim
-	// OpFlush makes every request that was completed before it was submitted
-	// survive a power cut.
+	// OpFlush makes durable every request that completed before the flush was submitted.
 	OpFlush
 )
 
@@ -66,57 +64,56 @@ func (o Op) String() string {
 	return "unknown"
 }
 
-// Changes reports whether the operation changes what is stored.
+// Changes reports whether the operation modifies stored data.
 func (o Op) Changes() bool { return o == OpWrite || o == OpZero || o == OpTrim }
 
-// Request is one operation on a device. The caller owns it until Submit and
-// again once Done was called; in between neither it nor Data may be touched.
-// After that Data is the caller's only if Kept is not set.
+// Request is one operation on a device. The caller must not touch the request or its Data between
+// Submit and the call to Done. After that, the caller owns its buffer again only if Retained is not
+// set.
 type Request struct {
 	Op Op
-	// Off and Len are in bytes, multiples of SectorSize, inside the device.
-	// Both are 0 for OpFlush.
+	// Off and Len are in bytes. They must be multiples of SectorSize and within the device. Both
+	// are 0 for OpFlush.
 	Off, Len int64
-	// Data has Len bytes: what OpWrite writes, where OpRead puts what it
-	// read. Nil for the others.
+	// Data is the source of an OpWrite or the destination of an OpRead, and has Len bytes. It is
+	// nil for other operations.
 	Data []byte
-	// Kept is set by the device: a disk that hangs may still use the memory that
-	// the caller gave, when it goes on some day. The caller never uses that again.
-	// What OpRead read is in other memory, which Data has now.
+	// Retained is set by the device if a hung disk may still access the caller's buffer when it
+	// recovers. The caller must never reuse that buffer. For OpRead, Data then points to a
+	// different buffer that holds the result.
 	Kept bool
-	// FUA: this request's own effect survives a power cut once Done is
-	// called. For OpWrite, OpZero and OpTrim.
+	// FUA (force unit access) makes this request durable before Done is called. It applies to
+	// OpWrite, OpZero and OpTrim.
 	FUA bool
-	// Lends: the caller lends its goroutine, which saves waking another one. Submit may use the disk with it, and
-	// then does not return while that hangs, even after Done.
+	// Inline lets Submit do disk I/O on the caller's goroutine, which avoids waking another one.
+	// Submit then blocks for as long as the disk hangs, even after Done has been called.
 	Lends bool
 	// Done is called exactly once, from any goroutine; it must not block and
 	// must not call back into the device's Submit on the same stack.
 	Done func(error)
 }
 
-// Device is a block device that several callers use at once.
+// Device is a block device. It is safe for concurrent use.
 type Device interface {
-	// Size is in bytes. It may grow.
+	// Size returns the device's size in bytes. The size may grow.
 	Size() int64
-	// Submit starts a request and returns without waiting for it, unless the
-	// device has no room for more (back-pressure).
+	// Submit starts a request and returns without waiting for it. It blocks if the device's queue
+	// is full (backpressure).
 	Submit(*Request)
 }
 
-// Errors that callers decide by.
+// Sentinel errors.
 var (
-	// ErrNoSpace: a disk is full. Nothing acknowledged is lost.
+	// ErrNoSpace indicates that a disk is full. No acknowledged data is lost.
 	ErrNoSpace = errors.New("no space left")
-	// ErrClosed: the device was closed; the request may or may not have
-	// happened.
+	// ErrClosed indicates that the device was closed. The request may or may not have taken effect.
 	ErrClosed = errors.New("device closed")
-	// ErrRange: the request does not lie inside the device or is not aligned.
-	ErrRange = errors.New("request outside the device or not aligned")
-	// ErrNoSnapshot: there is no such snapshot.
+	// ErrRange indicates that a request is out of range or unaligned.
+	ErrRange = errors.New("request out of range or unaligned")
+	// ErrNoSnapshot indicates that a snapshot does not exist.
 	ErrNoSnapshot = errors.New("no such snapshot")
-	// ErrTooManySnapshots: no more can be kept before others were deleted.
+	// ErrTooManySnapshots indicates that the snapshot limit has been reached.
 	ErrTooManySnapshots = errors.New("too many snapshots")
-	// ErrDamaged: what the disk holds is not what was written to it.
-	ErrDamaged = errors.New("the content does not match its checksum")
+	// ErrDamaged indicates that the data on disk differs from what was written.
+	ErrDamaged = errors.New("data does not match its checksum")
 )

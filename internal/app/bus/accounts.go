@@ -13,40 +13,41 @@ import (
 	"github.com/nats-io/nkeys"
 )
 
-// accounts has an account of every name: in one nobody hears what is said in others. Servers
-// know the same ones without telling each other, as the name makes the account's key, which is
-// what nats-server wants to call it. It wants what it is told of accounts to be signed by
-// somebody whom it trusts, too. That is this process.
+// accounts resolves any name to a NATS account. Accounts isolate their messages from each other. An
+// account's key, by which nats-server identifies it, is derived from its name, so servers agree on
+// accounts without coordination. nats-server also requires account claims to be signed by a trusted
+// operator, which is this process.
 type accounts struct {
 	signer nkeys.KeyPair
 	// trusted is the signer's public key.
 	trusted string
-	// describe says what an account may do.
+	// configure sets an account's limits and subject mappings.
 	describe func(*jwt.AccountClaims)
 	// secret is the key from which the password of each account is derived.
 	secret string
 	server *server.Server
 }
 
-// newAccounts makes them. A server has to be given to them before it is connected to.
+// newAccounts returns an account resolver. The caller must set its server field before clients
+// connect.
 func newAccounts(secret string, describe func(*jwt.AccountClaims)) (*accounts, error) {
 	signer, err := nkeys.CreateOperator()
 	if err != nil {
-		return nil, fmt.Errorf("make a key for accounts: %w", err)
+		return nil, fmt.Errorf("create account signing key: %w", err)
 	}
 	trusted, err := signer.PublicKey()
 	if err != nil {
-		return nil, fmt.Errorf("make a key for accounts: %w", err)
+		return nil, fmt.Errorf("get public account signing key: %w", err)
 	}
 	return &accounts{signer: signer, trusted: trusted, describe: describe, secret: secret}, nil
 }
 
-// keyOf is what nats-server calls the account of this name.
+// keyOf returns the public key by which nats-server identifies the named account.
 func keyOf(account string) (string, error) {
 	sum := sha256.Sum256([]byte(account))
 	key, err := nkeys.FromRawSeed(nkeys.PrefixByteAccount, sum[:])
 	if err != nil {
-		return "", fmt.Errorf("make the key of account %s: %w", account, err)
+		return "", fmt.Errorf("derive key of account %s: %w", account, err)
 	}
 	return key.PublicKey()
 }
@@ -79,20 +80,20 @@ func (a *accounts) Fetch(name string) (string, error) {
 	return claims.Encode(a.signer)
 }
 
-// Store implements server.AccountResolver, as do those below.
+// Store implements server.AccountResolver. It always fails.
 func (a *accounts) Store(string, string) error { return errors.New("accounts are not stored") }
 
-// IsReadOnly says that there is no Store.
+// IsReadOnly implements server.AccountResolver. Store is not supported.
 func (a *accounts) IsReadOnly() bool { return true }
 
-// Start does nothing.
+// Start implements server.AccountResolver. It does nothing.
 func (a *accounts) Start(*server.Server) error { return nil }
 
-// IsTrackingUpdate says that accounts do not change.
+// IsTrackingUpdate implements server.AccountResolver. Accounts never change.
 func (a *accounts) IsTrackingUpdate() bool { return false }
 
-// Reload does nothing.
+// Reload implements server.AccountResolver. It does nothing.
 func (a *accounts) Reload() error { return nil }
 
-// Close does nothing.
+// Close implements server.AccountResolver. It does nothing.
 func (a *accounts) Close() {}

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// measureEvery is the interval at which stored messages are compared with the quota.
+	// measureInterval is the interval at which stored messages are compared with the quota.
 	measureEvery = 250 * time.Millisecond
 	// idOverhead is the memory that JetStream needs for a message ID, apart from its text.
 	idOverhead = 128
@@ -33,7 +33,8 @@ type budget struct {
 	// streams and exceeded are the result of the last measurement. exceeded is nil within the quota.
 	streams  []server.StreamDetail
 	exceeded error
-	// ids has the message IDs in the duplicate window of each stream, oldest first. idBytes is their sum.
+	// ids holds the message IDs in the duplicate window of each stream, oldest first. idBytes is
+	// their total size.
 	ids     map[string][]idBatch
 	idBytes int
 }
@@ -69,11 +70,11 @@ func (a *budget) measure(now time.Time) {
 		return
 	}
 	if a.exceeded == nil {
-		a.bus.Log.Warn("refusing a program's messages", "account", a.name, "reason", exceeded)
+		a.bus.Log.Warn("app exceeded its quota; rejecting messages", "account", a.name, "reason", exceeded)
 	}
 	// Mirrors and sources do not pass the gate. A reload resets the limit, so it is set each time.
 	if err := a.allowWrites(exceeded == nil); err != nil {
-		a.bus.Log.Warn("failed to change the storage limit of a program", "account", a.name, "err", err)
+		a.bus.Log.Warn("failed to change the storage limit of an app", "account", a.name, "err", err)
 		if exceeded == nil {
 			return // try again at the next measurement
 		}
@@ -105,7 +106,7 @@ func (a *budget) allowWrites(allow bool) error {
 // checkStored returns an error if an account's stored messages exceed the quota.
 func (q quota) checkStored(usage *server.AccountDetail) error {
 	if usage.Store > q.storageBytes {
-		return fmt.Errorf("a program may store at most %d bytes on this bus; purge or delete streams", q.storageBytes)
+		return fmt.Errorf("an app may store at most %d bytes on this bus; purge or delete streams", q.storageBytes)
 	}
 	var entries uint64
 	for _, s := range usage.Streams {
@@ -115,7 +116,7 @@ func (q quota) checkStored(usage *server.AccountDetail) error {
 		}
 	}
 	if entries > uint64(q.subjects) {
-		return fmt.Errorf("a program may store at most %d distinct subjects on this bus; purge or delete streams, or give the bus more memory", q.subjects)
+		return fmt.Errorf("an app may store at most %d distinct subjects on this bus; purge or delete streams, or give the bus more memory", q.subjects)
 	}
 	return nil
 }
@@ -129,7 +130,7 @@ func (a *budget) admit(subject string, header []byte, now time.Time) error {
 		return a.exceeded
 	}
 	stream := a.streamFor(subject)
-	if stream == nil { // it may be new
+	if stream == nil { // the stream may be new
 		a.measure(now)
 		if stream = a.streamFor(subject); stream == nil {
 			return nil
@@ -137,12 +138,12 @@ func (a *budget) admit(subject string, header []byte, now time.Time) error {
 	}
 	cost := size + idOverhead
 	for _, s := range a.streams {
-		if s.Config.Duplicates > 0 && (s.Config.Mirror != nil || len(s.Config.Sources) > 0) { // it may copy the ID
+		if s.Config.Duplicates > 0 && (s.Config.Mirror != nil || len(s.Config.Sources) > 0) { // this stream may copy the ID
 			cost += size + idOverhead
 		}
 	}
 	if limit := a.bus.quota.idBytes; a.idBytes+cost > limit {
-		return fmt.Errorf("a program may have at most %d bytes of message IDs on this bus; shorten the duplicate window, or give the bus more memory", limit)
+		return fmt.Errorf("an app may have at most %d bytes of message IDs on this bus; shorten the duplicate window, or give the bus more memory", limit)
 	}
 	batches := a.ids[stream.Name]
 	if n := len(batches); n == 0 || now.Sub(batches[n-1].first) > stream.Duplicates/idBatches {

@@ -20,32 +20,35 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file: the program that keeps messages.
+// This file implements the bus process, which stores messages.
 
-// HealthPort and HealthPath tell by HTTP whether a bus is ready, on its loopback addresses.
+// HealthPort and HealthPath locate a bus's HTTP readiness check on its loopback interface.
 const (
 	HealthPort = 8222
 	HealthPath = "/healthz"
 )
 
-// App is where the container of a bus has Argon's program.
+// BinaryPath is the path of the argon binary in a bus's container.
 const App = "/argon"
 
-// redialEvery is how soon a bus is connected again, such as when its server's daemon was
-// restarted.
+// reconnectInterval is the delay before a bus reconnects, for example after its server's daemon
+// restarts.
 const redialEvery = 200 * time.Millisecond
 
-// Options are what a bus is made with.
+// Options configures a bus.
 type Options struct {
-	// Name is what clients call it, as JetStream's domain.
+	// Name is the JetStream domain by which clients address the bus.
 	Name string
-	// Dir is where it keeps messages. Nobody else may use it.
+	// Dir is the message store directory. The bus must have exclusive use of it.
 	Dir string
-	// Link is the address that leads to the socket LinkName, and Accounts the socket AccountsName.
+	// Link is the TCP address that is forwarded to the LinkName socket. Accounts is the path of the
+	// AccountsName socket.
 	Link, Accounts string
-	// Limit is how much each account may keep, in bytes; 0: three quarters of the usable space.
+	// Limit is the storage quota of each account, in bytes. Zero means three quarters of the usable
+	// space.
 	Limit int64
-	// HealthPort: see the constant; -1: any, 0: none.
+	// HealthPort is the port of the HTTP readiness check. -1 picks any free port, and 0 disables
+	// the check.
 	HealthPort int
 	Log        *slog.Logger
 
@@ -53,24 +56,24 @@ type Options struct {
 	adjust func(*bus)
 }
 
-// bus keeps the messages of all accounts: a nats-server with JetStream, which has a connection
-// with the servers for each.
+// bus stores the messages of all accounts. It is a nats-server with JetStream that has one leaf
+// node connection to the mesh per account.
 type bus struct {
 	Options
-	// system is the key of the nats-server's own account.
+	// system is the key of the nats-server's system account.
 	system   string
 	accounts *accounts
-	// room is how much may be kept, in bytes.
+	// capacity is the usable storage space, in bytes.
 	room  int64
 	nats  *server.Server
 	quota quota
 	// gates is where the nats-server connects in order to reach Link.
 	gates net.Listener
-	// budgets has a *budget for the key of each account that has been linked.
+	// budgets maps the key of each account that has been linked to its *budget.
 	budgets sync.Map
 }
 
-// Run is the program of a bus. It keeps messages until ctx ends. What it acknowledges is on the disk.
+// Run runs a bus until ctx is done. Messages are synced to disk before they are acknowledged.
 func Run(ctx context.Context, o Options) error {
 	b := &bus{Options: o}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -82,7 +85,7 @@ func Run(ctx context.Context, o Options) error {
 	defer b.nats.Shutdown()
 	var err error
 	if b.gates, err = new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0"); err != nil {
-		return fmt.Errorf("listen for the links of accounts: %w", err)
+		return fmt.Errorf("listen for account links: %w", err)
 	}
 	defer b.gates.Close()
 	if b.adjust != nil {
@@ -117,12 +120,12 @@ func (b *bus) guard(ctx context.Context, ready func()) {
 	}
 }
 
-// fatal is what the nats-server can't go on with.
+// fatalError is an unrecoverable error reported by the nats-server.
 type fatal string
 
-func (f fatal) Error() string { return "the nats-server has given up: " + string(f) }
+func (f fatal) Error() string { return "fatal nats-server error: " + string(f) }
 
-// busLog passes on what goes wrong.
+// busLog logs the nats-server's warnings and errors at their own levels.
 type busLog struct {
 	natsLog
 	giveUp func(why string)
@@ -131,10 +134,11 @@ type busLog struct {
 func (l busLog) Warnf(format string, v ...any)  { l.log.Warn(fmt.Sprintf(format, v...)) }
 func (l busLog) Errorf(format string, v ...any) { l.log.Error(fmt.Sprintf(format, v...)) }
 
-// Fatalf does not end the process, as nats-server's own does: others have to close.
+// Fatalf reports a fatal error. Unlike nats-server's default logger, it does not exit the process,
+// so that other components can shut down.
 func (l busLog) Fatalf(format string, v ...any) { l.giveUp(fmt.Sprintf(format, v...)) }
 
-// start starts the nats-server, which then has what it kept before.
+// start starts the nats-server, which recovers the messages stored in b.Dir.
 func (b *bus) start(giveUp func(why string)) (err error) {
 	if b.system, err = keyOf(""); err != nil {
 		return err
@@ -147,14 +151,14 @@ func (b *bus) start(giveUp func(why string)) (err error) {
 	}
 	b.quota = quotaFor(debug.SetMemoryLimit(-1), cmp.Or(b.Limit, b.room/4*3))
 	if b.nats, err = server.NewServer(b.options(nil)); err != nil {
-		return fmt.Errorf("make the nats-server: %w", err)
+		return fmt.Errorf("create nats-server: %w", err)
 	}
 	b.nats.SetLoggerV2(busLog{natsLog{b.Log}, giveUp}, false, false, false)
 	b.nats.Start()
 	return nil
 }
 
-// describe says how much an account may keep. Nothing is kept in memory only.
+// configureAccount sets an account's storage limits. Memory-only storage is not allowed.
 func (b *bus) describe(c *jwt.AccountClaims) {
 	if c.Subject == b.system {
 		divertDefinitions(c)
@@ -164,7 +168,7 @@ func (b *bus) describe(c *jwt.AccountClaims) {
 	c.Limits.JetStreamLimits = jwt.JetStreamLimits{DiskStorage: cmp.Or(b.Limit, jwt.NoLimit), Streams: jwt.NoLimit, Consumer: jwt.NoLimit}
 }
 
-// options are the nats-server's, with these connections to the servers.
+// options returns the nats-server's options, with the given leaf node connections to the mesh.
 func (b *bus) options(links []*server.RemoteLeafOpts) *server.Options {
 	return &server.Options{
 		ServerName: b.Name, DontListen: true, NoSigs: true, NoLog: true, CustomClientAuthentication: guardAuth{b},
@@ -178,23 +182,24 @@ func (b *bus) options(links []*server.RemoteLeafOpts) *server.Options {
 	}
 }
 
-// roomIn is how much may be kept in a directory: a disk that is full would end all of it.
+// usableSpace returns the number of bytes that may be stored in dir. It leaves headroom, because a
+// full disk would stop the whole bus.
 func roomIn(dir string) (int64, error) {
 	var disk unix.Statfs_t
 	if err := unix.Statfs(dir, &disk); err != nil {
-		return 0, fmt.Errorf("find out how large %s is: %w", dir, err)
+		return 0, fmt.Errorf("statfs %s: %w", dir, err)
 	}
 	return int64(disk.Blocks) * disk.Bsize / 10 * 9, nil
 }
 
-// follow has the accounts that there are, until ctx ends.
+// followAccounts keeps the set of linked accounts up to date until ctx is done.
 func (b *bus) follow(ctx context.Context) {
 	for {
 		err := b.hear(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		b.Log.Debug("the server does not say which accounts there are", "err", err)
+		b.Log.Debug("failed to receive the account list", "err", err)
 		_ = backoff.Sleep(ctx, redialEvery)
 	}
 }
@@ -218,7 +223,7 @@ func (b *bus) hear(ctx context.Context) error {
 	}
 }
 
-// link connects these accounts with the servers, and no others. Each is there once.
+// link connects exactly the given accounts to the mesh. The list must not contain duplicates.
 func (b *bus) link(accounts []string) error {
 	var links []*server.RemoteLeafOpts
 	for _, account := range accounts {
@@ -233,7 +238,7 @@ func (b *bus) link(accounts []string) error {
 		})
 	}
 	if err := b.nats.ReloadOptions(b.options(links)); err != nil {
-		return fmt.Errorf("connect with the servers: %w", err)
+		return fmt.Errorf("link accounts to the mesh: %w", err)
 	}
 	return nil
 }

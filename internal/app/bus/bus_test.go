@@ -17,17 +17,17 @@ import (
 	"github.com/argon-cluster/argon/internal/app/bus"
 )
 
-// busLimit is how much an account may keep in tests.
+// busLimit is the storage quota of each account in tests.
 const busLimit = 16 << 20
 
-// these are accounts that do not change.
+// staticAccounts returns a channel that holds a single account list.
 func these(accounts ...string) chan []string {
 	all := make(chan []string, 1)
 	all <- accounts
 	return all
 }
 
-// busAt runs a bus beside a server, until the returned function is called.
+// startBus runs a bus attached to mesh until the returned function is called.
 func busAt(t *testing.T, mesh *bus.Mesh, name, dir string, accounts <-chan []string, changes ...func(*bus.Options)) (end func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -77,7 +77,7 @@ func busAt(t *testing.T, mesh *bus.Mesh, name, dir string, accounts <-chan []str
 	return end
 }
 
-// try repeats what may fail while a bus is on its way.
+// eventually retries an operation that may fail while a bus is starting.
 func try(t *testing.T, what string, do func(context.Context) error) {
 	t.Helper()
 	var err error
@@ -104,14 +104,14 @@ func jetStream(t *testing.T, c *nats.Conn, domain ...string) jetstream.JetStream
 	return js
 }
 
-// TestStreams: a program on one server uses JetStream by a bus on another, and finds there what
-// was acknowledged when the bus has gone to a third. Another program has streams of its own.
+// TestStreams checks that an app can use a bus on another server, that acknowledged messages
+// survive the bus moving to a third server, and that each app has its own streams.
 func TestStreams(t *testing.T) {
 	all, dir := meshes(t, 3), t.TempDir()
 	end := busAt(t, all[1], bus.Standard, dir, these("p", "q"))
 	p, q := jetStream(t, connect(t, serve(t, all[0], "p"))), jetStream(t, connect(t, serve(t, all[0], "q")))
 	for _, js := range []jetstream.JetStream{p, q} {
-		try(t, "make a stream", func(ctx context.Context) error {
+		try(t, "create stream", func(ctx context.Context) error {
 			_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}})
 			return err
 		})
@@ -124,18 +124,18 @@ func TestStreams(t *testing.T) {
 	end()
 	busAt(t, all[2], bus.Standard, dir, these("p", "q"))
 	for js, want := range map[jetstream.JetStream]uint64{p: 10, q: 0} {
-		try(t, "look at the stream", func(ctx context.Context) error {
+		try(t, "get stream", func(ctx context.Context) error {
 			s, err := js.Stream(ctx, "ORDERS")
 			if err == nil && s.CachedInfo().State.Msgs != want {
-				t.Errorf("%d messages are there, not %d", s.CachedInfo().State.Msgs, want)
+				t.Errorf("got %d messages, want %d", s.CachedInfo().State.Msgs, want)
 			}
 			return err
 		})
 	}
 }
 
-// TestBuses: a client that names no domain has its keys and objects on the standard bus, and
-// reaches another one by its name. A program keeps no more than it may.
+// TestBuses checks that a client without a domain stores its keys and objects on the default bus,
+// that it reaches another bus by name, and that the storage quota is enforced.
 func TestBuses(t *testing.T) {
 	all := meshes(t, 2)
 	busAt(t, all[0], bus.Standard, t.TempDir(), these("p"))
@@ -144,7 +144,7 @@ func TestBuses(t *testing.T) {
 	js, orders := jetStream(t, c), jetStream(t, c, "orders")
 	for name, js := range map[string]jetstream.JetStream{"standard": js, "other": orders} {
 		var kv jetstream.KeyValue
-		try(t, "make a bucket", func(ctx context.Context) (err error) {
+		try(t, "create bucket", func(ctx context.Context) (err error) {
 			kv, err = js.CreateOrUpdateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "settings"})
 			return err
 		})
@@ -156,7 +156,7 @@ func TestBuses(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := <-w.Updates(); string(got.Value()) != name {
-			t.Errorf("on the %s bus there is %s", name, got.Value())
+			t.Errorf("%s bus: got value %s", name, got.Value())
 		}
 		if err := w.Stop(); err != nil {
 			t.Fatal(err)
@@ -170,20 +170,20 @@ func TestBuses(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := objects.GetBytes(t.Context(), "large"); len(got) != 1<<20 {
-			t.Errorf("an object has %d bytes: %v", len(got), err)
+			t.Errorf("got an object of %d bytes, err = %v", len(got), err)
 		}
 	}
 	if _, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "LARGE", MaxBytes: busLimit + 1}); err == nil {
-		t.Error("a program may keep more than its limit")
+		t.Error("created a stream larger than the app's quota")
 	}
 }
 
-// TestAccountsComeAndGo: whose programs are made and removed does not disturb others.
+// TestAccountChurn checks that adding and removing accounts does not disturb other accounts.
 func TestAccountsComeAndGo(t *testing.T) {
 	mesh, accounts := meshes(t, 1)[0], these("p")
 	busAt(t, mesh, bus.Standard, t.TempDir(), accounts)
 	js := jetStream(t, connect(t, serve(t, mesh, "p")))
-	try(t, "make a stream", func(ctx context.Context) error {
+	try(t, "create stream", func(ctx context.Context) error {
 		_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}})
 		return err
 	})
@@ -196,7 +196,7 @@ func TestAccountsComeAndGo(t *testing.T) {
 		}
 	}
 	late := jetStream(t, connect(t, serve(t, mesh, "new-180")))
-	try(t, "use the bus", func(ctx context.Context) error {
+	try(t, "get account info", func(ctx context.Context) error {
 		_, err := late.AccountInfo(ctx)
 		return err
 	})

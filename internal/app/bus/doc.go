@@ -1,8 +1,8 @@
-// Package bus carries messages between the copies of programs, and keeps them: the NATS protocol
-// on a unix socket in each copy.
+// Package bus provides messaging and message persistence for app instances. Each instance speaks
+// the NATS protocol on a unix socket.
 //
-// What lives here: the Mesh, which is a nats-server in each server on which somebody uses it,
-// with straight connections between them; whose messages a connection may hear; and Run, the
-// program of a bus, which keeps messages for JetStream's clients. What must not: where a bus
-// runs, and its volume. It is a program of one copy, as others are.
+// The package contains the Mesh (one nats-server on each server that needs it, with direct routes
+// between them), the isolation of connections by account, and Run, the bus process, which stores
+// messages for JetStream clients. Placing a bus and managing its volume happen elsewhere: a bus is
+// an ordinary singleton app.
 package bus

@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// Limits on the messages of one account that are on their way (docs/decisions/0069).
+// Limits on the in-flight messages of one account (docs/decisions/0069).
 const (
 	// maxPayloadBytes limits one message, with its headers.
 	maxPayloadBytes = 1 << 20
@@ -72,7 +72,7 @@ func (b *bus) serveGates(ctx context.Context) {
 			defer local.Close()
 			g := &gate{bus: b, local: local, ponged: make(chan struct{}, 1)}
 			if err := g.run(ctx); errors.Is(err, errBacklogFull) {
-				b.Log.Warn("a program requested messages faster than it received them; resetting its link", "account", g.account.name)
+				b.Log.Warn("an app requested messages faster than it received them; resetting its link", "account", g.account.name)
 			}
 		})
 	}
@@ -221,7 +221,7 @@ func directGetCost(body []byte) (int, error) {
 	return maxPayloadBytes, nil
 }
 
-// refuse answers a message with a JetStream error, if its sender waits for an answer.
+// refuse replies to a message with a JetStream error, if the sender expects a reply.
 func (g *gate) refuse(f frame, reason error) error {
 	if f.reply == "" {
 		return nil

@@ -19,7 +19,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// Subjects in the bus's system account, which programs cannot reach.
+// Subjects in the bus's system account, which apps cannot reach.
 const (
 	apiPrefix       = "$JS.API."
 	uncheckedPrefix = "argon.unchecked."
@@ -59,7 +59,7 @@ type guard struct {
 	quota quota
 	conn  net.Conn
 	input *bufio.Reader
-	// inFlight has the forwarded requests by the subject of their response.
+	// inFlight holds the forwarded requests, keyed by response subject.
 	inFlight map[string]forwarded
 	lastID   uint64
 }
@@ -202,7 +202,7 @@ func requester(header []byte) (string, error) {
 	return cmp.Or(client.Service, client.Account), nil
 }
 
-// publish sends m, unless it has no subject because nobody waits for it.
+// publish sends m. A message without a subject is an unwanted response and is dropped.
 func (g *guard) publish(m message) (err error) {
 	switch {
 	case m.subject == "":

@@ -69,7 +69,7 @@ func accountKey(t *testing.T, account string) string {
 	return key
 }
 
-// assignments is a catalog with one copy, whose account can change.
+// assignments is a fake catalog with one instance, whose account can change.
 type assignments struct {
 	mu      sync.Mutex
 	account string
@@ -164,7 +164,7 @@ func TestTunnel(t *testing.T) {
 		t.Fatal(err)
 	}
 	if output, open := newRawClient(t, conn).exchange("foreign\nCONNECT {}\r\n"); open {
-		t.Errorf("a tunnel for another server's copy was served: %q", output)
+		t.Errorf("served a tunnel for another server's instance: %q", output)
 	}
 
 	client := dialRaw(t, socket)
@@ -173,7 +173,7 @@ func TestTunnel(t *testing.T) {
 	}
 	a.set("")
 	if _, err := io.ReadAll(client); err != nil {
-		t.Errorf("the tunnel stayed open after the copy was unassigned: %v", err)
+		t.Errorf("the tunnel stayed open after the instance was unassigned: %v", err)
 	}
 }
 

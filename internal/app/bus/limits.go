@@ -34,13 +34,14 @@ var (
 type usage struct {
 	// connections is guarded by usageTable.mu.
 	connections int
-	// clients has the nats-server's ID of each connection as a key.
+	// clients is the set of the nats-server's IDs for the connections.
 	clients sync.Map
 	// uncounted is the number of bytes received since subscriptions were last counted.
 	uncounted atomic.Int64
 }
 
-// usageTable has the usage of each container that has a connection. The zero value is ready.
+// usageTable tracks the usage of each container that has a connection. The zero value is ready to
+// use.
 type usageTable struct {
 	mu     sync.Mutex
 	byCopy map[string]*usage

@@ -14,23 +14,23 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// This file: what a server has for the buses on it.
+// This file implements the sockets that a server provides to its local buses.
 
 const (
-	// LinkName is the socket by which a bus is connected with the servers, beside SocketName, and
-	// LinkPort what leads there of the bus's 127.0.0.1: nats-server knows ports only.
+	// LinkName is the socket, next to SocketName, through which a bus connects to the mesh.
+	// LinkPort on the bus's 127.0.0.1 is forwarded to it, because nats-server supports only TCP.
 	LinkName = "link.sock"
 	LinkPort = 14223
-	// AccountsName is the socket at which a bus hears which accounts there are.
+	// AccountsName is the socket from which a bus reads the account list.
 	AccountsName = "names.sock"
-	// Standard is the bus that a client means which names none.
+	// DefaultName is the bus used by clients that name no domain.
 	Standard = "default"
 )
 
-// uncompressed: it never leaves the host.
+// uncompressed disables compression for links, whose traffic never leaves the host.
 var uncompressed = server.CompressionOpts{Mode: server.CompressionOff}
 
-// useStandard leads what a client asks of JetStream, and names no domain, to the standard bus.
+// routeToDefaultBus maps JetStream requests that name no domain to the default bus.
 func useStandard(c *jwt.AccountClaims) {
 	api := "$JS." + Standard + ".API."
 	for from, to := range map[jwt.Subject]string{"$JS.API.>": ">", "$KV.>": "$KV.>", "$OBJ.>": "$OBJ.>"} {
@@ -38,8 +38,8 @@ func useStandard(c *jwt.AccountClaims) {
 	}
 }
 
-// ServeLinks connects a bus with the servers until ctx ends, in each account that it asks for,
-// and closes the listener.
+// ServeLinks connects a bus to the mesh, in any account that the bus requests, until ctx is done.
+// It closes the listener.
 func (m *Mesh) ServeLinks(ctx context.Context, ln net.Listener) error {
 	return m.serve(ctx, ln, func(ctx context.Context, conn net.Conn) error {
 		_, leafs, err := m.start(ctx)
@@ -65,7 +65,7 @@ func (m *Mesh) relayLink(ctx context.Context, bus, leaf net.Conn) error {
 	filling.Go(func() {
 		defer cancel()
 		if err := input.fill(leaf); errors.Is(err, errBacklogFull) {
-			m.Log.Warn("a program sent messages faster than a bus stored them; resetting its link", "limit", maxInputBacklog)
+			m.Log.Warn("an app sent messages faster than a bus stored them; resetting its link", "limit", maxInputBacklog)
 		}
 	})
 	upstream := struct {
@@ -75,8 +75,8 @@ func (m *Mesh) relayLink(ctx context.Context, bus, leaf net.Conn) error {
 	return relay(ctx, bus, upstream, m.asLeaf)
 }
 
-// ServeAccounts tells a bus which accounts there are until ctx ends, and closes the listener.
-// follow has all of them, and again each time that they are others, until its ctx ends.
+// ServeAccounts streams the account list to a bus until ctx is done, and closes the listener.
+// follow must yield the full list initially and after each change, until its context is done.
 func (m *Mesh) ServeAccounts(ctx context.Context, ln net.Listener, follow func(context.Context) iter.Seq[[]string]) error {
 	return m.serve(ctx, ln, func(ctx context.Context, conn net.Conn) error {
 		to := json.NewEncoder(conn)

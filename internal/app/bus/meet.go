@@ -12,23 +12,23 @@ import (
 )
 
 const (
-	// serversPrefix is where each server says where its part of the mesh is.
+	// serversPrefix is the etcd key prefix under which each server registers its mesh address.
 	serversPrefix = "bus/"
-	// leaveTimeout bounds how long it takes to say that it has ended.
+	// deregisterTimeout bounds the removal of this server's registration.
 	leaveTimeout = time.Second
 )
 
-// enter says where this server is, and returns where the others are, which it then calls
-// until they answer. Of any two, the one that came later finds the other one here; so all
-// are connected, and nobody has to watch who comes.
+// register publishes this server's mesh address and returns the addresses of the other servers,
+// which the nats-server dials until they answer. Of any two servers, the later one to register
+// finds the earlier one, so the mesh is complete without a watch.
 func (m *Mesh) enter(ctx context.Context, etcd *clientv3.Client) ([]*url.URL, error) {
 	own, at := serversPrefix+m.ServerID, net.JoinHostPort(m.Address, strconv.Itoa(Port))
 	if _, err := etcd.Put(ctx, own, at); err != nil {
-		return nil, fmt.Errorf("say where this server's part of the mesh is: %w", err)
+		return nil, fmt.Errorf("register mesh address: %w", err)
 	}
 	res, err := etcd.Get(ctx, serversPrefix, clientv3.WithPrefix())
 	if err != nil {
-		return nil, fmt.Errorf("find the others' parts of the mesh: %w", err)
+		return nil, fmt.Errorf("list mesh peers: %w", err)
 	}
 	var others []*url.URL
 	for _, kv := range res.Kvs {
@@ -39,7 +39,8 @@ func (m *Mesh) enter(ctx context.Context, etcd *clientv3.Client) ([]*url.URL, er
 	return others, nil
 }
 
-// leave spares those who come later a call. If it fails, they call in vain.
+// deregister removes this server's mesh address. A failure only causes servers that start later to
+// dial it in vain.
 func (m *Mesh) leave(etcd *clientv3.Client) {
 	ctx, cancel := context.WithTimeout(context.Background(), leaveTimeout)
 	defer cancel()

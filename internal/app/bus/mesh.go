@@ -25,11 +25,11 @@ import (
 )
 
 const (
-	// Port is the TCP port that servers reach each other's part of the mesh at.
+	// Port is the TCP port for mesh routes between servers.
 	Port = 7446
-	// SocketName is what the socket is called in a copy, beside the one of the contract.
+	// SocketName is the name of the NATS socket in an instance, next to the services socket.
 	SocketName = "nats.sock"
-	// LocalPort of the copy's 127.0.0.1 leads there, too.
+	// LocalPort is the port on an instance's 127.0.0.1 that is forwarded to SocketName.
 	LocalPort = 14222
 
 	startTimeout = 10 * time.Second
@@ -39,12 +39,12 @@ const (
 	acceptPause, warnInterval = 100 * time.Millisecond, time.Minute
 )
 
-// MeshOptions are what a Mesh is made with.
+// MeshOptions configures a Mesh.
 type MeshOptions struct {
 	ServerID, ClusterID string
-	// Address is this server's for the others.
+	// Address is the address at which other servers reach this one.
 	Address string
-	// TLS is for both ends of connections between servers.
+	// TLS returns the configuration for both ends of connections between servers.
 	TLS func() *tls.Config
 	// AllowPeer rejects a peer that TLS has authenticated but that may not have a route. It may be nil.
 	AllowPeer func(tls.ConnectionState) error
@@ -54,13 +54,13 @@ type MeshOptions struct {
 	Confined func() bool
 	// DialVoter opens a connection that a voter passes to ServeTunnel.
 	DialVoter func(context.Context) (net.Conn, error)
-	// Keys is the client of the etcd that programs share: there servers find each other.
+	// AppEtcd returns a client of the app etcd, which servers use to discover each other.
 	Keys func(context.Context) (*clientv3.Client, error)
 	Log  *slog.Logger
 }
 
-// Mesh is this server's part of what carries messages. It starts at its first use. Safe for
-// concurrent use.
+// Mesh is this server's node in the NATS mesh. It starts on first use and is safe for concurrent
+// use.
 type Mesh struct {
 	MeshOptions
 	// secret is the key from which the password of each account is derived.
@@ -79,7 +79,7 @@ type Mesh struct {
 	stopRoutes func()
 }
 
-// NewMesh makes one. Nothing runs yet.
+// NewMesh returns a Mesh that has not started yet.
 func NewMesh(o MeshOptions) *Mesh {
 	if o.Pending == nil {
 		o.Pending = peerlimit.DefaultPending()
@@ -89,7 +89,7 @@ func NewMesh(o MeshOptions) *Mesh {
 
 // Client identifies a container.
 type Client struct {
-	// CopyID is the ID of the copy's record. Limits are counted for each ID.
+	// InstanceID is the ID of the instance's record. Limits apply per ID.
 	CopyID string
 	// Account is the only account in which the container can publish and subscribe.
 	Account string
@@ -116,12 +116,12 @@ func (m *Mesh) confined() bool { return m.Confined != nil && m.Confined() }
 func (m *Mesh) unavailable(ctx context.Context, err error) error {
 	now, last := time.Now(), m.warned.Load()
 	if ctx.Err() == nil && now.Sub(time.Unix(last, 0)) >= warnInterval && m.warned.CompareAndSwap(last, now.Unix()) {
-		m.Log.Warn("messaging is unavailable to programs on this server", "err", err)
+		m.Log.Warn("messaging is unavailable to apps on this server", "err", err)
 	}
 	return err
 }
 
-// serve takes connections until ctx ends.
+// serve accepts connections until ctx is done.
 func (m *Mesh) serve(ctx context.Context, ln net.Listener, handle func(context.Context, net.Conn) error) error {
 	var connections sync.WaitGroup
 	defer connections.Wait()
@@ -148,7 +148,7 @@ func (m *Mesh) serve(ctx context.Context, ln net.Listener, handle func(context.C
 		connections.Go(func() {
 			defer conn.Close()
 			if err := handle(ctx, conn); err != nil && ctx.Err() == nil {
-				m.Log.Debug("a program's connection for messages ended", "at", ln.Addr(), "err", err)
+				m.Log.Debug("app messaging connection closed", "at", ln.Addr(), "err", err)
 			}
 		})
 	}
@@ -219,7 +219,8 @@ func (m *Mesh) launch(ctx context.Context) error {
 	}
 	address, port := net.JoinHostPort(m.Address, strconv.Itoa(Port)), &routePort{}
 	o := &server.Options{
-		// It needs a port for clients to connect with others. Nobody there has the secret.
+		// nats-server needs a client port to form routes. Connecting to it requires the secret,
+		// which no other process has.
 		ServerName: m.ServerID, Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true,
 		MaxPayload: maxPayloadBytes, MaxPending: maxPendingBytes, MaxSubTokens: maxSubjectTokens,
 		NoSystemAccount: true, TrustedKeys: []string{known.trusted}, AccountResolver: known, CustomClientAuthentication: known,
@@ -228,7 +229,7 @@ func (m *Mesh) launch(ctx context.Context) error {
 			Name: m.ClusterID, Host: "127.0.0.1", Port: server.RANDOM_PORT, Advertise: address, NoAdvertise: true, ConnectBackoff: true,
 			TLSConfig: port.observe(m.routeTLS()), TLSTimeout: startTimeout.Seconds(),
 		},
-		// For buses on this server. Nobody else has the secret.
+		// The leaf node port is for local buses. It also requires the secret.
 		LeafNode: server.LeafNodeOpts{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoAdvertise: true, Compression: uncompressed},
 	}
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
@@ -238,7 +239,7 @@ func (m *Mesh) launch(ctx context.Context) error {
 	s, err := server.NewServer(o)
 	if err != nil {
 		_ = ln.Close()
-		return fmt.Errorf("make the nats-server: %w", err)
+		return fmt.Errorf("create nats-server: %w", err)
 	}
 	known.server = s
 	s.SetLoggerV2(natsLog{m.Log.With("part", "nats")}, false, false, false)
@@ -254,7 +255,7 @@ func (m *Mesh) launch(ctx context.Context) error {
 	return nil
 }
 
-// Close stops it, once nobody is served any more.
+// Close stops the nats-server. Call it after all Serve methods have returned.
 func (m *Mesh) Close() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -273,7 +274,8 @@ func (m *Mesh) stop() {
 	m.nats = nil
 }
 
-// natsLog passes on what nats-server logs; little of it is news here.
+// natsLog forwards nats-server's log output. Little of it is useful here, so most is logged at
+// debug level.
 type natsLog struct{ log *slog.Logger }
 
 func (l natsLog) Noticef(format string, v ...any) { l.log.Debug(fmt.Sprintf(format, v...)) }

@@ -26,7 +26,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// meshes are those of several servers.
+// meshes returns the meshes of n servers in one cluster.
 func meshes(t *testing.T, n int) []*bus.Mesh {
 	t.Helper()
 	etcd := catalogtest.Start(t)
@@ -45,7 +45,7 @@ func meshes(t *testing.T, n int) []*bus.Mesh {
 	return all
 }
 
-// serve serves a copy of a program, and returns its socket.
+// serve serves one instance of an app and returns its socket path.
 func serve(t *testing.T, b *bus.Mesh, app string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), bus.SocketName)
@@ -69,7 +69,7 @@ type unixDialer string
 
 func (d unixDialer) Dial(string, string) (net.Conn, error) { return net.Dial("unix", string(d)) }
 
-// connect makes an unmodified client.
+// connect returns a stock NATS client connected to socket.
 func connect(t *testing.T, socket string, options ...nats.Option) *nats.Conn {
 	t.Helper()
 	c, err := nats.Connect("nats://argon", append(options, nats.SetCustomDialer(unixDialer(socket)))...)
@@ -80,7 +80,8 @@ func connect(t *testing.T, socket string, options ...nats.Option) *nats.Conn {
 	return c
 }
 
-// ask repeats a request until somebody answers: servers take a moment to find each other.
+// awaitReply retries a request until it gets a reply, because servers take a moment to discover
+// each other.
 func ask(t *testing.T, c *nats.Conn, subject string) string {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
@@ -88,12 +89,12 @@ func ask(t *testing.T, c *nats.Conn, subject string) string {
 			return string(m.Data)
 		}
 	}
-	t.Fatal("nobody answers")
+	t.Fatal("timed out waiting for a reply")
 	return ""
 }
 
-// TestMessages: copies on different servers hear each other, whoever listened first, and no
-// other program does.
+// TestMessages checks that instances on different servers receive each other's messages regardless
+// of subscription order, and that other apps do not.
 func TestMessages(t *testing.T) {
 	all := meshes(t, 3)
 	a, b := connect(t, serve(t, all[0], "p")), connect(t, serve(t, all[1], "p"))
@@ -117,7 +118,7 @@ func TestMessages(t *testing.T) {
 	if got := ask(t, a, "who.b") + ask(t, b, "who.a"); got != "ba" {
 		t.Errorf("%q", got)
 	}
-	late := connect(t, serve(t, all[2], "p")) // a server that has heard of the program before
+	late := connect(t, serve(t, all[2], "p")) // joins a mesh that already knows the app
 	answer(late, "who.late", "late")
 	if got := ask(t, late, "who.a") + ask(t, a, "who.late"); got != "alate" {
 		t.Errorf("%q", got)
@@ -127,18 +128,18 @@ func TestMessages(t *testing.T) {
 	}
 	select {
 	case m := <-heard:
-		t.Errorf("another program heard %s", m.Subject)
+		t.Errorf("another app received a message on %s", m.Subject)
 	case <-time.After(200 * time.Millisecond):
 	}
 	if err := everything.Unsubscribe(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := stranger.Request("who.a", nil, time.Minute); !errors.Is(err, nats.ErrNoResponders) {
-		t.Errorf("another program asks: %v", err)
+		t.Errorf("request from another app: got %v, want ErrNoResponders", err)
 	}
 }
 
-// TestNoNATS turns away who says something else.
+// TestRejectsInvalidHandshake checks that a client that does not speak NATS is disconnected.
 func TestNoNATS(t *testing.T) {
 	socket := serve(t, meshes(t, 1)[0], "p")
 	for _, said := range []string{"GET / HTTP/1.1\r\n\r\n", "CONNECT x\r\n", "CONNECT null\r\n", "PING\r\n", strings.Repeat("x", 40<<10)} {
@@ -149,11 +150,11 @@ func TestNoNATS(t *testing.T) {
 		from := bufio.NewReader(conn)
 		info, err := from.ReadString('\n')
 		if err != nil || !strings.HasPrefix(info, "INFO ") || strings.Contains(info, "connect_urls") {
-			t.Errorf("greeted by %q, %v", info, err)
+			t.Errorf("unexpected greeting %q, err = %v", info, err)
 		}
 		_, _ = io.WriteString(conn, said)
 		if rest, _ := io.ReadAll(from); strings.Contains(string(rest), "PONG") {
-			t.Errorf("%.20q is answered by %q", said, rest)
+			t.Errorf("invalid handshake %.20q got response %q", said, rest)
 		}
 		_ = conn.Close()
 	}

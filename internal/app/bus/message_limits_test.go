@@ -99,7 +99,7 @@ func TestStoredMessageLimits(t *testing.T) {
 	})
 }
 
-// A burst waits outside the bus, and no message of it is lost.
+// A burst is buffered outside the bus, and none of its messages are lost.
 func TestQueuedInputIsLimited(t *testing.T) {
 	mesh, started := meshes(t, 1)[0], make(chan *server.Server, 1)
 	busAt(t, mesh, bus.Standard, t.TempDir(), these("p"), func(o *bus.Options) { o.SendServer(started); o.Limit = 0 })
@@ -171,7 +171,7 @@ func TestLinkBacklogIsLimited(t *testing.T) {
 	_ = link.SetDeadline(time.Time{})
 	try(t, "wait for the link to close", func(context.Context) error {
 		if _, err := io.WriteString(link, "PONG\r\n"); err == nil {
-			return errors.New("it is still open")
+			return errors.New("link is still open")
 		}
 		return nil
 	})

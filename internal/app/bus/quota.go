@@ -35,7 +35,7 @@ const (
 
 var errAckPending = fmt.Errorf("max_ack_pending must be between 1 and %d", maxAckPending)
 
-// quota is what one account may have.
+// quota holds the resource limits of one account.
 type quota struct {
 	streams, consumers, subjects, idBytes, outputBytes int
 	storageBytes                                       uint64
@@ -164,7 +164,7 @@ func (q quota) check(s *server.Server, accountKey string, d definition, inFlight
 	if used < limit || exists(s, accountKey, d) {
 		return nil
 	}
-	return fmt.Errorf("a program may have at most %d %s on this bus; delete some, or give the bus more memory", limit, kind)
+	return fmt.Errorf("an app may have at most %d %s on this bus; delete some, or give the bus more memory", limit, kind)
 }
 
 func exists(s *server.Server, accountKey string, d definition) bool {

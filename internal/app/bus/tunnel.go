@@ -14,8 +14,8 @@ import (
 // no nats-server. It tunnels each connection of a container to a voter, which derives the account
 // from its own catalog (docs/decisions/0069).
 
-// ALPN identifies the tunnel on the data port. The client sends the ID of a copy and a newline;
-// the NATS client protocol follows.
+// ALPN identifies the tunnel on the data port. The client sends an instance ID and a newline; the
+// NATS client protocol follows.
 const ALPN = "argon-nats/1"
 
 const (
@@ -23,8 +23,8 @@ const (
 	headerTimeout = 10 * time.Second
 )
 
-// AccountLookup returns the account of a copy that is assigned to the peer of a tunnel, or "" for
-// any other copy. changed is closed when the answer may have changed.
+// AccountLookup returns the account of an instance that is assigned to the peer of a tunnel, or ""
+// for any other instance. changed is closed when the result may have changed.
 type AccountLookup func(ctx context.Context, copyID string) (account string, changed <-chan struct{})
 
 // forward tunnels a container's connection to a voter.
@@ -43,7 +43,7 @@ func (m *Mesh) forward(ctx context.Context, conn net.Conn, copyID string) error 
 }
 
 // ServeTunnel serves one tunnel from a confined server and closes it. The tunnel ends when the
-// copy is no longer assigned to that server, or has moved to another account.
+// instance is no longer assigned to that server, or has moved to another account.
 func (m *Mesh) ServeTunnel(ctx context.Context, conn net.Conn, lookup AccountLookup) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
@@ -57,7 +57,7 @@ func (m *Mesh) ServeTunnel(ctx context.Context, conn net.Conn, lookup AccountLoo
 	}
 	account, changed := lookup(ctx, copyID)
 	if account == "" {
-		return refuse(conn, fmt.Errorf("copy %q is not assigned to this server", copyID))
+		return refuse(conn, fmt.Errorf("instance %q is not assigned to this server", copyID))
 	}
 	watching.Go(func() {
 		defer cancel()
@@ -77,7 +77,7 @@ func (m *Mesh) ServeTunnel(ctx context.Context, conn net.Conn, lookup AccountLoo
 	return m.connect(ctx, conn, account, u)
 }
 
-// readCopyID reads the header of a tunnel, and nothing after it.
+// readInstanceID reads the header of a tunnel, and nothing after it.
 func readCopyID(conn net.Conn) (string, error) {
 	if err := conn.SetReadDeadline(time.Now().Add(headerTimeout)); err != nil {
 		return "", err
@@ -91,7 +91,7 @@ func readCopyID(conn net.Conn) (string, error) {
 			return string(id), conn.SetReadDeadline(time.Time{})
 		}
 	}
-	return "", errors.New("copy ID is too long")
+	return "", errors.New("instance ID is too long")
 }
 
 // refuse reports err to a NATS client and returns it.

@@ -13,7 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container"
 )
 
-// The keeper dials a relay's socket as root, so it must not follow a link that the container made.
+// The shim dials a relay's socket as root, so it must not follow a symlink that the container
+// created.
 func TestRelayDoesNotFollowSymlink(t *testing.T) {
 	h := newHost(t)
 	admin, dir := filepath.Join(t.TempDir(), "admin.sock"), t.TempDir()

@@ -18,8 +18,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/signals"
 )
 
-// Container is one that runs, or has. It goes on without whoever has created it. Safe for
-// concurrent use.
+// Container is a handle to a running or exited container. The container outlives the process that
+// created it. A Container is safe for concurrent use.
 type Container struct {
 	id     string
 	pid    int
@@ -28,32 +28,32 @@ type Container struct {
 	done   <-chan struct{}
 }
 
-// ID names it.
+// ID returns the container's ID.
 func (c *Container) ID() string { return c.id }
 
-// PID is its keeper's on this host: /proc/PID/ns/net is the container's network.
+// PID returns the host PID of the shim. /proc/PID/ns/net is the container's network namespace.
 func (c *Container) PID() int { return c.pid }
 
-// Done is closed when it has ended, with all that ran in it.
+// Done returns a channel that is closed when the container and all its processes have exited.
 func (c *Container) Done() <-chan struct{} { return c.done }
 
-// Exit is how it has ended, once Done is closed.
+// Exit returns the container's exit status. It is valid once Done is closed.
 func (c *Container) Exit() (Exit, error) { return exitIn(c.dir, c.runner.Exit(c.id)) }
 
-// Status is what it does. While its volumes are not there yet, that is waited for. ErrEnded
-// when it has.
+// Status returns the container's status, blocking until its volumes are available. It returns
+// ErrEnded if the container has exited.
 func (c *Container) Status(ctx context.Context) (Status, error) {
 	a, err := c.ask(ctx, request{Op: opState})
 	return a.Status, err
 }
 
-// Start has its program begin; one that has goes on.
+// Start starts the container's main process. It does nothing if the process has already started.
 func (c *Container) Start(ctx context.Context) error {
 	_, err := c.ask(ctx, request{Op: opStart})
 	return err
 }
 
-// Signal sends a signal to its program, such as SIGHUP.
+// Signal sends the named signal, such as SIGHUP, to the main process.
 func (c *Container) Signal(ctx context.Context, name string) error {
 	n, err := signals.Number(name)
 	if err == nil {
@@ -62,26 +62,26 @@ func (c *Container) Signal(ctx context.Context, name string) error {
 	return err
 }
 
-// Grow has a volume, by its Mount's Source, be used in all its length: so many bytes now.
+// Grow expands the volume mounted from source (a Mount's Source) to its new size in bytes.
 func (c *Container) Grow(ctx context.Context, source string, bytes int64) error {
 	_, err := c.ask(ctx, request{Op: opGrow, Volume: source, Bytes: bytes})
 	return err
 }
 
-// Limit changes its limits of processors; those of memory stay. runtime.ErrCannotLimit when
-// this host can't.
+// Limit changes the container's CPU limits and leaves its memory limits unchanged. It returns
+// proc.ErrCannotLimit if this host does not support limits.
 func (c *Container) Limit(ctx context.Context, l cgroup.Limits) error {
 	return c.runner.Limit(ctx, c.id, l)
 }
 
-// End asks its program to end, and does not wait until it has.
+// Terminate asks the main process to exit, and does not wait for it.
 func (c *Container) End(ctx context.Context) error {
 	_, err := c.ask(ctx, request{Op: opEnd})
 	return err
 }
 
-// Stop asks its program to end, has it killed after the grace time, and returns when all has
-// ended. The keeper sees to it, whatever becomes of the caller.
+// Stop asks the main process to exit, kills it after the grace period, and waits until all
+// processes have exited. The shim completes the stop even if the caller goes away.
 func (c *Container) Stop(ctx context.Context, grace time.Duration) error {
 	if _, err := c.ask(ctx, request{Op: opStop, Grace: grace}); err != nil && !errors.Is(err, ErrEnded) {
 		return err
@@ -90,29 +90,29 @@ func (c *Container) Stop(ctx context.Context, grace time.Duration) error {
 	case <-c.done:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("waiting for the end of container %s: %w", c.id, ctx.Err())
+		return fmt.Errorf("wait for container %s to exit: %w", c.id, ctx.Err())
 	}
 }
 
-// saveTimeout bounds how long it takes until what a killed program wrote is on its volumes.
+// flushTimeout bounds the wait for a killed container's writes to reach its volumes.
 const saveTimeout = 10 * time.Second
 
-// Kill ends its programs at once, in whatever state it is, and returns when all has ended. What
-// they wrote is on its volumes then, unless those don't answer in time.
+// Kill kills the container's processes immediately, in any state, and waits until all have exited.
+// Their writes are flushed to the volumes first, unless the volumes do not respond in time.
 func (c *Container) Kill(ctx context.Context) error {
 	saved, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
-	_ = c.Stop(saved, 0) // a keeper that can't is ended with all that it has
+	_ = c.Stop(saved, 0) // on failure, the shim is killed below along with its children
 	return c.runner.Kill(ctx, c.id)
 }
 
-// ErrEnded: the container has ended; its Exit says how.
-var ErrEnded = errors.New("the container has ended")
+// ErrEnded indicates that the container has exited. Exit returns its status.
+var ErrEnded = errors.New("container has exited")
 
-// lookEvery is how often a socket is looked for that a keeper is about to make.
+// dialInterval is the retry interval while the shim has not yet created its socket.
 const lookEvery = 5 * time.Millisecond
 
-// connect connects to the keeper as soon as that listens.
+// connect connects to the shim, waiting until it listens.
 func (c *Container) connect(ctx context.Context) (link.Conn, error) {
 	for {
 		l, err := dial(ctx, c.dir)
@@ -123,19 +123,19 @@ func (c *Container) connect(ctx context.Context) (link.Conn, error) {
 		case <-c.done:
 			return link.Conn{}, c.ended()
 		case <-ctx.Done():
-			return link.Conn{}, fmt.Errorf("connecting to the keeper of container %s: %w", c.id, errors.Join(ctx.Err(), err))
+			return link.Conn{}, fmt.Errorf("connect to shim of container %s: %w", c.id, errors.Join(ctx.Err(), err))
 		case <-time.After(lookEvery):
 		}
 	}
 }
 
-// failure is an ErrEnded that says why the container could not run.
+// startError is an ErrEnded that describes why the container could not run.
 type failure string
 
 func (f failure) Error() string        { return string(f) }
 func (f failure) Is(target error) bool { return target == ErrEnded }
 
-// ended says why it has; the caller knows that it has.
+// exitError returns the error for a container that is known to have exited.
 func (c *Container) ended() error {
 	if exit, err := c.Exit(); err == nil && exit.Error != "" {
 		return failure(exit.Error)
@@ -143,7 +143,7 @@ func (c *Container) ended() error {
 	return ErrEnded
 }
 
-// ask has the keeper do something, and waits for its answer.
+// call sends a request to the shim and waits for the response.
 func (c *Container) ask(ctx context.Context, r request, files ...*os.File) (answer, error) {
 	l, err := c.connect(ctx)
 	if err != nil {
@@ -158,7 +158,7 @@ func (c *Container) ask(ctx context.Context, r request, files ...*os.File) (answ
 	return a, err
 }
 
-// hear waits for an answer.
+// receive waits for a response from the shim.
 func (c *Container) hear(ctx context.Context, l link.Conn) (answer, []*os.File, error) {
 	var a answer
 	files, err := l.Receive(&a)
@@ -172,20 +172,21 @@ func (c *Container) hear(ctx context.Context, l link.Conn) (answer, []*os.File, 
 	return a, files, nil
 }
 
-// broken finds out why a connection has ended: because the container has, as a rule.
+// connError explains a broken connection to the shim. The usual cause is that the container has
+// exited.
 func (c *Container) broken(ctx context.Context, err error) error {
 	select {
 	case <-c.done:
 		return c.ended()
 	case <-ctx.Done():
-		return fmt.Errorf("asking the keeper of container %s: %w", c.id, errors.Join(ctx.Err(), err))
+		return fmt.Errorf("call shim of container %s: %w", c.id, errors.Join(ctx.Err(), err))
 	case <-time.After(killTimeout):
-		return fmt.Errorf("asking the keeper of container %s: %w", c.id, err)
+		return fmt.Errorf("call shim of container %s: %w", c.id, err)
 	}
 }
 
-// exitIn is how the container with this directory has ended. One whose keeper was killed has
-// no word of its own about it.
+// readExit returns the exit status of the container in dir. A shim that was killed leaves no exit
+// file, so the status is then derived from the shim's own exit.
 func exitIn(dir string, keeper *proc.Exit) (Exit, error) {
 	data, err := os.ReadFile(filepath.Join(dir, exitFile))
 	if err == nil {
@@ -194,12 +195,12 @@ func exitIn(dir string, keeper *proc.Exit) (Exit, error) {
 		return exit, err
 	}
 	if !errors.Is(err, os.ErrNotExist) || keeper == nil {
-		return Exit{}, fmt.Errorf("how the container has ended is not known: %w", err)
+		return Exit{}, fmt.Errorf("read container exit status: %w", err)
 	}
 	if keeper.Code == -1 {
 		return Exit{Code: 128 + int(unix.SIGKILL), Signal: unix.SignalName(unix.SIGKILL)}, nil
 	}
-	log, _ := os.ReadFile(filepath.Join(dir, keeperLog)) // without it there is less to say
+	log, _ := os.ReadFile(filepath.Join(dir, keeperLog)) // best effort: the log only adds detail
 	lines := bytes.Split(bytes.TrimSpace(log), []byte("\n"))
-	return Exit{Code: -1, Error: fmt.Sprintf("its keeper ended with %s: %s", keeper.How, lines[len(lines)-1])}, nil
+	return Exit{Code: -1, Error: fmt.Sprintf("shim exited with %s: %s", keeper.How, lines[len(lines)-1])}, nil
 }

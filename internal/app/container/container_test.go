@@ -25,10 +25,10 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
-// timeout is how long the tests wait for what must come.
+// timeout bounds the wait for an expected event.
 const timeout = 30 * time.Second
 
-// TestMain is the keeper and the maker, too, which tests start as a server does.
+// TestMain also acts as the shim and the setup helper, which tests start as a server does.
 func TestMain(m *testing.M) {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
@@ -49,13 +49,14 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// host is a guard's part with an engine.
+// host combines an Engine with the supervisor's process management.
 type host struct {
 	*container.Engine
 	processes *proc.Processes
-	limits    bool // of memory
+	limits    bool // whether memory limits are supported
 	dir, root string
-	// groups are its control groups' name. endGuard ends it as the kernel sees it.
+	// groups is the name of the cgroup tree. killSupervisor simulates the supervisor's death as the
+	// kernel sees it.
 	groups   string
 	endGuard func()
 }
@@ -63,7 +64,7 @@ type host struct {
 func newHost(t *testing.T) *host {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to run containers")
+		t.Skip("running containers requires root")
 	}
 	for _, app := range []string{"runc", "busybox"} {
 		if _, err := exec.LookPath(app); err != nil {
@@ -92,14 +93,14 @@ func newHost(t *testing.T) *host {
 	return h
 }
 
-// engine is that of a daemon.
+// engine returns a new Engine, as a newly started daemon would create.
 func (h *host) engine() *container.Engine {
 	return container.New(container.Options{
 		Runner: runner{h.processes}, Shim: []string{os.Args[0], "shim"}, Setup: []string{os.Args[0], "setup"}, Dir: func(id string) string { return filepath.Join(h.dir, id) },
 	})
 }
 
-// runner is what a guard's client is to a daemon.
+// runner stands in for the daemon's supervisor client.
 type runner struct{ *proc.Processes }
 
 func (r runner) Start(_ context.Context, p proc.Process) (int, error) {
@@ -124,7 +125,7 @@ func (r runner) Exit(id string) *proc.Exit {
 	return e.Find(id)
 }
 
-// busybox is an image's directory, with a shell and what that needs.
+// busybox returns an image root directory with a shell and basic commands.
 func busybox(t *testing.T) string {
 	t.Helper()
 	path, err := exec.LookPath("busybox")
@@ -174,7 +175,7 @@ func wait(t *testing.T, c *container.Container) container.Exit {
 	select {
 	case <-c.Done():
 	case <-time.After(timeout):
-		t.Fatal("it does not end")
+		t.Fatal("timed out waiting for the container to exit")
 	}
 	exit, err := c.Exit()
 	if err != nil {
@@ -183,7 +184,7 @@ func wait(t *testing.T, c *container.Container) container.Exit {
 	return exit
 }
 
-// log is what one has printed.
+// log returns a container's log.
 func (h *host) log(t *testing.T, id string) string {
 	t.Helper()
 	var b bytes.Buffer

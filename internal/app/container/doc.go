@@ -1,18 +1,18 @@
-// Package container runs containers on this host: a program with the files of its image, its
-// own view of the system, and limits.
+// Package container runs containers on this host. A container is a process with its image's files,
+// its own namespaces, and resource limits.
 //
-// What lives here: making, starting, ending and finding containers, running more in them, and
-// what they have printed. What must not: which are wanted (agent/), what images are and where
-// they are kept (rootfs/ unpacks them), and what leads their network anywhere (network/).
+// The package creates, starts, stops and finds containers, executes commands in them, and reads
+// their logs. It does not decide which containers should run (see agent), manage images (rootfs
+// unpacks them), or connect a container's network (see network).
 //
-// Use:
+// Example:
 //
-//	keeper, err := programs.Keeper(dir)
-//	maker, err := programs.Maker(dir)
+//	shim, err := helpers.Shim(dir)
+//	setup, err := helpers.Setup(dir)
 //	engine := container.New(container.Options{
-//		Runner: programs, // the guard's, for programs only: see runtime.Split
-//		Keeper: keeper,
-//		Maker:  maker,
+//		Runner: runner, // the supervisor's runner for apps only: see proc.Split
+//		Shim:   shim,
+//		Setup:  setup,
 //		Dir:    func(id string) string { return filepath.Join(dir, "programs", id) },
 //	})
 //	tree, err := rootfs.Open(imageDir) // or rootfs.Unpack
@@ -24,18 +24,20 @@
 //		},
 //		Files: []container.File{{Target: "/etc/resolv.conf", Data: nameservers}},
 //	})
-//	// Its network is there, with nothing but loopback in it: /proc/PID/ns/net, by c.PID().
+//	// The network namespace, /proc/PID/ns/net for c.PID(), now exists with only loopback.
 //	err = c.Start(ctx)
 //	<-c.Done()
 //	exit, err := c.Exit()
 //
-// Another daemon takes it up with engine.Find or List, and has all of this as the first one
-// had. An ID may be used again when its container has ended: then the log goes on, and what
-// the container wrote outside of its mounts is gone. Remove removes the rest.
+// A restarted daemon adopts running containers with engine.Find or List, and has full control of
+// them. An ID may be reused after its container has exited: the new container appends to the same
+// log, and anything that the old one wrote outside its mounts is lost. Remove deletes the remaining
+// state.
 //
-// The guard starts a keeper for each container: a small program, the first process of
-// namespaces of its own. Another one, the maker, mounts all that the container needs there, and
-// runc makes the container, which the keeper inherits. So when the keeper ends, or the guard ends it because the lease
-// has ended, the kernel ends all that runs in the container and takes back what was mounted,
-// whatever state anybody is in. docs/decisions/0043 says why it is so.
+// The supervisor starts a shim for each container: a small program that runs as the init process of
+// new namespaces. A setup helper mounts everything that the container needs in those namespaces,
+// and runc creates the container, whose process is reparented to the shim. When the shim exits, or
+// the supervisor kills it because the lease has ended, the kernel therefore kills every process in
+// the container and releases its mounts, regardless of the state of any component. See
+// docs/decisions/0043 for the rationale.
 package container

@@ -13,32 +13,34 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
-// Options are what an Engine needs.
+// Options configures an Engine.
 type Options struct {
-	// Runner runs the keepers, and nothing else.
+	// Runner runs the shims. It must run no other processes.
 	Runner proc.Runner
-	// Shim is the program that calls [Keep], and its arguments before that one's: what
-	// programs.Commands returns.
+	// Shim is the command that calls [RunShim], with any arguments that precede those of RunShim,
+	// as returned by helpers.Shim.
 	Shim []string
-	// Setup is the program that calls maker.Run, likewise.
+	// Setup is the corresponding command that calls setup.Run.
 	Setup []string
-	// Dir is the directory of a container, below one that all share. Only root may read it.
+	// Dir returns a container's directory. All such directories share one parent, and must be
+	// readable only by root.
 	Dir func(id string) string
 }
 
-// Engine runs containers on this host. Safe for concurrent use.
+// Engine runs containers on this host. It is safe for concurrent use.
 type Engine struct {
 	opts Options
 
 	mu sync.Mutex
-	// begun are those whose keepers are being started: two of an ID would share a directory.
+	// starting holds the IDs whose shims are being started. Two containers with one ID would share
+	// a directory.
 	begun map[string]bool
 }
 
-// New makes an Engine. It finds the containers that run.
+// New returns an Engine, which can adopt containers that are already running.
 func New(o Options) *Engine { return &Engine{opts: o, begun: map[string]bool{}} }
 
-// begin makes sure that nobody else starts a container of this ID until end is called.
+// reserve prevents other callers from starting a container with this ID until end is called.
 func (e *Engine) begin(id string) (end func(), err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -53,13 +55,15 @@ func (e *Engine) begin(id string) (end func(), err error) {
 	}, nil
 }
 
-// namespaces are those that a keeper has for itself. It is the first process of its own:
-// with it all that it has started ends.
+// namespaces lists the namespaces that are created for a shim. The shim is the init process of its
+// PID namespace, so all its descendants die with it.
 var namespaces = []proc.Namespace{"pid", "mnt", "net", "ipc", "uts"}
 
-// Create makes a container, up to its program's first instruction: Start follows, once its
-// network is there. Nothing is left on an error, which says why and not of which container: users
-// read it. runtime.ErrExists: one of this ID is there.
+// Create creates a container without running its main process. Call Start once the container's
+// network is configured.
+//
+// On error, nothing is left running. The error is shown to users, so it gives the cause without the
+// container's ID. Create returns proc.ErrExists if the ID is in use.
 func (e *Engine) Create(ctx context.Context, s Spec) (*Container, error) {
 	if err := s.check(); err != nil {
 		return nil, err
@@ -71,11 +75,11 @@ func (e *Engine) Create(ctx context.Context, s Spec) (*Container, error) {
 	if err == nil {
 		_, err = c.Status(ctx)
 	}
-	if err == ErrEnded { // one that says why is another
+	if err == ErrEnded { // not errors.Is: an error that gives the cause is kept
 		err = errKilledEarly
 	}
 	if err != nil {
-		// It may run all the same: nobody has heard how that went.
+		// The outcome is unknown, so the container may be running anyway.
 		late, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 		defer cancel()
 		return nil, errors.Join(err, e.opts.Runner.Kill(late, s.ID))
@@ -83,13 +87,14 @@ func (e *Engine) Create(ctx context.Context, s Spec) (*Container, error) {
 	return c, nil
 }
 
-// errKilledEarly: nobody is left to say why. The kernel kills who has too little memory.
-const errKilledEarly = failure("it was killed before it could start: if that goes on, give it more memory")
+// errKilledEarly is returned if the shim died without reporting a cause, usually because of the OOM
+// killer.
+const errKilledEarly = failure("container was killed before it could start; if this persists, give it more memory")
 
-// killTimeout bounds how long the end of a container that can't be used is waited for.
+// killTimeout bounds the wait for an unusable container to exit.
 const killTimeout = 10 * time.Second
 
-// launch starts a container's keeper.
+// launch starts a container's shim.
 func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
 	end, err := e.begin(s.ID)
 	if err != nil {
@@ -101,15 +106,15 @@ func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
 		return nil, err
 	}
 	if running != nil {
-		return nil, proc.ErrExists // whose directory that is
+		return nil, proc.ErrExists // the directory belongs to the running container
 	}
 	dir := e.opts.Dir(s.ID)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("making its directory: %w", err)
+		return nil, fmt.Errorf("create container directory: %w", err)
 	}
 	for _, name := range []string{exitFile, socketFile, keeperLog, oldLayerDir} {
 		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
-			return nil, fmt.Errorf("cleaning its directory: %w", err)
+			return nil, fmt.Errorf("clean container directory: %w", err)
 		}
 	}
 	s.setDefaults()
@@ -120,14 +125,14 @@ func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
 		Dir: dir, LogPath: filepath.Join(dir, keeperLog), Limits: s.cgroupLimits(), Namespaces: namespaces,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("starting its keeper: %w", err)
+		return nil, fmt.Errorf("start shim: %w", err)
 	}
 	c := e.container(proc.Running{ID: s.ID, PID: pid})
 	return c, c.order(ctx, Order{s, e.opts.Setup})
 }
 
-// Find takes up a container that runs, whoever has created it; os.ErrNotExist if there is
-// none.
+// Find adopts a running container, regardless of which process created it. It returns
+// os.ErrNotExist if there is none.
 func (e *Engine) Find(ctx context.Context, id string) (*Container, error) {
 	c, err := e.find(ctx, id)
 	if err == nil && c == nil {
@@ -149,11 +154,11 @@ func (e *Engine) find(ctx context.Context, id string) (*Container, error) {
 	return nil, err
 }
 
-// List takes up all containers that run.
+// List adopts and returns all running containers.
 func (e *Engine) List(ctx context.Context) ([]*Container, error) {
 	running, err := e.opts.Runner.List(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("looking for containers: %w", err)
+		return nil, fmt.Errorf("list containers: %w", err)
 	}
 	all := make([]*Container, len(running))
 	for i, r := range running {
@@ -168,23 +173,23 @@ func (e *Engine) container(r proc.Running) *Container {
 	}
 }
 
-// Exit is how the last container of an ID has ended; os.ErrNotExist if there was none, or it
-// has not.
+// Exit returns the exit status of the last container with this ID. It returns os.ErrNotExist if
+// there was none or it has not exited.
 func (e *Engine) Exit(id string) (Exit, error) {
 	return exitIn(e.opts.Dir(id), e.opts.Runner.Exit(id))
 }
 
-// Remove removes what a container that has ended left, its log included.
+// Remove deletes the state of an exited container, including its log.
 func (e *Engine) Remove(ctx context.Context, id string) error {
 	running, err := e.find(ctx, id)
 	if err == nil && running != nil {
-		err = errors.New("it runs")
+		err = errors.New("container is running")
 	}
 	if err == nil {
 		err = os.RemoveAll(e.opts.Dir(id))
 	}
 	if err != nil {
-		return fmt.Errorf("removing container %s: %w", id, err)
+		return fmt.Errorf("remove container %s: %w", id, err)
 	}
 	return nil
 }

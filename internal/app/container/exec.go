@@ -14,29 +14,29 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 )
 
-// ExecOptions are what a program is run with in a container that runs.
+// ExecOptions configures a command that is executed in a running container.
 type ExecOptions struct {
-	// Args are what is run. None: nothing is, and the container's own program is talked to, if it
-	// has a terminal.
+	// Args is the command to run. If it is empty, Exec attaches to the main process, which must
+	// have a terminal.
 	Args []string
-	// Env is added to the container's.
+	// Env is added to the container's environment.
 	Env []string
-	// WorkDir and User are the container's if they are empty.
+	// WorkDir and User default to those of the container.
 	WorkDir, User string
-	// Stdin is closed when the program has ended, which must end a Read. Nil: nothing.
+	// Stdin is closed when the command exits. Closing it must unblock Read. Nil means no input.
 	Stdin io.ReadCloser
-	// Stdout and Stderr get what it prints; nil: nobody does.
+	// Stdout and Stderr receive the command's output. Nil discards it.
 	Stdout, Stderr io.Writer
-	// Terminal gives it one, whose output is all Stdout's. It says how large the window is,
-	// each time that changes.
+	// Terminal, if not nil, allocates a terminal, whose output all goes to Stdout. The channel
+	// delivers the window size on each change.
 	Terminal <-chan Size
 }
 
-// Size is a window's, in characters.
+// Size is a terminal window size, in characters.
 type Size struct{ Columns, Rows uint16 }
 
-// Exec runs a program in the container beside its own and returns its exit, when it has one
-// and all that it printed was handed over. It is killed when ctx ends; the container's own goes on.
+// Exec runs a command in the container and returns its exit status once all its output has been
+// delivered. When ctx is done, the command is killed and the main process keeps running.
 func (c *Container) Exec(ctx context.Context, o ExecOptions) (Exit, error) {
 	if len(o.Args) == 0 {
 		return c.attach(ctx, o)
@@ -78,15 +78,15 @@ func (c *Container) Exec(ctx context.Context, o ExecOptions) (Exit, error) {
 		return Exit{}, err
 	}
 	if a.Exit == nil {
-		return Exit{}, fmt.Errorf("container %s: a program has ended without saying how", c.id)
+		return Exit{}, fmt.Errorf("container %s: command exited without an exit status", c.id)
 	}
 	return *a.Exit, p.drain(ctx)
 }
 
-// plumbing leads a program's streams to those of who has it run.
+// execStreams connects a command's standard streams to those of the caller.
 type plumbing struct {
 	opts ExecOptions
-	// ours are our ends of pipes, or the terminal; theirs are the program's.
+	// ours holds the local ends of the pipes, or the terminal. theirs holds the command's ends.
 	ours, theirs []*os.File
 	outputs      sync.WaitGroup
 	rest         sync.WaitGroup
@@ -95,21 +95,21 @@ type plumbing struct {
 
 func newPlumbing(o ExecOptions) *plumbing { return &plumbing{opts: o, stop: make(chan struct{})} }
 
-// pipes makes one for each stream.
+// pipes creates a pipe for each standard stream.
 func (p *plumbing) pipes() error {
 	theirs, in, err := os.Pipe()
 	if err != nil {
-		return fmt.Errorf("making a program's input: %w", err)
+		return fmt.Errorf("create stdin pipe: %w", err)
 	}
 	p.theirs, p.ours = append(p.theirs, theirs), append(p.ours, in)
 	p.rest.Go(func() {
 		p.feed(in)
-		_ = in.Close() // which tells the program that there is no more
+		_ = in.Close() // signals EOF to the command
 	})
 	for _, to := range []io.Writer{p.opts.Stdout, p.opts.Stderr} {
 		out, theirs, err := os.Pipe()
 		if err != nil {
-			return fmt.Errorf("making a program's output: %w", err)
+			return fmt.Errorf("create output pipe: %w", err)
 		}
 		p.theirs, p.ours = append(p.theirs, theirs), append(p.ours, out)
 		p.outputs.Go(func() { take(out, to) })
@@ -119,12 +119,12 @@ func (p *plumbing) pipes() error {
 
 func (p *plumbing) feed(in *os.File) {
 	if p.opts.Stdin != nil {
-		_, _ = io.Copy(in, p.opts.Stdin) // a program need not read it all
+		_, _ = io.Copy(in, p.opts.Stdin) // the command need not read all its input
 	}
 }
 
-// take hands over what is printed; what nobody can take is lost, and does not hold up the
-// program.
+// copyOutput copies a command's output to a writer. Output that cannot be written is discarded, so
+// that the command does not block.
 func take(from *os.File, to io.Writer) {
 	if to != nil {
 		_, _ = io.Copy(to, from)
@@ -132,10 +132,10 @@ func take(from *os.File, to io.Writer) {
 	_, _ = io.Copy(io.Discard, from)
 }
 
-// errNoTerminal: a program should have got one, and its keeper has sent none.
-var errNoTerminal = errors.New("the program has got no terminal")
+// errNoTerminal indicates that the shim did not send the requested terminal.
+var errNoTerminal = errors.New("no terminal was allocated for the process")
 
-// terminal takes up the one that the program has, and where to read what it prints.
+// terminal connects the command's terminal, and the file from which its output is read.
 func (p *plumbing) terminal(terminal, prints *os.File) error {
 	defer link.CloseAll([]*os.File{terminal, prints})
 	in, err := pollable(terminal)
@@ -154,19 +154,19 @@ func (p *plumbing) terminal(terminal, prints *os.File) error {
 	return nil
 }
 
-// pollable is the same file, for which closing it ends a Read.
+// pollable returns a non-blocking duplicate of f, on which Close interrupts Read.
 func pollable(f *os.File) (*os.File, error) {
 	fd, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err == nil {
 		err = unix.SetNonblock(fd, true)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("taking up the program's terminal: %w", err)
+		return nil, fmt.Errorf("duplicate terminal descriptor: %w", err)
 	}
 	return os.NewFile(uintptr(fd), "terminal"), nil
 }
 
-// resize tells the program how large its window is.
+// resize forwards window size changes to the terminal.
 func (p *plumbing) resize(t *os.File) {
 	raw, err := t.SyscallConn()
 	if err != nil {
@@ -187,8 +187,8 @@ func (p *plumbing) resize(t *os.File) {
 	}
 }
 
-// drain waits until all that was printed is handed over. What the program has left running
-// may print, too.
+// drain waits until all output has been delivered, including that of processes that the command
+// left running.
 func (p *plumbing) drain(ctx context.Context) error {
 	all := make(chan struct{})
 	p.rest.Go(func() {
@@ -199,11 +199,11 @@ func (p *plumbing) drain(ctx context.Context) error {
 	case <-all:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("waiting for a program's output: %w", ctx.Err())
+		return fmt.Errorf("wait for command output: %w", ctx.Err())
 	}
 }
 
-// end closes all, and waits for who reads and writes.
+// shutdown closes all files and waits for the copying goroutines.
 func (p *plumbing) end() {
 	close(p.stop)
 	if p.opts.Stdin != nil {

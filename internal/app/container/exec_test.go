@@ -17,7 +17,7 @@ import (
 
 func owner(about fs.FileInfo) uint32 { return about.Sys().(*syscall.Stat_t).Uid }
 
-// A program beside its own has the same view, streams of its own, and a code.
+// An executed command shares the container's environment and has its own streams and exit code.
 func TestExec(t *testing.T) {
 	h := newHost(t)
 	s := shell("sleep 3600")
@@ -38,16 +38,16 @@ func TestExec(t *testing.T) {
 			one.opts.Stdout, one.opts.Stderr = &out, &errs
 			exit, err := c.Exec(t.Context(), one.opts)
 			if err != nil || exit.Code != one.code || out.String() != one.out || errs.String() != one.err {
-				t.Errorf("%v, %+v, out %.200q, errors %q", err, exit, out.String(), errs.String())
+				t.Errorf("err = %v, exit = %+v, stdout = %.200q, stderr = %q", err, exit, out.String(), errs.String())
 			}
 		})
 	}
 	if _, err := c.Exec(t.Context(), container.ExecOptions{Args: []string{"nothing"}}); err == nil || !strings.Contains(err.Error(), "not found") {
-		t.Errorf("what isn't there: %v", err)
+		t.Errorf("missing command: got %v, want a not found error", err)
 	}
 }
 
-// With a terminal, it knows how large the window is, and when that changes.
+// A command with a terminal sees the window size and changes to it.
 func TestTerminal(t *testing.T) {
 	h := newHost(t)
 	c := h.run(t, shell("sleep 3600"))
@@ -59,7 +59,7 @@ func TestTerminal(t *testing.T) {
 	go func() {
 		exit, err := c.Exec(t.Context(), container.ExecOptions{Args: []string{"sh"}, Stdin: in, Stdout: out, Terminal: sizes})
 		if err == nil && exit.Code != 4 {
-			err = errors.New("it ended otherwise")
+			err = errors.New("unexpected exit code")
 		}
 		_ = out.Close()
 		ended <- err
@@ -82,11 +82,11 @@ func TestTerminal(t *testing.T) {
 			select {
 			case b, more := <-read:
 				if !more {
-					t.Fatalf("it ended, after %q", seen)
+					t.Fatalf("output ended early after %q", seen)
 				}
 				seen = append(seen, b)
 			case <-late:
-				t.Fatalf("no %q in %q", text, seen)
+				t.Fatalf("timed out waiting for %q in %q", text, seen)
 			}
 		}
 	}
@@ -105,15 +105,15 @@ func TestTerminal(t *testing.T) {
 	if err := <-ended; err != nil {
 		t.Error(err)
 	}
-	for range read { // the rest
+	for range read { // discard the remaining output
 	}
 }
 
-// A program ends when nobody waits for it any more, and with its container.
+// An executed command is killed when its caller cancels, and when its container exits.
 func TestExecEnds(t *testing.T) {
 	h := newHost(t)
 	c := h.run(t, shell("sleep 3600"))
-	// Each sleeps for another time: the first one's sleep outlives its shell.
+	// The durations differ because the first sleep outlives its shell.
 	run := func(ctx context.Context, seconds string) chan error {
 		ended := make(chan error, 1)
 		go func() {
@@ -123,33 +123,33 @@ func TestExecEnds(t *testing.T) {
 			}
 			ended <- err
 		}()
-		eventually(t, "it runs", func() bool { return len(pids(t, "sleep\x00"+seconds)) > 0 })
+		eventually(t, "the command is running", func() bool { return len(pids(t, "sleep\x00"+seconds)) > 0 })
 		return ended
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := run(ctx, "36001")
 	cancel()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
-		t.Errorf("given up: %v", err)
+		t.Errorf("after cancellation: got %v, want context.Canceled", err)
 	}
-	eventually(t, "its shell has ended", func() bool { return len(pids(t, "sleep 36001")) == 0 })
+	eventually(t, "the shell has exited", func() bool { return len(pids(t, "sleep 36001")) == 0 })
 	ended = run(t.Context(), "36002")
 	if err := c.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-ended; !errors.Is(err, container.ErrEnded) {
-		t.Errorf("its container was killed: %v", err)
+		t.Errorf("after killing the container: got %v, want ErrEnded", err)
 	}
 }
 
-// Who is attached to a program's terminal sees what it prints and types to it; it goes on when he
-// leaves, and its end is his.
+// An attached client sees the main process's output and can send input. The process survives a
+// detach, and its exit status is returned to the clients that are still attached.
 func TestAttach(t *testing.T) {
 	h := newHost(t)
 	s := shell("stty -echo; tty; while read -r line; do echo got $line; [ $line = end ] && exit 4; done")
 	s.Terminal = true
 	c := h.run(t, s)
-	eventually(t, "it has a terminal", func() bool { return strings.Contains(h.log(t, "a"), "out /dev/") })
+	eventually(t, "the process has a terminal", func() bool { return strings.Contains(h.log(t, "a"), "out /dev/") })
 	type attached struct {
 		in   *io.PipeWriter
 		out  *strings.Builder
@@ -167,18 +167,18 @@ func TestAttach(t *testing.T) {
 	ctx, leave := context.WithCancel(t.Context())
 	first, second := attach(ctx), attach(t.Context())
 	fmt.Fprintln(first.in, "one")
-	eventually(t, "it hears", func() bool { return strings.Contains(h.log(t, "a"), "out got one") })
+	eventually(t, "the process receives input", func() bool { return strings.Contains(h.log(t, "a"), "out got one") })
 	leave()
 	<-first.exit
 	fmt.Fprintln(second.in, "end")
 	if exit := <-second.exit; exit.Code != 4 {
-		t.Errorf("it ends with %+v", exit)
+		t.Errorf("got exit %+v, want code 4", exit)
 	}
 	if !strings.Contains(first.out.String(), "got one") || !strings.Contains(second.out.String(), "got end") {
-		t.Errorf("they saw %q and %q", first.out, second.out)
+		t.Errorf("attached clients got output %q and %q", first.out, second.out)
 	}
 	other := shell("sleep 60")
 	if _, err := h.run(t, other).Exec(t.Context(), container.ExecOptions{}); err == nil || !strings.Contains(err.Error(), "without a terminal") {
-		t.Errorf("one without a terminal: %v", err)
+		t.Errorf("attach without a terminal: unexpected error %v", err)
 	}
 }

@@ -14,19 +14,19 @@ import (
 	"github.com/argon-cluster/argon/internal/host/signals"
 )
 
-// This file: what a container reads that is neither its image's nor on a volume. It is in memory,
-// and can be changed while the container runs.
+// This file handles injected files, which come from neither the image nor a volume. They are stored
+// in memory and can be updated while the container runs.
 
-// localhost is what /etc/hosts has when nobody says more.
+// localhost is the default content of /etc/hosts.
 const localhost = "127.0.0.1\tlocalhost\n::1\tlocalhost\n"
 
-// placedFile is one that the container has.
+// placedFile is a file that is mounted in the container.
 type placedFile struct {
-	name string // in the keeper's filesDir
+	name string // in the shim's filesDir
 	data []byte
 }
 
-// withHosts are the files of a Spec, and /etc/hosts if it says nothing of that.
+// withHosts returns the files of s, plus a default /etc/hosts if s does not provide one.
 func withHosts(s *Spec) []File {
 	const hosts = "/etc/hosts"
 	if slices.ContainsFunc(s.Files, func(f File) bool { return filepath.Clean(f.Target) == hosts }) ||
@@ -36,7 +36,7 @@ func withHosts(s *Spec) []File {
 	return append(s.Files[:len(s.Files):len(s.Files)], File{Target: hosts, Data: []byte(localhost)})
 }
 
-// placedFiles are those that a maker has put in their places.
+// placedFiles indexes the files that the setup helper has mounted by target path.
 func placedFiles(files []File) map[string]*placedFile {
 	placed := map[string]*placedFile{}
 	for i, f := range files {
@@ -45,10 +45,11 @@ func placedFiles(files []File) map[string]*placedFile {
 	return placed
 }
 
-// FileName is what the i-th file of a Spec is called in the directory that a maker hands over.
+// FileName returns the name of the i-th file of a Spec in the directory that the setup helper
+// passes to the shim.
 func FileName(i int) string { return strconv.Itoa(i) }
 
-// rewrite has a file say something else, in its place: the container has it mounted.
+// rewrite replaces a file's content in place, because the container has the file bind-mounted.
 func (k *keeper) rewrite(f *placedFile, data []byte) error {
 	fd, err := unix.Openat(int(k.filesDir.Fd()), f.name, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -63,7 +64,7 @@ func (k *keeper) rewrite(f *placedFile, data []byte) error {
 	return file.Truncate(int64(len(data)))
 }
 
-// change writes files anew, and sends the program a signal if any of them was another.
+// updateFiles rewrites files, and signals the main process if any content changed.
 func (k *keeper) change(files []File, s unix.Signal) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -71,13 +72,13 @@ func (k *keeper) change(files []File, s unix.Signal) error {
 	for _, f := range files {
 		has := k.files[filepath.Clean(f.Target)]
 		if has == nil {
-			return fmt.Errorf("it was started without a file at %s", f.Target)
+			return fmt.Errorf("container was started without a file at %s", f.Target)
 		}
 		if bytes.Equal(has.data, f.Data) {
 			continue
 		}
 		if err := k.rewrite(has, f.Data); err != nil {
-			return fmt.Errorf("writing %s: %w", f.Target, err)
+			return fmt.Errorf("write %s: %w", f.Target, err)
 		}
 		changed = true
 	}
@@ -87,8 +88,8 @@ func (k *keeper) change(files []File, s unix.Signal) error {
 	return k.signal(s)
 }
 
-// Change has some of its Files say something else. If any does, its program gets the signal, such
-// as SIGHUP.
+// UpdateFiles replaces the content of some of the container's Files. If any content changes, the
+// main process receives the named signal, such as SIGHUP.
 func (c *Container) Change(ctx context.Context, files []File, signal string) error {
 	n, err := signals.Number(signal)
 	if err != nil {

@@ -18,32 +18,34 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 )
 
-// This file: the keeper asks its container how it is. It does so from inside, so that nobody
-// else has to reach it.
+// This file implements health checks. The shim probes from inside the container's namespaces, so
+// the container need not be reachable from outside.
 
-// Health is a question that is asked again and again: one of a page, a port and a program.
+// Health configures a periodic health check: an HTTP request, a TCP connection or a command.
 type Health struct {
-	// HTTP is a path that is to be answered with 200 to 399, at Port.
+	// HTTP is a path on Port that must return a status from 200 to 399.
 	HTTP string `json:"http,omitempty"`
-	// Port is to take connections.
+	// Port is a TCP port that must accept connections.
 	Port uint16 `json:"port,omitempty"`
-	// Args is a program in the container that is to return 0.
+	// Args is a command in the container that must exit with status 0.
 	Args []string `json:"args,omitempty"`
-	// Every is how often it is asked; 0: every 5 s. An answer may take as long.
+	// Every is both the interval and the timeout of a probe. Zero means 5 seconds.
 	Every time.Duration `json:"every,omitempty"`
 }
 
 const (
 	healthEvery = 5 * time.Second
-	// firstLook is how soon a container is asked again that was not well yet, for startTime. Then
-	// it is asked as seldom as others, and its log says what is wrong.
+	// startupProbeInterval is the probe interval for a container that has not been healthy yet.
+	// After startupPeriod, the normal interval applies and the failure is written to the
+	// container's log.
 	firstLook = 200 * time.Millisecond
 	startTime = 10 * time.Second
-	// badAnswers are how many in a row make a container unwell that was well.
+	// failureThreshold is the number of consecutive failed probes that make a healthy container
+	// unhealthy.
 	badAnswers = 2
 )
 
-// examine asks until the container has ended.
+// monitorHealth probes the container until it exits.
 func (k *keeper) examine(h Health) {
 	if h.Every == 0 {
 		h.Every = healthEvery
@@ -68,7 +70,7 @@ func (k *keeper) examine(h Health) {
 			pause = min(pause, firstLook)
 		case !was && !told:
 			told = true
-			k.out.write(Shim, fmt.Sprintf("it is not well yet: %v", err))
+			k.out.write(Shim, fmt.Sprintf("not healthy yet: %v", err))
 		}
 		if k.pause(pause) {
 			return
@@ -76,7 +78,7 @@ func (k *keeper) examine(h Health) {
 	}
 }
 
-// pause waits, and reports whether the container has ended meanwhile.
+// sleep waits for d and reports whether the container exited in the meantime.
 func (k *keeper) pause(d time.Duration) (ended bool) {
 	select {
 	case <-k.ended:
@@ -86,7 +88,7 @@ func (k *keeper) pause(d time.Duration) (ended bool) {
 	}
 }
 
-// setWell notes what came of it, and writes to the log when that is something else.
+// setHealthy records a probe result, and logs the error when the container becomes unhealthy.
 func (k *keeper) setWell(well bool, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -97,12 +99,12 @@ func (k *keeper) setWell(well bool, err error) {
 	if k.status != is && k.status != Created {
 		k.status = is
 		if err != nil {
-			k.out.write(Shim, fmt.Sprintf("it is not well: %v", err))
+			k.out.write(Shim, fmt.Sprintf("health check failed: %v", err))
 		}
 	}
 }
 
-// ask returns why a container is not well.
+// probe runs one health check and returns an error if it fails.
 func (k *keeper) ask(ctx context.Context, h Health) error {
 	at := net.JoinHostPort("127.0.0.1", strconv.Itoa(int(h.Port)))
 	switch {
@@ -118,8 +120,9 @@ func (k *keeper) ask(ctx context.Context, h Health) error {
 	return k.askApp(ctx, h.Args)
 }
 
-// askPage gets a page, and an error if the answer isn't 200 to 399. It reads the first line only
-// (RFC 9112, section 4): Go's client for HTTP would take more memory than all else that a keeper does.
+// probeHTTP requests path and returns an error unless the status is from 200 to 399. It reads only
+// the status line (RFC 9112, section 4), because net/http's client would use more memory than the
+// rest of the shim.
 func askPage(ctx context.Context, at, path string) error {
 	page, err := url.ParseRequestURI(path)
 	if err != nil {
@@ -138,20 +141,20 @@ func askPage(ctx context.Context, at, path string) error {
 	version, status, _ := strings.Cut(strings.TrimSpace(line), " ")
 	switch code, _, _ := strings.Cut(status, " "); {
 	case err != nil:
-		return fmt.Errorf("it does not answer: %w", err)
+		return fmt.Errorf("no HTTP response: %w", err)
 	case !strings.HasPrefix(version, "HTTP/1."):
-		return errors.New("its answer is not HTTP")
+		return errors.New("malformed HTTP response")
 	case len(code) != 3 || code[0] != '2' && code[0] != '3':
-		return fmt.Errorf("it answers %s", status)
+		return fmt.Errorf("HTTP status %s", status)
 	}
 	return nil
 }
 
-// maxStatusLine bounds the first line of an answer, in bytes.
+// maxStatusLine is the maximum length of an HTTP status line, in bytes.
 const maxStatusLine = 1 << 10
 
 func (k *keeper) askApp(ctx context.Context, args []string) error {
-	fd, err := unix.MemfdCreate("answer", unix.MFD_CLOEXEC) // nobody reads it
+	fd, err := unix.MemfdCreate("answer", unix.MFD_CLOEXEC) // the output is never read
 	if err != nil {
 		return err
 	}
@@ -168,7 +171,7 @@ func (k *keeper) askApp(ctx context.Context, args []string) error {
 	case err != nil:
 		return err
 	case ctx.Err() != nil:
-		return errors.New("its answer takes too long")
+		return errors.New("health check command timed out")
 	case !state.Success():
 		return fmt.Errorf("%s: %v", args[0], state)
 	}

@@ -22,20 +22,21 @@ import (
 	"github.com/argon-cluster/argon/internal/host/signals"
 )
 
-// This file: the keeper, which is a container's parent. It is the first process of a
-// namespace of its own: when it ends, the kernel ends all that is in the container, and
-// takes back what it has mounted.
+// This file implements the shim, the parent of a container's processes. The shim is the init
+// process of its own namespaces: when it exits, the kernel kills everything in the container and
+// releases its mounts.
 
-// RunShim is a keeper's program: with a directory, it runs the container whose that is, from
-// beginning to end. An [Engine] has it run. log gets what is not the container's own.
+// RunShim is the shim's main function. It runs the container whose directory is the only argument,
+// from creation to exit. An [Engine] starts it. log receives the shim's diagnostics, not the
+// container's output.
 func RunShim(args []string, log io.Writer) error {
-	// There is one for each container. What they need is little, and Go lets 4 MiB of garbage come
-	// together before it looks for the first time; this is a tenth of that.
+	// There is one shim per container, and it needs little memory. By default Go accumulates 4 MiB
+	// of garbage before the first collection; this setting reduces that to a tenth.
 	debug.SetGCPercent(10)
 	if len(args) != 1 {
-		return errors.New("it takes the directory of a container")
+		return errors.New("expected one argument: the container directory")
 	}
-	runtime.GOMAXPROCS(1) // each more has memory of its own, and hardly anything is to be done
+	runtime.GOMAXPROCS(1) // each additional P costs memory, and the shim is mostly idle
 	exit, err := keep(args[0], log)
 	if err != nil {
 		exit = Exit{Code: -1, Error: err.Error()}
@@ -44,7 +45,7 @@ func RunShim(args []string, log io.Writer) error {
 	return errors.Join(err, writeFile(filepath.Join(args[0], exitFile), exit))
 }
 
-// keeper has one container.
+// shimState manages one container.
 type keeper struct {
 	spec  Spec
 	runc  runc.Runner
@@ -52,26 +53,26 @@ type keeper struct {
 	user  specs.User
 	log   io.Writer
 	out   *output
-	// screen is the program's terminal; nil: it has none.
+	// console is the main process's terminal, or nil if it has none.
 	screen *screen
-	// files are those of its Spec, by their places.
+	// files holds the Spec's files, keyed by target path.
 	files    map[string]*placedFile
 	filesDir *os.File
 
 	main *os.Process
-	// maintenance keeps its volumes.
+	// helper is the setup helper, which serves the container's volumes.
 	maintenance *maintenance
 
 	mu     sync.Mutex
 	status Status
-	// ended is closed when the container's program has.
+	// exited is closed when the main process has exited.
 	ended chan struct{}
-	// killed: it is about to.
+	// killed is set once SIGKILL is being sent to the main process.
 	killed atomic.Bool
 }
 
-// errNoMemory: something was killed that makes the container.
-var errNoMemory = errors.New("it has not enough memory to start: give it more")
+// errNoMemory indicates that a process was OOM-killed while creating the container.
+var errNoMemory = errors.New("out of memory while starting the container; give it more memory")
 
 func keep(dir string, log io.Writer) (_ Exit, err error) {
 	l, err := listen(dir)
@@ -129,8 +130,8 @@ func keep(dir string, log io.Writer) (_ Exit, err error) {
 	return exit, err
 }
 
-// endWithMaintenance ends the container when nobody keeps its volumes any more: it would see errors where
-// there is only a fault of the host's.
+// killOnHelperExit kills the container if the helper that serves its volumes exits. The container
+// would otherwise see I/O errors caused only by a host fault.
 func (k *keeper) endWithMaintenance() {
 	if !k.maintenance.stays {
 		return
@@ -138,17 +139,17 @@ func (k *keeper) endWithMaintenance() {
 	select {
 	case <-k.ended:
 	case <-k.maintenance.ended:
-		fmt.Fprintln(k.log, "what keeps the container's volumes has ended")
+		fmt.Fprintln(k.log, "the setup helper serving the container's volumes has exited")
 		_ = k.signal(unix.SIGKILL)
 	}
 }
 
-// wait returns how the container's program has ended.
+// wait waits for the main process and returns its exit status.
 func (k *keeper) wait() (Exit, error) {
 	state, err := k.main.Wait()
 	close(k.ended)
 	if err != nil {
-		return Exit{}, fmt.Errorf("waiting for the container's program: %w", err)
+		return Exit{}, fmt.Errorf("wait for main process: %w", err)
 	}
 	return exitOf(state), nil
 }
@@ -161,7 +162,7 @@ func exitOf(state *os.ProcessState) Exit {
 	return Exit{Code: how.ExitStatus()}
 }
 
-// start has the program begin; one that has is not begun again.
+// start starts the main process. It does nothing if the process has already started.
 func (k *keeper) start() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -173,7 +174,7 @@ func (k *keeper) start() error {
 	}
 	debug.FreeOSMemory()
 	if k.status = Running; k.spec.Health != nil {
-		k.status = Unhealthy // until it has answered
+		k.status = Unhealthy // until the first probe succeeds
 	}
 	return nil
 }
@@ -184,18 +185,18 @@ func (k *keeper) state() Status {
 	return k.status
 }
 
-// signal sends the program a signal.
+// signal sends a signal to the main process.
 func (k *keeper) signal(s unix.Signal) error {
 	if s == unix.SIGKILL {
 		k.killed.Store(true)
 	}
 	if err := k.main.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("sending %s: %w", unix.SignalName(s), err)
+		return fmt.Errorf("send %s: %w", unix.SignalName(s), err)
 	}
 	return nil
 }
 
-// end asks the program to end.
+// terminate sends the stop signal to the main process.
 func (k *keeper) end() error {
 	how, err := signals.Number(k.spec.StopSignal)
 	if err != nil {
@@ -204,8 +205,8 @@ func (k *keeper) end() error {
 	return k.signal(how)
 }
 
-// stop asks the program to end, and ends it after a time. One that has not begun has
-// nothing to put in order.
+// stop sends the stop signal to the main process, and kills it after the grace period. A process
+// that has not started has nothing to clean up and is killed immediately.
 func (k *keeper) stop(grace time.Duration) error {
 	if k.state() != Created && grace > 0 {
 		if err := k.end(); err != nil {

@@ -13,15 +13,15 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 )
 
-// This file: how daemon and keeper talk. A connection has one request and what follows from
-// it. Each message is a packet of JSON, with open files beside it: what a program reads and
-// writes goes past the keeper.
+// This file defines the protocol between the daemon and the shim. A connection carries one request
+// and its responses. Each message is a JSON packet with attached file descriptors, so a command's
+// input and output bypass the shim.
 
-// op is what the daemon asks for.
+// op identifies the operation that the daemon requests.
 type op string
 
 const (
-	// opOrder is the first that a keeper gets; the file beside it is its order.
+	// opInit is the first request to a shim. The attached file holds the ShimConfig.
 	opOrder  op = "order"
 	opState  op = "state"
 	opStart  op = "start"
@@ -30,35 +30,35 @@ const (
 	opStop   op = "stop"
 	opExec   op = "exec"
 	opGrow   op = "grow"
-	// opFiles comes with what the container's files are to say.
+	// opFiles carries new content for the container's files.
 	opFiles op = "files"
-	// opAttach has two files for an answer: the program's terminal, and a pipe with what it
-	// prints there.
+	// opAttach returns two files: the main process's terminal, and a pipe with its output.
 	opAttach op = "attach"
 )
 
-// request is what the daemon sends first. The files of opExec are the program's input,
-// output and errors; with a terminal there are none, and the answer brings it.
+// request is the first message on a connection. The files attached to opExec are the command's
+// stdin, stdout and stderr. With a terminal there are none, and the response carries the terminal.
 type request struct {
 	Op op `json:"op"`
-	// Signal is its number.
+	// Signal is the signal number.
 	Signal int           `json:"signal,omitempty"`
 	Grace  time.Duration `json:"grace,omitempty"`
 	Exec   *runc.App     `json:"exec,omitempty"`
-	// Volume is a Mount's Source, which has so many Bytes now.
+	// Volume is a Mount's Source, and Bytes is its new size.
 	Volume string `json:"volume,omitempty"`
 	Bytes  int64  `json:"bytes,omitempty"`
 }
 
-// answer is one to a request. opExec has two: that it runs, and its exit.
+// response is the reply to a request. opExec has two: one when the command starts, and one with its
+// exit status.
 type answer struct {
 	Error  string `json:"error,omitempty"`
 	Status Status `json:"status,omitempty"`
 	Exit   *Exit  `json:"exit,omitempty"`
 }
 
-// inDir calls do with a path to a file in a directory that is short enough for a socket,
-// whatever the directory's is.
+// withShortPath calls do with a path to dir/name that fits in a socket address, however long dir
+// is.
 func inDir(dir, name string, do func(path string) error) error {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -68,23 +68,23 @@ func inDir(dir, name string, do func(path string) error) error {
 	return do(fmt.Sprintf("/proc/self/fd/%d/%s", d.Fd(), name))
 }
 
-// listen makes the socket of the container with this directory.
+// listen creates the shim's socket in a container's directory.
 func listen(dir string) (l *net.UnixListener, err error) {
 	if err := os.Remove(filepath.Join(dir, socketFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("making the keeper's socket: %w", err)
+		return nil, fmt.Errorf("remove stale shim socket: %w", err)
 	}
 	err = inDir(dir, socketFile, func(path string) (err error) {
 		l, err = net.ListenUnix("unixpacket", &net.UnixAddr{Name: path, Net: "unixpacket"})
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("making the keeper's socket: %w", err)
+		return nil, fmt.Errorf("create shim socket: %w", err)
 	}
 	l.SetUnlinkOnClose(false)
 	return l, nil
 }
 
-// dial connects to the keeper of the container with this directory.
+// dial connects to the shim's socket in a container's directory.
 func dial(ctx context.Context, dir string) (l link.Conn, err error) {
 	err = inDir(dir, socketFile, func(path string) error {
 		var d net.Dialer

@@ -13,63 +13,66 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 )
 
-// This file: the keeper has a program of its own make the container (maker/), which takes several
-// times the memory of the keeper. It stays only if there are volumes to keep.
+// The shim delegates container creation to the setup helper (package setup), which needs several
+// times as much memory as the shim. The helper keeps running only if there are volumes to serve.
 
-// MakerFD is the open file by which a maker and its keeper talk.
+// SetupFD is the setup helper's file descriptor for its connection to the shim.
 const MakerFD = 3
 
-// Making is what a maker is asked for. Beside it are the Order in a file, and where the program's output
-// and errors go.
+// CreateRequest asks the setup helper to create the container. The attached files are the
+// ShimConfig and the main process's stdout and stderr.
 type Making struct {
 	Dir   string     `json:"dir"`
 	Users runc.Users `json:"users"`
 }
 
-// Made is its answer. Beside it are the directory with the Spec's Files, and the program's terminal if
-// it has one.
+// SetupResponse is the setup helper's reply. After a CreateRequest, the attached files are the
+// directory with the Spec's Files and, if there is one, the main process's terminal.
 type Made struct {
-	// Error is why the container could not be made; empty: it is.
+	// Error is the cause of a failure, or empty on success.
 	Error string `json:"error,omitempty"`
-	// PID is that of the container's program, which waits for its start, and User whom it runs as.
+	// PID identifies the main process, which is waiting to be started. User is the user that it
+	// runs as.
 	PID  int        `json:"pid,omitempty"`
 	User specs.User `json:"user,omitzero"`
-	// Stays: the maker keeps the container's volumes, until the connection is closed.
+	// ServesVolumes is true if the helper keeps serving the container's volumes until the
+	// connection is closed.
 	Stays bool `json:"stays,omitempty"`
 }
 
-// Growth asks a maker that stays to let a Mount's Source be used in all its length. A Made follows.
+// GrowRequest asks a running setup helper to expand a Mount's Source to its new size. The reply is
+// a SetupResponse.
 type Growth struct {
 	Volume string `json:"volume"`
 	Bytes  int64  `json:"bytes"`
 }
 
-// maintenance is a maker as its keeper sees it.
+// setupHelper is the shim's handle to the setup helper process.
 type maintenance struct {
 	conn link.Conn
-	// stays: there are volumes.
+	// servesVolumes is true if the container has volumes.
 	stays bool
 	ended chan struct{}
 
-	mu sync.Mutex // one question at a time
+	mu sync.Mutex // serializes requests
 }
 
-// make has the container made, up to its program's first instruction.
+// create runs the setup helper to create the container, without starting its main process.
 func (k *keeper) make(dir string, o Order) (*maintenance, error) {
 	conn, theirs, err := link.Pair()
 	if err != nil {
 		return nil, err
 	}
 	cmd := exec.Command(o.Make[0], o.Make[1:]...)
-	cmd.Stderr, cmd.ExtraFiles = k.log, []*os.File{theirs} // MakerFD
+	cmd.Stderr, cmd.ExtraFiles = k.log, []*os.File{theirs} // SetupFD
 	err = cmd.Start()
 	_ = theirs.Close()
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("starting what makes the container: %w", err), conn.Close())
+		return nil, errors.Join(fmt.Errorf("start setup helper: %w", err), conn.Close())
 	}
 	u := &maintenance{conn: conn, ended: make(chan struct{})}
 	failed := make(chan error, 1)
-	go func() { // ends with the program, which close sees to
+	go func() { // returns when the helper exits, which close ensures
 		failed <- cmd.Wait()
 		close(u.ended)
 	}()
@@ -77,7 +80,7 @@ func (k *keeper) make(dir string, o Order) (*maintenance, error) {
 	if err != nil {
 		u.close()
 		if werr := <-failed; werr != nil {
-			err = fmt.Errorf("making the container: %w", werr) // and the log says why
+			err = fmt.Errorf("create container: %w", werr) // the log has the details
 		}
 		return nil, err
 	}
@@ -87,7 +90,7 @@ func (k *keeper) make(dir string, o Order) (*maintenance, error) {
 	return u, nil
 }
 
-// order tells a maker what to make, and takes up what it has made.
+// requestCreate sends the CreateRequest to the setup helper and adopts the resulting container.
 func (k *keeper) order(u *maintenance, dir string, o Order) (made Made, err error) {
 	told, err := link.File(o)
 	if err != nil {
@@ -124,7 +127,7 @@ func (k *keeper) order(u *maintenance, dir string, o Order) (made Made, err erro
 	return made, err
 }
 
-// grow lets a volume be as large as it has become.
+// grow expands a volume to its new size.
 func (u *maintenance) grow(g Growth) error {
 	if !u.stays {
 		return errors.New("the container has no volumes")
@@ -144,7 +147,8 @@ func (u *maintenance) grow(g Growth) error {
 	return nil
 }
 
-// close has the volumes unmounted, with all that was written. The container must have ended.
+// close makes the helper flush and unmount the volumes, and waits for it. The container must have
+// exited.
 func (u *maintenance) close() {
 	_ = u.conn.Close()
 	<-u.ended

@@ -71,7 +71,7 @@ func TestVolumeUnderMemoryPressure(t *testing.T) {
 	if err := c.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	// cgroup v1 does not throttle writers, and may kill one or the keeper instead.
+	// cgroup v1 does not throttle writers, and may kill a writer or the shim instead.
 	if exit := wait(t, c); exit.Code != 0 && !exit.OutOfMemory && exit.Signal != "SIGKILL" {
 		t.Errorf("exit: %+v: %s", exit, h.log(t, "a"))
 	}

@@ -12,22 +12,22 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/link"
 )
 
-// This file: what a keeper is told. It may have secrets, so it goes from one process's memory
-// to the other's.
+// This file passes a shim its configuration. The configuration may contain secrets, so it is
+// transferred in memory only.
 
-// Order is what a keeper is told.
+// ShimConfig is the configuration that a shim receives at startup.
 type Order struct {
 	Spec Spec `json:"spec"`
-	// Make is the program that makes the container, and its arguments.
+	// SetupCommand is the setup helper's executable and arguments.
 	Make []string `json:"make"`
 }
 
-// order tells a container's keeper what to do.
+// sendConfig sends a container's shim its configuration.
 func (c *Container) order(ctx context.Context, o Order) error {
 	return c.tell(ctx, request{Op: opOrder}, o)
 }
 
-// tell asks the keeper for something, with what else there is to say in a file of memory.
+// callWithPayload sends the shim a request, with a payload in an attached in-memory file.
 func (c *Container) tell(ctx context.Context, r request, what any) error {
 	f, err := link.File(what)
 	if err != nil {
@@ -38,7 +38,7 @@ func (c *Container) tell(ctx context.Context, r request, what any) error {
 	return err
 }
 
-// told reads what came in a file of memory.
+// readPayload decodes a request's attached in-memory file.
 func told(files []*os.File, what any) error {
 	if len(files) != 1 {
 		return io.ErrUnexpectedEOF
@@ -46,11 +46,11 @@ func told(files []*os.File, what any) error {
 	return link.Read(files[0], what)
 }
 
-// orderTimeout is how long a keeper waits for its order: a daemon that has ended meanwhile
-// sends none any more.
+// configTimeout is how long a shim waits for its configuration, which never arrives if the daemon
+// has exited in the meantime.
 const orderTimeout = 10 * time.Second
 
-// takeOrder waits for it.
+// awaitConfig waits for the shim's configuration.
 func takeOrder(l *net.UnixListener) (Order, error) {
 	if err := l.SetDeadline(time.Now().Add(orderTimeout)); err != nil {
 		return Order{}, err
@@ -58,7 +58,7 @@ func takeOrder(l *net.UnixListener) (Order, error) {
 	for {
 		conn, err := l.AcceptUnix()
 		if err != nil {
-			return Order{}, fmt.Errorf("waiting for an order: %w", err)
+			return Order{}, fmt.Errorf("wait for shim configuration: %w", err)
 		}
 		o, err := readOrder(link.Conn{UnixConn: conn})
 		_ = conn.Close()
@@ -79,7 +79,7 @@ func readOrder(l link.Conn) (o Order, err error) {
 	}
 	defer link.CloseAll(files)
 	if r.Op != opOrder {
-		err = errors.New("the container is not there yet")
+		err = errors.New("container has not been created yet")
 	} else {
 		err = told(files, &o)
 	}

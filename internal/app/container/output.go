@@ -15,31 +15,31 @@ import (
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
-// This file: what a container's program prints. Its keeper writes it to files, so that
-// nothing is missing when daemons come and go.
+// This file handles container logs. The shim writes them to files, so no output is lost while the
+// daemon restarts.
 
-// Stream is where a program has printed a line.
+// Stream identifies the source of a log line.
 type Stream string
 
-// The streams. What the keeper has to say is in the log, too.
+// The log streams. The log also contains the shim's own messages.
 const (
 	Stdout Stream = "out"
 	Stderr Stream = "err"
 	Shim   Stream = "shim"
 )
 
-// Line is one that was printed.
+// Line is one line of a container's log.
 type Line struct {
 	Time   time.Time
 	Stream Stream
 	Text   string
 }
 
-// maxText is where a line that does not end is cut, in bytes.
+// maxLineBytes is the length at which a long line is split.
 const maxText = 16 << 10
 
-// output writes what a program prints to its log. A slow disk makes the program wait; a full
-// one costs lines, which the log says as soon as it can.
+// output writes a container's output to its log. A slow disk blocks the container. A full disk
+// drops lines, and the loss is recorded in the log as soon as possible.
 type output struct {
 	reading sync.WaitGroup
 
@@ -52,7 +52,8 @@ func newOutput(dir string) *output {
 	return &output{files: logfile.Files{Dir: dir, Max: logfile.MaxBytes}}
 }
 
-// pipes are what the program prints to. The caller closes them once the program has them.
+// pipes returns the write ends of the main process's stdout and stderr. The caller closes them
+// after passing them on.
 func (o *output) pipes() (stdout, stderr *os.File, err error) {
 	if stdout, err = o.pipe(Stdout); err != nil {
 		return nil, nil, err
@@ -66,7 +67,7 @@ func (o *output) pipes() (stdout, stderr *os.File, err error) {
 func (o *output) pipe(s Stream) (*os.File, error) {
 	r, w, err := os.Pipe()
 	if err != nil {
-		return nil, fmt.Errorf("making the program's output: %w", err)
+		return nil, fmt.Errorf("create output pipe: %w", err)
 	}
 	o.reading.Go(func() {
 		defer r.Close()
@@ -75,7 +76,7 @@ func (o *output) pipe(s Stream) (*os.File, error) {
 	return w, nil
 }
 
-// read takes the lines of a stream until it ends.
+// read logs the lines of a stream until it ends.
 func (o *output) read(r io.Reader, s Stream) {
 	in := bufio.NewReaderSize(r, maxText)
 	for {
@@ -93,7 +94,7 @@ func (o *output) write(s Stream, text string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.lost > 0 {
-		if o.put(Shim, fmt.Sprintf("%d lines are missing here: they could not be written", o.lost)) != nil {
+		if o.put(Shim, fmt.Sprintf("%d lines dropped: the log could not be written", o.lost)) != nil {
 			o.lost++
 			return
 		}
@@ -104,26 +105,27 @@ func (o *output) write(s Stream, text string) {
 	}
 }
 
-// put writes a line as logfile reads it: by its time.
+// put writes a line with the timestamp prefix that logfile expects.
 func (o *output) put(s Stream, text string) error {
 	_, err := fmt.Fprintf(&o.files, "time=%s %s %s\n", time.Now().UTC().Format(time.RFC3339Nano), s, text)
 	return err
 }
 
-// close waits for the end of what is printed.
+// close waits for the streams to end and closes the log.
 func (o *output) close() {
 	o.reading.Wait()
 	_ = o.files.Close()
 }
 
-// ReadLog hands over what a container has printed, the oldest line first, also what one of
-// this ID printed before it, and when none runs. A context that ends while it follows is no
-// error.
+// ReadLog passes a container's log to send, oldest line first. The log includes earlier containers
+// with the same ID, and can be read when none is running. Cancellation while following the log is
+// not an error.
 func (e *Engine) ReadLog(ctx context.Context, id string, q logfile.Query, send func(Line) error) error {
 	return logfile.Read(ctx, filepath.Join(e.opts.Dir(id), logDir), q, func(text string) error { return send(parseLine(text)) })
 }
 
-// parseLine reads what put has written; what was cut in a crash is all text.
+// parseLine parses a line written by put. A line that was truncated by a crash is returned as plain
+// text.
 func parseLine(text string) Line {
 	parts := strings.SplitN(text, " ", 3)
 	if word, ok := strings.CutPrefix(parts[0], "time="); ok && len(parts) == 3 {

@@ -10,10 +10,10 @@ import (
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
-// Lines that a disk could not take are counted, and their place is marked.
+// Lines that could not be written are counted, and the gap is marked in the log.
 func TestLostLines(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
-	if err := os.WriteFile(dir, nil, 0o600); err != nil { // in the way
+	if err := os.WriteFile(dir, nil, 0o600); err != nil { // blocks the log directory
 		t.Fatal(err)
 	}
 	o := newOutput(dir)
@@ -27,7 +27,7 @@ func TestLostLines(t *testing.T) {
 	err := logfile.Read(t.Context(), dir, logfile.Query{}, func(text string) error {
 		l := parseLine(text)
 		if time.Since(l.Time) > time.Minute {
-			t.Errorf("%q is from %v", l.Text, l.Time)
+			t.Errorf("line %q has timestamp %v, want a recent one", l.Text, l.Time)
 		}
 		got = append(got, string(l.Stream)+" "+l.Text)
 		return nil

@@ -12,15 +12,15 @@ import (
 	"github.com/argon-cluster/argon/internal/network"
 )
 
-// This file: sockets of the host's as ports of the container's loopback.
+// This file exposes host sockets as TCP ports on the container's loopback interface.
 
-// relay is one that listens.
+// relay is the listener of a Relay.
 type relay struct {
 	net.Listener
 	socket string
 }
 
-// openRelays has all of them listen: the container's program finds them when it begins.
+// openRelays opens all listeners, so that they are ready when the main process starts.
 func openRelays(wanted []Relay) (list []relay, err error) {
 	for _, r := range wanted {
 		l, err := net.Listen("tcp4", net.JoinHostPort("127.0.0.1", strconv.Itoa(int(r.Port))))
@@ -28,15 +28,15 @@ func openRelays(wanted []Relay) (list []relay, err error) {
 			for _, r := range list {
 				_ = r.Close()
 			}
-			return nil, fmt.Errorf("opening a port to the host: %w", err)
+			return nil, fmt.Errorf("open relay port: %w", err)
 		}
 		list = append(list, relay{l, r.Socket})
 	}
 	return list, nil
 }
 
-// serve leads connections to the socket until ctx ends. One that nobody listens to, such as
-// while the daemon is restarted, breaks them.
+// serve forwards connections to the socket until ctx is done. Connections are closed if the socket
+// has no listener, for example during a daemon restart.
 func (r relay) serve(ctx context.Context) {
 	defer context.AfterFunc(ctx, func() { _ = r.Close() })()
 	var all sync.WaitGroup

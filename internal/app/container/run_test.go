@@ -25,17 +25,17 @@ import (
 
 func shell(script string) container.Spec { return container.Spec{Args: []string{"sh", "-c", script}} }
 
-// eventually waits until something is so.
+// eventually waits until a condition is true.
 func eventually(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(timeout); !is(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("not so: %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }
 
-// It runs, and ends with its program's code; its output is in the log, by streams.
+// A container exits with its main process's code, and its output is logged by stream.
 func TestRuns(t *testing.T) {
 	h := newHost(t)
 	c := h.run(t, shell("echo hello; echo oops >&2; exit 7"))
@@ -43,18 +43,18 @@ func TestRuns(t *testing.T) {
 		t.Errorf("got %+v", exit)
 	}
 	if got := h.log(t, "a"); !strings.Contains(got, "out hello\n") || !strings.Contains(got, "err oops\n") {
-		t.Errorf("it printed %q", got)
+		t.Errorf("got log %q", got)
 	}
 	if _, err := h.Find(t.Context(), "a"); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("it is still found: %v", err)
+		t.Errorf("Find after exit: got %v, want ErrNotExist", err)
 	}
 	if _, err := c.Status(t.Context()); !errors.Is(err, container.ErrEnded) {
-		t.Errorf("its status: %v", err)
+		t.Errorf("Status after exit: got %v, want ErrEnded", err)
 	}
 }
 
-// What is in it sees and changes nothing of the host: neither processes nor networks, mounts
-// nor settings. Its root is nobody there.
+// A container can neither see nor change the host's processes, networks, mounts or sysctls. Its
+// root user is unprivileged on the host.
 func TestApart(t *testing.T) {
 	h := newHost(t)
 	c := h.run(t, shell(`
@@ -67,25 +67,25 @@ ls /dev/vda /dev/sda /dev/loop0 2>/dev/null || echo no disks
 echo users $(cat /proc/self/uid_map)
 echo $(grep -e Seccomp: -e NoNewPrivs /proc/self/status) $(ulimit -u)
 sleep 3600`))
-	eventually(t, "it has looked around", func() bool { return strings.Contains(h.log(t, "a"), "Seccomp") })
+	eventually(t, "the script has finished its checks", func() bool { return strings.Contains(h.log(t, "a"), "Seccomp") })
 	lines := strings.Split(strings.ReplaceAll(h.log(t, "a"), "out ", ""), "\n")
 	want := []string{"keepers 0", "net lo", "host a", "no mount", "no settings", "no disks", "", "NoNewPrivs: 1 Seccomp: 2 2048", ""}
 	users := strings.Fields(lines[6])
 	if lines[6] = ""; !slices.Equal(lines, want) {
-		t.Errorf("it sees %q, want %q", lines, want)
+		t.Errorf("got %q, want %q", lines, want)
 	}
 	if len(users) != 4 || users[1] != "0" || len(users[2]) != 10 || users[3] != "65536" {
-		t.Errorf("its users are %q", users)
+		t.Errorf("got uid_map %q", users)
 	}
 	if err := c.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if exit, err := c.Exit(); err != nil || exit.Signal != "SIGKILL" || exit.Code != 137 {
-		t.Errorf("killed, it ended with %+v, %v", exit, err)
+		t.Errorf("after Kill: exit = %+v, err = %v", exit, err)
 	}
 }
 
-// pids are the host's processes whose command line has a text.
+// pids returns the host processes whose command line contains text.
 func pids(t *testing.T, text string) []int {
 	t.Helper()
 	all, err := filepath.Glob("/proc/[0-9]*/cmdline")
@@ -107,97 +107,97 @@ func pids(t *testing.T, text string) []int {
 	return found
 }
 
-// When its keeper is killed, or the guard ends all as when the lease has ended, nothing of it
-// goes on, not what has left its session either; and nothing is left on the host.
+// When the shim is killed, or the supervisor kills everything as it does when the lease ends, no
+// process of the container survives, even one that left its session. Nothing is left on the host.
 func TestEndsWithItsKeeper(t *testing.T) {
 	h := newHost(t)
 	mark := fmt.Sprint(3600 + os.Getpid())
 	for name, kill := range map[string]func(pid int) error{
-		"its keeper": func(pid int) error { return unix.Kill(pid, unix.SIGKILL) },
-		"all":        func(int) error { h.processes.KillAll(); return nil },
+		"shim": func(pid int) error { return unix.Kill(pid, unix.SIGKILL) },
+		"all":  func(int) error { h.processes.KillAll(); return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := h.run(t, shell("(sleep "+mark+" &) ; sleep "+mark+" & sleep "+mark))
-			eventually(t, "three sleep", func() bool { return len(pids(t, "sleep\x00"+mark)) == 3 })
+			eventually(t, "three sleep processes are running", func() bool { return len(pids(t, "sleep\x00"+mark)) == 3 })
 			if err := kill(c.PID()); err != nil {
 				t.Fatal(err)
 			}
 			<-c.Done()
 			if left := pids(t, "sleep\x00"+mark); len(left) > 0 {
-				t.Errorf("%d go on", len(left))
+				t.Errorf("%d processes survived", len(left))
 			}
 			mounts, err := os.ReadFile("/proc/self/mountinfo")
 			if err != nil || bytes.Contains(mounts, []byte(h.dir)) || bytes.Contains(mounts, []byte(" /dev/shm/")) {
-				t.Errorf("%v, the host has mounts of it:\n%s", err, mounts)
+				t.Errorf("err = %v; want no container mounts on the host:\n%s", err, mounts)
 			}
 		})
 	}
 	if err := h.Remove(t.Context(), "a"); err != nil {
 		t.Error(err)
 	}
-	if left, err := os.ReadDir(h.dir); err != nil || len(left) != 1 { // the users' locks
-		t.Errorf("there is %v, %v", left, err)
+	if left, err := os.ReadDir(h.dir); err != nil || len(left) != 1 { // only the user lock file remains
+		t.Errorf("after Remove: entries = %v, err = %v", left, err)
 	}
 }
 
-// Another daemon finds it, and it goes on; its log has no gap.
+// A restarted daemon adopts a running container, and the log has no gap.
 func TestNextDaemon(t *testing.T) {
 	h := newHost(t)
 	h.run(t, shell("i=0; while [ $i -lt 300 ]; do echo $i; i=$((i+1)); sleep 0.001; done; sleep 3600"))
 	next := h.engine()
 	all, err := next.List(t.Context())
 	if err != nil || len(all) != 1 || all[0].ID() != "a" {
-		t.Fatalf("it finds %v, %v", all, err)
+		t.Fatalf("List() = %v, %v", all, err)
 	}
 	c := all[0]
 	if status, err := c.Status(t.Context()); err != nil || status != container.Running {
-		t.Errorf("it is %q, %v", status, err)
+		t.Errorf("Status() = %q, %v", status, err)
 	}
 	if _, err := next.Create(t.Context(), container.Spec{ID: "a", Root: h.root, Args: []string{"true"}}); !errors.Is(err, proc.ErrExists) {
-		t.Errorf("a second one of its ID: %v", err)
+		t.Errorf("Create with a duplicate ID: got %v, want ErrExists", err)
 	}
-	eventually(t, "it has counted", func() bool { return strings.Contains(h.log(t, "a"), "out 299\n") })
+	eventually(t, "the script has counted to 299", func() bool { return strings.Contains(h.log(t, "a"), "out 299\n") })
 	var want strings.Builder
 	for i := range 300 {
 		fmt.Fprintf(&want, "out %d\n", i)
 	}
 	if got := h.log(t, "a"); got != want.String() {
-		t.Errorf("its log has a gap:\n%s", got)
+		t.Errorf("log has a gap:\n%s", got)
 	}
 	if err := c.Stop(t.Context(), 10*time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
 	if exit, err := next.Exit("a"); err != nil || exit.Signal != "SIGKILL" {
-		t.Errorf("it ended with %+v, %v", exit, err)
+		t.Errorf("Exit() = %+v, %v", exit, err)
 	}
 }
 
-// It is asked to end as it wants to be, and has its time.
+// Stop sends the configured stop signal and honours the grace period.
 func TestStop(t *testing.T) {
 	h := newHost(t)
 	s := shell("trap 'echo bye; exit 3' QUIT; echo ready; while :; do sleep 0.01; done")
 	s.StopSignal = "quit"
 	c := h.run(t, s)
-	eventually(t, "it is ready", func() bool { return strings.Contains(h.log(t, "a"), "ready") })
+	eventually(t, "the container is ready", func() bool { return strings.Contains(h.log(t, "a"), "ready") })
 	if err := c.Stop(t.Context(), time.Hour); err != nil {
 		t.Fatal(err)
 	}
 	if exit := wait(t, c); exit.Code != 3 || !strings.Contains(h.log(t, "a"), "out bye") {
-		t.Errorf("it ended with %+v", exit)
+		t.Errorf("got exit %+v", exit)
 	}
 	if err := c.Stop(t.Context(), 0); err != nil {
-		t.Errorf("stopped again: %v", err)
+		t.Errorf("second Stop: %v", err)
 	}
 	if _, err := os.Stat(filepath.Join(h.dir, "a", "layer")); !os.IsNotExist(err) {
-		t.Errorf("what it wrote takes room: %v", err)
+		t.Errorf("the writable layer was not removed: %v", err)
 	}
 }
 
-// One that can't even start with its memory says so.
+// A container with too little memory to start reports that as the cause.
 func TestTooLittleMemory(t *testing.T) {
 	h := newHost(t)
 	if !h.limits {
-		t.Skip("needs control groups that limit memory")
+		t.Skip("requires cgroups with memory limits")
 	}
 	s := shell("true")
 	s.ID, s.Root, s.Limits = "a", h.root, cgroup.Limits{MemoryBytes: 4 << 20}
@@ -206,11 +206,11 @@ func TestTooLittleMemory(t *testing.T) {
 	}
 }
 
-// Its memory is limited, and what is said of its end tells that.
+// The memory limit is enforced, and the exit status reports the OOM kill.
 func TestMemory(t *testing.T) {
 	h := newHost(t)
 	if !h.limits {
-		t.Skip("needs control groups that limit memory")
+		t.Skip("requires cgroups with memory limits")
 	}
 	s := shell("head -c 200m /dev/zero | tail > /dev/null")
 	s.Limits = cgroup.Limits{MemoryBytes: 100 << 20}
@@ -220,7 +220,7 @@ func TestMemory(t *testing.T) {
 	}
 }
 
-// What can't run says why, at once, and nothing is left that runs.
+// Create fails promptly with the cause if a container cannot run, and leaves no process behind.
 func TestCannotRun(t *testing.T) {
 	h := newHost(t)
 	for want, s := range map[string]container.Spec{
@@ -228,7 +228,7 @@ func TestCannotRun(t *testing.T) {
 		"permission denied":                    {Args: []string{"/bin"}},
 		`the image has no user "web"`:          {Args: []string{"true"}, User: "web"},
 		"no such file or directory":            {Args: []string{"true"}, Mounts: []container.Mount{{Source: "/nowhere", Target: "/x"}}},
-		"neither the image nor you say":        {},
+		"no command specified":                 {},
 		"two mounts at /x":                     {Args: []string{"true"}, Mounts: []container.Mount{{Source: "/tmp", Target: "/x"}, {Source: "/tmp", Target: "/x/"}}},
 		`there is no signal "SIGSPARKLE"`:      {Args: []string{"true"}, StopSignal: "SIGSPARKLE"},
 	} {
@@ -236,16 +236,16 @@ func TestCannotRun(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		_, err := h.Create(ctx, s)
 		cancel()
-		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "ended") {
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "exited") {
 			t.Errorf("got %v, want %s", err, want)
 		}
 		if !h.processes.Empty() {
-			t.Errorf("%s: something runs", want)
+			t.Errorf("%s: a process is still running", want)
 		}
 	}
 }
 
-// What turns out to be no program when it begins says so, too.
+// A file that turns out not to be executable at start is reported in the log.
 func TestNoApp(t *testing.T) {
 	h := newHost(t)
 	s := container.Spec{Args: []string{"/no"}, Files: []container.File{{Target: "/no", Data: []byte("\x7fELF"), Mode: 0o555}}}
@@ -254,7 +254,7 @@ func TestNoApp(t *testing.T) {
 	}
 }
 
-// It has files that are on no disk, readable to whom they are for.
+// Injected files are readable by the container's user and are never written to disk.
 func TestFiles(t *testing.T) {
 	h := newHost(t)
 	s := shell("cat /etc/hosts /run/secret; stat -c '%a %u' /run/secret; echo x > /run/secret; ping -c 1 localhost")
@@ -262,13 +262,13 @@ func TestFiles(t *testing.T) {
 	wait(t, h.run(t, s))
 	for _, want := range []string{"out 127.0.0.1\tlocalhost\n", "out hidden\n", "out 400 5\n", "Read-only file system", "PING localhost (127.0.0.1)"} {
 		if got := h.log(t, "a"); !strings.Contains(got, want) {
-			t.Errorf("it printed %q, no %q", got, want)
+			t.Errorf("log %q does not contain %q", got, want)
 		}
 	}
 	err := filepath.WalkDir(filepath.Join(h.dir, "a"), func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.Type().IsRegular() && !strings.Contains(path, "/log/") {
 			if data, err := os.ReadFile(path); err != nil || bytes.Contains(data, []byte("hidden")) {
-				t.Errorf("%s has it on the disk, %v", path, err)
+				t.Errorf("%s contains the secret or is unreadable: %v", path, err)
 			}
 		}
 		return err
@@ -278,7 +278,7 @@ func TestFiles(t *testing.T) {
 	}
 }
 
-// It finds files of the host's where it should, as its own, and what it writes there stays.
+// Host files appear at their targets, owned by the container's users, and writes to them persist.
 func TestMounts(t *testing.T) {
 	h := newHost(t)
 	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "conf")
@@ -290,22 +290,22 @@ func TestMounts(t *testing.T) {
 	s.Mounts = []container.Mount{
 		{Source: dir, Target: "/data/deep"},
 		{Source: file, Target: "/etc/conf", ReadOnly: true},
-		{Source: "/proc/sys", Target: "/nobodys"}, // can't be shown as other users'
+		{Source: "/proc/sys", Target: "/nobodys"}, // does not support ID-mapped mounts
 	}
 	wait(t, h.run(t, s))
 	if got := h.log(t, "a"); !strings.Contains(got, "out 10\nout 65534\n") || strings.Count(got, "Read-only file system") != 2 {
-		t.Errorf("it printed %q", got)
+		t.Errorf("got log %q", got)
 	}
 	about, err := os.Stat(filepath.Join(dir, "x"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if got := owner(about); got != 0 {
-		t.Errorf("on the disk its file belongs to %d", got)
+		t.Errorf("file owner on disk = %d, want 0", got)
 	}
 }
 
-// Its files change while it runs, and it is told, once for each change.
+// Files can be updated in a running container, which is signalled once per change.
 func TestChange(t *testing.T) {
 	h := newHost(t)
 	s := shell("trap 'cat /run/key' HUP; cat /run/key; while :; do sleep 0.1; done")
@@ -315,23 +315,22 @@ func TestChange(t *testing.T) {
 	}
 	s.Files = file("a long first one")
 	c := h.run(t, s)
-	eventually(t, "it reads its file", func() bool { return strings.Contains(h.log(t, "a"), "out a long first one") })
+	eventually(t, "the container has read its file", func() bool { return strings.Contains(h.log(t, "a"), "out a long first one") })
 	for _, text := range []string{"second", "second", "third"} {
 		if err := c.Change(t.Context(), file(text), "SIGHUP"); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "it reads "+text, func() bool { return strings.Contains(h.log(t, "a"), "out "+text) })
+		eventually(t, "the container has read "+text, func() bool { return strings.Contains(h.log(t, "a"), "out "+text) })
 	}
 	if got := h.log(t, "a"); got != "out a long first one\nout second\nout third\n" {
-		t.Errorf("it printed\n%s", got)
+		t.Errorf("got log:\n%s", got)
 	}
 	if err := c.Change(t.Context(), []container.File{{Target: "/run/other"}}, ""); err == nil {
-		t.Error("it got a file that it was started without")
+		t.Error("updated a file that the container was started without")
 	}
 }
 
-// A port of its own leads to a socket of the host's, also to the one that is there after a
-// daemon was restarted.
+// A relay port forwards to a host socket, even after a daemon restart has replaced the socket.
 func TestRelay(t *testing.T) {
 	h := newHost(t)
 	socket := filepath.Join(t.TempDir(), "s.sock")
@@ -349,8 +348,8 @@ func TestRelay(t *testing.T) {
 	s := shell("while :; do wget -q -O - http://127.0.0.1:12379/; sleep 0.1; done")
 	s.Relays = []container.Relay{{Port: 12379, Socket: socket}}
 	h.run(t, s)
-	eventually(t, "the socket answers", func() bool { return strings.Contains(h.log(t, "a"), "out first") })
+	eventually(t, "the first socket responds", func() bool { return strings.Contains(h.log(t, "a"), "out first") })
 	_ = first.Close()
 	answer("second")
-	eventually(t, "the next one does", func() bool { return strings.Contains(h.log(t, "a"), "out second") })
+	eventually(t, "the second socket responds", func() bool { return strings.Contains(h.log(t, "a"), "out second") })
 }

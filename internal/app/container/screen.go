@@ -11,19 +11,19 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/link"
 )
 
-// This file: the terminal of a container's program. What it prints there is in the log, too, and
-// anybody may look and type.
+// This file handles the main process's terminal. Its output is also logged, and any number of
+// clients may attach to it.
 
-// screen is such a terminal.
+// console is the main process's terminal.
 type screen struct {
 	terminal *os.File
 
 	mu sync.Mutex
-	// watchers read what is printed; nil: there is no more.
+	// watchers holds the output pipes of attached clients. It is nil once the output has ended.
 	watchers map[*os.File]bool
 }
 
-// show takes up a program's terminal.
+// openConsole takes ownership of the main process's terminal and logs its output.
 func (o *output) show(terminal *os.File) (*screen, error) {
 	defer terminal.Close()
 	own, err := pollable(terminal)
@@ -38,10 +38,11 @@ func (o *output) show(terminal *os.File) (*screen, error) {
 	return s, nil
 }
 
-// watchTime is how long a watcher may keep the program waiting.
+// watcherTimeout is how long an attached client may block the main process's output.
 const watchTime = time.Second
 
-// Write implements io.Writer for what is printed. Who does not read it is let go.
+// Write implements io.Writer by copying output to all attached clients. A client that does not read
+// it is disconnected.
 func (s *screen) Write(data []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -55,7 +56,7 @@ func (s *screen) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// end lets all watchers go: the program has ended.
+// shutdown disconnects all clients after the main process has exited.
 func (s *screen) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -66,16 +67,16 @@ func (s *screen) end() {
 	_ = s.terminal.Close()
 }
 
-// attach gives somebody the program's terminal.
+// attach sends the main process's terminal to a client.
 func (k *keeper) attach(l link.Conn) error {
 	s := k.screen
 	if s == nil {
-		return errors.New("it was started without a terminal")
+		return errors.New("container was started without a terminal")
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.watchers == nil {
-		return errors.New("its program has ended")
+		return errors.New("main process has exited")
 	}
 	prints, w, err := os.Pipe()
 	if err != nil {
@@ -86,7 +87,7 @@ func (k *keeper) attach(l link.Conn) error {
 	return l.Send(answer{Status: k.state()}, s.terminal, prints)
 }
 
-// attach leads the program's terminal to who looks, until ctx or the program ends.
+// attach connects the caller to the main process's terminal until ctx is done or the process exits.
 func (c *Container) attach(ctx context.Context, o ExecOptions) (Exit, error) {
 	l, err := c.connect(ctx)
 	if err != nil {

@@ -16,9 +16,9 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 )
 
-// This file: the keeper's answers to the daemon.
+// This file implements the shim's handlers for requests from the daemon.
 
-// answerAll answers until the listener is closed and the container's programs have ended.
+// serve handles requests until the listener is closed and the container's processes have exited.
 func (k *keeper) answerAll(l *net.UnixListener) {
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -28,12 +28,12 @@ func (k *keeper) answerAll(l *net.UnixListener) {
 			return
 		}
 		if err != nil {
-			fmt.Fprintln(k.log, "a connection failed:", err)
+			fmt.Fprintln(k.log, "accept connection:", err)
 			continue
 		}
 		all.Go(func() {
 			defer conn.Close()
-			// Nobody is waited for once the container has ended.
+			// Stop waiting for the client once the container has exited.
 			stop := make(chan struct{})
 			defer close(stop)
 			all.Go(func() {
@@ -48,7 +48,8 @@ func (k *keeper) answerAll(l *net.UnixListener) {
 	}
 }
 
-// withIt is how soon the container has ended when a program beside its own was killed by that.
+// containerExitDelay is how long after an executed command's death the container's exit is noticed,
+// if that exit killed the command.
 const withIt = 100 * time.Millisecond
 
 func (k *keeper) answer(l link.Conn) {
@@ -82,24 +83,24 @@ func (k *keeper) answer(l link.Conn) {
 		}
 	case opExec:
 		if r.Exec == nil {
-			err = errors.New("which program?")
+			err = errors.New("exec request has no command")
 			break
 		}
 		a.Exit, err = k.exec(l, *r.Exec, files)
 		if (err != nil || a.Exit.Signal != "") && (k.killed.Load() || k.pause(withIt)) {
-			return // the container's end says more
+			return // the client reports the container's exit instead
 		}
 	default:
-		err = errors.New("the container's keeper is older than the server: restart the container to have a new one")
+		err = errors.New("the container's shim is older than the server; restart the container to upgrade it")
 	}
 	if a.Status = k.state(); err != nil {
 		a.Error = err.Error()
 	}
-	_ = l.Send(a) // who asked may be gone
+	_ = l.Send(a) // the client may have disconnected
 }
 
-// exec runs a program in the container for who is at the other end, and ends it when nobody
-// is there any more.
+// exec runs a command in the container for the client on l, and kills the command if the client
+// disconnects.
 func (k *keeper) exec(l link.Conn, e runc.App, files []*os.File) (*Exit, error) {
 	one, terminal, err := k.beginBeside(e, files)
 	if err != nil {
@@ -140,8 +141,8 @@ func (k *keeper) exec(l link.Conn, e runc.App, files []*os.File) (*Exit, error) 
 	return &exit, nil
 }
 
-// beginBeside starts a program beside the container's own: with its environment, directory and
-// user, where nothing else is said.
+// startExec starts an additional process in the container. The environment, working directory and
+// user default to those of the container.
 func (k *keeper) beginBeside(e runc.App, files []*os.File) (one *os.Process, terminal *os.File, err error) {
 	if k.state() == Created {
 		return nil, nil, errors.New("the container has not been started")

@@ -15,74 +15,75 @@ import (
 	"github.com/argon-cluster/argon/internal/host/signals"
 )
 
-// Spec is what a container is run with.
+// Spec describes a container to run.
 type Spec struct {
-	// ID names it: one container of an ID at a time.
+	// ID identifies the container. Only one container with a given ID can exist at a time.
 	ID string `json:"id"`
-	// Root is the directory that its image was unpacked to (rootfs). It is only read, so
-	// that many containers share it.
+	// Root is the directory of the unpacked image (see rootfs). It is never written, so many
+	// containers can share it.
 	Root string `json:"root"`
-	// Args are its program and what that is given.
+	// Args is the command and its arguments.
 	Args []string `json:"args"`
-	// Env is its environment, as NAME=VALUE.
+	// Env is the environment, as NAME=VALUE entries.
 	Env []string `json:"env,omitempty"`
-	// WorkDir is where it begins; empty: "/". It is made where it is missing.
+	// WorkDir is the working directory, which is created if it is missing. It defaults to "/".
 	WorkDir string `json:"work_dir,omitempty"`
-	// User is whom it runs as: USER or USER:GROUP, by names of the image or numbers; empty:
-	// root. Root of a container is nobody to the host.
+	// User is USER or USER:GROUP, as numeric IDs or names defined in the image. It defaults to
+	// root, which is unprivileged on the host.
 	User string `json:"user,omitempty"`
-	// Hostname is empty for the ID.
+	// Hostname defaults to the ID.
 	Hostname string `json:"hostname,omitempty"`
-	// ReadOnly: it writes nowhere but to its mounts, /dev/shm and /tmp.
+	// ReadOnly restricts writes to the mounts, /dev/shm and /tmp.
 	ReadOnly bool    `json:"read_only,omitempty"`
 	Mounts   []Mount `json:"mounts,omitempty"`
-	// Files are in it beside the image's, such as its configuration. Neither they nor Env are
-	// ever on a disk. Without a file /etc/hosts there is one that knows localhost.
+	// Files are injected in addition to the image's files, for example as configuration. Neither
+	// Files nor Env is ever written to disk. If there is no /etc/hosts, a default one defines
+	// localhost.
 	Files []File `json:"files,omitempty"`
-	// Relays are for programs that can't use sockets.
+	// Relays serve programs that cannot use unix sockets.
 	Relays []Relay `json:"relays,omitempty"`
-	// Limits hold for all that runs in it together.
+	// Limits apply to all processes in the container combined.
 	Limits cgroup.Limits `json:"limits,omitzero"`
 	// LayerBytes is the size of the writable layer. Zero means DefaultLayerBytes.
 	LayerBytes int64 `json:"layer_bytes,omitempty"`
 	// PidsLimit limits the container's processes and threads. Zero means DefaultPidsLimit.
 	PidsLimit uint32 `json:"pids_limit,omitempty"`
-	// Health is how it is asked how it is; nil: it is well as soon as it runs.
+	// Health is the health check. If it is nil, the container is healthy as soon as it runs.
 	Health *Health `json:"health,omitempty"`
-	// Terminal: it has one, which Exec without Args leads to.
+	// Terminal gives the main process a terminal, to which Exec without Args attaches.
 	Terminal bool `json:"terminal,omitempty"`
-	// StopSignal asks it to end, such as SIGTERM; empty: that.
+	// StopSignal is the signal that asks the container to exit. It defaults to SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty"`
 }
 
-// Mount is something of the host's that a container finds at a path.
+// Mount makes a host resource available at a path in the container.
 type Mount struct {
-	// Source is a directory, a file, or a volume: its NBD socket, or a block device. A volume
-	// that was never written to gets a FileSystem, whose root belongs to who has Target in the
-	// image, or to User.
+	// Source is a directory, a file, or a volume (an NBD socket or a block device). A volume that
+	// was never written is formatted with FileSystem. Its root directory is owned by the owner of
+	// Target in the image, or else by User.
 	//
-	// A container sees files as those of its users that have the numbers on the disk. Where
-	// the file system can't do that (tmpfs before Linux 6.3, so /run of Debian 12), they are
-	// nobody's: it uses them if all may.
+	// Mounts are ID-mapped: files belong to the container's users with the IDs stored on disk. If
+	// the file system does not support that (tmpfs before Linux 6.3, such as /run on Debian 12),
+	// the files belong to "nobody" and only their permissions for others apply.
 	Source string `json:"source"`
-	// Target is the absolute path in the container. It is made where it is missing. Symlinks
-	// in it are resolved inside the container, and must not lead to /, /dev, /proc or /sys.
+	// Target is the absolute path in the container, which is created if it is missing. Symlinks in
+	// it are resolved inside the container, and must not resolve to /, /dev, /proc or /sys.
 	Target   string `json:"target"`
 	ReadOnly bool   `json:"read_only,omitempty"`
-	// FileSystem is ext4 or xfs; empty: ext4.
+	// FileSystem is ext4 (the default) or xfs.
 	FileSystem string `json:"file_system,omitempty"`
 }
 
-// File is one that a container reads. Its user is who the container runs as.
+// File is a read-only file injected into a container. It is owned by the container's user.
 type File struct {
 	// Target is the absolute path in the container.
 	Target string `json:"target"`
 	Data   []byte `json:"data"`
-	// Mode says who may read it; 0: all may.
+	// Mode holds the permission bits. Zero means world-readable.
 	Mode os.FileMode `json:"mode,omitempty"`
 }
 
-// Relay is a TCP port of a container's 127.0.0.1 that leads to a socket of the host's.
+// Relay forwards a TCP port on a container's 127.0.0.1 to a unix socket on the host.
 type Relay struct {
 	Port uint16 `json:"port"`
 	// Socket is the absolute path on the host. It must not be a link, and the container must not
@@ -90,17 +91,17 @@ type Relay struct {
 	Socket string `json:"socket"`
 }
 
-// check finds what can't be run.
+// check validates the spec.
 func (s *Spec) check() error {
 	switch {
 	case s.ID == "" || strings.ContainsAny(s.ID, "/\x00"):
-		return fmt.Errorf("%q is no name for a container", s.ID)
+		return fmt.Errorf("invalid container ID %q", s.ID)
 	case len(s.Args) == 0 || s.Args[0] == "":
-		return errors.New("neither the image nor you say which program to run: name one")
+		return errors.New("no command specified, and the image has no default; specify a command")
 	case !filepath.IsAbs(s.Root):
-		return fmt.Errorf("the image's directory %q is not absolute", s.Root)
+		return fmt.Errorf("image directory %q is not absolute", s.Root)
 	case s.WorkDir != "" && !filepath.IsAbs(s.WorkDir):
-		return fmt.Errorf("the working directory %q is not absolute", s.WorkDir)
+		return fmt.Errorf("working directory %q is not absolute", s.WorkDir)
 	}
 	if _, err := signals.Number(s.StopSignal); err != nil {
 		return err
@@ -110,9 +111,9 @@ func (s *Spec) check() error {
 		target := filepath.Clean(m.Target)
 		switch {
 		case !filepath.IsAbs(m.Source) || !filepath.IsAbs(m.Target):
-			return fmt.Errorf("mounting %q at %q: both paths must be absolute", m.Source, m.Target)
+			return fmt.Errorf("mount %q at %q: both paths must be absolute", m.Source, m.Target)
 		case target == "/":
-			return fmt.Errorf("mounting %s at /: that is the image's place", m.Source)
+			return fmt.Errorf("mount %s at /: cannot replace the root file system", m.Source)
 		case seen[target]:
 			return fmt.Errorf("two mounts at %s", target)
 		}
@@ -121,9 +122,9 @@ func (s *Spec) check() error {
 	for _, f := range s.Files {
 		switch target := filepath.Clean(f.Target); {
 		case !filepath.IsAbs(f.Target) || target == "/":
-			return fmt.Errorf("%q is no path for a file", f.Target)
+			return fmt.Errorf("invalid file path %q", f.Target)
 		case seen[target]:
-			return fmt.Errorf("both a file and a mount, or two files, at %s", target)
+			return fmt.Errorf("file %s conflicts with another file or mount", target)
 		default:
 			seen[target] = true
 		}
@@ -131,50 +132,50 @@ func (s *Spec) check() error {
 	return nil
 }
 
-// Status is what a container does.
+// Status is the state of a container.
 type Status string
 
-// The statuses. One that has ended has an Exit, and none of these.
+// The container statuses. A container that has exited has an Exit instead.
 const (
-	// Created: all is there, and its program waits for Start.
+	// Created means that setup is complete and the main process is waiting for Start.
 	Created Status = "created"
 	Running Status = "running"
-	// Unwell: it runs, and does not answer its Health as it should.
+	// Unhealthy means that the container is running but has not passed its health check.
 	Unhealthy Status = "unhealthy"
 )
 
-// Exit is how a container has ended.
+// Exit is a container's exit status.
 type Exit struct {
-	// Code is what its program returned; 128 and a signal's number when that has ended it.
+	// Code is the main process's exit code, or 128 plus the number of the signal that killed it.
 	Code int `json:"code"`
-	// Signal is that, such as SIGKILL; empty: none.
+	// Signal is the name of that signal, such as SIGKILL, or empty.
 	Signal string `json:"signal,omitempty"`
-	// OutOfMemory: something in it was killed because it had no more memory.
+	// OutOfMemory is true if a process in the container was OOM-killed.
 	OutOfMemory bool `json:"out_of_memory,omitempty"`
-	// Error is why it could not be run; empty: it was.
+	// Error is the reason that the container could not run, or empty if it ran.
 	Error string `json:"error,omitempty"`
-	// At is when; zero: it was killed together with its keeper.
+	// At is the exit time. It is zero if the container was killed together with its shim.
 	At time.Time `json:"at,omitzero"`
 }
 
-// Names in a container's directory.
+// File names in a container's directory.
 const (
 	exitFile    = "exit.json"
 	socketFile  = "shim.sock"
 	keeperLog   = "shim.log"
 	logDir      = "log"
 	oldLayerDir = "layer"      // the writable layer of earlier versions
-	usersFile   = "users.lock" // beside all of them
+	usersFile   = "users.lock" // in the parent of all container directories
 )
 
-// writeFile writes what others read whole or not at all.
+// writeFile atomically writes v to path as JSON.
 func writeFile(path string, v any) error {
 	data, err := json.Marshal(v)
 	if err == nil {
 		err = renameio.WriteFile(path, data, 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("writing %s: %w", filepath.Base(path), err)
+		return fmt.Errorf("write %s: %w", filepath.Base(path), err)
 	}
 	return nil
 }

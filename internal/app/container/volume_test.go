@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/volumetest"
 )
 
-// newVolume is one that is served.
+// newVolume returns an in-memory volume and the NBD socket that serves it.
 func newVolume(t *testing.T) (device *volumetest.MemDevice, socket string) {
 	t.Helper()
 	device = volumetest.New(64<<20, 1)
@@ -35,8 +35,8 @@ func newVolume(t *testing.T) (device *volumetest.MemDevice, socket string) {
 	return device, socket
 }
 
-// A volume gets its files at first use, for its program's user, and has them when the
-// container was killed and runs again.
+// A volume is formatted for the container's user on first use, and keeps its files when the
+// container is killed and restarted.
 func TestVolume(t *testing.T) {
 	h := newHost(t)
 	_, socket := newVolume(t)
@@ -45,7 +45,7 @@ func TestVolume(t *testing.T) {
 	s.Mounts = []container.Mount{{Source: socket, Target: "/data"}}
 	for run := range 3 {
 		c := h.run(t, s)
-		eventually(t, "it has written", func() bool { return strings.Count(h.log(t, "a"), "ready") == run+1 })
+		eventually(t, "the container has written to the volume", func() bool { return strings.Count(h.log(t, "a"), "ready") == run+1 })
 		end := c.Kill
 		if run == 1 {
 			end = func(ctx context.Context) error { return c.Stop(ctx, 0) }
@@ -56,11 +56,11 @@ func TestVolume(t *testing.T) {
 	}
 	want := "err cat: can't open '/data/x': No such file or directory\nout ready\nout x\nout 1\nout ready\nout x\nout 1\nout 1\nout ready\n"
 	if got := h.log(t, "a"); got != want {
-		t.Errorf("it printed\n%s\nwant\n%s", got, want)
+		t.Errorf("got log:\n%s\nwant:\n%s", got, want)
 	}
 }
 
-// What a killed program wrote is on its volume, though it never said that it should be.
+// A killed container's writes reach its volume even though it never synced them.
 func TestKilledWithVolume(t *testing.T) {
 	h := newHost(t)
 	_, socket := newVolume(t)
@@ -68,17 +68,17 @@ func TestKilledWithVolume(t *testing.T) {
 	s.Mounts = []container.Mount{{Source: socket, Target: "/data"}}
 	for run := range 2 {
 		c := h.run(t, s)
-		eventually(t, "it has written", func() bool { return strings.Count(h.log(t, "a"), "ready") == run+1 })
+		eventually(t, "the container has written to the volume", func() bool { return strings.Count(h.log(t, "a"), "ready") == run+1 })
 		if err := c.Kill(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if got := h.log(t, "a"); !strings.Contains(got, "out kept") {
-		t.Errorf("its file is lost:\n%s", got)
+		t.Errorf("file was lost:\n%s", got)
 	}
 }
 
-// A keeper that others have killed takes all with it, and what was synced is on the volume.
+// Killing the shim externally kills the container, and synced data survives on the volume.
 func TestKeeperKilledWithVolume(t *testing.T) {
 	h := newHost(t)
 	_, socket := newVolume(t)
@@ -86,42 +86,42 @@ func TestKeeperKilledWithVolume(t *testing.T) {
 	s.Mounts = []container.Mount{{Source: socket, Target: "/data"}}
 	for run := range 2 {
 		c := h.run(t, s)
-		eventually(t, "it has written", func() bool { return strings.Count(h.log(t, "a"), "ready") == run+1 })
+		eventually(t, "the container has written to the volume", func() bool { return strings.Count(h.log(t, "a"), "ready") == run+1 })
 		if err := unix.Kill(c.PID(), unix.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
 		wait(t, c)
 	}
 	if got := h.log(t, "a"); !strings.Contains(got, "out kept") {
-		t.Errorf("its file is lost:\n%s", got)
+		t.Errorf("file was lost:\n%s", got)
 	}
 }
 
-// What a guard leaves that was killed ends with the next one, also when its volume doesn't answer.
+// The next supervisor cleans up the containers of a killed one, even if their volumes are stalled.
 func TestGuardKilledWithVolume(t *testing.T) {
 	h := newHost(t)
 	device, socket := newVolume(t)
 	s := shell("echo ready; while :; do echo more >> /data/y; sync -d /data/y; done")
 	s.Mounts = []container.Mount{{Source: socket, Target: "/data"}}
 	c := h.run(t, s)
-	eventually(t, "it writes", func() bool { return strings.Contains(h.log(t, "a"), "ready") })
+	eventually(t, "the container is writing", func() bool { return strings.Contains(h.log(t, "a"), "ready") })
 	device.Stall()
 	device.AwaitWaiting(1)
-	h.endGuard() // whose children the kernel kills
+	h.endGuard() // the kernel kills its children
 	if err := cgroup.Clean(h.groups); err != nil {
 		t.Fatal(err)
 	}
 	wait(t, c)
 }
 
-// A volume that doesn't answer makes the program wait, and can't keep it from being ended.
+// A stalled volume blocks the container, but does not prevent it from being killed.
 func TestVolumeWaits(t *testing.T) {
 	h := newHost(t)
 	device, socket := newVolume(t)
 	s := shell("echo a > /data/a; sync -d /data/a; echo ready; while :; do echo b >> /data/a; sync -d /data/a; done")
 	s.Mounts = []container.Mount{{Source: socket, Target: "/data"}}
 	c := h.run(t, s)
-	eventually(t, "it writes", func() bool { return strings.Contains(h.log(t, "a"), "ready") })
+	eventually(t, "the container is writing", func() bool { return strings.Contains(h.log(t, "a"), "ready") })
 	device.Stall()
 	device.AwaitWaiting(1)
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
@@ -133,10 +133,10 @@ func TestVolumeWaits(t *testing.T) {
 	defer cancel()
 	s.ID, s.Root = "a", h.root
 	if _, err := h.Create(late, s); !errors.Is(err, context.DeadlineExceeded) || !h.processes.Empty() {
-		t.Errorf("made without its volume: %v", err)
+		t.Errorf("Create with a stalled volume: got %v, want a timeout and no remaining process", err)
 	}
 	device.Resume()
 	if exit := wait(t, h.run(t, container.Spec{Args: []string{"grep", "-q", "a", "/data/a"}, Mounts: s.Mounts})); exit.Code != 0 {
-		t.Errorf("its file is gone: %+v: %s", exit, h.log(t, "a"))
+		t.Errorf("file was lost: %+v: %s", exit, h.log(t, "a"))
 	}
 }

@@ -1,7 +1,8 @@
-// Package containerdriver runs copies of programs: guests that are containers.
+// Package containerdriver is the hypervisor driver for app instances, whose guests are containers.
 //
-// What lives here: what a guest is made of, as a container's; and its end of a network. What must
-// not: how containers are run (internal/app/container), and where images come from.
+// It translates a guest's spec to a container spec and configures the container's network
+// interfaces. Running containers belongs in internal/app/container, and the caller supplies the
+// images.
 package containerdriver
 
 import (
@@ -20,27 +21,27 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Options are what a Hypervisor is made with.
+// Options configures a Hypervisor.
 type Options struct {
-	// Runner has the containers' processes, and no others.
+	// Runner manages the containers' processes, and no others.
 	Runner proc.Runner
 	Engine *container.Engine
-	// Image is an image that lies on this server, unpacked.
+	// Image returns the unpacked tree of an image that is stored on this server.
 	Image func(ctx context.Context, imageID string) (rootfs.Tree, error)
-	// Serve gives a guest what the cluster has for it, until its End is called.
+	// Serve starts the cluster services for a guest. They run until Service.Stop is called.
 	Serve func(ctx context.Context, guestID string) (Service, error)
-	// Secrets gives a guest that starts the variables and the files that nobody else reads.
+	// Secrets adds a starting guest's secret environment variables and files to its spec.
 	Secrets func(ctx context.Context, guestID string, to *container.Spec) error
 }
 
-// Service is what the cluster gives to a guest.
+// Service describes the cluster services of one guest.
 type Service struct {
-	// Dir is mounted read-only at Path, because the daemon and the keeper use it as root.
+	// Dir is mounted read-only at Path, because the daemon and the shim use it as root.
 	Dir, Path string
-	// Mounts are what it has beside that.
+	// Mounts are additional mounts for the guest.
 	Mounts      []container.Mount
 	Environment []string
-	// Ports of the guest's own lead to sockets in Dir.
+	// Ports maps the guest's loopback ports to the sockets in Dir that they forward to.
 	Ports map[uint16]string
 	End   func()
 }
@@ -48,7 +49,7 @@ type Service struct {
 // Hypervisor implements hypervisor.Hypervisor for containers.
 type Hypervisor struct{ opts Options }
 
-// New makes one.
+// New returns a Hypervisor.
 func New(o Options) *Hypervisor { return &Hypervisor{o} }
 
 // Probe implements hypervisor.Hypervisor.
@@ -75,7 +76,7 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 	}
 	service, err := h.opts.Serve(ctx, s.ID)
 	if err != nil {
-		return nil, fmt.Errorf("make what the cluster gives to it: %w", err)
+		return nil, fmt.Errorf("start cluster services: %w", err)
 	}
 	defer func() {
 		if err != nil {
@@ -107,7 +108,7 @@ func (h *Hypervisor) guest(c *container.Container, s Service) *guest {
 	return &guest{c, h}
 }
 
-// until is a context that ends with a channel.
+// contextUntil returns a context that is canceled when done is closed.
 func until(done <-chan struct{}) context.Context {
 	ctx, end := context.WithCancel(context.Background())
 	go func() {
@@ -117,7 +118,7 @@ func until(done <-chan struct{}) context.Context {
 	return ctx
 }
 
-// specOf is what a guest is, as a container.
+// specOf converts a guest's spec to a container spec.
 func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spec {
 	is := container.Spec{
 		ID: s.ID, Root: image.Root, Args: argsOf(s.Container, image),
@@ -144,7 +145,7 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 	return is
 }
 
-// argsOf are what is run: what the guest is to, or the image's program.
+// argsOf returns the guest's command line. The command defaults to the image's entrypoint.
 func argsOf(c *hypervisor.Container, image rootfs.Tree) []string {
 	if len(c.Command) > 0 {
 		return slices.Concat(c.Command, c.Arguments)
@@ -152,7 +153,7 @@ func argsOf(c *hypervisor.Container, image rootfs.Tree) []string {
 	return image.Args(c.Arguments)
 }
 
-// names are the files that a program looks names up by.
+// resolverFiles returns the container's /etc/hosts, /etc/resolv.conf and /etc/hostname.
 func names(s hypervisor.Spec) []container.File {
 	hosts, resolver := "127.0.0.1 localhost\n::1 localhost\n", ""
 	for _, n := range s.Networks {
@@ -178,7 +179,7 @@ func (h *Hypervisor) Adopt(ctx context.Context, id string) (hypervisor.Guest, er
 	}
 	s, err := h.opts.Serve(ctx, id)
 	if err != nil {
-		return nil, fmt.Errorf("make what the cluster gives to %s: %w", id, err)
+		return nil, fmt.Errorf("start cluster services for %s: %w", id, err)
 	}
 	return h.guest(c, s), nil
 }
@@ -192,7 +193,8 @@ func (h *Hypervisor) List(ctx context.Context) (ids []string, err error) {
 	return ids, err
 }
 
-// guest implements hypervisor.Guest, and of what is optional Limiter, Grower, Listener and Publisher.
+// guest implements hypervisor.Guest and the optional interfaces Limiter, Grower, Listener and
+// Publisher.
 type guest struct {
 	*container.Container
 	by *Hypervisor
@@ -219,7 +221,7 @@ func (g *guest) PressPower(ctx context.Context) error { return g.End(ctx) }
 func (g *guest) Reset(context.Context) error { return hypervisor.ErrUnsupported }
 func (g *guest) Pause(context.Context) error { return hypervisor.ErrUnsupported }
 
-// Resume has one begin whose daemon had no time to.
+// Resume starts a container that was created but not started before its daemon exited.
 func (g *guest) Resume(ctx context.Context) error { return g.Start(ctx) }
 
 func (g *guest) Console(context.Context) (io.ReadWriteCloser, error) {
@@ -235,7 +237,7 @@ func (g *guest) Ended() string {
 	case exit.Error != "":
 		return exit.Error
 	case exit.OutOfMemory:
-		return "it had not enough memory"
+		return "out of memory"
 	case exit.Signal != "":
 		return "signal " + exit.Signal
 	}
@@ -251,7 +253,7 @@ func (g *guest) SetLimits(ctx context.Context, l hypervisor.Limits) error {
 	return err
 }
 
-// Tell implements hypervisor.Listener: its secrets in files are as they are now.
+// Tell implements hypervisor.Listener. It updates the container's secret files.
 func (g *guest) Tell(ctx context.Context, signal string) error {
 	var now container.Spec
 	if err := g.by.opts.Secrets(ctx, g.ID(), &now); err != nil {
@@ -265,7 +267,8 @@ func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) er
 	return g.Grow(ctx, d.Socket, bytes)
 }
 
-// SetPorts implements hypervisor.Publisher: its server reaches it by its address.
+// SetPorts implements hypervisor.Publisher. It supports no forwarded ports, because the server
+// reaches a container by its address.
 func (g *guest) SetPorts(_ context.Context, wanted []hypervisor.Port) error {
 	if len(wanted) > 0 {
 		return hypervisor.ErrUnsupported
@@ -273,12 +276,12 @@ func (g *guest) SetPorts(_ context.Context, wanted []hypervisor.Port) error {
 	return nil
 }
 
-// Executor is a Guest in which commands are run.
+// Executor is a Guest that can execute commands.
 type Executor interface {
 	Exec(ctx context.Context, o container.ExecOptions) (container.Exit, error)
 }
 
-// Code is what its program has returned; -1 if that is not known.
+// Code returns the main process's exit code, or -1 if it is unknown.
 func (g *guest) Code() int {
 	exit, err := g.Exit()
 	if err != nil || exit.Error != "" {

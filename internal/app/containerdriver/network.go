@@ -13,24 +13,25 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// plug gives a container its end of a cable, with all that machines ask for by DHCP. It is called
-// eth0, eth1 ... there.
+// attachNIC moves one end of a veth pair into a container as eth0, eth1 and so on. It applies the
+// configuration that a machine would get by DHCP.
 func plug(pid int, n hypervisor.Network) error {
 	end, err := netlink.LinkByName(n.End)
 	if err == nil {
 		err = netlink.LinkSetNsPid(end, pid)
 	}
 	if err != nil {
-		return fmt.Errorf("give it its network interface: %w", err)
+		return fmt.Errorf("move network interface into container: %w", err)
 	}
 	if err := setUp(pid, n); err != nil {
-		return fmt.Errorf("set up its network interface: %w", err)
+		return fmt.Errorf("configure container network interface: %w", err)
 	}
 	return nil
 }
 
-// setUp talks to the container's network from outside: a thread that went in could stay there, if
-// it is the process's first one, and the network would outlive its container.
+// configureNIC configures the interface from outside the container's network namespace. A thread
+// that entered the namespace could stay there if it is the main thread, and the namespace would
+// then outlive its container.
 func setUp(pid int, n hypervisor.Network) error {
 	ns, err := netns.GetFromPid(pid)
 	if err != nil {
@@ -53,7 +54,7 @@ func setUp(pid int, n hypervisor.Network) error {
 	for _, p := range n.Addresses {
 		a := &netlink.Addr{IPNet: &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}}
 		if p.Addr().Is6() {
-			a.Flags = unix.IFA_F_NODAD // nobody else has it, and it is needed now
+			a.Flags = unix.IFA_F_NODAD // the address is unique, and is needed immediately
 		}
 		err = errors.Join(err, inside.AddrAdd(l, a))
 	}

@@ -15,11 +15,11 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// A container's interface has its address and its way out, and no thread of this process stays in
-// the container's network, which would keep it there for good.
+// A container's interface gets its address and default route. No thread of this process stays in
+// the container's network namespace, which would leak the namespace.
 func TestPlug(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to make networks")
+		t.Skip("creating network namespaces requires root")
 	}
 	own, err := os.Readlink("/proc/thread-self/ns/net")
 	if err != nil {
@@ -29,7 +29,7 @@ func TestPlug(t *testing.T) {
 		inside := exec.Command("sleep", "60")
 		inside.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 		if err := inside.Start(); err != nil {
-			t.Skip("can't make a network: ", err)
+			t.Skip("cannot create a network namespace: ", err)
 		}
 		attributes := netlink.NewLinkAttrs()
 		attributes.Name = "argontestplug0"
@@ -46,7 +46,7 @@ func TestPlug(t *testing.T) {
 			_ = netlink.LinkDel(old)
 		}
 		if err != nil || rerr != nil || !strings.Contains(string(routes), "eth0\t00000000\t0108090A") {
-			t.Fatalf("%v, %v, its routes are\n%s", err, rerr, routes)
+			t.Fatalf("err = %v, read error = %v, routes:\n%s", err, rerr, routes)
 		}
 	}
 	threads, err := filepath.Glob("/proc/self/task/*/ns/net")
@@ -55,7 +55,7 @@ func TestPlug(t *testing.T) {
 	}
 	for _, thread := range threads {
 		if in, err := os.Readlink(thread); err == nil && in != own {
-			t.Errorf("a thread stays in %s", in)
+			t.Errorf("a thread is still in namespace %s", in)
 		}
 	}
 }

@@ -1,7 +1,7 @@
-// Package credential makes what the copies of programs prove with who they are.
+// Package credential issues the TLS certificates with which app instances prove their identity.
 //
-// What lives here: the authority of all programs, and the certificates of copies. What must not:
-// certificates of servers and administrators (cluster/), which no program's is taken for.
+// It contains the app CA and the instance certificates. Certificates for servers and administrators
+// belong in cluster, and an app's certificate is never accepted in their place.
 package credential
 
 import (
@@ -28,7 +28,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/nofollow"
 )
 
-// What a copy finds. The certificate is replaced in time, the others stay.
+// The files that an instance finds. Only the certificate changes on renewal.
 const (
 	CAFile          = "ca.pem"
 	CertificateFile = "cert.pem"
@@ -36,59 +36,59 @@ const (
 )
 
 const (
-	// life is a certificate's, renewed is how often it is replaced: who can't for two days does
-	// no harm.
+	// validity is a certificate's lifetime, and renewInterval is how often it is replaced. Renewal
+	// can therefore fail for two days without harm.
 	life    = 72 * time.Hour
 	renewed = 24 * time.Hour
-	// backdate is for programs whose clock is behind.
+	// backdate allows for peers whose clocks are behind.
 	backdate = time.Hour
 )
 
-// CA signs for all programs of a cluster. It is not stored: each server that may vote
-// derives the same one.
+// CA signs certificates for all apps in a cluster. It is not stored: every server that may vote
+// derives the same CA.
 type CA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 }
 
-// Seed computes what the authority is derived from, from the secret encryption key.
-// Nothing leads from it to the key.
+// Seed derives the CA's seed from the secret encryption key. The key cannot be recovered from the
+// seed.
 func Seed(key []byte) ([]byte, error) {
 	return hkdf.Key(sha256.New, key, nil, "argon programs' authority", 32)
 }
 
-// Derive computes the authority from its seed.
+// Derive computes the CA from its seed.
 func Derive(seed []byte, clusterID string) (*CA, error) {
 	key, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), seed)
 	if err != nil {
-		return nil, fmt.Errorf("derive the programs' authority: %w", err) // one of 2^32 secrets
+		return nil, fmt.Errorf("derive app CA key: %w", err) // happens for one in 2^32 seeds
 	}
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1),
 		Subject:      pkix.Name{Organization: []string{"Argon"}, CommonName: "programs of cluster " + clusterID},
 		NotBefore:    time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC),
-		NotAfter:     time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC), // never: RFC 5280, section 4.1.2.5
+		NotAfter:     time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC), // no expiry: RFC 5280, section 4.1.2.5
 		KeyUsage:     x509.KeyUsageCertSign, BasicConstraintsValid: true, IsCA: true, MaxPathLenZero: true,
 	}
-	// Without randomness the signature is the same everywhere, too: RFC 6979.
+	// Without a random source, the signature is deterministic too (RFC 6979).
 	der, err := x509.CreateCertificate(nil, template, template, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("sign the programs' authority: %w", err)
+		return nil, fmt.Errorf("self-sign app CA: %w", err)
 	}
 	cert, err := x509.ParseCertificate(der)
 	return &CA{cert, key}, err
 }
 
-// Owner is a copy of a program.
+// Owner identifies the app instance that a certificate is issued to.
 type Owner struct {
 	App  string
 	Copy int
-	// Names are those that others call it by, and Addresses where they reach it.
+	// Names and Addresses are the instance's DNS names and IP addresses.
 	Names     []string
 	Addresses []netip.Addr
 }
 
-// certify signs a certificate, for both ends of a connection.
+// certify signs a certificate for both server and client authentication.
 func (a *CA) certify(o Owner, key *ecdsa.PublicKey, now time.Time) ([]byte, error) {
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 	if err != nil {
@@ -109,13 +109,14 @@ func (a *CA) certify(o Owner, key *ecdsa.PublicKey, now time.Time) ([]byte, erro
 	return x509.CreateCertificate(rand.Reader, template, a.cert, key, a.key)
 }
 
-// Signed is a copy's certificate and the certificate of the CA that signed it, both DER-encoded.
+// Signed is an instance's certificate and the certificate of the CA that signed it, both
+// DER-encoded.
 type Signed struct{ Certificate, CA []byte }
 
 // ErrPublicKey reports a public key that Sign does not accept.
 var ErrPublicKey = errors.New("invalid public key (want ECDSA P-256 as DER-encoded SubjectPublicKeyInfo)")
 
-// Sign certifies a DER-encoded public key for a copy.
+// Sign certifies a DER-encoded public key for an instance.
 func (a *CA) Sign(o Owner, publicKey []byte, now time.Time) (Signed, error) {
 	parsed, _ := x509.ParsePKIXPublicKey(publicKey) // nil on failure
 	key, ok := parsed.(*ecdsa.PublicKey)
@@ -124,7 +125,7 @@ func (a *CA) Sign(o Owner, publicKey []byte, now time.Time) (Signed, error) {
 	}
 	der, err := a.certify(o, key, now)
 	if err != nil {
-		return Signed{}, fmt.Errorf("certify copy %d of %s: %w", o.Copy, o.App, err)
+		return Signed{}, fmt.Errorf("sign certificate for instance %d of %s: %w", o.Copy, o.App, err)
 	}
 	return Signed{Certificate: der, CA: a.cert.Raw}, nil
 }
@@ -134,8 +135,8 @@ func (a *CA) Renew(dir string, o Owner, now time.Time) (next time.Time, err erro
 	return RenewWith(dir, now, func(publicKey []byte) (Signed, error) { return a.Sign(o, publicKey, now) })
 }
 
-// RenewWith writes a new certificate from sign into a copy's directory, and returns the time of the
-// next renewal. It keeps an existing private key, so that key and certificate always match.
+// RenewWith writes a new certificate from sign into an instance's directory, and returns the time
+// of the next renewal. It keeps an existing private key, so that key and certificate always match.
 func RenewWith(dir string, now time.Time, sign func(publicKey []byte) (Signed, error)) (next time.Time, err error) {
 	key, err := keyIn(filepath.Join(dir, KeyFile))
 	if err != nil {
@@ -155,7 +156,8 @@ func RenewWith(dir string, now time.Time, sign func(publicKey []byte) (Signed, e
 	)
 }
 
-// keyIn is the key of a file, which is made if it is not there.
+// loadOrCreateKey returns the private key at path. It creates one if the file is missing or
+// invalid.
 func keyIn(path string) (*ecdsa.PrivateKey, error) {
 	if text, err := readKeyFile(path); err == nil {
 		if block, _ := pem.Decode(text); block != nil {
@@ -203,8 +205,9 @@ func createFile(path string, data []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-// write writes a file for all of a copy's users: nobody else comes to its directory. It need not
-// outlast the copy, which waits for it: so not for a disk, too.
+// write atomically writes a PEM file that all of an instance's users can read. No other process has
+// access to the directory. The file is not synced, because it need not outlive the instance and
+// syncing would delay the instance's start.
 func write(path, kind string, der []byte) error {
 	next := path + ".new"
 	err := createFile(next, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))

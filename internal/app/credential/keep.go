@@ -10,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// warnEvery is the number of consecutive failures between two warnings: about an hour's worth.
+// failuresPerWarning is the number of consecutive failures between two warnings: about an hour's
+// worth.
 const warnEvery = 60
 
 // Keep keeps the certificate in dir valid. renew replaces the certificate and returns the time of
@@ -23,13 +24,13 @@ func Keep(ctx context.Context, dir string, log *slog.Logger, renew func(context.
 		next, err := renew(ctx)
 		if err == nil {
 			if failures > 0 {
-				log.Info("renewed the program's certificate", "failures", failures)
+				log.Info("renewed app certificate", "failures", failures)
 			}
 			failures = 0
 			return time.Until(next)
 		}
 		if failures++; failures%warnEvery == 1 && ctx.Err() == nil {
-			log.Warn("failed to renew the program's certificate; retrying", "failures", failures, "err", err)
+			log.Warn("failed to renew app certificate; retrying", "failures", failures, "err", err)
 		}
 		return retry.After(failures)
 	}

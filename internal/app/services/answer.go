@@ -18,13 +18,14 @@ import (
 )
 
 const (
-	// maxBody is how large a value or a task may be. etcd takes a little more at once.
+	// maxBody is the maximum size of a value or task, in bytes. etcd's request limit is slightly
+	// higher.
 	maxBody = 1 << 20
-	// maxName is how long a name or a key may be.
+	// maxName is the maximum length of a name or key.
 	maxName = 1024
 )
 
-// problem is an error that the program can do something about.
+// httpError is an error with an HTTP status, which the app can act on.
 type problem struct {
 	status int
 	text   string
@@ -36,24 +37,24 @@ func badRequest(format string, args ...any) error {
 	return problem{http.StatusBadRequest, fmt.Sprintf(format, args...)}
 }
 
-// reply answers with JSON.
+// reply writes a JSON response.
 func reply(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(v) // whoever asked has gone
+	_ = json.NewEncoder(w).Encode(v) // fails only if the client has disconnected
 }
 
 type failure struct {
 	Error string `json:"error"`
 }
 
-// fail answers with what went wrong.
+// fail writes an error response.
 func fail(w http.ResponseWriter, err error) {
 	p := explain(err)
 	reply(w, p.status, failure{p.text})
 }
 
-const away = "the cluster's keys can't be reached now, or took too long: try again; if this was a change, it may have been made"
+const away = "the cluster's key-value store is unavailable or timed out; try again (a write may already have been applied)"
 
 func explain(err error) problem {
 	var p problem
@@ -62,24 +63,24 @@ func explain(err error) problem {
 	case errors.As(err, &p):
 		return p
 	case errors.As(err, &large):
-		return problem{http.StatusRequestEntityTooLarge, fmt.Sprintf("too large: at most %d bytes", large.Limit)}
+		return problem{http.StatusRequestEntityTooLarge, fmt.Sprintf("request too large: at most %d bytes", large.Limit)}
 	case errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace):
-		return problem{http.StatusInsufficientStorage, "the program keeps as much as it may: delete something first"}
+		return problem{http.StatusInsufficientStorage, "app storage quota exceeded; delete some data first"}
 	case errors.Is(rpctypes.Error(err), rpctypes.ErrRequestTooLarge):
-		return problem{http.StatusRequestEntityTooLarge, "too large"}
+		return problem{http.StatusRequestEntityTooLarge, "request too large"}
 	case errors.Is(err, appetcd.ErrResponseTooLarge):
 		return problem{http.StatusRequestEntityTooLarge, status.Convert(err).Message()}
 	case status.Code(err) == codes.ResourceExhausted:
 		return problem{http.StatusTooManyRequests, status.Convert(err).Message()}
 	case errors.Is(rpctypes.Error(err), rpctypes.ErrCompacted):
-		return problem{http.StatusGone, "that revision is too old: begin anew without it"}
+		return problem{http.StatusGone, "revision has been compacted; start again without it"}
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), unavailable(err):
 		return problem{http.StatusServiceUnavailable, away}
 	}
 	return problem{http.StatusInternalServerError, err.Error()}
 }
 
-// unavailable reports whether the shared etcd could not be reached, or had no leader.
+// unavailable reports whether the app etcd was unreachable or had no leader.
 func unavailable(err error) bool {
 	var known rpctypes.EtcdError
 	if errors.As(rpctypes.Error(err), &known) {
@@ -88,13 +89,13 @@ func unavailable(err error) bool {
 	return status.Code(err) == codes.Unavailable || status.Code(err) == codes.DeadlineExceeded
 }
 
-// lines answers with one line of JSON after the other, as there is news.
+// jsonStream writes a streaming response of newline-delimited JSON.
 type lines struct {
 	w     http.ResponseWriter
 	begun bool
 }
 
-// begin lets who asked know that there will be some.
+// begin sends the response header, if it has not been sent yet.
 func (l *lines) begin() {
 	if !l.begun {
 		l.begun = true
@@ -112,7 +113,7 @@ func (l *lines) write(v any) error {
 	return http.NewResponseController(l.w).Flush()
 }
 
-// beat is a line without news.
+// heartbeat writes an empty line.
 func (l *lines) beat() error {
 	if _, err := io.WriteString(l.w, "\n"); err != nil {
 		return err
@@ -120,7 +121,7 @@ func (l *lines) beat() error {
 	return http.NewResponseController(l.w).Flush()
 }
 
-// end says why there are no more, to who can still be told.
+// finish reports err as the last line if the stream has started, and otherwise returns err.
 func (l *lines) end(err error) error {
 	if l.begun && err != nil {
 		_ = l.write(failure{explain(err).text})
@@ -132,12 +133,12 @@ func (l *lines) end(err error) error {
 func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBody))
 	if large := (*http.MaxBytesError)(nil); err != nil && !errors.As(err, &large) && !errors.Is(err, errTooMuchInput) {
-		return nil, badRequest("read the request: %v", err)
+		return nil, badRequest("read request body: %v", err)
 	}
 	return body, err
 }
 
-// duration reads a time such as 30s from the query; most 0: without bound.
+// duration parses a query parameter such as 30s. A limit of 0 means no upper bound.
 func duration(r *http.Request, name string, otherwise, most time.Duration) (time.Duration, error) {
 	text := r.URL.Query().Get(name)
 	if text == "" {
@@ -145,7 +146,7 @@ func duration(r *http.Request, name string, otherwise, most time.Duration) (time
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d < 0 || most > 0 && d > most {
-		return 0, badRequest("%s=%s: give a time such as 30s%s", name, text, atMost(most))
+		return 0, badRequest("invalid %s=%s: want a duration such as 30s%s", name, text, atMost(most))
 	}
 	return d, nil
 }
@@ -157,15 +158,15 @@ func atMost(d time.Duration) string {
 	return ", at most " + d.String()
 }
 
-// wrongMethod tells which there are.
+// wrongMethod returns an error that lists the allowed methods.
 func wrongMethod(r *http.Request, allowed ...string) error {
 	return problem{http.StatusMethodNotAllowed, fmt.Sprintf("%s %s: use %s", r.Method, r.URL.Path, strings.Join(allowed, ", "))}
 }
 
-// checkName refuses what can't be the name of a lock or a queue.
+// checkName validates the name of a lock or queue.
 func checkName(what, name string) error {
 	if name == "" || len(name) > maxName || strings.Contains(name, "/") {
-		return badRequest("%q is no name of a %s: use 1 to %d characters without /", name, what, maxName)
+		return badRequest("invalid %s name %q: use 1 to %d characters without /", what, name, maxName)
 	}
 	return nil
 }

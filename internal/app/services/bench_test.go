@@ -15,7 +15,7 @@ func BenchmarkPut(b *testing.B) {
 	}
 }
 
-// BenchmarkJob is a job's whole life.
+// BenchmarkJob measures a job's full lifecycle.
 func BenchmarkJob(b *testing.B) {
 	s := serve(b, catalogtest.Start(b), "p", 1)
 	for b.Loop() {
@@ -26,7 +26,7 @@ func BenchmarkJob(b *testing.B) {
 	}
 }
 
-// BenchmarkMemory tells what a copy costs that does not use its socket, and one that does.
+// BenchmarkMemory measures the memory per instance, with an idle socket and with a used one.
 func BenchmarkMemory(b *testing.B) {
 	etcd := catalogtest.Start(b)
 	for _, used := range []bool{false, true} {

@@ -3,26 +3,27 @@ package services
 import "strconv"
 
 const (
-	// Dir is where a copy finds what the cluster gives it, SocketName what the socket is
-	// called there.
+	// Dir is the directory of the cluster services inside an instance. SocketName is the name of
+	// the services socket in it.
 	Dir        = "/run/argon"
 	SocketName = "cluster.sock"
-	// LocalPort of the copy's 127.0.0.1 leads there, too, for clients that can't use sockets.
+	// LocalPort on the instance's 127.0.0.1 is forwarded to the socket, for clients that cannot use
+	// unix sockets.
 	LocalPort = 12379
 )
 
-// Instance is who is served.
+// Instance identifies the app instance that is served.
 type Instance struct {
 	AppID, App string
-	// Index is the copy's, of so many Copies.
+	// Index is the instance's number, and Instances is the app's instance count.
 	Index, Copies int
-	// Epoch grows with each assignment of the copy to a server.
+	// Epoch increases each time the instance is assigned to a server.
 	Epoch uint64
-	// Server and Zone are where it runs.
+	// Server and Zone are the instance's location.
 	Server, Zone string
 }
 
-// Environment is what the copy's processes are told, as NAME=VALUE.
+// Environment returns the instance's environment variables, as NAME=VALUE entries.
 func (c Instance) Environment() []string {
 	return []string{
 		"ARGON_APP=" + c.App,
@@ -34,7 +35,7 @@ func (c Instance) Environment() []string {
 	}
 }
 
-// member is what other copies are told of one.
+// member describes an instance to the app's other instances.
 type member struct {
 	Copy   int    `json:"instance"`
 	Server string `json:"server"`

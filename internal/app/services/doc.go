@@ -1,8 +1,8 @@
-// Package services is what the cluster gives to a copy of a program, on a unix socket in it:
-// etcd's API, and by plain HTTP keys, locks, who leads, who lives, queues and jobs.
+// Package services provides cluster services to an app instance on its services socket: the etcd
+// API, and a plain HTTP API for keys, locks, leader election, membership, queues and jobs.
 //
-// What lives here: what each request means, and what goes when a copy ends. What must not:
-// how programs are kept apart (internal/cluster/appetcd), and how copies are started.
+// The package defines the semantics of each request and the cleanup when an instance exits.
+// Isolation between apps belongs in internal/cluster/appetcd, and instances are started elsewhere.
 //
-// docs/programs-contract.md is the description for those who use it.
+// See docs/programs-contract.md for the user documentation.
 package services

@@ -12,7 +12,7 @@ import (
 
 var shellBlock = regexp.MustCompile("(?s)```sh\n(.*?)```")
 
-// TestDocumentedCommands runs what docs/programs-contract.md tells to type.
+// TestDocumentedCommands runs the shell examples in docs/programs-contract.md.
 func TestDocumentedCommands(t *testing.T) {
 	text, err := os.ReadFile("../../../docs/programs-contract.md")
 	if err != nil {
@@ -23,7 +23,7 @@ func TestDocumentedCommands(t *testing.T) {
 	for _, block := range shellBlock.FindAllStringSubmatch(string(text), -1) {
 		script += strings.ReplaceAll(block[1], "/run/argon/cluster.sock", s.path)
 	}
-	// The lock is free soon after the shell has let it go.
+	// The lock becomes free shortly after the shell releases it.
 	script += "echo again: $(ask -N -X POST 'http://argon/lock/report?wait=10s' | head -1 || true)\n"
 	cmd := exec.CommandContext(t.Context(), "bash", "-c", script)
 	cmd.Dir = t.TempDir()
@@ -33,7 +33,7 @@ func TestDocumentedCommands(t *testing.T) {
 	}
 	for _, want := range []string{"red", "only this copy is here now", "mail to alice", "144", `again: {"instance":1`} {
 		if !strings.Contains(string(out), want) {
-			t.Errorf("it prints nothing of %q:\n%s", want, out)
+			t.Errorf("output does not contain %q:\n%s", want, out)
 		}
 	}
 }

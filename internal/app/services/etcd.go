@@ -17,8 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 )
 
-// newEtcd is etcd's API for one program: all that clients use. What changes the members,
-// the users or the upkeep of an etcd is not there.
+// newEtcd returns the etcd client API for one app. It omits the calls that change membership,
+// manage users or perform maintenance.
 func newEtcd(space *appetcd.Space, client *clientv3.Client) http.Handler {
 	s := grpc.NewServer(grpc.MaxRecvMsgSize(MaxMessageBytes), grpc.StreamInterceptor(releaseMessages), maxElements.GRPCOption())
 	services := space.Services()
@@ -32,10 +32,10 @@ func newEtcd(space *appetcd.Space, client *clientv3.Client) http.Handler {
 	return s
 }
 
-// memberID is that of the one member which a program sees.
+// memberID is the ID of the only etcd member that an app sees.
 const memberID = 1
 
-// onlyMember tells clients that look for other members that there is this socket.
+// onlyMember reports this socket as the only member to clients that discover endpoints.
 type onlyMember struct {
 	etcdserverpb.UnimplementedClusterServer
 	client *clientv3.Client
@@ -46,13 +46,13 @@ func (o onlyMember) MemberList(ctx context.Context, _ *etcdserverpb.MemberListRe
 	if err != nil {
 		return nil, err
 	}
-	url := fmt.Sprintf("http://127.0.0.1:%d", LocalPort) // which all clients can use
+	url := fmt.Sprintf("http://127.0.0.1:%d", LocalPort) // every client can use TCP
 	return &etcdserverpb.MemberListResponse{Header: header, Members: []*etcdserverpb.Member{
 		{ID: memberID, Name: "argon", PeerURLs: []string{url}, ClientURLs: []string{url}},
 	}}, nil
 }
 
-// onlyStatus answers who asks whether etcd is well.
+// onlyStatus implements only the Status call of etcd's maintenance service, for health checks.
 type onlyStatus struct {
 	etcdserverpb.UnimplementedMaintenanceServer
 	client *clientv3.Client

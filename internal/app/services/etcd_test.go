@@ -32,8 +32,8 @@ func keysOf(t *testing.T, cli *clientv3.Client, key string, options ...clientv3.
 	return names(found)
 }
 
-// TestEtcdClient: an unmodified client works with all kinds of requests as it does on an
-// etcd of its own, and sees only its program's keys.
+// TestEtcdClient checks that a stock client can use every kind of request as on a dedicated etcd,
+// and sees only its app's keys.
 func TestEtcdClient(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	cli, other := serve(t, etcd, "p", 1).etcd(), serve(t, etcd, "p2", 1).etcd()
@@ -52,17 +52,17 @@ func TestEtcdClient(t *testing.T) {
 		want      []string
 	}{
 		{"one", "a", nil, []string{"a"}},
-		{"a prefix", "a", []clientv3.OpOption{clientv3.WithPrefix()}, []string{"a", "a/1"}},
-		{"from a key on", "b", []clientv3.OpOption{clientv3.WithFromKey()}, []string{"b", "\xff\xff"}},
+		{"prefix", "a", []clientv3.OpOption{clientv3.WithPrefix()}, []string{"a", "a/1"}},
+		{"from key", "b", []clientv3.OpOption{clientv3.WithFromKey()}, []string{"b", "\xff\xff"}},
 		{"all", "", []clientv3.OpOption{clientv3.WithPrefix()}, []string{"\x00", "a", "a/1", "b", "\xff\xff"}},
-		{"a range", "a", []clientv3.OpOption{clientv3.WithRange("b")}, []string{"a", "a/1"}},
+		{"range", "a", []clientv3.OpOption{clientv3.WithRange("b")}, []string{"a", "a/1"}},
 	} {
 		if got := keysOf(t, cli, tc.key, tc.options...); !slices.Equal(got, tc.want) {
 			t.Errorf("%s: %q, want %q", tc.what, got, tc.want)
 		}
 	}
 	if _, err := cli.Get(ctx, ""); !errors.Is(err, rpctypes.ErrEmptyKey) {
-		t.Errorf("no key: %v", err)
+		t.Errorf("empty key: got %v, want ErrEmptyKey", err)
 	}
 	res, err := cli.Txn(ctx).If(clientv3.Compare(clientv3.Value("a"), "=", "a"), clientv3.Compare(clientv3.LeaseValue("a"), "=", 0)).
 		Then(clientv3.OpPut("a", "2", clientv3.WithPrevKV()), clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpGet("b"), clientv3.OpDelete("a/", clientv3.WithPrefix(), clientv3.WithPrevKV())}, nil)).
@@ -72,25 +72,25 @@ func TestEtcdClient(t *testing.T) {
 	}
 	inner := res.Responses[1].GetResponseTxn()
 	if got := string(res.Responses[0].GetResponsePut().PrevKv.Key) + string(inner.Responses[0].GetResponseRange().Kvs[0].Key) + string(inner.Responses[1].GetResponseDeleteRange().PrevKvs[0].Key); got != "aba/1" {
-		t.Errorf("a transaction answers with keys %q", got)
+		t.Errorf("transaction returned keys %q", got)
 	}
 	if _, err := cli.Compact(ctx, res.Header.Revision); err != nil {
 		t.Error(err)
 	}
 	if _, err := other.Get(ctx, "a", clientv3.WithRev(res.Header.Revision-1)); err != nil {
-		t.Errorf("after the other has compacted: %v", err)
+		t.Errorf("read of an old revision after another app compacted: %v", err)
 	}
 	if _, err := cli.Delete(ctx, "", clientv3.WithPrefix()); err != nil {
 		t.Fatal(err)
 	}
 	if got := keysOf(t, other, "", clientv3.WithPrefix()); len(got) != 5 {
-		t.Errorf("after the other has deleted everything: %q", got)
+		t.Errorf("keys after another app deleted all of its own: %q", got)
 	}
 	if members, err := cli.MemberList(ctx); err != nil || len(members.Members) != 1 {
 		t.Error(members, err)
 	}
 	if _, err := cli.MemberRemove(ctx, 1); err == nil {
-		t.Error("a program has removed a member")
+		t.Error("an app removed an etcd member")
 	}
 	if _, err := cli.Status(ctx, cli.Endpoints()[0]); err != nil {
 		t.Error(err)
@@ -121,7 +121,7 @@ func TestWatch(t *testing.T) {
 		for _, e := range (<-watch).Events {
 			got = append(got, e.Type.String()+" "+string(e.Kv.Key))
 			if e.Type == clientv3.EventTypeDelete && string(e.PrevKv.Key) != "a" {
-				t.Errorf("before the deletion: %s", e.PrevKv.Key)
+				t.Errorf("delete event has previous key %s, want a", e.PrevKv.Key)
 			}
 		}
 	}
@@ -130,7 +130,7 @@ func TestWatch(t *testing.T) {
 	}
 }
 
-// TestLeases: a program sees its own leases, and can't name another's.
+// TestLeases checks that an app sees its own leases and cannot refer to another app's.
 func TestLeases(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	cli, other := serve(t, etcd, "p", 1).etcd(), serve(t, etcd, "p2", 1).etcd()
@@ -143,13 +143,13 @@ func TestLeases(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := other.Put(ctx, "a", "1", clientv3.WithLease(lease.ID)); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		t.Errorf("a key at another's lease: %v", err)
+		t.Errorf("put with another app's lease: got %v, want ErrLeaseNotFound", err)
 	}
 	if _, err := other.Revoke(ctx, lease.ID); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		t.Errorf("another's lease revoked: %v", err)
+		t.Errorf("revoke another app's lease: got %v, want ErrLeaseNotFound", err)
 	}
 	if _, err := other.KeepAliveOnce(ctx, lease.ID); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		t.Errorf("another's lease renewed: %v", err)
+		t.Errorf("renew another app's lease: got %v, want ErrLeaseNotFound", err)
 	}
 	all, err := etcd.Leases(ctx)
 	if err != nil {
@@ -157,11 +157,11 @@ func TestLeases(t *testing.T) {
 	}
 	for _, outside := range all.Leases {
 		if _, err := other.Revoke(ctx, outside.ID); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-			t.Errorf("another's lease revoked by its outer id: %v", err)
+			t.Errorf("revoke another app's lease by its backend ID: got %v, want ErrLeaseNotFound", err)
 		}
 	}
 	if res, err := cli.Txn(ctx).If(clientv3.Compare(clientv3.LeaseValue("a"), "=", lease.ID)).Commit(); err != nil || !res.Succeeded {
-		t.Errorf("a key's lease compared: %v, %v", res, err)
+		t.Errorf("compare a key's lease: %v, %v", res, err)
 	}
 	left, err := cli.TimeToLive(ctx, lease.ID, clientv3.WithAttachedKeys())
 	if err != nil || left.ID != lease.ID || len(left.Keys) != 1 || string(left.Keys[0]) != "a" {
@@ -178,14 +178,14 @@ func TestLeases(t *testing.T) {
 		t.Error(err)
 	}
 	if got := keysOf(t, cli, "a"); len(got) > 0 {
-		t.Errorf("after the end of its lease: %q", got)
+		t.Errorf("keys remain after their lease was revoked: %q", got)
 	}
 	if got := keysOf(t, other, "a"); len(got) > 0 {
 		t.Errorf("%q", got)
 	}
 }
 
-// TestConcurrencyPackage: etcd's own recipes, and its lock and election services.
+// TestConcurrencyPackage tests etcd's concurrency recipes and its lock and election services.
 func TestConcurrencyPackage(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	var all sync.WaitGroup
@@ -208,7 +208,7 @@ func TestConcurrencyPackage(t *testing.T) {
 				select {
 				case inside <- struct{}{}:
 				default:
-					t.Error("two have the lock")
+					t.Error("two instances hold the lock")
 				}
 				<-inside
 				if err := lock.Unlock(t.Context()); err != nil {
@@ -246,11 +246,11 @@ func TestConcurrencyPackage(t *testing.T) {
 	}
 }
 
-// TestJSON: etcd's API for clients without gRPC.
+// TestJSON tests etcd's JSON gateway for clients without gRPC.
 func TestJSON(t *testing.T) {
 	s := serve(t, catalogtest.Start(t), "p", 1)
 	for _, tc := range []struct{ method, path, body, want string }{
-		{"GET", "/version", "", `"etcdcluster":"3.7.0"`}, // Patroni goes by that
+		{"GET", "/version", "", `"etcdcluster":"3.7.0"`}, // Patroni relies on this
 		{"POST", "/v3/kv/put", `{"key":"YQ==","value":"MQ=="}`, `"revision":`},
 		{"POST", "/v3/kv/range", `{"key":"YQ=="}`, `"kvs":[{"key":"YQ==",`},
 		{"POST", "/v3/lease/grant", `{"TTL":"60","ID":"5"}`, `"ID":"5"`},

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 )
 
-// gateway is etcd's API in JSON, below /v3/, which clients without gRPC use (Patroni). It
-// calls the copy's own socket.
+// gateway serves etcd's JSON API under /v3/, for clients without gRPC such as Patroni. It forwards
+// requests to the instance's own socket.
 type gateway struct {
 	address net.Addr
 	mu      sync.Mutex
@@ -26,7 +26,7 @@ type gateway struct {
 	handler http.Handler
 }
 
-// open makes it at its first use.
+// open returns the handler, creating it on first use.
 func (g *gateway) open() (http.Handler, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -39,9 +39,9 @@ func (g *gateway) open() (http.Handler, error) {
 			return new(net.Dialer).DialContext(ctx, g.address.Network(), g.address.String())
 		}))
 	if err != nil {
-		return nil, fmt.Errorf("reach the copy's own socket: %w", err)
+		return nil, fmt.Errorf("connect to the instance's services socket: %w", err)
 	}
-	// As etcd has it.
+	// These options match etcd's own gateway.
 	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, &runtime.HTTPBodyMarshaler{Marshaler: boundedJSON{&runtime.JSONPb{
 		MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
 		UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
@@ -52,7 +52,7 @@ func (g *gateway) open() (http.Handler, error) {
 		lockgw.RegisterLockHandler, electiongw.RegisterElectionHandler,
 	} {
 		if err := register(context.Background(), mux, conn); err != nil {
-			return nil, fmt.Errorf("serve etcd's API in JSON: %w", err)
+			return nil, fmt.Errorf("register etcd JSON gateway: %w", err)
 		}
 	}
 	g.conn, g.handler = conn, mux
@@ -76,7 +76,7 @@ func (s *service) serveGateway(w http.ResponseWriter, r *http.Request) {
 	h.ServeHTTP(w, r)
 }
 
-// serveVersion answers those who ask first which etcd this is, and by that how to talk to it.
+// serveVersion serves /version, which some clients use to choose an etcd API.
 func serveVersion(w http.ResponseWriter) {
 	reply(w, http.StatusOK, version.Versions{Server: version.Version, Cluster: version.APIVersion + ".0", Storage: version.APIVersion + ".0"})
 }

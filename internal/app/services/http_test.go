@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
 
-// TestKeys goes through the requests for keys, one after the other.
+// TestKeys runs a sequence of key-value requests.
 func TestKeys(t *testing.T) {
 	s := serve(t, catalogtest.Start(t), "p", 1)
 	_, _, made := s.ask("PUT", "/kv/color", "red")
@@ -21,14 +21,14 @@ func TestKeys(t *testing.T) {
 		method, path, body string
 		headers            []string
 		code               int
-		want               string // in the answer
+		want               string // substring of the response
 	}{
 		{"GET", "/kv/color", "", nil, 200, "red"},
-		{"GET", "/kv/taste", "", nil, 404, `{"error":"there is no key taste"}`},
+		{"GET", "/kv/taste", "", nil, 404, `{"error":"key taste not found"}`},
 		{"PUT", "/kv/color", "blue", []string{"If-None-Match", "*"}, 412, "is at revision"},
 		{"PUT", "/kv/color", "blue", []string{"If-Match", tag}, 200, `"revision":`},
 		{"PUT", "/kv/color", "green", []string{"If-Match", tag}, 412, "is at revision"},
-		{"PUT", "/kv/taste", "sweet", []string{"If-Match", "*"}, 412, "there is no key taste"},
+		{"PUT", "/kv/taste", "sweet", []string{"If-Match", "*"}, 412, "key taste not found"},
 		{"PUT", "/kv/taste", "sweet", []string{"If-None-Match", "*"}, 200, ""},
 		{"PUT", "/kv/taste", "sweet", []string{"If-Match", "new"}, 400, "ETag"},
 		{"PUT", "/kv/a//b/../c", "odd", nil, 200, ""},
@@ -39,7 +39,7 @@ func TestKeys(t *testing.T) {
 		{"GET", "/kv/?prefix&after=binary&names", "", nil, 200, `{"keys":[{"key":"color","revision":`},
 		{"GET", "/kv/t?prefix", "", nil, 200, `{"keys":[{"key":"taste","value":"sweet"`},
 		{"GET", "/kv/?prefix&limit=x", "", nil, 400, "limit=x"},
-		{"GET", "/kv/", "", nil, 400, "name a key"},
+		{"GET", "/kv/", "", nil, 400, "missing key"},
 		{"POST", "/kv/a", "", nil, 405, "GET, PUT, DELETE"},
 		{"PUT", "/kv/large", strings.Repeat("x", 1<<20+1), nil, 413, "at most 1048576 bytes"},
 		{"PUT", "/kv/large", strings.Repeat("x", 1<<20), nil, 200, ""},
@@ -49,7 +49,7 @@ func TestKeys(t *testing.T) {
 		{"DELETE", "/kv/color", "", nil, 200, `{"deleted":0}`},
 		{"DELETE", "/kv/?prefix", "", nil, 200, `{"deleted":4}`},
 		{"GET", "/kv/?prefix", "", nil, 200, `{"keys":[],`},
-		{"GET", "/nothing", "", nil, 404, "no /nothing here"},
+		{"GET", "/nothing", "", nil, 404, "unknown path /nothing"},
 		{"GET", "/", "", nil, 200, `"app":"p","instance":1,"server":"s1"`},
 	} {
 		code, text, _ := s.ask(tc.method, tc.path, tc.body, tc.headers...)
@@ -59,7 +59,7 @@ func TestKeys(t *testing.T) {
 	}
 }
 
-// follower reads lines of JSON as they come.
+// follower reads a stream of newline-delimited JSON.
 type follower struct {
 	t     *testing.T
 	res   *http.Response
@@ -81,7 +81,7 @@ func (s *socket) followBody(t *testing.T, method, path, body string) *follower {
 	return f
 }
 
-// next decodes the next line; without one, there is no more.
+// next decodes the next line. It returns nil at the end of the stream.
 func (f *follower) next() map[string]any {
 	f.t.Helper()
 	if !f.lines.Scan() {
@@ -113,8 +113,8 @@ func TestWatchKeys(t *testing.T) {
 	}
 }
 
-// TestLock: one at a time has a lock, as long as its connection is open, and each one a
-// higher number than the one before.
+// TestLock checks that a lock has one holder at a time, that it is held while the connection is
+// open, and that each holder gets a higher fencing token.
 func TestLock(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	a, b := serve(t, etcd, "p", 1), serve(t, etcd, "p", 2)
@@ -126,7 +126,7 @@ func TestLock(t *testing.T) {
 	if had["instance"] != 1.0 {
 		t.Fatal(had)
 	}
-	if code, text, _ := b.ask("POST", "/lock/x?wait=0s", ""); code != 409 || !strings.Contains(text, "copy 1 on server s1 has it") {
+	if code, text, _ := b.ask("POST", "/lock/x?wait=0s", ""); code != 409 || !strings.Contains(text, "held by instance 1 on server s1") {
 		t.Error(code, text)
 	}
 	if _, text, _ := b.ask("GET", "/lock/x", ""); !strings.Contains(text, `"instance":1`) {
@@ -136,21 +136,21 @@ func TestLock(t *testing.T) {
 	go func() { got <- b.follow(t, "POST", "/lock/x") }()
 	select {
 	case <-got:
-		t.Fatal("two have the lock")
+		t.Fatal("two instances hold the lock")
 	case <-time.After(200 * time.Millisecond):
 	}
 	first.stop()
 	second := <-got
 	if has := second.next(); has["instance"] != 2.0 || has["number"].(float64) <= had["number"].(float64) {
-		t.Errorf("%v after %v", has, had)
+		t.Errorf("got %v after %v, want instance 2 with a higher number", has, had)
 	}
 	go func() { got <- a.follow(t, "POST", "/lock/x") }()
-	b.end() // the copy
+	b.end() // the instance exits
 	if third := (<-got).next(); third["instance"] != 1.0 {
 		t.Error(third)
 	}
 	if second.next() != nil {
-		t.Error("a copy that has ended has its lock still")
+		t.Error("an exited instance still holds its lock")
 	}
 }
 

@@ -17,13 +17,13 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 )
 
-// maxListed is how many keys one answer lists, unless fewer are asked for.
+// maxListed is the default and maximum number of keys in one list response.
 const maxListed = 1000
 
-// entry is a key in a list, or the news of one.
+// entry is a key in a list response or a watch event.
 type entry struct {
 	Key string `json:"key"`
-	// Value is set if the value is text, Base64 otherwise.
+	// Value is set if the value is valid UTF-8, and Base64 otherwise.
 	Value    *string `json:"value,omitempty"`
 	Base64   []byte  `json:"base64,omitempty"`
 	Revision int64   `json:"revision"`
@@ -44,10 +44,10 @@ func entryOf(kv *mvccpb.KeyValue) entry {
 func (d *desk) serveKeys(w http.ResponseWriter, r *http.Request, key string) error {
 	query := r.URL.Query()
 	if len(key) > maxName {
-		return badRequest("the key is too long: at most %d bytes", maxName)
+		return badRequest("key is too long: at most %d bytes", maxName)
 	}
 	if key == "" && !query.Has("prefix") {
-		return badRequest("name a key, as in /kv/color, or list all with /kv/?prefix")
+		return badRequest("missing key; use a path such as /kv/color, or list all keys with /kv/?prefix")
 	}
 	switch {
 	case r.Method == http.MethodGet && query.Has("watch"):
@@ -70,7 +70,7 @@ func (d *desk) getKey(w http.ResponseWriter, r *http.Request, key string) error 
 		return err
 	}
 	if len(res.Kvs) == 0 {
-		return problem{http.StatusNotFound, fmt.Sprintf("there is no key %s", key)}
+		return problem{http.StatusNotFound, fmt.Sprintf("key %s not found", key)}
 	}
 	setTag(w, res.Kvs[0].ModRevision)
 	w.Header().Set("Content-Type", "application/octet-stream")
@@ -85,7 +85,7 @@ func setTag(w http.ResponseWriter, revision int64) {
 type keyList struct {
 	Keys     []entry `json:"keys"`
 	Revision int64   `json:"revision"`
-	// More: go on after the last one.
+	// More is true if further keys follow the last one returned.
 	More bool `json:"more,omitempty"`
 }
 
@@ -95,7 +95,7 @@ func (d *desk) listKeys(w http.ResponseWriter, r *http.Request, prefix string) e
 	if text := query.Get("limit"); text != "" {
 		n, err := strconv.ParseInt(text, 10, 64)
 		if err != nil || n < 1 || n > maxListed {
-			return badRequest("limit=%s: give 1 to %d", text, maxListed)
+			return badRequest("invalid limit=%s (want 1-%d)", text, maxListed)
 		}
 		limit = n
 	}
@@ -164,7 +164,7 @@ func (d *desk) deleteKeys(w http.ResponseWriter, r *http.Request, key string) er
 	return nil
 }
 
-// change makes a change if the key is as the request says.
+// applyIfMatch applies op if the key satisfies the request's preconditions.
 func (d *desk) change(r *http.Request, key string, op clientv3.Op) (*clientv3.TxnResponse, error) {
 	conditions, err := conditionsOf(r, key)
 	if err != nil {
@@ -181,10 +181,11 @@ func (d *desk) change(r *http.Request, key string, op clientv3.Op) (*clientv3.Tx
 	if kvs := res.Responses[0].GetResponseRange().GetKvs(); len(kvs) > 0 {
 		return nil, problem{http.StatusPreconditionFailed, fmt.Sprintf("key %s is at revision %d", key, kvs[0].ModRevision)}
 	}
-	return nil, problem{http.StatusPreconditionFailed, fmt.Sprintf("there is no key %s", key)}
+	return nil, problem{http.StatusPreconditionFailed, fmt.Sprintf("key %s not found", key)}
 }
 
-// conditionsOf reads If-Match and If-None-Match (RFC 9110): a revision, or * for any.
+// conditionsOf parses If-Match and If-None-Match (RFC 9110). Each is a revision, or * for any
+// revision.
 func conditionsOf(r *http.Request, key string) ([]clientv3.Cmp, error) {
 	var all []clientv3.Cmp
 	for _, c := range []struct{ header, any, same string }{{"If-Match", "!=", "="}, {"If-None-Match", "=", "!="}} {
@@ -198,7 +199,7 @@ func conditionsOf(r *http.Request, key string) ([]clientv3.Cmp, error) {
 		}
 		revision, err := strconv.ParseInt(strings.Trim(text, `"`), 10, 64)
 		if err != nil || revision <= 0 {
-			return nil, badRequest("%s: %s: give the ETag of an earlier answer, or *", c.header, text)
+			return nil, badRequest("invalid %s header %s: want the ETag of an earlier response, or *", c.header, text)
 		}
 		all = append(all, clientv3.Compare(clientv3.ModRevision(key), c.same, revision))
 	}
@@ -236,8 +237,8 @@ func (d *desk) writeEntries(out *lines, kvs []*mvccpb.KeyValue) error {
 	return nil
 }
 
-// watchKeys tells what there is, and then what changes; with since only what changed after
-// that revision.
+// watchKeys streams the current keys and then their changes. With the since parameter, it streams
+// only the changes after that revision.
 func (d *desk) watchKeys(w http.ResponseWriter, r *http.Request, key string) error {
 	query, ctx := r.URL.Query(), r.Context()
 	var options []clientv3.OpOption
@@ -253,7 +254,7 @@ func (d *desk) watchKeys(w http.ResponseWriter, r *http.Request, key string) err
 			return out.end(err)
 		}
 	case err != nil || since <= 0:
-		return badRequest("since=%s: give the revision of an earlier answer", query.Get("since"))
+		return badRequest("invalid since=%s: want the revision of an earlier response", query.Get("since"))
 	}
 	out.begin()
 	for res := range d.keys.Watch(ctx, key, append(options, clientv3.WithRev(since+1))...) {

@@ -71,7 +71,7 @@ func TestContainerLimits(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			test(t, serve(t, etcd, name, 1))
 			if code, text, _ := serve(t, etcd, name, 2).ask("PUT", "/kv/other", "x"); code != http.StatusOK {
-				t.Errorf("another copy is affected: %d %s", code, text)
+				t.Errorf("another instance is affected: %d %s", code, text)
 			}
 		})
 	}

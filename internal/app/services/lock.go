@@ -13,23 +13,24 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// A lock is a line of keys: who is first has it. Its number is the revision at which the
-// key was made: whoever gets the lock later has a higher one.
+// A lock is a queue of keys under one prefix, and the oldest key holds the lock. The holder's
+// fencing token is its key's create revision, so a later holder always has a higher token.
 
 const (
 	lockPrefix   = "lock/"
 	leaderPrefix = "leader/"
-	// heartbeat is how often who has a lock is sent an empty line: a shell's curl ends only
-	// when it has something to write that nobody reads any more.
+	// heartbeatInterval is how often a lock holder is sent an empty line. In a shell pipeline, curl
+	// exits only when it writes to a pipe that has no reader.
 	heartbeat = time.Second
 )
 
-// claim is who has a lock.
+// lockHolder describes the holder of a lock.
 type claim struct {
 	member
-	// Number only grows: whatever the lock protects can refuse lower ones.
+	// Number is a fencing token. It only increases, so the protected resource can reject lower
+	// values.
 	Number int64 `json:"number"`
-	// Waiting is how many others want it.
+	// Waiting is the number of other requests waiting for the lock.
 	Waiting int64 `json:"waiting"`
 }
 
@@ -38,15 +39,15 @@ func (d *desk) serveLock(w http.ResponseWriter, r *http.Request, name string) er
 	if err := checkName("lock", name); err != nil {
 		return err
 	}
-	return d.serveLine(w, r, lockPrefix+name+"/", "nobody has lock "+name)
+	return d.serveLine(w, r, lockPrefix+name+"/", "no holder for lock "+name)
 }
 
-// serveLeader serves /leader, which is a lock that every copy may want.
+// serveLeader serves /leader, a lock for which every instance may campaign.
 func (d *desk) serveLeader(w http.ResponseWriter, r *http.Request, rest string) error {
 	if rest != "" {
-		return problem{http.StatusNotFound, "a program has one leader: /leader"}
+		return problem{http.StatusNotFound, "an app has only one leader; use /leader"}
 	}
-	return d.serveLine(w, r, leaderPrefix, "no copy leads")
+	return d.serveLine(w, r, leaderPrefix, "no instance is the leader")
 }
 
 func (d *desk) serveLine(w http.ResponseWriter, r *http.Request, line, free string) error {
@@ -69,7 +70,7 @@ func (d *desk) serveLine(w http.ResponseWriter, r *http.Request, line, free stri
 	return nil
 }
 
-// first is who has the lock; nil if it is free.
+// holder returns the lock's holder, or nil if the lock is free.
 func (d *desk) first(ctx context.Context, line string) (*claim, int64, error) {
 	res, err := d.own.Get(ctx, line, clientv3.WithFirstCreate()...)
 	if err != nil {
@@ -80,18 +81,18 @@ func (d *desk) first(ctx context.Context, line string) (*claim, int64, error) {
 	}
 	c := &claim{Number: res.Kvs[0].CreateRevision, Waiting: res.Count - 1}
 	if err := json.Unmarshal(res.Kvs[0].Value, &c.member); err != nil {
-		return nil, 0, fmt.Errorf("who has a lock is damaged: %w", err)
+		return nil, 0, fmt.Errorf("decode lock holder: %w", err)
 	}
 	return c, res.Header.Revision, nil
 }
 
-// hold takes the lock for as long as the request's connection is open.
+// hold acquires the lock and holds it while the request's connection is open.
 func (d *desk) hold(w http.ResponseWriter, r *http.Request, line string) error {
 	timeout, err := duration(r, "wait", -1, 0)
 	if err != nil {
 		return err
 	}
-	// Only when all was read it shows that the connection has ended.
+	// net/http detects a closed connection only after the body has been read.
 	if _, err := readBody(w, r); err != nil {
 		return err
 	}
@@ -102,7 +103,7 @@ func (d *desk) hold(w http.ResponseWriter, r *http.Request, line string) error {
 	ctx, cancel := l.during(r.Context())
 	defer cancel()
 	key := line + catalog.NewID()
-	defer d.drop(l, key) // also after an error: it may be there
+	defer d.drop(l, key) // even after an error, because the put may have been applied
 	res, err := d.own.Put(ctx, key, d.signature(), clientv3.WithLease(l.lease))
 	if err != nil {
 		return err
@@ -129,8 +130,8 @@ func (d *desk) hold(w http.ResponseWriter, r *http.Request, line string) error {
 	}
 }
 
-// await waits until a key is the first in its line. patience is for how long; less than 0:
-// for as long as ctx.
+// await waits until key is the oldest under the lock's prefix. A negative timeout waits until ctx
+// is done.
 func (d *desk) await(ctx context.Context, line, key string, number int64, timeout time.Duration) error {
 	waiting, cancel := context.WithCancel(ctx)
 	if timeout >= 0 {
@@ -157,11 +158,12 @@ func (d *desk) await(ctx context.Context, line, key string, number int64, timeou
 	}
 }
 
-// stillThere makes sure that nobody else can be the first by now.
+// checkStillQueued verifies that key still exists, so that no other waiter can have acquired the
+// lock.
 func (d *desk) stillThere(ctx context.Context, key string, number int64) error {
 	res, err := d.own.Get(ctx, key, clientv3.WithKeysOnly())
 	if err == nil && (len(res.Kvs) == 0 || res.Kvs[0].CreateRevision != number) {
-		err = errors.New("the place in the line was lost, as the copy was not heard of for a while: try again")
+		err = errors.New("the instance's lease expired while waiting for the lock; try again")
 	}
 	return err
 }
@@ -172,7 +174,7 @@ func (d *desk) isTaken(ctx context.Context, line string) error {
 		return err
 	}
 	if c == nil {
-		return problem{http.StatusConflict, "it was taken until now: try again"}
+		return problem{http.StatusConflict, "lock was held until now; try again"}
 	}
-	return problem{http.StatusConflict, fmt.Sprintf("copy %d on server %s has it", c.Copy, c.Server)}
+	return problem{http.StatusConflict, fmt.Sprintf("lock is held by instance %d on server %s", c.Copy, c.Server)}
 }

@@ -16,15 +16,15 @@ type memberList struct {
 	Members []member `json:"members"`
 }
 
-// serveMembers serves /members: the copies that live and have used their socket.
+// serveMembers serves /members, the list of live instances that have used their socket.
 func (d *desk) serveMembers(w http.ResponseWriter, r *http.Request, rest string) error {
 	if rest != "" {
-		return problem{http.StatusNotFound, "all copies are in one list: /members"}
+		return problem{http.StatusNotFound, "not found; use /members to list all instances"}
 	}
 	if r.Method != http.MethodGet {
 		return wrongMethod(r, "GET")
 	}
-	if _, err := d.life(r.Context()); err != nil { // who asks is among them
+	if _, err := d.life(r.Context()); err != nil { // ensures that the caller is listed
 		return err
 	}
 	if r.URL.Query().Has("follow") {
@@ -47,7 +47,7 @@ func (d *desk) members(ctx context.Context) (any, int64, error) {
 	for _, kv := range res.Kvs {
 		var m member
 		if err := json.Unmarshal(kv.Value, &m); err != nil {
-			return nil, 0, fmt.Errorf("who a copy is is damaged: %w", err)
+			return nil, 0, fmt.Errorf("decode member: %w", err)
 		}
 		list.Members = append(list.Members, m)
 	}
@@ -55,7 +55,7 @@ func (d *desk) members(ctx context.Context) (any, int64, error) {
 	return list, res.Header.Revision, nil
 }
 
-// follow tells what there is, and again whenever it has become something else.
+// follow streams the result of read, initially and whenever it changes.
 func (d *desk) follow(w http.ResponseWriter, r *http.Request, prefix string, read func(context.Context) (any, int64, error)) error {
 	ctx, out, told := r.Context(), lines{w: w}, ""
 	for {
@@ -79,12 +79,12 @@ func (d *desk) follow(w http.ResponseWriter, r *http.Request, prefix string, rea
 	}
 }
 
-// news waits until a key has changed after a revision.
+// awaitChange waits until key has changed after revision.
 func (d *desk) news(ctx context.Context, key string, revision int64, options ...clientv3.OpOption) error {
 	return d.newsOf(ctx, key, revision, func(*clientv3.Event) bool { return true }, options...)
 }
 
-// newsOf is news for who waits only for some changes.
+// awaitEvent is like awaitChange, but waits only for events that match awaited.
 func (d *desk) newsOf(
 	ctx context.Context, key string, revision int64, awaited func(*clientv3.Event) bool, options ...clientv3.OpOption,
 ) error {

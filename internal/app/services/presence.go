@@ -16,40 +16,41 @@ import (
 )
 
 const (
-	// presenceTime is how soon others learn that a copy's server is lost.
+	// sessionTTL is the TTL of an instance's lease, and so the time until others notice that its
+	// server has failed.
 	presenceTime = 4 * time.Second
-	// presencePause is between two renewals, retryPause after one that failed.
+	// renewInterval is the delay between renewals, and retryPause the delay after a failed one.
 	presencePause = time.Second
 	retryPause    = 100 * time.Millisecond
-	// attemptTime bounds one attempt of what is tried again: the next one comes to another
-	// member of the etcd.
+	// attemptTimeout bounds one attempt of a retried operation. The next attempt goes to another
+	// etcd member.
 	attemptTime = time.Second
-	// farewellTime bounds how long the end of a copy is made known. After that it shows
-	// by itself.
+	// revokeTimeout bounds the revocation of an exited instance's lease. After that, the lease is
+	// left to expire.
 	farewellTime = 2 * time.Second
 
 	memberPrefix = "member/"
 )
 
-// life is a copy's life as the others see it: a lease, which ends soon after the copy or its
-// server has. All that the copy holds goes with it.
+// session represents an instance's liveness. It is a lease that ends soon after the instance exits
+// or its server fails. Everything that the instance holds is released with it.
 type life struct {
 	lease clientv3.LeaseID
-	// lasts ends before the lease can have ended for others.
+	// ctx is canceled before the lease can have expired in etcd.
 	lasts context.Context
 	end   context.CancelFunc
 }
 
 func (l *life) isOver() bool { return l.lasts.Err() != nil }
 
-// during is ctx for as long as the life lasts.
+// bind returns a copy of ctx that is canceled when the session ends.
 func (l *life) during(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(l.lasts, cancel)
 	return ctx, func() { stop(); cancel() }
 }
 
-// presence is the life that a copy has now.
+// currentSession holds an instance's current session.
 type presence struct {
 	mu      sync.Mutex
 	now     *life
@@ -64,7 +65,7 @@ func (p *presence) set(l *life) {
 	p.changed = make(chan struct{})
 }
 
-// life waits for one.
+// awaitSession waits until the instance has a live session.
 func (d *desk) life(ctx context.Context) (*life, error) {
 	for {
 		d.presence.mu.Lock()
@@ -81,12 +82,12 @@ func (d *desk) life(ctx context.Context) (*life, error) {
 	}
 }
 
-// keepPresence has the copy among the living until it ends.
+// maintainSession keeps the instance registered as a member until it exits.
 func (d *desk) keepPresence() {
 	for logged := false; d.running.Err() == nil; {
 		l, until, err := d.begin(d.running)
 		if err != nil && !logged && d.running.Err() == nil {
-			d.contract.Log.Warn("failed to register a copy as a member; retrying", "app", d.who.App, "instance", d.who.Index, "err", err)
+			d.contract.Log.Warn("failed to register an instance as a member; retrying", "app", d.who.App, "instance", d.who.Index, "err", err)
 		}
 		if logged = err != nil; err != nil {
 			_ = backoff.Sleep(d.running, retryPause)
@@ -101,7 +102,7 @@ func (d *desk) keepPresence() {
 	}
 }
 
-// begin makes a lease, and the copy a member.
+// openSession grants a lease and registers the instance as a member.
 func (d *desk) begin(ctx context.Context) (l *life, until time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, presenceTime)
 	defer cancel()
@@ -118,14 +119,14 @@ func (d *desk) begin(ctx context.Context) (l *life, until time.Duration, err err
 	return &life{lease: res.ID, lasts: lasts, end: end}, until, nil
 }
 
-// signature says whose something is.
+// memberJSON returns the value that identifies this instance as the owner of a key.
 func (d *desk) signature() string {
-	b, _ := json.Marshal(d.who.member()) // text and numbers
+	b, _ := json.Marshal(d.who.member()) // cannot fail for strings and numbers
 	return string(b)
 }
 
-// renew keeps a life until it may have ended: counted from when the last renewal that
-// succeeded was sent.
+// renew renews a session's lease until the lease may have expired, counting from when the last
+// successful renewal was sent.
 func (d *desk) renew(ctx context.Context, l *life, until time.Duration) {
 	for pause := presencePause; ; {
 		if backoff.Sleep(ctx, min(pause, until-boottime.Now())) != nil || boottime.Now() >= until {
@@ -146,7 +147,7 @@ func (d *desk) renew(ctx context.Context, l *life, until time.Duration) {
 	}
 }
 
-// farewell ends a life at once.
+// revoke ends a session immediately.
 func (d *desk) farewell(l *life) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.running), farewellTime)
 	defer cancel()
@@ -158,8 +159,8 @@ func (d *desk) farewell(l *life) {
 	}
 }
 
-// drop deletes a key of a life, if it is as the conditions say. It goes on until it is done,
-// or the life is over, with which the key goes.
+// drop deletes a session's key in the background if the conditions hold. It retries until it
+// succeeds or the session ends, which also deletes the key.
 func (d *desk) drop(l *life, key string, conditions ...clientv3.Cmp) {
 	d.tasks.Go(func() {
 		for !l.isOver() {

@@ -16,27 +16,28 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// A task in a queue is a key, which is deleted when it is done. Who works on it has another
-// key beside it, which goes with that copy's life, or when its time is over; then the task
-// is anybody's again. The revision of that key is the taker's number: who gets the task
-// later has a higher one, and only the present one counts.
+// A task in a queue is a key that is deleted on completion. A worker claims a task by creating a
+// second key, which is deleted when the worker's session ends or its time limit expires. The task
+// is then available again. The claim key's revision is the worker's fencing token: a later claim
+// has a higher one, and only the current one is valid.
 
 const (
-	// usualLimit is how long a taker has, unless it says something else.
+	// defaultClaimTime and maxClaimTime are the default and maximum time limits of a claim.
 	usualLimit, longestLimit = time.Minute, 24 * time.Hour
-	// listedTasks is how many are looked at at once, choice among how many free ones one is
-	// chosen by chance: else all takers would want the same one.
+	// taskPageSize is the number of tasks listed at once. A worker picks at random among up to
+	// maxCandidates unclaimed tasks, so that workers do not all contend for the same one.
 	listedTasks, choice = 256, 16
-	// smallResult is no larger than what its task took: it is kept even if the program keeps
-	// as much as it may, or a queue that is too long could never become shorter.
+	// smallResult is the size, in bytes, up to which a result uses no more space than its task did.
+	// Such a result is stored even if the app is over its quota; otherwise an overfull queue could
+	// never drain.
 	smallResult = 128
 )
 
-// queue is one of a program's, or its jobs of one name.
+// queue is one of an app's queues, or its jobs of one name.
 type queue struct {
-	// path is where it is on the socket, prefix that of its keys.
+	// path is the queue's URL path, and prefix is its key prefix.
 	path, prefix string
-	// results are kept until they are deleted.
+	// results is true if results are stored until they are deleted.
 	results bool
 }
 
@@ -44,7 +45,8 @@ func (q queue) task(id string) string   { return q.prefix + "task/" + id }
 func (q queue) taker(id string) string  { return q.prefix + "sign/taker/" + id }
 func (q queue) result(id string) string { return q.prefix + "result/" + id }
 
-// signs are what those who wait for a task watch; added is written with each new one.
+// signalPrefix is the prefix that waiting workers watch. The added key under it is written with
+// each new task.
 func (q queue) signs() string { return q.prefix + "sign/" }
 func (q queue) added() string { return q.signs() + "added" }
 
@@ -82,12 +84,12 @@ func (d *desk) serveTasks(w http.ResponseWriter, r *http.Request, kind, rest str
 	case !claimed && r.Method == http.MethodDelete:
 		return d.removeTask(w, r, q, id)
 	}
-	return wrongMethod(r, "what the answer to take says in Location", "DELETE without a number")
+	return wrongMethod(r, "the Location from the take response", "DELETE without a number")
 }
 
 func checkID(id string) error {
 	if len(id) > maxName || strings.Contains(id, "/") {
-		return badRequest("%q is no task", id)
+		return badRequest("invalid task ID %q", id)
 	}
 	return nil
 }
@@ -126,7 +128,7 @@ func (d *desk) countTasks(w http.ResponseWriter, r *http.Request, q queue) error
 	return nil
 }
 
-// takeTask gives a task to who asks, and waits for one if there is none.
+// takeTask claims a task for the caller, waiting for one if the queue is empty.
 func (d *desk) takeTask(w http.ResponseWriter, r *http.Request, q queue) error {
 	limit, err1 := duration(r, "for", usualLimit, longestLimit)
 	timeout, err2 := duration(r, "wait", 0, 0)
@@ -156,7 +158,7 @@ func (d *desk) takeTask(w http.ResponseWriter, r *http.Request, q queue) error {
 			_, _ = w.Write(t.body)
 			return nil
 		}
-		// That others take tasks is no news.
+		// Ignore claims by other workers.
 		err = d.newsOf(waiting, q.signs(), revision, func(e *clientv3.Event) bool {
 			return e.Type == clientv3.EventTypeDelete || string(e.Kv.Key) == q.added()
 		}, clientv3.WithPrefix())
@@ -178,7 +180,7 @@ type task struct {
 	body   []byte
 }
 
-// tryTake takes one of the free tasks; nil if there is none at that revision.
+// tryTake claims an unclaimed task. If there is none, it returns nil and the revision that it read.
 func (d *desk) tryTake(ctx context.Context, q queue, l *life) (*task, int64, error) {
 	for {
 		id, revision, err := d.freeTask(ctx, q)
@@ -191,7 +193,7 @@ func (d *desk) tryTake(ctx context.Context, q queue, l *life) (*task, int64, err
 			Then(clientv3.OpPut(q.taker(id), mine, clientv3.WithLease(l.lease)), clientv3.OpGet(q.task(id))).
 			Commit()
 		if err != nil {
-			d.drop(l, q.taker(id), clientv3.Compare(clientv3.Value(q.taker(id)), "=", mine)) // it may be there
+			d.drop(l, q.taker(id), clientv3.Compare(clientv3.Value(q.taker(id)), "=", mine)) // the put may have been applied
 			return nil, 0, err
 		}
 		if res.Succeeded {
@@ -200,7 +202,7 @@ func (d *desk) tryTake(ctx context.Context, q queue, l *life) (*task, int64, err
 	}
 }
 
-// freeTask chooses one of the oldest that nobody works on; empty if there is none.
+// freeTask picks one of the oldest unclaimed tasks. It returns an empty ID if there is none.
 func (d *desk) freeTask(ctx context.Context, q queue) (id string, revision int64, err error) {
 	from, end := q.task(""), clientv3.GetPrefixRangeEnd(q.task(""))
 	for {
@@ -232,7 +234,7 @@ func (d *desk) freeTask(ctx context.Context, q queue) (id string, revision int64
 	}
 }
 
-// endTask is done by who works on a task. Nobody gets it any more.
+// completeTask completes a task for the worker that claimed it, and removes it from the queue.
 func (d *desk) endTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
 	number, err := numberOf(r)
 	if err != nil {
@@ -265,19 +267,19 @@ func (d *desk) endTask(w http.ResponseWriter, r *http.Request, q queue, id strin
 }
 
 func lost(q queue, id string) error {
-	return problem{http.StatusConflict, fmt.Sprintf("task %s of %s is not yours any more: its time was over, or it is done", id, q.path)}
+	return problem{http.StatusConflict, fmt.Sprintf("task %s of %s is no longer claimed by this worker: the claim expired or the task is complete", id, q.path)}
 }
 
 func numberOf(r *http.Request) (int64, error) {
 	text := r.URL.Query().Get("number")
 	n, err := strconv.ParseInt(text, 10, 64)
 	if err != nil || n <= 0 {
-		return 0, badRequest("number=%s: give the one that came with the task", text)
+		return 0, badRequest("invalid number=%s: want the number returned with the task", text)
 	}
 	return n, nil
 }
 
-// keepTask gives the taker more time; none: others get the task at once.
+// extendTask resets a claim's time limit. A limit of zero releases the task immediately.
 func (d *desk) keepTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
 	number, err1 := numberOf(r)
 	limit, err2 := duration(r, "for", usualLimit, longestLimit)
@@ -291,7 +293,7 @@ func (d *desk) keepTask(w http.ResponseWriter, r *http.Request, q queue, id stri
 	return nil
 }
 
-// removeTask forgets a task, whoever works on it, and its result.
+// removeTask deletes a task and its result, even if the task is claimed.
 func (d *desk) removeTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
 	_, err := d.own.Txn(r.Context()).Then(
 		clientv3.OpDelete(q.task(id)), clientv3.OpDelete(q.taker(id)), clientv3.OpDelete(q.result(id)),
@@ -302,7 +304,7 @@ func (d *desk) removeTask(w http.ResponseWriter, r *http.Request, q queue, id st
 	return err
 }
 
-// getResult answers with a job's result, and waits for it.
+// getResult returns a job's result, waiting for it if requested.
 func (d *desk) getResult(w http.ResponseWriter, r *http.Request, q queue, id string) error {
 	timeout, err := duration(r, "wait", 0, 0)
 	if err != nil {

@@ -25,33 +25,33 @@ func TestQueue(t *testing.T) {
 	first := want(a, "POST", "/queue/q/take?for=1h", "", 200, "one")
 	want(b, "POST", "/queue/q/take", "", 204, "")
 	want(b, "GET", "/queue/q", "", 200, `{"waiting":0,"taken":1}`)
-	want(b, "POST", first+"&for=1m", "", 409, "not yours") // it is a's
+	want(b, "POST", first+"&for=1m", "", 409, "no longer claimed") // claimed by a
 	want(a, "POST", first+"&for=1m", "", 204, "")
-	want(a, "POST", first+"&for=0s", "", 204, "") // others may have it
+	want(a, "POST", first+"&for=0s", "", 204, "") // releases the task
 	second := want(b, "POST", "/queue/q/take?wait=1m", "", 200, "one")
-	want(a, "DELETE", first, "", 409, "not yours")
+	want(a, "DELETE", first, "", 409, "no longer claimed")
 	want(b, "DELETE", second, "", 204, "")
-	want(b, "DELETE", second, "", 409, "not yours")
+	want(b, "DELETE", second, "", 409, "no longer claimed")
 	want(b, "GET", "/queue/q", "", 200, `{"waiting":0,"taken":0}`)
 
 	want(a, "POST", "/queue/q", "two", 201, "")
 	late := want(a, "POST", "/queue/q/take?for=300ms", "", 200, "two")
 	third := want(b, "POST", "/queue/q/take?wait=1m", "", 200, "two")
-	want(a, "DELETE", late, "", 409, "not yours")
-	b.end() // the copy, with the task undone
+	want(a, "DELETE", late, "", 409, "no longer claimed")
+	b.end() // the instance exits without completing the task
 	fourth := want(a, "POST", "/queue/q/take?wait=1m", "", 200, "two")
 	if fourth == third {
-		t.Error("a task that was given to another has the same number")
+		t.Error("a reclaimed task has the same number")
 	}
 	want(a, "DELETE", strings.Split(fourth, "?")[0], "", 204, "")
-	want(a, "DELETE", fourth, "", 409, "not yours")
+	want(a, "DELETE", fourth, "", 409, "no longer claimed")
 
 	for _, tc := range []struct{ method, path, text string }{
 		{"POST", "/queue/q/take?for=25h", "at most 24h"},
-		{"POST", "/queue/q/take?for=soon", "a time such as 30s"},
-		{"POST", "/queue/", "no name"},
+		{"POST", "/queue/q/take?for=soon", "a duration such as 30s"},
+		{"POST", "/queue/", "invalid queue name"},
 		{"DELETE", "/queue/q/x?number=x", "number=x"},
-		{"GET", "/queue/q/x/y", "no task"},
+		{"GET", "/queue/q/x/y", "invalid task ID"},
 	} {
 		want(a, tc.method, tc.path, "", 400, tc.text)
 	}
@@ -91,7 +91,7 @@ func TestJobs(t *testing.T) {
 	workers.Wait()
 }
 
-// TestFullProgram: one that keeps as much as it may can still work off what there is.
+// TestAppOverQuota checks that an app at its storage quota can still drain its queues.
 func TestFullApp(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	s := serve(t, etcd, "p", 1)
@@ -102,21 +102,21 @@ func TestFullApp(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, path := range []string{"/jobs/j", "/queue/q"} {
-		if code, text, _ := s.ask("POST", path, "x"); code != 507 || !strings.Contains(text, "as much as it may") {
+		if code, text, _ := s.ask("POST", path, "x"); code != 507 || !strings.Contains(text, "storage quota exceeded") {
 			t.Errorf("%s: %d %s", path, code, text)
 		}
 	}
 	if code, text, _ := s.ask("PUT", "/kv/a", "x"); code != 507 {
 		t.Error(code, text)
 	}
-	late := serve(t, etcd, "p", 2) // a copy that begins now
+	late := serve(t, etcd, "p", 2) // an instance that starts after the quota is reached
 	for _, tc := range []struct {
 		result string
 		code   int
 	}{{"done", 204}, {strings.Repeat("x", 1000), 507}} {
 		_, _, header := late.ask("POST", "/jobs/j/take", "")
 		if code, text, _ := late.ask("PUT", header.Get("Location"), tc.result); code != tc.code {
-			t.Errorf("a result of %d bytes: %d %s", len(tc.result), code, text)
+			t.Errorf("result of %d bytes: %d %s", len(tc.result), code, text)
 		}
 	}
 	if has := late.follow(t, "POST", "/lock/x").next(); has["instance"] != 2.0 {

@@ -18,7 +18,7 @@ import (
 
 const (
 	headerTimeout = 10 * time.Second
-	// closeTimeout bounds how long requests may take to end after the copy has.
+	// closeTimeout bounds the wait for requests to finish after the instance has exited.
 	closeTimeout = 2 * time.Second
 	// maxStreams is the number of requests on one connection. It is above MaxRequests so that a
 	// client at the limit gets an error and does not wait for a free stream.
@@ -27,15 +27,16 @@ const (
 	minFrameBytes = 16 << 10
 )
 
-// Contract serves copies. Nothing of it costs anything until a copy asks for something.
+// Server serves cluster services to instances. It uses no resources for an instance until the first
+// request.
 type Contract struct {
-	// Keys is the client of the etcd that programs share. It waits until there is one.
+	// AppEtcd returns a client of the app etcd, waiting until one is available.
 	Keys func(context.Context) (*clientv3.Client, error)
 	Log  *slog.Logger
 }
 
-// Serve serves one copy until ctx ends, which is when the copy has ended, and closes the
-// listener. Then the copy's locks are free, and its tasks are others' to take.
+// Serve serves one instance until ctx is done, which must happen when the instance exits, and
+// closes the listener. The instance's locks and claimed tasks are then released.
 func (c *Contract) Serve(ctx context.Context, ln net.Listener, who Instance) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -69,34 +70,35 @@ func (c *Contract) Serve(ctx context.Context, ln net.Listener, who Instance) err
 	return err
 }
 
-// quiet: what goes wrong with one connection is seldom news.
+// debugLogWriter logs connection errors at debug level, because they are rarely of interest.
 type quiet struct{ log *slog.Logger }
 
 func (q quiet) Write(p []byte) (int, error) {
-	q.log.Debug("a program's connection failed", "err", string(p))
+	q.log.Debug("app connection failed", "err", string(p))
 	return len(p), nil
 }
 
-// service is what one copy is served by.
+// service serves one instance.
 type service struct {
 	contract *Contract
 	who      Instance
-	running  context.Context // until the copy ends
-	// requests is held by each for reading. tasks are what goes on for the copy beside them.
+	running  context.Context // done when the instance exits
+	// requests is read-locked by each request. tasks tracks the instance's background goroutines.
 	requests sync.RWMutex
 	tasks    sync.WaitGroup
 
-	// opening is held by who makes the first connection to the shared etcd.
+	// opening is a lock that is held during the first connection to the app etcd.
 	opening chan struct{}
 	opened  *desk
 	gateway gateway
 }
 
-// desk is what a copy has from its first request on.
+// backend is an instance's connection to the app etcd, created on its first request.
 type desk struct {
 	*service
-	// keys are the program's own, own are those that locks and queues are made of. larger is
-	// for the same ones, where they take room: only if the program may keep more.
+	// keys is the client for the app's own keys. internal is for the keys that implement locks and
+	// queues, and ignores the storage quota. metered is for the same keys, for writes that use more
+	// space and are subject to the quota.
 	keys, own, larger *clientv3.Client
 	etcd              http.Handler
 	backlog           *appetcd.Gauge
@@ -104,7 +106,7 @@ type desk struct {
 	taken             takenTasks
 }
 
-// open makes the desk, at the first request that needs it.
+// open returns the backend, creating it on the first request that needs it.
 func (s *service) open(ctx context.Context) (*desk, error) {
 	select {
 	case s.opening <- struct{}{}:
@@ -124,7 +126,7 @@ func (s *service) open(ctx context.Context) (*desk, error) {
 		return nil, err
 	}
 	space, own := app.Space("keys").WithKeyLimit(maxName), app.Space("own")
-	lasting := context.WithoutCancel(s.running) // what the copy leaves is put in order after its end
+	lasting := context.WithoutCancel(s.running) // cleanup continues after the instance has exited
 	d := &desk{service: s, keys: space.Client(lasting), own: own.Always().Client(lasting), larger: own.Client(lasting)}
 	d.etcd, d.backlog = newEtcd(space, d.keys), app.Backlog()
 	d.presence.changed = make(chan struct{})
@@ -133,22 +135,22 @@ func (s *service) open(ctx context.Context) (*desk, error) {
 	return d, nil
 }
 
-// close waits for what goes on for the copy, whose time is over.
+// close waits for the exited instance's requests and background work, and releases its clients.
 func (s *service) close() {
-	s.requests.Lock() // for good
+	s.requests.Lock() // never unlocked
 	s.tasks.Wait()
 	s.gateway.close()
 	if s.opened != nil {
 		for _, c := range []*clientv3.Client{s.opened.keys, s.opened.own, s.opened.larger} {
-			_ = c.Close() // it only ends what it has begun
+			_ = c.Close() // only stops the client's own goroutines
 		}
 	}
 }
 
-// ServeHTTP implements http.Handler. Paths are taken as they are: a key may hold "//".
+// ServeHTTP implements http.Handler. Paths are not cleaned, because a key may contain "//".
 func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !s.requests.TryRLock() {
-		fail(w, problem{http.StatusServiceUnavailable, "the copy has ended"})
+		fail(w, problem{http.StatusServiceUnavailable, "instance has exited"})
 		return
 	}
 	defer s.requests.RUnlock()
@@ -180,7 +182,7 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		"queue": d.serveQueue, "jobs": d.serveJobs,
 	}[first]
 	if !ok {
-		fail(w, problem{http.StatusNotFound, "there is no /" + first + " here: see what GET / lists"})
+		fail(w, problem{http.StatusNotFound, "unknown path /" + first + "; GET / lists the available paths"})
 		return
 	}
 	if err := serve(w, r, rest); err != nil {
@@ -188,7 +190,7 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// about greets who looks around.
+// about returns the response to GET /, which describes the instance and lists the API's paths.
 func (s *service) about() any {
 	return struct {
 		App string `json:"app"`

@@ -22,7 +22,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// socket is a copy's, served until the test or the copy ends.
+// socket is an instance's services socket, served until the test or the instance ends.
 type socket struct {
 	t    testing.TB
 	path string
@@ -30,7 +30,7 @@ type socket struct {
 	end  func()
 }
 
-// serve serves copy number i of a program.
+// serve serves instance i of an app.
 func serve(t testing.TB, etcd *clientv3.Client, app string, i int) *socket {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), services.SocketName)
@@ -57,7 +57,7 @@ func serve(t testing.TB, etcd *clientv3.Client, app string, i int) *socket {
 	return s
 }
 
-// ask makes a request and reads all of the answer.
+// request sends a request and reads the whole response.
 func (s *socket) ask(method, path, body string, headers ...string) (int, string, http.Header) {
 	s.t.Helper()
 	res := s.open(s.t.Context(), method, path, body, headers...)
@@ -85,7 +85,7 @@ func (s *socket) open(ctx context.Context, method, path, body string, headers ..
 	return res
 }
 
-// etcd is an unmodified client on the socket.
+// etcd returns a stock etcd client connected to the socket.
 func (s *socket) etcd() *clientv3.Client {
 	s.t.Helper()
 	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + s.path}, DialTimeout: 10 * time.Second, Logger: zap.NewNop()})
@@ -103,7 +103,7 @@ func TestKeysByHTTPAndEtcd(t *testing.T) {
 	}
 	res, err := s.etcd().Get(t.Context(), "a")
 	if err != nil || len(res.Kvs) != 1 || string(res.Kvs[0].Key) != "a" || string(res.Kvs[0].Value) != "1" {
-		t.Errorf("by etcd: %v, %v", res, err)
+		t.Errorf("get through the etcd API: %v, %v", res, err)
 	}
 	if code, text, _ := s.ask("GET", "/kv/a", ""); code != 200 || text != "1" {
 		t.Error(code, text)

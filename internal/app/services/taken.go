@@ -7,14 +7,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// takenTasks are those that a copy works on, and how long it may. Should this process end,
-// others get them when the copy's life is over.
+// claimTable tracks the tasks that an instance has claimed, and their time limits. If this process
+// exits, the tasks are released when the instance's session expires.
 type takenTasks struct {
 	mu  sync.Mutex
 	all map[turn]limit
 }
 
-// turn is one taker's work on one task.
+// taskClaim is one worker's claim on one task.
 type turn struct {
 	sign   string
 	number int64
@@ -25,7 +25,7 @@ type limit struct {
 	end  *time.Timer
 }
 
-// limitTurn has others get the task when the time is over.
+// startClaimTimer releases the task when the time limit expires.
 func (d *desk) limitTurn(l *life, t turn, after time.Duration) {
 	d.taken.mu.Lock()
 	defer d.taken.mu.Unlock()
@@ -34,7 +34,7 @@ func (d *desk) limitTurn(l *life, t turn, after time.Duration) {
 	}
 	d.taken.all[t] = limit{life: l, end: time.AfterFunc(after, func() {
 		if !d.requests.TryRLock() {
-			return // the copy has ended
+			return // the instance has exited
 		}
 		defer d.requests.RUnlock()
 		d.taken.end(t)
@@ -42,7 +42,7 @@ func (d *desk) limitTurn(l *life, t turn, after time.Duration) {
 	})}
 }
 
-// prolong reports whether it is still that taker's turn.
+// extend resets a claim's timer, and reports whether the claim is still valid.
 func (a *takenTasks) prolong(t turn, after time.Duration) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -20,7 +20,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const id = "01JDHZ8M3V9Q2S4T6W8X0Y1Z2A"
 
-// memory is like a guest's: zeros, text, and what does not get smaller.
+// memory returns n bytes that resemble guest memory: a mix of zero, text and incompressible pages.
 func memory(seed uint64, n int) []byte {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	b := make([]byte, n)
@@ -77,13 +77,13 @@ func TestRoundTrip(t *testing.T) {
 			t.Errorf("%d bytes: %v, got %d, wrote %+v, read %+v", n, err, len(got), wrote, totals)
 		}
 		if n > frameSize && stream.Len() > n*9/10 {
-			t.Errorf("%d bytes of memory became %d", n, stream.Len())
+			t.Errorf("%d bytes of memory compressed to %d, want at most 90%%", n, stream.Len())
 		}
 	}
 }
 
-// One byte that is not as it was written is told, with the frame, and nothing
-// that was not written is returned: whatever the byte is.
+// Corrupting any single byte must produce an error, and the reader must never return data that was
+// not written.
 func TestDamage(t *testing.T) {
 	data := memory(1, 3*frameSize/2)
 	var stream bytes.Buffer
@@ -97,12 +97,12 @@ func TestDamage(t *testing.T) {
 			t.Fatalf("byte %d: %v", at, err)
 		}
 		if !bytes.HasPrefix(data, got) {
-			t.Fatalf("byte %d: what was never written was read", at)
+			t.Fatalf("byte %d: read returned data that was never written", at)
 		}
 	})
 }
 
-// frames cuts a stream into its header, its frames and its trailer.
+// frames splits a stream into its header, frames and trailer.
 func frames(stream []byte) [][]byte {
 	parts := [][]byte{stream[:headerSize]}
 	for rest := stream[headerSize:]; ; {
@@ -128,22 +128,22 @@ func TestStreamsThatAreNotWhole(t *testing.T) {
 		id     string
 		says   string
 	}{
-		"nothing":              {nil, id, "header"},
-		"zeros":                {make([]byte, 1<<20), id, "header"},
-		"of another":           {one.Bytes(), "01JDHZ8M3V9Q2S4T6W8X0Y1Z2B", "is of checkpoint"},
-		"never finished":       {join(a[0], a[1], a[2], make([]byte, 4096)), id, "frame 2"},
-		"cut off in a frame":   {one.Bytes()[:headerSize+len(a[1])+100], id, "frame 1"},
-		"cut off at the end":   {one.Bytes()[:one.Len()-1], id, "frame 3"},
-		"frames swapped":       {join(a[0], a[1], a[3], a[2], a[4]), id, "frame 1"},
-		"a frame left out":     {join(a[0], a[1], a[2], a[4]), id, "trailer"},
-		"a frame of another":   {join(a[0], a[1], b[2], a[3], a[4]), id, "trailer"},
-		"the trailer's too":    {join(a[0], a[1], a[2], a[3], b[4]), id, "trailer"},
-		"a frame that is long": {join(a[0], []byte("FRAM\x00\x00\x00\x00\xff\xff\xff\xff\xff\xff\xff\xff\x00\x00\x00\x00")), id, "frame 0"},
+		"nothing":           {nil, id, "header"},
+		"zeros":             {make([]byte, 1<<20), id, "header"},
+		"wrong checkpoint":  {one.Bytes(), "01JDHZ8M3V9Q2S4T6W8X0Y1Z2B", "belongs to checkpoint"},
+		"unfinished":        {join(a[0], a[1], a[2], make([]byte, 4096)), id, "frame 2"},
+		"truncated frame":   {one.Bytes()[:headerSize+len(a[1])+100], id, "frame 1"},
+		"truncated trailer": {one.Bytes()[:one.Len()-1], id, "frame 3"},
+		"frames swapped":    {join(a[0], a[1], a[3], a[2], a[4]), id, "frame 1"},
+		"missing frame":     {join(a[0], a[1], a[2], a[4]), id, "trailer"},
+		"foreign frame":     {join(a[0], a[1], b[2], a[3], a[4]), id, "trailer"},
+		"foreign trailer":   {join(a[0], a[1], a[2], a[3], b[4]), id, "trailer"},
+		"oversized frame":   {join(a[0], []byte("FRAM\x00\x00\x00\x00\xff\xff\xff\xff\xff\xff\xff\xff\x00\x00\x00\x00")), id, "frame 0"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, _, err := read(c.stream, c.id)
 			if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), c.says) {
-				t.Errorf("%v, which does not say %q", err, c.says)
+				t.Errorf("got error %v, want it to contain %q", err, c.says)
 			}
 		})
 	}
@@ -159,7 +159,7 @@ func TestNewerVersion(t *testing.T) {
 	}
 }
 
-// failing takes so many bytes.
+// failingWriter accepts a fixed number of bytes and then fails.
 type failing struct{ left int }
 
 var errBroken = errors.New("broken")
@@ -182,7 +182,7 @@ func TestWriterFails(t *testing.T) {
 			s.Close()
 		}
 		if !errors.Is(err, errBroken) {
-			t.Errorf("with room for %d: %v", room, err)
+			t.Errorf("writer failing after %d bytes: got error %v", room, err)
 		}
 	}
 }
@@ -218,7 +218,7 @@ func TestDeviceTooSmall(t *testing.T) {
 	}
 }
 
-// waiting is a device that never answers.
+// hungDevice is a device that never completes a request.
 type waiting struct{}
 
 func (waiting) Size() int64            { return 1 << 30 }
@@ -237,8 +237,7 @@ func TestDeviceThatWaits(t *testing.T) {
 	}
 }
 
-// FuzzRead: whatever lies on the volume, what is read is what was written or an
-// error.
+// FuzzRead checks that, for any input, the reader returns either an error or data that round-trips.
 func FuzzRead(f *testing.F) {
 	var stream bytes.Buffer
 	write(f, &stream, memory(1, 10000))

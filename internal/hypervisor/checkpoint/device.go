@@ -9,14 +9,14 @@ import (
 )
 
 const (
-	// piece is the size of a request, in bytes, and pieces how many are under
-	// way at once.
+	// requestSize is the size of a device request in bytes, and queueDepth is the maximum number of
+	// requests in flight.
 	piece  = 1 << 20
 	pieces = 8
 )
 
-// Sink writes to a device from its beginning on; see io.Writer. Not safe for
-// concurrent use.
+// Sink is an io.Writer that writes sequentially to a device, starting at offset 0. It is not safe
+// for concurrent use.
 type Sink struct {
 	ctx     context.Context
 	dev     volume.Device
@@ -27,7 +27,8 @@ type Sink struct {
 	err     error
 }
 
-// NewSink makes one. A device may wait for ever: ctx ends that.
+// NewSink returns a Sink that writes to dev. Device I/O can block indefinitely; canceling ctx
+// aborts the wait.
 func NewSink(ctx context.Context, dev volume.Device) *Sink {
 	return &Sink{ctx: ctx, dev: dev, buf: make([]byte, 0, piece), results: make(chan error, pieces)}
 }
@@ -47,8 +48,8 @@ func (s *Sink) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// Flush writes what is left, filled up with zeros to a whole sector, and makes
-// all of it survive a power cut.
+// Flush writes any buffered data, zero-padded to a sector boundary, and makes everything written so
+// far durable.
 func (s *Sink) Flush() error {
 	if rest := len(s.buf) % volume.SectorSize; rest != 0 {
 		s.buf = append(s.buf, make([]byte, volume.SectorSize-rest)...)
@@ -66,7 +67,8 @@ func (s *Sink) Flush() error {
 	return s.err
 }
 
-// submit starts to write the buffer, which is the device's from then on.
+// submit starts an asynchronous write of the buffer and passes ownership of the buffer to the
+// device.
 func (s *Sink) submit() error {
 	if s.flying == pieces {
 		s.wait()
@@ -76,7 +78,7 @@ func (s *Sink) submit() error {
 		return s.err
 	}
 	if s.off+n > s.dev.Size() {
-		s.err = fmt.Errorf("the volume of %d bytes is too small: %w", s.dev.Size(), volume.ErrNoSpace)
+		s.err = fmt.Errorf("volume of %d bytes is too small: %w", s.dev.Size(), volume.ErrNoSpace)
 		return s.err
 	}
 	s.start(&volume.Request{Op: volume.OpWrite, Off: s.off, Len: n, Data: s.buf})
@@ -91,14 +93,14 @@ func (s *Sink) start(r *volume.Request) {
 	s.dev.Submit(r)
 }
 
-// wait takes the outcome of one request.
+// wait waits for one request to complete and records the first error.
 func (s *Sink) wait() {
 	var err error
 	select {
 	case err = <-s.results:
 		s.flying--
 	case <-s.ctx.Done():
-		// What is under way is the device's, and nobody's after that.
+		// Abandon the requests in flight. The device owns their buffers, which are never reused.
 		s.flying, err = 0, s.ctx.Err()
 	}
 	if s.err == nil {
@@ -106,8 +108,8 @@ func (s *Sink) wait() {
 	}
 }
 
-// Source reads a device from its beginning to its end, ahead of what is asked
-// for; see io.Reader. Not safe for concurrent use.
+// Source is an io.Reader that reads a whole device sequentially, with read-ahead. It is not safe
+// for concurrent use.
 type Source struct {
 	ctx   context.Context
 	dev   volume.Device
@@ -121,7 +123,8 @@ type reading struct {
 	done chan error
 }
 
-// NewSource makes one. A device may wait for ever: ctx ends that.
+// NewSource returns a Source that reads from dev. Device I/O can block indefinitely; canceling ctx
+// aborts the wait.
 func NewSource(ctx context.Context, dev volume.Device) *Source {
 	return &Source{ctx: ctx, dev: dev}
 }

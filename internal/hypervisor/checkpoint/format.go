@@ -18,24 +18,24 @@ const (
 	frameMagic   = "FRAM"
 	trailerMagic = "ENDM"
 
-	// frameSize is how much a writer puts into a frame; maxFrameSize is what a
-	// reader takes, whatever the header says.
+	// frameSize is the uncompressed frame size that Writer uses. maxFrameSize is the largest frame
+	// size that Reader accepts from a header.
 	frameSize    = 1 << 20
 	maxFrameSize = 16 << 20
 )
 
-// Errors that callers decide by.
+// Sentinel errors.
 var (
-	// ErrDamaged: what was read is not what was written.
+	// ErrDamaged indicates that the stream is corrupt or incomplete.
 	ErrDamaged = errors.New("damaged")
-	// ErrVersion: the stream was written by a newer argon.
-	ErrVersion = errors.New("of a version that this argon does not know")
+	// ErrVersion indicates that the stream was written by a newer version of argon.
+	ErrVersion = errors.New("unsupported format version")
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Overhead is how much more than n bytes of memory a volume must have for them,
-// at most: memory that does not get smaller, the devices, and the frames.
+// Overhead returns an upper bound on the extra volume space needed to save n bytes of memory. It
+// allows for incompressible memory, device state and framing.
 func Overhead(n uint64) uint64 { return n/64 + 64<<20 }
 
 func marshalHeader(id string) ([]byte, error) {
@@ -51,36 +51,36 @@ func marshalHeader(id string) ([]byte, error) {
 	return b, nil
 }
 
-// parseHeader returns the most bytes in a frame.
+// parseHeader validates the stream header and returns the maximum uncompressed frame size.
 func parseHeader(b []byte, id string) (int, error) {
 	switch {
 	case string(b[:8]) != headerMagic:
-		return 0, fmt.Errorf("the memory's header is %w: it does not begin as it should", ErrDamaged)
+		return 0, fmt.Errorf("memory stream header is %w: bad magic number", ErrDamaged)
 	case !sealed(b):
-		return 0, fmt.Errorf("the memory's header is %w: its checksum is wrong", ErrDamaged)
+		return 0, fmt.Errorf("memory stream header is %w: checksum mismatch", ErrDamaged)
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != version {
-		return 0, fmt.Errorf("the memory is in version %d: %w", v, ErrVersion)
+		return 0, fmt.Errorf("memory stream has version %d: %w", v, ErrVersion)
 	}
 	var want [idSize]byte
 	copy(want[:], id)
 	if [idSize]byte(b[16:]) != want {
-		return 0, fmt.Errorf("the memory's header is %w: it is of checkpoint %q", ErrDamaged, b[16:16+idSize])
+		return 0, fmt.Errorf("memory stream header is %w: belongs to checkpoint %q", ErrDamaged, b[16:16+idSize])
 	}
 	size := binary.LittleEndian.Uint32(b[12:])
 	if size == 0 || size > maxFrameSize {
-		return 0, fmt.Errorf("the memory's header is %w: frames of %d bytes", ErrDamaged, size)
+		return 0, fmt.Errorf("memory stream header is %w: invalid frame size %d", ErrDamaged, size)
 	}
 	return int(size), nil
 }
 
-// head is what is before a frame's content.
+// frameHeader precedes each frame's payload.
 type head struct {
 	number, raw, stored uint32
 	sum                 uint32
 }
 
-// marshalHead makes the head of a content.
+// marshalFrameHeader encodes the frame header for a payload.
 func marshalHead(number uint32, raw int, content []byte) []byte {
 	b := make([]byte, headSize)
 	copy(b, frameMagic)
@@ -95,7 +95,8 @@ func headSum(b, content []byte) uint32 {
 	return crc32.Update(crc32.Checksum(b[:16], castagnoli), castagnoli, content)
 }
 
-// parseHead looks at a head alone: its checksum is also that of the content.
+// parseFrameHeader decodes and validates a frame header. It does not verify the checksum, which
+// also covers the payload.
 func parseHead(b []byte, number uint32, most int) (head, error) {
 	h := head{
 		number: binary.LittleEndian.Uint32(b[4:]), raw: binary.LittleEndian.Uint32(b[8:]),
@@ -103,23 +104,23 @@ func parseHead(b []byte, number uint32, most int) (head, error) {
 	}
 	switch {
 	case string(b[:4]) != frameMagic:
-		return h, damaged(number, "it does not begin as it should")
+		return h, damaged(number, "bad magic number")
 	case h.number != number:
-		return h, damaged(number, "it says that it is frame %d", h.number)
+		return h, damaged(number, "unexpected frame number %d", h.number)
 	case h.raw == 0 || int64(h.raw) > int64(most) || h.stored == 0 || h.stored > h.raw:
-		return h, damaged(number, "it says that it has %d bytes, and %d here", h.raw, h.stored)
+		return h, damaged(number, "invalid lengths: %d bytes uncompressed, %d stored", h.raw, h.stored)
 	}
 	return h, nil
 }
 
 func damaged(number uint32, format string, args ...any) error {
-	return fmt.Errorf("frame %d of the memory is %w: %s", number, ErrDamaged, fmt.Sprintf(format, args...))
+	return fmt.Errorf("memory stream frame %d is %w: %s", number, ErrDamaged, fmt.Sprintf(format, args...))
 }
 
-// Totals are what a trailer says of a whole stream.
+// Totals summarizes a whole stream, as recorded in its trailer.
 type Totals struct {
 	Frames uint32
-	// Raw is the length before compression, Stored that of all contents.
+	// Raw is the total uncompressed length and Stored is the total payload length, in bytes.
 	Raw, Stored uint64
 }
 
@@ -134,18 +135,18 @@ func marshalTrailer(t Totals, sum [32]byte) []byte {
 	return b
 }
 
-// checkTrailer compares with what was read before it.
+// checkTrailer verifies the trailer against the frames that were read.
 func checkTrailer(b []byte, t Totals, sum [32]byte) error {
 	if !sealed(b) {
-		return fmt.Errorf("the memory's trailer, after frame %d, is %w: its checksum is wrong", int64(t.Frames)-1, ErrDamaged)
+		return fmt.Errorf("memory stream trailer after frame %d is %w: checksum mismatch", int64(t.Frames)-1, ErrDamaged)
 	}
 	if string(b) != string(marshalTrailer(t, sum)) {
-		return fmt.Errorf("the memory is %w: its trailer, after frame %d, is of other frames", ErrDamaged, int64(t.Frames)-1)
+		return fmt.Errorf("memory stream is %w: trailer after frame %d does not match the frames", ErrDamaged, int64(t.Frames)-1)
 	}
 	return nil
 }
 
-// seal puts the checksum of what is before into the last four bytes.
+// putChecksum stores the CRC-32C of the preceding bytes in the last four bytes of b.
 func seal(b []byte) {
 	end := len(b) - 4
 	binary.LittleEndian.PutUint32(b[end:], crc32.Checksum(b[:end], castagnoli))

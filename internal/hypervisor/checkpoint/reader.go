@@ -10,26 +10,26 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Reader reads a stream. At io.EOF the trailer was seen, and everything was as
-// it had been written; no byte of a damaged frame is returned. Not safe for
-// concurrent use.
+// Reader decodes a stream. It returns io.EOF only after it has verified the trailer, and it never
+// returns data from a damaged frame. It is not safe for concurrent use.
 type Reader struct {
 	r       io.Reader
 	decoder *zstd.Decoder
 	most    int
-	content []byte // room for a frame as it lies there
-	raw     []byte // room for a frame
-	left    []byte // of raw, not read yet
+	content []byte // buffer for the stored payload
+	raw     []byte // buffer for the decompressed frame
+	left    []byte // unread part of the current frame
 	err     error
 	totals  Totals
 	heads   hash.Hash
 }
 
-// NewReader begins to read the stream of a checkpoint. Close it.
+// NewReader reads the stream header and checks that it belongs to checkpoint id. The caller must
+// close the Reader.
 func NewReader(r io.Reader, id string) (*Reader, error) {
 	b := make([]byte, headerSize)
 	if _, err := io.ReadFull(r, b); err != nil {
-		return nil, fmt.Errorf("reading the memory's header: %w", ended(err))
+		return nil, fmt.Errorf("read memory stream header: %w", ended(err))
 	}
 	most, err := parseHeader(b, id)
 	if err != nil {
@@ -37,15 +37,15 @@ func NewReader(r io.Reader, id string) (*Reader, error) {
 	}
 	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxFrameSize))
 	if err != nil {
-		return nil, fmt.Errorf("decompressing memory: %w", err)
+		return nil, fmt.Errorf("create memory decompressor: %w", err)
 	}
 	return &Reader{r: r, decoder: decoder, most: most, heads: sha256.New()}, nil
 }
 
-// Close gives back what it has.
+// Close releases the decompressor.
 func (s *Reader) Close() { s.decoder.Close() }
 
-// Totals are those of the whole stream, once Read has come to its end.
+// Totals returns the stream's totals. They are complete once Read has returned io.EOF.
 func (s *Reader) Totals() Totals { return s.totals }
 
 // Read implements io.Reader.
@@ -61,7 +61,7 @@ func (s *Reader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// next reads a frame, or the trailer: then it returns io.EOF.
+// next reads the next frame. It returns io.EOF after reading a valid trailer.
 func (s *Reader) next() error {
 	number := s.totals.Frames
 	b := make([]byte, trailerSize)
@@ -89,7 +89,7 @@ func (s *Reader) next() error {
 		return err
 	}
 	if headSum(b, content) != h.sum {
-		return damaged(number, "its checksum is wrong")
+		return damaged(number, "checksum mismatch")
 	}
 	if s.left, err = s.unpack(h, content); err != nil {
 		return err
@@ -101,32 +101,32 @@ func (s *Reader) next() error {
 	return nil
 }
 
-// unpack makes a frame of its content.
+// decompress returns the uncompressed data of a frame.
 func (s *Reader) unpack(h head, content []byte) ([]byte, error) {
 	if h.stored == h.raw {
 		return content, nil
 	}
 	raw, err := s.decoder.DecodeAll(content, s.raw[:0])
 	if err != nil {
-		return nil, damaged(h.number, "it can't be decompressed: %v", err)
+		return nil, damaged(h.number, "decompress: %v", err)
 	}
 	if s.raw = raw; len(raw) != int(h.raw) {
-		return nil, damaged(h.number, "%d bytes were to be in it, %d are", h.raw, len(raw))
+		return nil, damaged(h.number, "expected %d uncompressed bytes, got %d", h.raw, len(raw))
 	}
 	return raw, nil
 }
 
 func (s *Reader) fill(b []byte, number uint32) error {
 	if _, err := io.ReadFull(s.r, b); err != nil {
-		return fmt.Errorf("reading frame %d of the memory: %w", number, ended(err))
+		return fmt.Errorf("read memory stream frame %d: %w", number, ended(err))
 	}
 	return nil
 }
 
-// ended says what it means that a stream ends within itself.
+// eofAsDamaged converts a premature EOF to ErrDamaged.
 func ended(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return fmt.Errorf("%w: it ends there", ErrDamaged)
+		return fmt.Errorf("%w: stream is truncated", ErrDamaged)
 	}
 	return err
 }

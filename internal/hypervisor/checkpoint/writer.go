@@ -12,15 +12,15 @@ import (
 )
 
 const (
-	// queued bounds the frames that wait to be written: while a guest runs on,
-	// what it is about to overwrite must be taken from it at once.
+	// maxQueuedFrames bounds the frames waiting to be written. During a live checkpoint, pages that
+	// the guest is about to overwrite must be accepted immediately.
 	queued = 64
-	// compressors is how many frames are compressed at once.
+	// compressors is the number of frames compressed concurrently.
 	compressors = 2
 )
 
-// Writer writes a stream. Write does not wait for the destination as long as
-// there is room in its queue. Not safe for concurrent use.
+// Writer encodes a stream. Write blocks on the destination only when the queue is full. It is not
+// safe for concurrent use.
 type Writer struct {
 	w       io.Writer
 	encoder *zstd.Encoder
@@ -36,15 +36,15 @@ type Writer struct {
 	heads  hash.Hash
 }
 
-// frame is one on its way.
+// frame is a frame that is being compressed or waiting to be written.
 type frame struct {
 	raw, content []byte
 	done         chan struct{}
 }
 
-var errClosed = errors.New("the memory's writer is closed")
+var errClosed = errors.New("memory stream writer is closed")
 
-// NewWriter begins a stream of the checkpoint.
+// NewWriter writes the stream header for checkpoint id to w and returns a Writer.
 func NewWriter(w io.Writer, id string) (*Writer, error) {
 	header, err := marshalHeader(id)
 	if err != nil {
@@ -52,10 +52,10 @@ func NewWriter(w io.Writer, id string) (*Writer, error) {
 	}
 	encoder, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(compressors), zstd.WithEncoderCRC(false))
 	if err != nil {
-		return nil, fmt.Errorf("compressing memory: %w", err)
+		return nil, fmt.Errorf("create memory compressor: %w", err)
 	}
 	if _, err := w.Write(header); err != nil {
-		return nil, fmt.Errorf("writing the memory's header: %w", err)
+		return nil, fmt.Errorf("write memory stream header: %w", err)
 	}
 	s := &Writer{
 		w: w, encoder: encoder, raw: make([]byte, 0, frameSize), heads: sha256.New(),
@@ -80,7 +80,7 @@ func (s *Writer) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// send hands a frame over.
+// send starts compressing the buffered data and queues it as a frame.
 func (s *Writer) send() error {
 	if err := s.failure(); err != nil || len(s.raw) == 0 {
 		return err
@@ -100,7 +100,7 @@ func (s *Writer) send() error {
 	return nil
 }
 
-// drain writes frames in their order.
+// drain writes the queued frames in order.
 func (s *Writer) drain() {
 	for f := range s.queue {
 		<-f.done
@@ -114,7 +114,7 @@ func (s *Writer) drain() {
 		}
 		s.mu.Lock()
 		if err != nil {
-			s.err = fmt.Errorf("writing frame %d of the memory: %w", s.totals.Frames, err)
+			s.err = fmt.Errorf("write memory stream frame %d: %w", s.totals.Frames, err)
 		}
 		s.heads.Write(head)
 		s.totals.Frames++
@@ -130,7 +130,7 @@ func (s *Writer) failure() error {
 	return s.err
 }
 
-// Finish writes what is left, and the trailer.
+// Finish writes any buffered data and the trailer.
 func (s *Writer) Finish() (Totals, error) {
 	err := s.send()
 	s.end()
@@ -139,12 +139,12 @@ func (s *Writer) Finish() (Totals, error) {
 	}
 	s.err = errClosed
 	if _, err := s.w.Write(marshalTrailer(s.totals, [32]byte(s.heads.Sum(nil)))); err != nil {
-		return Totals{}, fmt.Errorf("writing the memory's trailer: %w", err)
+		return Totals{}, fmt.Errorf("write memory stream trailer: %w", err)
 	}
 	return s.totals, nil
 }
 
-// Close gives the stream up, unless it is finished.
+// Close aborts the stream unless Finish has completed it.
 func (s *Writer) Close() {
 	s.mu.Lock()
 	if s.err == nil {
@@ -154,7 +154,7 @@ func (s *Writer) Close() {
 	s.end()
 }
 
-// end waits for all that runs.
+// stop closes the queue and waits for the background goroutines to exit.
 func (s *Writer) end() {
 	s.closing.Do(func() {
 		close(s.queue)

@@ -8,9 +8,10 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file says a machine's model in the words of hypervisors.
+// This file translates a machine's hardware model to the hypervisor package's types.
 
-// Guest is what a guest finds beside its disks and interfaces. h is what it is started with.
+// Guest returns a guest's virtual hardware, excluding disks and NICs. h holds the hardware settings
+// for this start.
 func Guest(m *argonv1.Model, h *argonv1.Hardware) hypervisor.Model {
 	whole := Of(m)
 	g := hypervisor.Model{
@@ -19,26 +20,26 @@ func Guest(m *argonv1.Model, h *argonv1.Hardware) hypervisor.Model {
 		Boot: hypervisor.Boot(unless(record.Word(whole.GetBoot()), "disk")), BootOnce: hypervisor.Boot(record.Word(h.GetBootOnce())),
 		LocalTime: whole.GetClock() == local, SecureBoot: SecureBoot(m), Plain: Plain(m), FloppyDrive: h.GetFloppyDrive(),
 	}
-	g.CDDrive = h.GetCdDrive() || g.Plain // the others have one from their next start on, once they need it
+	g.CDDrive = h.GetCdDrive() || g.Plain // other guests get a CD drive at the next start after they need one
 	return g
 }
 
-// Plain reports whether a guest knows nothing of virtual machines.
+// Plain reports whether the guest is assumed to have no virtio drivers.
 func Plain(m *argonv1.Model) bool { return Of(m).GetDiskBus() != virtio }
 
-// SecureBoot reports whether a guest has that.
+// SecureBoot reports whether Secure Boot is enabled.
 func SecureBoot(m *argonv1.Model) bool { return Of(m).GetSecureBoot() == secure }
 
-// Iothreads reports whether each of a guest's disks has a thread.
+// Iothreads reports whether each disk has its own I/O thread.
 func Iothreads(m *argonv1.Model) bool { return Of(m).GetIothreads() == argonv1.Iothreads_IOTHREADS_ON }
 
-// Bus is the word for what a guest's disks are on.
+// Bus returns the name of the model's disk bus.
 func Bus(m *argonv1.Model) string { return record.Word(Of(m).GetDiskBus()) }
 
-// TPM reports whether a guest has one.
+// TPM reports whether the model includes a TPM.
 func TPM(m *argonv1.Model) bool { return m != nil && Of(m).GetTpm() == tpm }
 
-// Stores are the volumes in which a machine's hardware remembers something.
+// Stores returns the kinds of volume that hold a machine's persistent firmware and TPM state.
 func Stores(s *argonv1.MachineSpec) (list []argonv1.Medium) {
 	switch {
 	case SecureBoot(s.GetModel()):
@@ -52,8 +53,9 @@ func Stores(s *argonv1.MachineSpec) (list []argonv1.Medium) {
 	return list
 }
 
-// Disk is what a guest finds a volume on. What its hardware has remembered once is kept for when it has
-// that again.
+// Disk returns the bus on which a volume of the given medium is attached. A firmware or TPM volume
+// that the current hardware does not use stays idle, so its state is kept in case that hardware is
+// enabled again.
 func Disk(s *argonv1.MachineSpec, is argonv1.Medium) hypervisor.Bus {
 	switch {
 	case is == argonv1.Medium_MEDIUM_UNSPECIFIED:
@@ -70,17 +72,18 @@ func Disk(s *argonv1.MachineSpec, is argonv1.Medium) hypervisor.Bus {
 	return hypervisor.FirmwareStore
 }
 
-// BootsFromNetwork reports whether a guest does, always or this once.
+// BootsFromNetwork reports whether the guest boots from the network, either by default or for this
+// boot only.
 func BootsFromNetwork(m *argonv1.Model, once argonv1.BootFrom) bool {
 	return Of(m).GetBoot() == argonv1.BootFrom_BOOT_FROM_NETWORK || once == argonv1.BootFrom_BOOT_FROM_NETWORK
 }
 
-// NIC is what a guest finds its interfaces on.
+// NIC returns the model of the guest's NICs.
 func NIC(m *argonv1.Model) hypervisor.NIC {
 	return hypervisor.NIC(unless(record.Word(Of(m).GetNic()), "virtio"))
 }
 
-// unless is a word, or nothing for the one that goes without saying.
+// omitDefault returns word, or "" if word is the default.
 func unless(word, usual string) string {
 	if word == usual {
 		return ""

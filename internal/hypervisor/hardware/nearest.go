@@ -10,17 +10,18 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// This file finds the model for a machine that comes from elsewhere.
+// This file chooses a hardware model for an imported machine.
 
-// Had is the hardware that it had there.
+// Original describes the hardware of an imported machine on its source hypervisor.
 type Had struct {
-	// Bus is that of its boot disk, and Card its first network card, by the words of QEMU, libvirt or an
-	// OVF; empty: not said.
+	// Bus is the boot disk's bus and NIC is the model of the first NIC, as named by QEMU, libvirt
+	// or OVF. Empty means unspecified.
 	Bus, NIC                        string
 	Q35, LocalTime, TPM, SecureBoot bool
 }
 
-// Nearest is the model with which a guest most likely boots. notes say what is other than it was.
+// Nearest returns the model on which the guest is most likely to boot. notes describes how it
+// differs from the original hardware.
 func Nearest(h Had) (m *argonv1.Model, notes []string) {
 	bus, sameBus := nearestBus(h)
 	nic, sameNIC := nearestNIC(h.NIC)
@@ -44,10 +45,10 @@ func Nearest(h Had) (m *argonv1.Model, notes []string) {
 		m.SecureBoot = secure
 	}
 	if !sameBus {
-		notes = append(notes, fmt.Sprintf("its disks were on %.30q, and are on %s here", h.Bus, record.Word(bus)))
+		notes = append(notes, fmt.Sprintf("disk bus changed from %.30q to %s", h.Bus, record.Word(bus)))
 	}
 	if !sameNIC {
-		notes = append(notes, fmt.Sprintf("its network card was %.30q, and is %s here", h.NIC, record.Word(nic)))
+		notes = append(notes, fmt.Sprintf("NIC model changed from %.30q to %s", h.NIC, record.Word(nic)))
 	}
 	return m, notes
 }
@@ -64,7 +65,7 @@ func nearestBus(h Had) (bus argonv1.DiskBus, same bool) {
 		return scsi, true
 	case strings.Contains(word, "nvme"):
 		return nvme, true
-	case strings.HasPrefix(word, "virtio") && !h.LocalTime: // Windows starts only the driver that it was installed on
+	case strings.HasPrefix(word, "virtio") && !h.LocalTime: // Windows loads only the storage driver that it was installed with
 		return virtio, false
 	}
 	return sata, false
@@ -83,7 +84,8 @@ func nearestNIC(word string) (nic argonv1.NicModel, same bool) {
 	return e1000, false
 }
 
-// Keep is the model that a machine had, but for what was asked for. Who asks for a profile gets none of it.
+// Merge returns a machine's existing model with the requested fields overridden. A request that
+// names a profile replaces the existing model entirely.
 func Keep(had, asked *argonv1.Model) *argonv1.Model {
 	if had == nil || asked.GetProfile() != "" {
 		return asked

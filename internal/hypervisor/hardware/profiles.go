@@ -1,7 +1,7 @@
-// Package hardware has the usual hardware that guests find, by names for what people bring.
+// Package hardware defines named virtual hardware profiles for common guest operating systems.
 //
-// What lives here: the table of profiles, what a machine's model comes to, and what fits together: functions
-// on values. What must not: how a hypervisor makes it (internal/hypervisor).
+// It contains the profile table and pure functions that resolve and validate a machine's hardware
+// model. Creating the devices is the job of the drivers under internal/hypervisor.
 package hardware
 
 import (
@@ -18,23 +18,24 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Profile is the hardware for a kind of guests. What it says stays as it is once it was released: guests do
-// not like it when their hardware changes.
+// Profile is the virtual hardware for a class of guests. A released profile must not change,
+// because guests can break when their hardware changes.
 type Profile struct {
 	Name string
-	// For says in one line for whom it is.
+	// For is a one-line description of the guests that the profile suits.
 	For string
-	// Lines are what is other than in the first profile.
+	// Settings lists the differences from the default profile.
 	Lines []Line
 }
 
-// Line is a value of one of a model's fields, which its type tells, and why the guests need it.
+// Setting is a value for one model field, with the reason that guests need it. The value's enum
+// type identifies the field.
 type Line struct {
 	Value protoreflect.Enum
 	Why   string
 }
 
-// Usual is the profile of machines that say nothing.
+// DefaultProfile is the profile of machines that do not specify one.
 const Usual = "virtio"
 
 const (
@@ -57,79 +58,79 @@ const (
 	local   = argonv1.Clock_CLOCK_LOCAL
 )
 
-// Profiles are all of them.
+// Profiles returns all profiles. The first is the default.
 func Profiles() []Profile {
 	return []Profile{
-		{Usual, "Linux since 2.6.25, and others that have drivers for virtual machines", []Line{
-			{pc, "starts quickest, and takes disks and cards while it runs"},
-			{virtio, "the fastest"},
-			{argonv1.NicModel_NIC_MODEL_VIRTIO, "the fastest"},
-			{argonv1.Pointer_POINTER_VIRTIO, "is where the viewer's is"},
-			{argonv1.Clock_CLOCK_UTC, "what all but Windows and DOS expect"},
-			{argonv1.BootFrom_BOOT_FROM_DISK, "a CD comes next: that installs onto an empty disk"},
-			{argonv1.VideoModel_VIDEO_MODEL_VGA, "every system has it"},
-			{argonv1.Keyboard_KEYBOARD_PS2, "every system has it"},
-			{argonv1.Tpm_TPM_OFF, "few need one"},
-			{argonv1.SecureBoot_SECURE_BOOT_OFF, "not all are signed"},
-			{argonv1.Iothreads_IOTHREADS_OFF, "with them it stands still while a disk grows"},
+		{Usual, "Linux 2.6.25 and later, and other systems with virtio drivers", []Line{
+			{pc, "boots fastest and supports disk and NIC hotplug"},
+			{virtio, "best performance"},
+			{argonv1.NicModel_NIC_MODEL_VIRTIO, "best performance"},
+			{argonv1.Pointer_POINTER_VIRTIO, "absolute pointer that tracks the viewer's cursor"},
+			{argonv1.Clock_CLOCK_UTC, "expected by all systems except Windows and DOS"},
+			{argonv1.BootFrom_BOOT_FROM_DISK, "falls back to the CD, so an installer boots while the disk is empty"},
+			{argonv1.VideoModel_VIDEO_MODEL_VGA, "supported by every OS"},
+			{argonv1.Keyboard_KEYBOARD_PS2, "supported by every OS"},
+			{argonv1.Tpm_TPM_OFF, "rarely needed"},
+			{argonv1.SecureBoot_SECURE_BOOT_OFF, "not every OS is signed"},
+			{argonv1.Iothreads_IOTHREADS_OFF, "with iothreads, the guest stalls while a disk is resized"},
 		}},
-		{"modern", "systems since about 2008 without drivers for virtual machines", []Line{
-			{q35, "PCI Express, as they expect"},
-			{sata, "they all have AHCI"},
-			{e1000e, "an Intel 82574L, which they all know"},
-			{usb, "is where the viewer's is"},
+		{"modern", "systems from about 2008 or later without virtio drivers", []Line{
+			{q35, "these systems expect PCI Express"},
+			{sata, "AHCI is supported by all of these systems"},
+			{e1000e, "Intel 82574L, supported by all of these systems"},
+			{usb, "absolute pointer that tracks the viewer's cursor"},
 		}},
-		{"legacy", "nearly everything since 1998", []Line{
-			{ide, "every system has it"},
-			{e1000, "an Intel 82540EM, known since 2002"},
-			{ps2, "every system has it"},
+		{"legacy", "nearly any OS from 1998 or later", []Line{
+			{ide, "supported by every OS"},
+			{e1000, "Intel 82540EM, supported since 2002"},
+			{ps2, "supported by every OS"},
 		}},
 		{"old-linux", "Linux 2.2 and 2.4", []Line{
-			{ide, "SATA and virtio came later"},
-			{rtl8139, "in their kernels since 2.2"},
-			{ps2, "USB is a module that may be missing"},
+			{ide, "these kernels predate SATA and virtio"},
+			{rtl8139, "supported since Linux 2.2"},
+			{ps2, "the USB module may be missing"},
 			{cirrus, "XFree86 3 has a driver for it"},
 		}},
-		{"windows-11", "Windows 11, and Server 2025", []Line{
-			{q35, "Secure Boot needs it"},
-			{sata, "its setup has no driver for virtio"},
-			{e1000e, "its driver comes with Windows"},
-			{usb, "is where the viewer's is"},
-			{local, "Windows keeps local time in the clock"},
-			{tpm, "its setup insists, and BitLocker keeps its key there"},
-			{secure, "its setup insists"},
+		{"windows-11", "Windows 11 and Server 2025", []Line{
+			{q35, "required for Secure Boot"},
+			{sata, "Windows Setup has no virtio driver"},
+			{e1000e, "the driver ships with Windows"},
+			{usb, "absolute pointer that tracks the viewer's cursor"},
+			{local, "Windows keeps the RTC in local time"},
+			{tpm, "required by Windows Setup; stores the BitLocker key"},
+			{secure, "required by Windows Setup"},
 		}},
-		{"windows", "Windows 7 to 10, and Server 2008 R2 to 2022, as installed elsewhere", []Line{
-			{q35, "PCI Express, as they expect"},
-			{sata, "its driver starts at boot, and one for virtio does not"},
-			{e1000e, "its driver comes with Windows"},
-			{usb, "is where the viewer's is"},
-			{local, "Windows keeps local time in the clock"},
+		{"windows", "existing installations of Windows 7 to 10 and Server 2008 R2 to 2022", []Line{
+			{q35, "these systems expect PCI Express"},
+			{sata, "the AHCI driver loads at boot, unlike the virtio driver"},
+			{e1000e, "the driver ships with Windows"},
+			{usb, "absolute pointer that tracks the viewer's cursor"},
+			{local, "Windows keeps the RTC in local time"},
 		}},
 		{"windows-2008", "Windows 2000 to Server 2008", []Line{
-			{ide, "AHCI has no driver there, or one that does not start"},
-			{e1000, "its driver comes with Windows, or from Intel"},
-			{usb, "is where the viewer's is"},
-			{local, "Windows keeps local time in the clock"},
+			{ide, "the AHCI driver is missing or does not load"},
+			{e1000, "the driver ships with Windows or is available from Intel"},
+			{usb, "absolute pointer that tracks the viewer's cursor"},
+			{local, "Windows keeps the RTC in local time"},
 		}},
 		{"solaris-10-x86", "Solaris 10 and OpenSolaris", []Line{
-			{ide, "its driver for AHCI misses some of these disks"},
+			{ide, "the AHCI driver fails to detect some of these disks"},
 			{e1000, "e1000g"},
-			{ps2, "every release has it"},
+			{ps2, "supported by every release"},
 		}},
-		{"freebsd", "FreeBSD since 9", []Line{{usb, "it has no driver for the virtio one"}}},
-		{"netbsd", "NetBSD since 7", []Line{{usb, "it has no driver for the virtio one"}}},
-		{"openbsd", "OpenBSD since 5.3", []Line{{usb, "it has no driver for the virtio one"}}},
+		{"freebsd", "FreeBSD 9 and later", []Line{{usb, "no driver for the virtio tablet"}}},
+		{"netbsd", "NetBSD 7 and later", []Line{{usb, "no driver for the virtio tablet"}}},
+		{"openbsd", "OpenBSD 5.3 and later", []Line{{usb, "no driver for the virtio tablet"}}},
 		{"sco-openserver", "SCO OpenServer 5 and UnixWare 7", []Line{
-			{ide, "wd, which is in every kernel there"},
-			{pcnet, "an AMD PCnet, whose driver came with the system"},
-			{ps2, "they know no other"},
-			{local, "their setup asks for local time"},
+			{ide, "the wd driver is in every kernel"},
+			{pcnet, "AMD PCnet, whose driver ships with the OS"},
+			{ps2, "the only supported pointer"},
+			{local, "the installer expects local time"},
 		}},
 	}
 }
 
-// Named is the profile of a name; empty: the usual one.
+// LookupProfile returns the profile with the given name. An empty name selects the default profile.
 func Named(name string) (Profile, bool) {
 	all := Profiles()
 	if name == "" {
@@ -142,8 +143,8 @@ func Named(name string) (Profile, bool) {
 	return all[i], true
 }
 
-// Of is a machine's model with all that it leaves open. One of a profile that this program does not know
-// comes to the usual one.
+// Resolve returns a copy of m with every unset field filled in from its profile. An unknown profile
+// is treated as the default profile.
 func Of(m *argonv1.Model) *argonv1.Model {
 	whole := &argonv1.Model{Profile: Usual}
 	if m != nil {
@@ -160,7 +161,7 @@ func Of(m *argonv1.Model) *argonv1.Model {
 	return whole
 }
 
-// put says what a field is to be, if nothing has said it.
+// setIfUnset sets the field of m that has value's type, unless it is already set.
 func put(m *argonv1.Model, value protoreflect.Enum) {
 	r := m.ProtoReflect()
 	if f := field(value); !r.Has(f) {
@@ -168,7 +169,7 @@ func put(m *argonv1.Model, value protoreflect.Enum) {
 	}
 }
 
-// field is the one that an enum is of.
+// field returns the model field that has value's enum type.
 func field(value protoreflect.Enum) protoreflect.FieldDescriptor {
 	fields := (&argonv1.Model{}).ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
@@ -176,37 +177,37 @@ func field(value protoreflect.Enum) protoreflect.FieldDescriptor {
 			return f
 		}
 	}
-	panic(fmt.Sprintf("%s is of no model", value.Descriptor().FullName())) // a profile that was never tested
+	panic(fmt.Sprintf("no model field has type %s", value.Descriptor().FullName())) // only an untested profile can get here
 }
 
-// Field is what a line is about, in a word.
+// Field returns the name of the model field that the setting applies to.
 func (l Line) Field() string { return string(field(l.Value).Name()) }
 
-// Word is the line's value as people write it.
+// Word returns the setting's value in its user-facing spelling.
 func (l Line) Word() string { return record.Word(l.Value) }
 
-// Check says why there can be no such model; nil: there can.
+// Check returns an error if the model is invalid.
 func Check(m *argonv1.Model) error {
 	if _, ok := Named(m.GetProfile()); !ok {
-		return fmt.Errorf("hardware %q is not known: see `argon machine profile ls`", m.GetProfile())
+		return fmt.Errorf("unknown hardware profile %q: see `argon machine profile ls`", m.GetProfile())
 	}
 	if SecureBoot(m) && Of(m).GetChipset() != q35 {
-		return errors.New("only the chipset q35 protects the keys of Secure Boot: use that one")
+		return errors.New("chipset q35 is required to protect the Secure Boot keys: use chipset q35")
 	}
 	if Iothreads(m) && Plain(m) {
-		return errors.New("only disks on virtio have iothreads: use --disk-bus virtio, or --iothreads off")
+		return errors.New("iothreads require the virtio disk bus: use --disk-bus virtio or --iothreads off")
 	}
 	if whole := Of(m); whole.GetChipset() == q35 && whole.GetDiskBus() == ide {
-		return fmt.Errorf("the chipset q35 has no IDE: use sata, or the chipset pc")
+		return fmt.Errorf("chipset q35 does not support IDE: use sata or chipset pc")
 	}
 	return nil
 }
 
-// Places is how many disks fit on a machine's bus.
+// MaxDisks returns the number of disks that fit on the model's disk bus.
 func Places(m *argonv1.Model) int {
 	switch whole := Of(m); whole.GetDiskBus() {
 	case ide:
-		return 3 // the fourth place is the CD drive's
+		return 3 // the CD drive uses the fourth position
 	case sata:
 		return 5
 	case scsi:
@@ -215,12 +216,12 @@ func Places(m *argonv1.Model) int {
 	return hypervisor.MaxDisks
 }
 
-// Plugs reports whether a machine takes disks while it runs.
+// SupportsHotplug reports whether disks can be attached to a running machine.
 func Plugs(m *argonv1.Model) bool {
 	whole := Of(m)
 	return whole.GetChipset() == pc && whole.GetDiskBus() != ide && whole.GetDiskBus() != sata
 }
 
-// Moves reports whether a guest with this hardware can be moved, and saved, while it runs: QEMU can't say
-// what is in an NVMe controller.
+// Migratable reports whether a guest with this hardware can be live-migrated or checkpointed. QEMU
+// cannot serialize the state of an NVMe controller.
 func Moves(m *argonv1.Model) bool { return Of(m).GetDiskBus() != nvme }

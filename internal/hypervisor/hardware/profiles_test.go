@@ -9,14 +9,14 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Every profile says each thing once, with a reason, and comes to a model that there can be and that
-// leaves nothing open.
+// Every profile sets each field at most once, gives a reason, and resolves to a valid, complete
+// model.
 func TestProfiles(t *testing.T) {
 	for _, p := range Profiles() {
 		said := map[string]bool{}
 		for _, l := range p.Lines {
 			if said[l.Field()] || l.Why == "" {
-				t.Errorf("%s says %s twice, or does not say why", p.Name, l.Field())
+				t.Errorf("profile %s sets %s twice or gives no reason", p.Name, l.Field())
 			}
 			said[l.Field()] = true
 		}
@@ -27,7 +27,7 @@ func TestProfiles(t *testing.T) {
 		whole := Of(m).ProtoReflect()
 		for i := range whole.Descriptor().Fields().Len() {
 			if f := whole.Descriptor().Fields().Get(i); !whole.Has(f) {
-				t.Errorf("%s leaves %s open", p.Name, f.Name())
+				t.Errorf("profile %s leaves %s unset", p.Name, f.Name())
 			}
 		}
 	}
@@ -36,10 +36,10 @@ func TestProfiles(t *testing.T) {
 func TestOf(t *testing.T) {
 	m := &argonv1.Model{Profile: "legacy", Nic: pcnet}
 	if got := Of(m); got.GetNic() != pcnet || got.GetDiskBus() != ide || got.GetChipset() != pc {
-		t.Errorf("what was said is not so: %v", got)
+		t.Errorf("explicit or profile settings were not applied: %v", got)
 	}
 	if got := Guest(nil, nil); got != (hypervisor.Model{}) || Disk(nil, 0) != hypervisor.VirtIO || NIC(nil) != hypervisor.VirtIONIC {
-		t.Errorf("a machine that says nothing gets %+v", got)
+		t.Errorf("a machine without a model got %+v, want the defaults", got)
 	}
 	for _, tt := range []struct {
 		model *argonv1.Model

@@ -12,24 +12,23 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qga"
 )
 
-// This file is what guests' agents are asked. Whatever they answer is bounded,
-// and harms nobody but the guest.
+// This file implements guest agent requests. Responses are bounded, so a misbehaving agent can
+// affect only its own guest.
 
 const (
-	// agentTimeout bounds a talk with an agent.
+	// agentTimeout bounds one session with a guest agent.
 	agentTimeout = 5 * time.Second
-	// freezeTimeout bounds how long a guest may take to bring its file systems
-	// to rest, and back.
+	// freezeTimeout bounds freezing or thawing the guest's file systems.
 	freezeTimeout = 10 * time.Second
-	// shutdownTimeout is how long an agent has to refuse a shutdown; one that
-	// obeys says nothing.
+	// shutdownTimeout is how long to wait for the agent to reject a shutdown. On success the agent
+	// sends no response.
 	shutdownTimeout = time.Second
 
 	maxAddresses = 16
 	maxWord      = 100
 )
 
-// talk has one talk with the guest's agent at a time.
+// withAgent connects to the guest agent and calls fn. Sessions are serialized per guest.
 func (g *guest) talk(ctx context.Context, limit time.Duration, what func(context.Context, *qga.Client) error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -37,7 +36,7 @@ func (g *guest) talk(ctx context.Context, limit time.Duration, what func(context
 	case g.agent <- struct{}{}:
 		defer func() { <-g.agent }()
 	case <-ctx.Done():
-		return fmt.Errorf("guest %s: its agent is busy: %w", g.id, ctx.Err())
+		return fmt.Errorf("guest %s: guest agent is busy: %w", g.id, ctx.Err())
 	}
 	if err := g.listens(ctx); err != nil {
 		return err
@@ -52,13 +51,13 @@ func (g *guest) talk(ctx context.Context, limit time.Duration, what func(context
 	}
 	defer client.Close()
 	if err := what(ctx, client); err != nil {
-		return fmt.Errorf("guest %s: its agent: %w", g.id, err)
+		return fmt.Errorf("guest %s: guest agent: %w", g.id, err)
 	}
 	return nil
 }
 
-// listens asks QEMU whether something in the guest has the channel open: what is
-// said to nobody would be heard by an agent that starts later.
+// checkAgentChannel returns ErrNoAgent unless QEMU reports that the guest has the agent channel
+// open. A command sent to a closed channel would be executed by an agent that starts later.
 func (g *guest) listens(ctx context.Context) error {
 	var channels []struct {
 		Label string `json:"label"`
@@ -97,7 +96,7 @@ func (g *guest) Info(ctx context.Context) (hypervisor.Info, error) {
 			err := c.Execute(ctx, q.command, nil, q.answer)
 			var refusal *qga.Error
 			switch {
-			case errors.As(err, &refusal): // it may be told not to answer this
+			case errors.As(err, &refusal): // the command may be disabled in the agent
 				refused = err
 			case err != nil:
 				return err
@@ -106,7 +105,7 @@ func (g *guest) Info(ctx context.Context) (hypervisor.Info, error) {
 			}
 		}
 		if said == 0 {
-			return refused // it is frozen, or says nothing at all
+			return refused // the guest is frozen, or all commands are disabled
 		}
 		if system.Pretty == "" {
 			system.Pretty = strings.TrimSpace(system.Name + " " + system.Version)
@@ -117,14 +116,14 @@ func (g *guest) Info(ctx context.Context) (hypervisor.Info, error) {
 	return info, err
 }
 
-// agentInterface is one of guest-network-get-interfaces.
+// agentInterface is an element of the guest-network-get-interfaces response.
 type agentInterface struct {
 	Addresses []struct {
 		Address string `json:"ip-address"`
 	} `json:"ip-addresses"`
 }
 
-// addresses are those of use from outside: no loopback, no link-local ones.
+// addresses returns the externally usable IP addresses, excluding loopback and link-local ones.
 func addresses(interfaces []agentInterface) []string {
 	var list []string
 	for _, i := range interfaces {
@@ -139,11 +138,11 @@ func addresses(interfaces []agentInterface) []string {
 	return list
 }
 
-// word is a guest's text as it may be shown.
+// sanitize makes a short guest-supplied string safe to display.
 func word(s string) string { return printable(s, maxWord) }
 
-// printable is what may be shown of a text: at most so many bytes, and nothing that
-// a terminal obeys.
+// printable strips everything but printable ASCII from s, including terminal control characters,
+// and truncates it to limit bytes.
 func printable(s string, most int) string {
 	s = strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {
@@ -168,12 +167,12 @@ func (g *guest) Thaw(ctx context.Context) error {
 	})
 }
 
-// clockSlack is by how much a clock may be wrong that was just set.
+// clockSlack is the allowed error of a clock that has just been set.
 const clockSlack = 2 * time.Second
 
-// SetClock implements hypervisor.Talker. Agents set the hardware clock, too, and where
-// the guest has no program for that they refuse, though the clock was set: then it is
-// looked at. Ticks of the timer that the guest has missed are not made up for.
+// SetClock implements hypervisor.Talker. The agent also sets the hardware clock, and reports an
+// error if the guest lacks the program for that, even though the system clock was set. In that case
+// SetClock reads the clock back to check it. Timer ticks that the guest missed are not reinjected.
 func (g *guest) SetClock(ctx context.Context) error {
 	if err := g.execute(ctx, "rtc-reset-reinjection", nil); err != nil {
 		return err
@@ -199,7 +198,7 @@ func (g *guest) PowerDown(ctx context.Context) error {
 		defer cancel()
 		err := c.Execute(short, "guest-shutdown", map[string]string{"mode": "powerdown"}, nil)
 		if short.Err() != nil && ctx.Err() == nil {
-			return nil // it obeys
+			return nil // no response means success
 		}
 		return err
 	})
@@ -208,7 +207,7 @@ func (g *guest) PowerDown(ctx context.Context) error {
 	}
 	select {
 	case <-g.done:
-		return nil // it was quick
+		return nil // the guest has already shut down
 	default:
 	}
 	return g.PressPower(ctx)

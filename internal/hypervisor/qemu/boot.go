@@ -10,31 +10,32 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file says what a guest boots from. Its firmware is told the order at each reset: by the devices'
-// boot indexes, the lowest first. Disks have theirs by their place, from 1 on.
+// This file sets a guest's boot order. At each reset the firmware receives the devices' boot
+// indexes and tries the lowest first. Disks are indexed by position, starting at 1.
 
 const bootFirst = 0
 
-// bootLater are the indexes of the others while they do not come first.
+// fallbackBootIndex holds the boot index of each non-disk device when it is not the first boot
+// device.
 var bootLater = map[hypervisor.Boot]int{hypervisor.FromCD: 100, hypervisor.FromFloppy: 101, hypervisor.FromNetwork: 102}
 
-// boot lets a new guest begin.
+// boot applies the boot order and starts a new guest.
 func (g *guest) boot(ctx context.Context, s hypervisor.Spec) error {
 	if first := cmp.Or(s.Model.BootOnce, s.Model.Boot); first != "" {
 		for _, step := range []func() error{
 			func() error { return g.putFirst(ctx, s, s.Model.Boot, first) },
-			func() error { return g.Reset(ctx) }, // QEMU carries it out before the next command
+			func() error { return g.Reset(ctx) }, // QEMU completes the reset before the next command
 			func() error { return g.putFirst(ctx, s, first, s.Model.Boot) },
 		} {
 			if err := step(); err != nil {
-				return fmt.Errorf("have the guest boot from its %s: %w", first, err)
+				return fmt.Errorf("set boot device to %s: %w", first, err)
 			}
 		}
 	}
 	return g.Resume(ctx)
 }
 
-// putFirst has one device take the first place from another, from the next reset on.
+// swapFirstBootDevice replaces the first boot device, effective at the next reset.
 func (g *guest) putFirst(ctx context.Context, s hypervisor.Spec, was, is hypervisor.Boot) error {
 	if was == is {
 		return nil
@@ -45,7 +46,8 @@ func (g *guest) putFirst(ctx context.Context, s hypervisor.Spec, was, is hypervi
 	return g.setBootIndex(ctx, s, is, bootFirst)
 }
 
-// setBootIndex leaves disks, and what the guest does not have.
+// setBootIndex sets a device's boot index. It does nothing for disks or for devices that the guest
+// lacks.
 func (g *guest) setBootIndex(ctx context.Context, s hypervisor.Spec, of hypervisor.Boot, index int) error {
 	device, name := "", "bootindex"
 	switch {
@@ -58,12 +60,12 @@ func (g *guest) setBootIndex(ctx context.Context, s hypervisor.Spec, of hypervis
 		if err := g.executeWith(ctx, "qom-get", map[string]string{"path": peripherals + floppyID, "property": "parent_bus"}, &bus); err != nil {
 			return err
 		}
-		device, name = path.Dir(bus), "bootindexA" // its controller has it
+		device, name = path.Dir(bus), "bootindexA" // the property belongs to the floppy controller
 	default:
 		return nil
 	}
 	return g.executeWith(ctx, "qom-set", map[string]any{"path": device, "property": name, "value": index}, nil)
 }
 
-// peripherals is where QEMU has the devices with names.
+// peripherals is the QOM path prefix of devices that have an ID.
 const peripherals = "/machine/peripheral/"

@@ -20,7 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/volumetest"
 )
 
-// medium gives the guest one more volume, with something in it.
+// medium attaches another volume with the given content to the guest's spec.
 func (w *world) medium(bus hypervisor.Bus, content []byte) *hypervisor.Disk {
 	w.t.Helper()
 	d := hypervisor.Disk{Slot: len(w.spec.Disks), Bus: bus, Socket: filepath.Join(w.dir, string(bus)), Export: "m"}
@@ -37,10 +37,10 @@ func TestBootOrder(t *testing.T) {
 		model       hypervisor.Model
 		first, then string
 	}{
-		"the disk":        {hypervisor.Model{}, "booted", "booted"},
-		"the floppy":      {hypervisor.Model{Boot: hypervisor.FromFloppy, Chipset: hypervisor.Q35}, "floppy", "floppy"},
-		"the floppy once": {hypervisor.Model{BootOnce: hypervisor.FromFloppy}, "floppy", "booted"},
-		"the disk once":   {hypervisor.Model{Boot: hypervisor.FromFloppy, BootOnce: hypervisor.FromDisk}, "booted", "floppy"},
+		"disk":        {hypervisor.Model{}, "booted", "booted"},
+		"floppy":      {hypervisor.Model{Boot: hypervisor.FromFloppy, Chipset: hypervisor.Q35}, "floppy", "floppy"},
+		"floppy once": {hypervisor.Model{BootOnce: hypervisor.FromFloppy}, "floppy", "booted"},
+		"disk once":   {hypervisor.Model{Boot: hypervisor.FromFloppy, BootOnce: hypervisor.FromDisk}, "booted", "floppy"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -60,12 +60,12 @@ func TestBootOrder(t *testing.T) {
 	}
 }
 
-// Memtest86+, as Debian has it, boots once from its CD, and paints the screen blue.
+// Debian's Memtest86+ image boots from CD with BootOnce and draws its blue screen.
 func TestMemtest(t *testing.T) {
 	t.Parallel()
 	cd, err := os.ReadFile("/usr/lib/memtest86+/memtest86+x64.iso")
 	if err != nil {
-		t.Skip("needs the package memtest86+: ", err)
+		t.Skip("requires the memtest86+ package: ", err)
 	}
 	w := newWorld(t)
 	w.spec.Model = hypervisor.Model{CDDrive: true, BootOnce: hypervisor.FromCD, Plain: true, Pointer: hypervisor.PS2, Display: hypervisor.Cirrus}
@@ -80,7 +80,7 @@ func TestMemtest(t *testing.T) {
 	t.Error("the screen is not blue")
 }
 
-// What a TPM has is on its volume by the time that the guest goes on.
+// TPM state is persisted to its volume before the guest continues.
 func TestTPMRemembers(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath(tpm.Emulator); err != nil {
@@ -95,11 +95,11 @@ func TestTPMRemembers(t *testing.T) {
 	kept := make([]byte, tpm.VolumeBytes)
 	must1(v.ReadAt(kept, 0))
 	if state := must1(os.ReadFile(filepath.Join(w.spec.Dir, "tpm2-00.permall"))); !bytes.Contains(kept, state) {
-		t.Error("the volume has not what the BIOS has left in the TPM")
+		t.Error("the volume does not contain the TPM state written by the BIOS")
 	}
 }
 
-// A guest that knows nothing of it is given processors, and does not take memory.
+// A guest without hotplug support gets the new vCPUs but does not accept the new memory.
 func TestResize(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -112,11 +112,11 @@ func TestResize(t *testing.T) {
 			break
 		}
 		if err == nil || within > patience {
-			t.Fatalf("memory that the guest does not take: %v", err)
+			t.Fatalf("resize with memory that the guest does not accept: got %v, want ErrRefused", err)
 		}
 	}
 	if got := must1(g.Size(t.Context())); got != want {
-		t.Errorf("it has %+v", got)
+		t.Errorf("unexpected size %+v", got)
 	}
 }
 
@@ -125,7 +125,7 @@ func TestQEMUKnowsTheModels(t *testing.T) {
 	known := strings.Fields(string(must1(exec.Command(DefaultBinary, "-cpu", "help").Output())))
 	for name := range record.ProcessorModels() {
 		if !slices.Contains(known, name) || processor(hypervisor.Processor(name)) != name+",enforce" {
-			t.Errorf("%s is not known, or not asked for", name)
+			t.Errorf("CPU model %s is unknown to QEMU or not requested with enforce", name)
 		}
 	}
 }

@@ -9,16 +9,16 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// reconnectFor is how long a guest's disk waits for its volume: longer than
-// anybody does. After that QEMU would answer with errors.
+// reconnectTimeout is how long QEMU tries to reconnect a disk to its volume before it fails I/O. It
+// is effectively infinite.
 const reconnectFor = 365 * 24 * time.Hour
 
-// openFor is how long QEMU waits for the volume's socket when it starts.
+// openTimeout is how long QEMU waits for a volume's socket at startup.
 const openFor = 20 * time.Second
 
-// commandLine is QEMU's arguments for a guest. It stands still until told to go
-// on, and stays, standing still, after it has powered itself off: then whoever
-// looks finds out that it was not a crash. noWayOut is Options.NoWayOut.
+// commandLine returns the QEMU arguments for a guest. The guest starts paused. QEMU also pauses
+// instead of exiting when the guest powers off, so that a shutdown can be distinguished from a
+// crash. noOutbound blocks the guest's outbound network access.
 func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
 	// Another server supplies the name, and QEMU would take KEY=VALUE for an option.
 	if strings.ContainsAny(s.Machine, "=,") {
@@ -50,7 +50,7 @@ func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
 	if !s.Model.Plain {
 		args = append(args, randomArgs(s)...)
 	}
-	if s.Room.CPUs > 0 { // else as many as it starts with processors, and a copy of it would have others
+	if s.Room.CPUs > 0 { // the default is one queue per boot vCPU, which could differ on a migration target
 		args = append(args, "-global", fmt.Sprintf("virtio-blk-pci.num-queues=%d", s.Room.CPUs))
 	}
 	if s.Generation != "" {
@@ -62,7 +62,7 @@ func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
 	}
 	disks, err := json.Marshal(map[string]any{"qom-type": "throttle-group", "id": throttleID, "limits": throttleLimits(s.Limits)})
 	if err != nil {
-		return nil, fmt.Errorf("limits of disks: %w", err)
+		return nil, fmt.Errorf("encode disk limits: %w", err)
 	}
 	args = append(args, "-object", string(disks))
 	var devices []string
@@ -92,9 +92,8 @@ func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
 	return append(args, networkArgs(s.Model.Chipset, s.Networks, s.Ports, noWayOut)...), nil
 }
 
-// The places on the PCI bus: the same for a device whatever else there is, so
-// that a guest that gets one more disk finds its network where it was. Disks and
-// networks have ranges.
+// PCI slots are fixed per device, so that adding a disk does not move the guest's NICs. Disks and
+// NICs each have a range of slots.
 const (
 	slotScreen     = 0x02
 	slotDisk       = 0x03
@@ -108,7 +107,7 @@ const (
 
 func addr(slot int) property { return property{"addr", fmt.Sprintf("%#x", slot)} }
 
-// shared is the place of a device whose slot may have a second function.
+// sharedSlotAddr returns the address of a device whose slot may also hold a second function.
 func shared(slot int, has bool) string {
 	if has {
 		return addr(slot).String() + ",multifunction=on"
@@ -116,7 +115,7 @@ func shared(slot int, has bool) string {
 	return addr(slot).String()
 }
 
-// property is one of a device's. A value is text or a number.
+// property is a device property. Its value is a string or a number.
 type property struct {
 	name  string
 	value any
@@ -124,10 +123,10 @@ type property struct {
 
 func (p property) String() string { return fmt.Sprintf("%s=%s", p.name, escape(fmt.Sprint(p.value))) }
 
-// properties are a device's, its driver first.
+// properties lists a device's properties, starting with its driver.
 type properties []property
 
-// text is the command line's way to write them.
+// text formats the properties for the command line.
 func (p properties) text() string {
 	parts := []string{fmt.Sprint(p[0].value)}
 	for _, one := range p[1:] {
@@ -136,7 +135,7 @@ func (p properties) text() string {
 	return strings.Join(parts, ",")
 }
 
-// args are they as the arguments of device_add.
+// args returns the properties as arguments for device_add.
 func (p properties) args() map[string]any {
 	args := map[string]any{}
 	for _, one := range p {
@@ -145,8 +144,8 @@ func (p properties) args() map[string]any {
 	return args
 }
 
-// screenArgs: a screen that only shows itself on a socket, and a pointer whose
-// place is the viewer's.
+// screenArgs returns the arguments for a display served only on a Unix socket and for an absolute
+// pointing device.
 func screenArgs(s hypervisor.Spec) []string {
 	args := []string{"-vnc", "unix:" + escape(displaySocket(s.Dir)), "-device", displays[s.Model.Display] + "," + addr(slotScreen).String()}
 	if s.Model.Pointer == hypervisor.VirtIOPointer {
@@ -162,7 +161,7 @@ func clockBase(m hypervisor.Model) string {
 	return "utc"
 }
 
-// powerManagement is the device of a chipset that a guest could put to sleep with.
+// powerManagement returns the chipset's device that provides the guest's sleep states.
 func powerManagement(c hypervisor.Chipset) string {
 	if c == hypervisor.Q35 {
 		return "ICH9-LPC"
@@ -170,7 +169,7 @@ func powerManagement(c hypervisor.Chipset) string {
 	return "PIIX4_PM"
 }
 
-// agentArgs: the channel that qemu-guest-agent looks for.
+// agentArgs returns the arguments for the channel that qemu-guest-agent uses.
 func agentArgs(dir string) []string {
 	return []string{
 		"-chardev", "socket,id=" + agentID + ",server=on,wait=off,path=" + escape(agentSocket(dir)),
@@ -179,19 +178,19 @@ func agentArgs(dir string) []string {
 	}
 }
 
-// agentID names the agent's channel to QEMU's monitor.
+// agentID is the chardev ID of the guest agent channel.
 const agentID = "agent"
 
-// seedArgs attaches the first boot's data behind the disks: guests whose kernel
-// has no drivers for CD drives find it, too.
+// seedArgs attaches the cloud-init seed as a disk after the other disks, so that kernels without a
+// CD driver can find it.
 //
-// For those that know no virtual machines it is a USB stick.
+// Guests without virtio drivers get it as a USB drive.
 func seedArgs(s hypervisor.Spec) []string {
 	device := properties{{"driver", "virtio-blk-pci"}, {"drive", "seed"}, {"serial", "seed"}, addr(slotSeed)}
 	switch {
 	case s.Model.Plain:
 		device = properties{{"driver", "usb-storage"}, {"bus", "usb.0"}, {"drive", "seed"}, {"serial", "seed"}}
-	case s.Model.Chipset == hypervisor.Q35: // which has its own there
+	case s.Model.Chipset == hypervisor.Q35: // Q35 has built-in devices in slotSeed
 		device[3] = addr(slotController)
 	}
 	return []string{"-blockdev", "driver=file,node-name=seed,read-only=on,filename=" + escape(s.Seed), "-device", device.text()}
@@ -205,8 +204,8 @@ func accelerate(a hypervisor.Acceleration, p hypervisor.Processor) []string {
 	return []string{"-accel", fmt.Sprintf("tcg,thread=multi,tb-size=%d", hypervisor.TranslationBytes>>20), "-cpu", "max,la57=off"}
 }
 
-// networkArgs gives each interface a network of its own: QEMU's, which leads
-// outside, unless there is to be no way out.
+// networkArgs gives each NIC its own QEMU user-mode network, which has outbound access unless
+// noOutbound is set.
 func networkArgs(chipset hypervisor.Chipset, networks []hypervisor.Network, ports []hypervisor.Port, noWayOut bool) []string {
 	if len(networks) == 0 {
 		networks = []hypervisor.Network{{}}
@@ -214,7 +213,7 @@ func networkArgs(chipset hypervisor.Chipset, networks []hypervisor.Network, port
 	var args []string
 	for _, n := range networks {
 		if n.Kind == hypervisor.Tap {
-			continue // its file comes later: guest.addTaps
+			continue // guest.addTaps passes the file descriptor later
 		}
 		var user strings.Builder
 		fmt.Fprintf(&user, "user,id=%s", networkID(n.Slot))
@@ -233,10 +232,10 @@ func networkArgs(chipset hypervisor.Chipset, networks []hypervisor.Network, port
 	return args
 }
 
-// networkID names what is behind a network card.
+// networkID returns the ID of a NIC's netdev backend.
 func networkID(slot int) string { return fmt.Sprintf("net%d", slot) }
 
-// subnet is that of a card that is not the first one, which has QEMU's own,
+// subnet returns the user-mode subnet of an additional NIC. The first NIC uses QEMU's default,
 // 10.0.2.0/24.
 func subnet(slot int) string { return fmt.Sprintf("10.0.%d.0/24", 2+slot) }
 
@@ -254,7 +253,7 @@ func networkDevice(n hypervisor.Network, chipset hypervisor.Chipset) properties 
 	if n.MAC != "" {
 		p = append(p, property{"mac", n.MAC})
 	}
-	if n.MTU > 0 && n.NIC == hypervisor.VirtIONIC { // the others can't be told
+	if n.MTU > 0 && n.NIC == hypervisor.VirtIONIC { // only virtio NICs can advertise an MTU
 		p = append(p, property{"host_mtu", n.MTU})
 	}
 	return p
@@ -262,5 +261,5 @@ func networkDevice(n hypervisor.Network, chipset hypervisor.Chipset) properties 
 
 func nicID(slot int) string { return fmt.Sprintf("card%d", slot) }
 
-// escape makes a value of an option: a comma would end it.
+// escape escapes the commas in a QEMU option value.
 func escape(s string) string { return strings.ReplaceAll(s, ",", ",,") }

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-var update = flag.Bool("update", false, "write testdata anew")
+var update = flag.Bool("update", false, "update the golden files in testdata")
 
 func TestCommandLine(t *testing.T) {
 	for name, spec := range map[string]hypervisor.Spec{
@@ -59,13 +59,13 @@ func TestCommandLine(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got != string(want) {
-				t.Errorf("got\n%s\nwant\n%s(go test -update writes it anew)", got, want)
+				t.Errorf("got\n%s\nwant\n%s(run go test -update to regenerate)", got, want)
 			}
 		})
 	}
 }
 
-// QEMU knows every feature of every level.
+// QEMU supports every CPU feature of every level.
 func TestProcessors(t *testing.T) {
 	out, err := exec.Command(DefaultBinary, "-cpu", "help").Output()
 	if err != nil {
@@ -74,7 +74,7 @@ func TestProcessors(t *testing.T) {
 	_, known, _ := strings.Cut(string(out), "CPUID flags")
 	for _, feature := range strings.Split(processor(hypervisor.V4), ",+")[1:] {
 		if !slices.Contains(strings.Fields(known), feature) {
-			t.Errorf("%s is not known", feature)
+			t.Errorf("CPU feature %s is unknown to QEMU", feature)
 		}
 	}
 }

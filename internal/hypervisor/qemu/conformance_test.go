@@ -12,9 +12,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hypervisortest"
 )
 
-// Guests do the same whatever hardware they find.
+// The conformance suite must pass for every hardware model.
 func TestConformance(t *testing.T) {
-	models := []*argonv1.Model{ // what no profile has
+	models := []*argonv1.Model{ // combinations that no profile covers
 		{DiskBus: argonv1.DiskBus_DISK_BUS_SCSI, Nic: argonv1.NicModel_NIC_MODEL_NE2K},
 		{DiskBus: argonv1.DiskBus_DISK_BUS_SATA, Screen: argonv1.VideoModel_VIDEO_MODEL_VMWARE, Keyboard: argonv1.Keyboard_KEYBOARD_USB},
 		{Chipset: argonv1.Chipset_CHIPSET_Q35},

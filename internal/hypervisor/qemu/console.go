@@ -12,33 +12,33 @@ import (
 )
 
 const (
-	// historySize is how much of what was printed is kept, in bytes.
+	// historySize is the amount of recent console output to keep, in bytes.
 	historySize = 64 << 10
-	// logSize is how long the log of the console may grow.
+	// logSize is the console log size, in bytes, above which the log is truncated.
 	logSize = 1 << 20
-	// backlog is how much a reader may be behind before it misses something.
+	// backlog is how many bytes a reader can fall behind before it loses output.
 	backlog = 256 << 10
-	// inputTimeout bounds how long a guest may not take what was typed.
+	// inputTimeout bounds how long a write waits for the guest to accept input.
 	inputTimeout = 5 * time.Second
 )
 
-// console is a guest's serial port, of which QEMU lets only one client have a
-// share: it keeps what was printed last and lets several readers have it. Safe
-// for concurrent use.
+// console multiplexes a guest's serial port, for which QEMU accepts only one client. It keeps
+// recent output and serves it to any number of readers. It is safe for concurrent use.
 type console struct {
 	dir string
-	pid int // QEMU's
+	pid int // QEMU's PID
 	log *slog.Logger
 
 	mu      sync.Mutex
-	conn    net.Conn // nil while there is none
+	conn    net.Conn // nil while disconnected
 	history []byte
-	printed int // bytes in the log file, about
+	printed int // approximate size of the log file in bytes
 	readers map[*reader]bool
 	ended   bool
 }
 
-// newConsole begins with what the log kept from before the daemon was started.
+// newConsole returns a console whose history is loaded from the log, which survives daemon
+// restarts.
 func newConsole(dir string, pid int, log *slog.Logger) *console {
 	c := &console{dir: dir, pid: pid, log: log, readers: map[*reader]bool{}}
 	if data, err := readOwn(consoleLog(dir)); err == nil {
@@ -50,8 +50,8 @@ func newConsole(dir string, pid int, log *slog.Logger) *console {
 
 func tail(b []byte) []byte { return b[max(0, len(b)-historySize):] }
 
-// run reads what the guest prints until it is gone, or ctx ends. It reads
-// always: a serial port that nobody reads holds up its guest.
+// run reads the guest's output until the guest exits or ctx is done. It reads even when there are
+// no readers, because an undrained serial port blocks the guest.
 func (c *console) run(ctx context.Context, done <-chan struct{}) {
 	defer c.end()
 	for {
@@ -66,7 +66,7 @@ func (c *console) run(ctx context.Context, done <-chan struct{}) {
 	}
 }
 
-// readOnce reads from one connection until it ends.
+// readOnce connects to the serial port and reads until the connection closes.
 func (c *console) readOnce(ctx context.Context, done <-chan struct{}) {
 	conn, err := dial(ctx, consoleSocket(c.dir), c.pid)
 	if err != nil {
@@ -100,7 +100,7 @@ func (c *console) readOnce(ctx context.Context, done <-chan struct{}) {
 	closing.Wait()
 }
 
-// print keeps what was printed and hands it to the readers.
+// publish appends output to the history and sends it to all readers.
 func (c *console) print(b []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -113,7 +113,7 @@ func (c *console) print(b []byte) {
 	}
 }
 
-// shorten keeps the log from growing: QEMU appends to it for ever.
+// truncateLog cuts the log down to the history. QEMU appends to the log without limit.
 func (c *console) shorten() {
 	c.printed = len(c.history)
 	f, err := openOwn(consoleLog(c.dir), os.O_WRONLY|os.O_APPEND)
@@ -124,7 +124,7 @@ func (c *console) shorten() {
 		err = errors.Join(err, f.Close())
 	}
 	if err != nil {
-		c.log.Warn("the log of a console can't be shortened", "path", consoleLog(c.dir), "err", err)
+		c.log.Warn("failed to truncate console log", "path", consoleLog(c.dir), "err", err)
 	}
 }
 
@@ -137,7 +137,7 @@ func (c *console) end() {
 	}
 }
 
-// open makes one more reader, which first gets the history.
+// open returns a new reader, whose output starts with the history.
 func (c *console) open() (io.ReadWriteCloser, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -151,7 +151,7 @@ func (c *console) open() (io.ReadWriteCloser, error) {
 	return r, nil
 }
 
-// reader is one open console.
+// reader is one client's console session.
 type reader struct {
 	console *console
 	more    chan struct{}
@@ -161,7 +161,7 @@ type reader struct {
 	finished bool
 }
 
-// add never waits: whoever is too far behind misses what is oldest.
+// add queues output without blocking. A reader that falls too far behind loses the oldest output.
 func (r *reader) add(b []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -184,8 +184,8 @@ func (r *reader) wake() {
 	}
 }
 
-// Read waits until something was printed. io.EOF when the guest is gone or the
-// console was closed. One Read at a time.
+// Read blocks until output is available. It returns io.EOF once the guest has exited or the reader
+// is closed. It must not be called concurrently.
 func (r *reader) Read(p []byte) (int, error) {
 	for {
 		r.mu.Lock()
@@ -203,13 +203,13 @@ func (r *reader) Read(p []byte) (int, error) {
 	}
 }
 
-// Write types into the guest.
+// Write sends input to the guest.
 func (r *reader) Write(p []byte) (int, error) {
 	r.console.mu.Lock()
 	conn := r.console.conn
 	r.console.mu.Unlock()
 	if conn == nil {
-		return 0, errors.New("the guest's console is not there")
+		return 0, errors.New("guest console is not connected")
 	}
 	if err := conn.SetWriteDeadline(time.Now().Add(inputTimeout)); err != nil {
 		return 0, err
@@ -217,7 +217,7 @@ func (r *reader) Write(p []byte) (int, error) {
 	return conn.Write(p)
 }
 
-// Close ends the reader; a Read that waits ends.
+// Close closes the reader and unblocks a pending Read.
 func (r *reader) Close() error {
 	r.console.mu.Lock()
 	delete(r.console.readers, r)

@@ -10,11 +10,10 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
-// This file gives guests disks and network cards while they run, and takes them
-// away. What a guest has is always asked of QEMU, whose word on a removal (its
-// event DEVICE_DELETED) may have gone to a daemon before this one.
+// This file implements disk and NIC hotplug. The device list is always queried from QEMU, because a
+// DEVICE_DELETED event may have been delivered to a previous daemon process.
 
-// named are the devices that have names.
+// deviceIDs returns the set of IDs of the guest's named devices.
 func (g *guest) named(ctx context.Context) (map[string]bool, error) {
 	types, err := g.types(ctx)
 	names := map[string]bool{}
@@ -24,7 +23,7 @@ func (g *guest) named(ctx context.Context) (map[string]bool, error) {
 	return names, err
 }
 
-// types are what they are, by their names.
+// deviceTypes returns the QOM types of the guest's named devices, keyed by ID.
 func (g *guest) types(ctx context.Context) (map[string]string, error) {
 	var list []struct {
 		Name string `json:"name"`
@@ -40,7 +39,7 @@ func (g *guest) types(ctx context.Context) (map[string]string, error) {
 	return types, nil
 }
 
-// movable refuses a guest with a device whose state QEMU can't save.
+// checkMigratable returns an error if the guest has a device whose state QEMU cannot save.
 func (g *guest) movable(ctx context.Context) error {
 	types, err := g.types(ctx)
 	if err != nil {
@@ -48,14 +47,15 @@ func (g *guest) movable(ctx context.Context) error {
 	}
 	for _, kind := range types {
 		if kind == "child<nvme>" {
-			return fmt.Errorf("guest %s: what is in an NVMe controller can't be saved: %w", g.id, hypervisor.ErrUnsupported)
+			return fmt.Errorf("guest %s: cannot save NVMe controller state: %w", g.id, hypervisor.ErrUnsupported)
 		}
 	}
 	return nil
 }
 
-// Devices implements hypervisor.Plugger. Guests of servers before had no names for
-// them, and boot from the first disk.
+// Devices implements hypervisor.Plugger. It returns ErrOldGuest for guests started by an older
+// version, whose devices have no IDs. Such guests are recognized by their lack of a named disk,
+// since every guest has a boot disk.
 func (g *guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
 	names, err := g.named(ctx)
 	if err != nil {
@@ -107,9 +107,9 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 		return err
 	}
 	if names[diskNode(d.Slot)] || media[diskNode(d.Slot)] != "" {
-		return fmt.Errorf("guest %s has a disk in slot %d already", g.id, d.Slot)
+		return fmt.Errorf("guest %s already has a disk in slot %d", g.id, d.Slot)
 	}
-	if err := g.dropDisk(ctx, d.Slot); err != nil { // what was left of one before
+	if err := g.dropDisk(ctx, d.Slot); err != nil { // clean up after a previous disk
 		return err
 	}
 	err = g.executeWith(ctx, "blockdev-add", limitedNode(d, servedNode(lowerNode(d.Slot), d)), nil)
@@ -124,13 +124,13 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 		err = g.executeWith(ctx, "device_add", diskDevice(d, d.Slot, chipsetOf(names)).args(), nil)
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("give the guest a disk: %w", err), g.dropDisk(ctx, d.Slot))
+		return errors.Join(fmt.Errorf("attach disk: %w", err), g.dropDisk(ctx, d.Slot))
 	}
 	return nil
 }
 
-// dropDisk gives up the nodes of a disk that the guest does not have. QEMU is done
-// with them some time after the device has gone.
+// dropDisk deletes the block nodes of a detached disk. QEMU releases them some time after the
+// device is removed, so the deletion is retried.
 func (g *guest) dropDisk(ctx context.Context, slot int) error {
 	nodes, err := g.nodes(ctx)
 	if err != nil {
@@ -146,7 +146,7 @@ func (g *guest) dropDisk(ctx context.Context, slot int) error {
 		}
 	}
 	g.deleteConnections(ctx, slot, nodes)
-	_ = g.executeWith(ctx, "object-del", map[string]string{"id": iothreadID(slot)}, nil) // if it had one
+	_ = g.executeWith(ctx, "object-del", map[string]string{"id": iothreadID(slot)}, nil) // the disk may have no iothread
 	return nil
 }
 
@@ -181,9 +181,9 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 		return err
 	}
 	if names[nicID(n.Slot)] {
-		return fmt.Errorf("guest %s has a network card in slot %d already", g.id, n.Slot)
+		return fmt.Errorf("guest %s already has a NIC in slot %d", g.id, n.Slot)
 	}
-	g.dropNetwork(ctx, n.Slot) // what was left of one before
+	g.dropNetwork(ctx, n.Slot) // clean up after a previous NIC
 	args := map[string]any{"type": "user", "id": networkID(n.Slot)}
 	if n.Slot > 0 {
 		args["net"] = subnet(n.Slot)
@@ -193,22 +193,22 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 	}
 	if n.Kind == hypervisor.Tap {
 		if err := g.hand(ctx, n.Device, networkID(n.Slot)); err != nil {
-			return fmt.Errorf("give the guest a network: %w", err)
+			return fmt.Errorf("add network backend: %w", err)
 		}
 		args = map[string]any{"type": "tap", "id": networkID(n.Slot), "fd": networkID(n.Slot)}
 	}
 	if err := g.executeWith(ctx, "netdev_add", args, nil); err != nil {
-		return fmt.Errorf("give the guest a network: %w", err)
+		return fmt.Errorf("add network backend: %w", err)
 	}
 	if err := g.executeWith(ctx, "device_add", networkDevice(n, chipsetOf(names)).args(), nil); err != nil {
 		g.dropNetwork(context.WithoutCancel(ctx), n.Slot)
-		return fmt.Errorf("give the guest a network card: %w", err)
+		return fmt.Errorf("attach NIC: %w", err)
 	}
 	return nil
 }
 
-// addTaps gives a guest that has not begun yet its interfaces to devices of this server.
-// QEMU may not open those itself, so their files are sent to it, as to one that runs.
+// addTaps attaches the TAP-backed NICs to a guest that has not started running. QEMU is not allowed
+// to open TAP devices, so their file descriptors are passed to it as for hotplug.
 func (g *guest) addTaps(ctx context.Context, networks []hypervisor.Network) error {
 	for _, n := range networks {
 		if n.Kind == hypervisor.Tap {
@@ -220,8 +220,7 @@ func (g *guest) addTaps(ctx context.Context, networks []hypervisor.Network) erro
 	return nil
 }
 
-// dropNetwork gives up what is behind a card that the guest does not have, if it is
-// there.
+// dropNetwork deletes the netdev backend of a detached NIC, if there is one.
 func (g *guest) dropNetwork(ctx context.Context, slot int) {
 	_ = g.executeWith(ctx, "netdev_del", map[string]string{"id": networkID(slot)}, nil)
 }
@@ -235,8 +234,8 @@ func (g *guest) RemoveNetwork(ctx context.Context, slot int) error {
 	return nil
 }
 
-// unplug asks the guest to let go of a device and waits until it has. One that is
-// asked again is told so by QEMU, or asked once more; both are well.
+// unplug asks the guest to release a device and waits until it has. It is safe to retry: QEMU
+// either rejects the duplicate request or asks the guest again.
 func (g *guest) unplug(ctx context.Context, id string) error {
 	names, err := g.named(ctx)
 	if err != nil || !names[id] {
@@ -250,7 +249,7 @@ func (g *guest) unplug(ctx context.Context, id string) error {
 		if err := g.awaitNews(ctx); ctx.Err() != nil {
 			return fmt.Errorf("guest %s: %s: %w", g.id, id, hypervisor.ErrHeld)
 		} else if err != nil {
-			return fmt.Errorf("guest %s: waiting until it lets go of %s: %w", g.id, id, err)
+			return fmt.Errorf("guest %s: wait for unplug of %s: %w", g.id, id, err)
 		}
 		if names, err = g.named(ctx); err != nil && ctx.Err() == nil {
 			return err
@@ -259,7 +258,7 @@ func (g *guest) unplug(ctx context.Context, id string) error {
 	return nil
 }
 
-// tellsOfChange reports whether an event is waited for.
+// isChangeEvent reports whether e is an event that migration or hotplug code waits for.
 func tellsOfChange(e qmp.Event) bool {
 	return slices.Contains([]string{"MIGRATION", "DEVICE_DELETED", "DEVICE_UNPLUG_GUEST_ERROR", "DEVICE_TRAY_MOVED", "MEMORY_DEVICE_SIZE_CHANGE"}, e.Name)
 }

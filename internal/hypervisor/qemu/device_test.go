@@ -14,9 +14,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/volumetest"
 )
 
-// A guest is given a disk and a card. One that knows nothing of hot-plugging lets go
-// of neither, and goes on with both; it can be asked again. test/e2e has one that
-// does let go.
+// TestDevices hotplugs a disk and a NIC. A guest without hotplug support releases neither and keeps
+// running with both, and the removal can be retried. test/e2e covers a guest that does release
+// them.
 func TestDevices(t *testing.T) {
 	w := newWorld(t)
 	more := volumetest.New(2<<20, 1)
@@ -34,7 +34,7 @@ func TestDevices(t *testing.T) {
 		t.Helper()
 		got, err := g.Devices(t.Context())
 		if err != nil || !slices.Equal(got.Disks, disks) || !slices.Equal(got.Networks, networks) {
-			t.Errorf("it has %v, %v; want disks %v and cards %v", got, err, disks, networks)
+			t.Errorf("Devices() = %v, %v; want disks %v and NICs %v", got, err, disks, networks)
 		}
 	}
 	has([]int{0}, []int{0})
@@ -44,10 +44,10 @@ func TestDevices(t *testing.T) {
 	}
 	has([]int{0, 4}, []int{0, 2})
 	if err := g.AddDisk(t.Context(), d); err == nil {
-		t.Error("two disks in one place")
+		t.Error("added a second disk to the same slot")
 	}
 	if err := g.AddNetwork(t.Context(), nic); err == nil {
-		t.Error("two cards in one place")
+		t.Error("added a second NIC to the same slot")
 	}
 	more.Grow(3 << 20)
 	if err := g.GrowDisk(t.Context(), d, 3<<20); err != nil {
@@ -64,8 +64,7 @@ func TestDevices(t *testing.T) {
 	has([]int{0, 4}, []int{0, 2})
 	c.say("w")
 	c.hear("W")
-	// What is not there needs no letting go of, and a volume that is not there is no
-	// disk.
+	// Removing an absent device succeeds, and adding a disk whose export does not exist fails.
 	if err := errors.Join(g.RemoveDisk(t.Context(), 7), g.RemoveNetwork(t.Context(), 7)); err != nil {
 		t.Error(err)
 	}
@@ -77,7 +76,7 @@ func TestDevices(t *testing.T) {
 	}
 	defer again.Close()
 	if err := g.AddDisk(t.Context(), d); err == nil {
-		t.Error("it was given a volume that is not there")
+		t.Error("added a disk whose export does not exist")
 	}
 	has([]int{0, 4}, []int{0, 2})
 }

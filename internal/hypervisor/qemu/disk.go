@@ -13,13 +13,14 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
-// This file is about disks. To the guest's device a disk is a node that limits
-// it; below that is the node that is connected to the volume's socket.
+// This file manages disks. Each disk has two block nodes: the guest device uses a throttle node,
+// which sits on an NBD node connected to the volume's socket.
 
-// diskNode names the upper node of a disk, by its place.
+// diskNode returns the name of the throttle node for slot i.
 func diskNode(i int) string { return fmt.Sprintf("disk%d", i) }
 
-// nodeOf names it of any volume: a store has no device to be found by.
+// nodeOf returns the name of the throttle node for any volume. Firmware and TPM stores have
+// distinct names because they have no device to identify them.
 func nodeOf(d hypervisor.Disk) string {
 	if isStore(d) {
 		return storeNode(d.Slot)
@@ -29,12 +30,12 @@ func nodeOf(d hypervisor.Disk) string {
 
 func storeNode(i int) string { return fmt.Sprintf("store%d", i) }
 
-// isStore reports whether a volume is where the guest's hardware remembers something.
+// isStore reports whether a volume holds firmware or TPM state.
 func isStore(d hypervisor.Disk) bool {
 	return d.Bus == hypervisor.FirmwareStore || d.Bus == hypervisor.TPMStore || d.Bus == hypervisor.Idle
 }
 
-// diskIn is a guest's volume in a drive or a store.
+// diskIn returns the guest's volume in the given drive or store.
 func diskIn(s hypervisor.Spec, bus hypervisor.Bus) (d hypervisor.Disk, has bool) {
 	i := slices.IndexFunc(s.Disks, func(d hypervisor.Disk) bool { return d.Bus == bus })
 	if i < 0 {
@@ -43,8 +44,8 @@ func diskIn(s hypervisor.Spec, bus hypervisor.Bus) (d hypervisor.Disk, has bool)
 	return s.Disks[i], true
 }
 
-// volumeNode is the lower one. It connects again by itself when the volume's
-// socket was away, and repeats what was under way.
+// volumeNode returns the options of the NBD node. The node reconnects automatically after losing
+// the volume's socket and retries in-flight requests.
 func volumeNode(name string, d hypervisor.Disk) map[string]any {
 	return map[string]any{
 		"driver": "nbd", "node-name": name, "read-only": inDrive(d),
@@ -56,15 +57,15 @@ func volumeNode(name string, d hypervisor.Disk) map[string]any {
 	}
 }
 
-// servedNode is a lower one of a volume that serves already: a guest that runs stands
-// still while QEMU waits for one.
+// servedNode returns the options of an NBD node for a volume that is already being served. It omits
+// open-timeout, because a running guest stalls while QEMU waits for the socket.
 func servedNode(name string, d hypervisor.Disk) map[string]any {
 	node := volumeNode(name, d)
 	delete(node, "open-timeout")
 	return node
 }
 
-// limitedNode is the upper one; file is the lower one, or its name.
+// throttleNode returns the options of the throttle node. file is the NBD node's options or name.
 func limitedNode(d hypervisor.Disk, file any) map[string]any {
 	if d.Bytes > 0 {
 		file = map[string]any{"driver": "raw", "size": d.Bytes, "file": file}
@@ -75,10 +76,10 @@ func limitedNode(d hypervisor.Disk, file any) map[string]any {
 	}
 }
 
-// diskArgs connects to a volume, which diskDevice attaches. A full volume stops the guest instead of showing it
-// an error, unless it is to see them. The geometry is the one that says nothing: QEMU would read the disk at
-// its start to guess one, and the disk of a guest that comes from another server
-// can't be read before it is here.
+// diskArgs returns the arguments that connect to a volume, which diskDevice then attaches. A full
+// volume pauses the guest instead of returning an I/O error, unless ShowErrors is set. The disk
+// geometry is a fixed placeholder. QEMU would otherwise read the disk at startup to guess one, and
+// an incoming guest's disk cannot be read until the migration completes.
 func diskArgs(d hypervisor.Disk) ([]string, error) {
 	backend, err := json.Marshal(limitedNode(d, volumeNode(lowerNode(d.Slot), d)))
 	if err != nil {
@@ -91,10 +92,10 @@ func diskArgs(d hypervisor.Disk) ([]string, error) {
 	return args, nil
 }
 
-// lowerNode names the lower node of a disk at first.
+// lowerNode returns the name of a disk's initial NBD node.
 func lowerNode(slot int) string { return diskNode(slot) + "-nbd" }
 
-// diskDevice has the name of its node.
+// diskDevice returns the properties of a disk's device, whose ID is the name of its node.
 func diskDevice(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 	onError := "stop"
 	if d.ShowErrors {
@@ -106,15 +107,15 @@ func diskDevice(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties
 	if d.Iothread {
 		p = append(p, property{"iothread", iothreadID(d.Slot)})
 	}
-	if d.Bus == hypervisor.NVMe { // it has no more
+	if d.Bus == hypervisor.NVMe { // NVMe supports none of the remaining properties
 		return p
 	}
 	return append(p, property{"werror", onError}, property{"rerror", onError}, property{"cyls", 16383}, property{"heads", 16}, property{"secs", 63})
 }
 
-// GrowDisk implements hypervisor.Plugger. A node that is connected to a volume
-// keeps the size that it found (nbd_co_truncate in QEMU's block/nbd.c), so the
-// limiting one is put on a new connection, and then told its size.
+// GrowDisk implements hypervisor.Plugger. An NBD node keeps the size that it saw when it connected
+// (nbd_co_truncate in QEMU's block/nbd.c), so the throttle node is moved to a new connection and
+// then resized.
 func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) error {
 	if inDrive(d) || isStore(d) {
 		return nil
@@ -129,7 +130,7 @@ func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) er
 	}
 	fresh := freshNode(i, sizes)
 	if err := g.executeWith(ctx, "blockdev-add", servedNode(fresh, d), nil); err != nil {
-		return fmt.Errorf("connect to the grown disk: %w", err)
+		return fmt.Errorf("connect to resized volume: %w", err)
 	}
 	if d.Iothread {
 		err = g.withoutIothreads(ctx, func() error { return g.putOn(ctx, d, fresh) })
@@ -140,15 +141,15 @@ func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) er
 		err = g.executeWith(ctx, "block_resize", map[string]any{"node-name": diskNode(i), "size": bytes}, nil)
 	}
 	if err != nil {
-		return fmt.Errorf("tell the guest of its grown disk: %w", err)
+		return fmt.Errorf("resize guest disk: %w", err)
 	}
-	// The connections before are not needed, of attempts that were cut short
-	// either; the first goes by itself.
+	// Delete the earlier connections, including any left by interrupted attempts. QEMU deletes the
+	// initial one automatically.
 	g.deleteConnections(ctx, i, sizes)
 	return nil
 }
 
-// putOn puts a disk's upper node on another lower one.
+// reopenOn moves a disk's throttle node onto another NBD node.
 func (g *guest) putOn(ctx context.Context, d hypervisor.Disk, lower string) error {
 	err := g.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{limitedNode(d, lower)}}, nil)
 	if refused := (*qmp.Error)(nil); errors.As(err, &refused) {
@@ -158,7 +159,7 @@ func (g *guest) putOn(ctx context.Context, d hypervisor.Disk, lower string) erro
 	return err
 }
 
-// deleteConnections deletes those of a disk that it does not need.
+// deleteConnections deletes a disk's unused NBD nodes.
 func (g *guest) deleteConnections(ctx context.Context, i int, nodes map[string]int64) {
 	for name := range nodes {
 		if strings.HasPrefix(name, diskNode(i)+"-nbd-") {
@@ -167,7 +168,7 @@ func (g *guest) deleteConnections(ctx context.Context, i int, nodes map[string]i
 	}
 }
 
-// freshNode is a name for a disk's next connection.
+// freshNode returns an unused name for a disk's next NBD node.
 func freshNode(i int, taken map[string]int64) string {
 	for n := 1; ; n++ {
 		name := fmt.Sprintf("%s-nbd-%d", diskNode(i), n)
@@ -177,7 +178,7 @@ func freshNode(i int, taken map[string]int64) string {
 	}
 }
 
-// nodes are the sizes of all block nodes, in bytes.
+// nodes returns the sizes of all block nodes in bytes, keyed by name.
 func (g *guest) nodes(ctx context.Context) (map[string]int64, error) {
 	var list []struct {
 		Name  string `json:"node-name"`

@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// A disk grows while the guest uses it, more than once, and goes on being what
-// it was; so it does in another run of the daemon, and when told twice.
+// A disk can be grown repeatedly while in use and keeps its data. Growing is idempotent and also
+// works in another run of the daemon.
 func TestGrowDisk(t *testing.T) {
 	t.Run("in the main loop", func(t *testing.T) { growDisk(t, false) })
 	t.Run("with an iothread", func(t *testing.T) { growDisk(t, true) })
@@ -28,7 +28,7 @@ func growDisk(t *testing.T, iothread bool) {
 	var thread string
 	err := g.executeWith(t.Context(), "qom-get", map[string]string{"path": "/machine/peripheral/disk0", "property": "iothread"}, &thread)
 	if err != nil || (thread != "") != iothread {
-		t.Fatalf("its iothread is %q, %v", thread, err)
+		t.Fatalf("unexpected iothread %q, error %v", thread, err)
 	}
 	c := listen(t, g)
 	c.hear("booted")
@@ -44,22 +44,22 @@ func growDisk(t *testing.T, iothread bool) {
 			t.Fatal(err)
 		}
 		if sizes["disk0"] != bytes || len(sizes) != 2 {
-			t.Errorf("QEMU has %v of disk0 with %d bytes, and one connection", slices.Sorted(maps.Keys(sizes)), bytes)
+			t.Errorf("block nodes are %v, want disk0 with %d bytes and one connection", slices.Sorted(maps.Keys(sizes)), bytes)
 		}
 		c.say("w")
 		c.hear("W")
 	}
 	stop()
-	// A size that the volume does not have is refused, and harms nothing.
+	// Growing beyond the volume's size fails and leaves the disk usable.
 	if err := g.GrowDisk(t.Context(), w.spec.Disks[0], 9<<20); err == nil {
-		t.Error("the disk was told to have more than there is")
+		t.Error("grew the disk beyond the volume's size")
 	}
 	_ = w.nbd.Close()
 	c.say("w")
 	w.serveDisk()
 	c.hear("W")
 	if got := w.disk.Bytes()[512:1024]; !bytes.Equal(got, talker()) {
-		t.Error("what the guest wrote is not on the disk")
+		t.Error("the guest's write is missing from the disk")
 	}
 	w.disk.Grow(9 << 20)
 	if err := g.GrowDisk(t.Context(), w.spec.Disks[0], 9<<20); err != nil {
@@ -67,14 +67,14 @@ func growDisk(t *testing.T, iothread bool) {
 	}
 }
 
-// keepRunning asks how a guest does and resumes it, over and over, as its agent may at any time.
+// keepRunning repeatedly queries and resumes the guest, as the agent may do at any time.
 func keepRunning(t *testing.T, g *guest) (stop func()) {
 	var over atomic.Bool
 	var asking sync.WaitGroup
 	asking.Go(func() {
 		for !over.Load() {
 			if s, err := g.Status(t.Context()); err == nil && s.State != hypervisor.Running {
-				t.Errorf("it is seen as %v", s)
+				t.Errorf("guest status is %v, want running", s)
 			}
 			_ = g.Resume(t.Context())
 		}
@@ -82,7 +82,8 @@ func keepRunning(t *testing.T, g *guest) (stop func()) {
 	return func() { over.Store(true); asking.Wait() }
 }
 
-// A guest that is shown errors runs on after one; that its volume is attached anew is none.
+// With ShowErrors, a guest keeps running after an I/O error. Reattaching the volume does not count
+// as an error.
 func TestDiskShowsErrors(t *testing.T) {
 	w := newWorld(t)
 	_ = w.nbd.Close()
@@ -106,7 +107,7 @@ func TestDiskShowsErrors(t *testing.T) {
 	c.say("w")
 	c.hear("W")
 	if got := w.disk.Bytes()[512:1024]; !bytes.Equal(got, talker()) {
-		t.Error("what the guest wrote is not on the disk")
+		t.Error("the guest's write is missing from the disk")
 	}
 	c.say("w")
 	for closed.Load() < 3 {

@@ -1,19 +1,19 @@
 // Package qemu runs guests with QEMU.
 //
-// What lives here: QEMU's command line, its monitor (qmp/), the guests' serial
-// consoles, screens and agents (qga/), and finding out what accelerates them. What must not: which guests
-// should run (agent/), and being their parent process (runtime/): that is the
-// guard's, so that guests go on when the daemon ends.
+// It builds QEMU's command line, drives its monitor (qmp), gives access to each guest's serial
+// console, display and guest agent (qga), and detects the available accelerator. It does not decide
+// which guests run; the agent does. It is also not the guests' parent process. The supervisor is,
+// so guests keep running when the daemon exits.
 //
-// A guest's directory has
+// A guest's directory contains:
 //
-//	qmp.sock      QEMU's monitor; one client at a time
-//	console.sock  the serial port; one client at a time, which serves many
-//	console.log   what the guest printed last
-//	agent.sock    the guest agent's channel; one client at a time
-//	vnc.sock      the screen, as VNC
-//	vars.fd       what UEFI firmware keeps; new at each start
-//	qemu.log      what QEMU itself says
+//	qmp.sock      QMP monitor; one client at a time
+//	console.sock  serial port; one client at a time, which multiplexes it
+//	console.log   most recent console output
+//	agent.sock    guest agent channel; one client at a time
+//	vnc.sock      VNC display
+//	vars.fd       UEFI variables; recreated at each start
+//	qemu.log      QEMU's own log
 package qemu
 
 import (
@@ -27,8 +27,8 @@ import (
 func monitorSocket(dir string) string { return filepath.Join(dir, "qmp.sock") }
 func consoleSocket(dir string) string { return filepath.Join(dir, "console.sock") }
 
-// ConsoleLog reads what the guest with this directory printed last, which whoever
-// runs as its user may have put there.
+// ConsoleLog returns the most recent console output of the guest with the given directory. The
+// content is untrusted: any process running as the guest's user can write it.
 func ConsoleLog(dir string) ([]byte, error) { return readOwn(consoleLog(dir)) }
 
 func consoleLog(dir string) string    { return filepath.Join(dir, "console.log") }
@@ -38,13 +38,13 @@ func screenFile(dir string) string    { return filepath.Join(dir, "screen") }
 func varsFile(dir string) string      { return filepath.Join(dir, "vars.fd") }
 func ownLog(dir string) string        { return filepath.Join(dir, "qemu.log") }
 
-// openOwn opens a file in a guest's directory, which the guest may have tampered
-// with: not what a link leads to, and without waiting for a pipe's other end.
+// openUntrusted opens a file in a guest's directory, which the guest may have tampered with. It
+// does not follow symlinks or block on a FIFO.
 func openOwn(path string, flags int) (*os.File, error) {
 	return nofollow.OpenFile(path, flags, 0)
 }
 
-// mostRead bounds what is read of a file in a guest's directory, in bytes.
+// maxReadBytes limits how much is read from a file in a guest's directory.
 const mostRead = 16 << 20
 
 func readOwn(path string) ([]byte, error) {

@@ -9,8 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
-// This file has a guest's drives for CDs and floppies, which are named as their buses are. A guest that has
-// mounted a CD locks the drive; it is asked to let go then, as by the button at a real one.
+// This file manages CD and floppy drives, whose device IDs are their bus names. A guest that has
+// mounted a CD locks the drive. Ejecting then asks the guest to release it, like the eject button
+// on a physical drive.
 
 const cdID, floppyID = string(hypervisor.CDDrive), string(hypervisor.FloppyDrive)
 
@@ -18,7 +19,8 @@ func inDrive(d hypervisor.Disk) bool {
 	return d.Bus == hypervisor.CDDrive || d.Bus == hypervisor.FloppyDrive
 }
 
-// driveArgs: the CD drive is on the last place that the chipset itself has for disks, where every system looks.
+// driveArgs returns the arguments for the CD and floppy drives. The CD drive uses the last port of
+// the chipset's built-in disk controller, which every OS probes.
 func driveArgs(s hypervisor.Spec) (args []string) {
 	add := func(bus hypervisor.Bus, p ...property) {
 		if d, has := diskIn(s, bus); has {
@@ -34,7 +36,7 @@ func driveArgs(s hypervisor.Spec) (args []string) {
 		add(hypervisor.CDDrive, properties{{"driver", "ide-cd"}, {"bootindex", bootLater[hypervisor.FromCD]}, {"bus", bus}, {"unit", 0}}...)
 	}
 	if s.Model.FloppyDrive {
-		if q35 { // the other has the controller by itself
+		if q35 { // the PC chipset has a built-in floppy controller
 			args = append(args, "-device", "isa-fdc")
 		}
 		args = append(args, "-global", fmt.Sprintf("isa-fdc.bootindexA=%d", bootLater[hypervisor.FromFloppy]))
@@ -43,7 +45,7 @@ func driveArgs(s hypervisor.Spec) (args []string) {
 	return args
 }
 
-// media are the drives that are not empty, by the nodes in them.
+// media maps the node name of each inserted medium to its drive.
 func (g *guest) media(ctx context.Context, names map[string]bool) (map[string]string, error) {
 	if !names[cdID] && !names[floppyID] {
 		return nil, nil
@@ -55,7 +57,7 @@ func (g *guest) media(ctx context.Context, names map[string]bool) (map[string]st
 		} `json:"inserted"`
 	}
 	if err := g.executeWith(ctx, "query-block", nil, &drives); err != nil {
-		return nil, fmt.Errorf("look into the guest's drives: %w", err)
+		return nil, fmt.Errorf("query guest drives: %w", err)
 	}
 	media := map[string]string{}
 	for _, d := range drives {
@@ -66,11 +68,11 @@ func (g *guest) media(ctx context.Context, names map[string]bool) (map[string]st
 	return media, nil
 }
 
-// insert puts a node into the empty drive.
+// insert inserts a disk's node into its drive, which must be empty.
 func (g *guest) insert(ctx context.Context, names map[string]bool, d hypervisor.Disk) error {
 	id := string(d.Bus)
 	if !names[id] {
-		return fmt.Errorf("guest %s has no %s drive until it is started again: %w", g.id, id, hypervisor.ErrUnsupported)
+		return fmt.Errorf("guest %s has no %s drive until it is restarted: %w", g.id, id, hypervisor.ErrUnsupported)
 	}
 	drive := map[string]string{"id": id}
 	if err := g.executeWith(ctx, "blockdev-open-tray", drive, nil); err != nil {
@@ -82,7 +84,8 @@ func (g *guest) insert(ctx context.Context, names map[string]bool, d hypervisor.
 	return g.executeWith(ctx, "blockdev-close-tray", drive, nil)
 }
 
-// eject empties a drive as soon as the guest has opened it. hypervisor.ErrHeld if it does not.
+// eject removes the medium once the guest has opened the tray. It returns hypervisor.ErrHeld if the
+// guest does not open it.
 func (g *guest) eject(ctx context.Context, id string) error {
 	drive := map[string]string{"id": id}
 	for {
@@ -97,12 +100,12 @@ func (g *guest) eject(ctx context.Context, id string) error {
 			return err
 		}
 		if g.awaitNews(ctx) != nil {
-			return fmt.Errorf("guest %s uses the CD: %w", g.id, hypervisor.ErrHeld)
+			return fmt.Errorf("guest %s is using the CD: %w", g.id, hypervisor.ErrHeld)
 		}
 	}
 }
 
-// chipsetOf is that of a guest with these devices.
+// chipsetOf infers a guest's chipset from its device IDs.
 func chipsetOf(names map[string]bool) hypervisor.Chipset {
 	if names[portID(0)] {
 		return hypervisor.Q35

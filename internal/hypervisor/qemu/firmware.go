@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 )
 
-// ovmf is where distributions keep UEFI firmware for guests of this kind: its
-// code, and what it begins to keep its settings in.
+// ovmf lists where distributions install x86-64 UEFI firmware: the code image and the template for
+// the variable store.
 var ovmf = []firmwareFiles{
 	{"/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M.fd"},                 // Debian, Ubuntu
 	{"/usr/share/edk2/ovmf/OVMF_CODE.fd", "/usr/share/edk2/ovmf/OVMF_VARS.fd"},             // Fedora
@@ -23,7 +23,7 @@ var ovmf = []firmwareFiles{
 	{"/usr/share/OVMF/OVMF_CODE.fd", "/usr/share/OVMF/OVMF_VARS.fd"},
 }
 
-// secureOVMF is the same with Secure Boot, and with the usual keys in the settings.
+// secureOVMF lists the Secure Boot builds, whose variable stores have the standard keys enrolled.
 var secureOVMF = []firmwareFiles{
 	{"/usr/share/OVMF/OVMF_CODE_4M.secboot.fd", "/usr/share/OVMF/OVMF_VARS_4M.ms.fd"},              // Debian, Ubuntu
 	{"/usr/share/edk2/ovmf/OVMF_CODE.secboot.fd", "/usr/share/edk2/ovmf/OVMF_VARS.secboot.fd"},     // Fedora
@@ -32,10 +32,9 @@ var secureOVMF = []firmwareFiles{
 
 type firmwareFiles struct{ code, vars string }
 
-// errNoFirmware says what to do.
-var errNoFirmware = errors.New("this server has no UEFI firmware for guests: install it (Debian: ovmf), or make the machine with --firmware bios")
+var errNoFirmware = errors.New("UEFI guest firmware not found on this server: install it (Debian: ovmf) or create the machine with --firmware bios")
 
-// findFirmware is the firmware of this server.
+// findFirmware returns the paths of the UEFI firmware installed on this server.
 func findFirmware(m hypervisor.Model) (code, vars string, err error) {
 	places := ovmf
 	if m.SecureBoot {
@@ -49,34 +48,35 @@ func findFirmware(m hypervisor.Model) (code, vars string, err error) {
 	return "", "", errNoFirmware
 }
 
-// firmwareArgs gives the guest its firmware, with the settings that it has in a volume. Without one they are as
-// new: those of before may have been lost with another server, and a guest must start all the same.
+// firmwareArgs returns the arguments for the UEFI firmware and its variable store volume. A guest
+// without that volume gets fresh variables, because the previous ones may have been lost with
+// another server and the guest must still start.
 func firmwareArgs(s hypervisor.Spec) ([]string, error) {
 	code, vars, err := findFirmware(s.Model)
 	if err != nil {
 		return nil, err
 	}
 	args := []string{"-blockdev", "driver=file,node-name=firmware,read-only=on,filename=" + escape(code)}
-	if s.Model.SecureBoot { // only the firmware writes its settings
+	if s.Model.SecureBoot { // only the firmware may write the variables
 		args = append(args, "-global", "driver=cfi.pflash01,property=secure,value=on")
 	}
 	if d, has := diskIn(s, hypervisor.FirmwareStore); has {
 		about, err := os.Stat(vars)
 		if err != nil {
-			return nil, fmt.Errorf("looking at the settings of the guest's firmware: %w", err)
+			return nil, fmt.Errorf("stat UEFI variable template: %w", err)
 		}
-		// Of the volume it is to see as much as it knows.
+		// Expose only as much of the volume as the firmware expects.
 		return append(args, "-blockdev", fmt.Sprintf("driver=raw,node-name=vars,size=%d,file=%s", about.Size(), nodeOf(d))), nil
 	}
 	if err := copyFile(vars, varsFile(s.Dir)); err != nil {
-		return nil, fmt.Errorf("making the settings of the guest's firmware: %w", err)
+		return nil, fmt.Errorf("create UEFI variable store: %w", err)
 	}
 	return append(args, "-blockdev", "driver=file,node-name=vars,filename="+escape(varsFile(s.Dir))), nil
 }
 
-// blankSettings changes the arguments of a guest that comes from elsewhere. QEMU reads the firmware's settings
-// when it starts, but their volume answers only when the guest is here. So it reads zeros: the settings come
-// with the guest's memory.
+// blankVarStore rewrites the arguments of an incoming guest to back its UEFI variables with zeros.
+// QEMU reads the variables at startup, but their volume does not serve I/O until the guest has
+// arrived. The real contents come with the guest's memory.
 func blankSettings(args []string, store hypervisor.Disk) []string {
 	for i, arg := range args {
 		if node, is := strings.CutSuffix(arg, ",file="+nodeOf(store)); is {
@@ -86,7 +86,8 @@ func blankSettings(args []string, store hypervisor.Disk) []string {
 	return args
 }
 
-// connectSettings has such a guest write them to their volume from now on.
+// connectVarStore reconnects an incoming guest's UEFI variables to their volume, undoing
+// blankVarStore.
 func (g *guest) connectSettings(ctx context.Context, store hypervisor.Disk) error {
 	sizes, err := g.nodes(ctx)
 	if err != nil {
@@ -96,12 +97,13 @@ func (g *guest) connectSettings(ctx context.Context, store hypervisor.Disk) erro
 	return g.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{node}}, nil)
 }
 
-// fillFirmware writes settings as new into a volume that has none yet.
+// initVarStore writes the UEFI variable template to the guest's firmware volume if the volume is
+// still empty.
 func fillFirmware(ctx context.Context, s hypervisor.Spec) error {
 	if d, has := diskIn(s, hypervisor.FirmwareStore); has {
 		volume, err := nbdclient.Dial(ctx, d.Socket, nbdclient.Options{Export: d.Export})
 		if err != nil {
-			return fmt.Errorf("reach the settings of the guest's firmware: %w", err)
+			return fmt.Errorf("connect to UEFI variable store: %w", err)
 		}
 		return errors.Join(fill(volume, s.Model), volume.Close())
 	}
@@ -119,21 +121,21 @@ func fill(volume *nbdclient.Client, m hypervisor.Model) error {
 	}
 	content, err := os.ReadFile(vars)
 	if err != nil {
-		return fmt.Errorf("read the firmware's settings as new: %w", err)
+		return fmt.Errorf("read UEFI variable template: %w", err)
 	}
-	// The beginning last: only with it they are there.
+	// Write the first sector last, because it marks the store as initialized.
 	for _, part := range []struct{ from, to int }{{len(head), len(content)}, {0, len(head)}} {
 		if _, err := volume.WriteAt(content[part.from:part.to], int64(part.from)); err != nil {
-			return fmt.Errorf("write the firmware's settings: %w", err)
+			return fmt.Errorf("write UEFI variable store: %w", err)
 		}
 		if err := volume.Flush(); err != nil {
-			return fmt.Errorf("write the firmware's settings: %w", err)
+			return fmt.Errorf("write UEFI variable store: %w", err)
 		}
 	}
 	return nil
 }
 
-// pflash are the options of a machine type that starts with such firmware.
+// pflash returns the -machine options for UEFI firmware, or "" for a BIOS guest.
 func pflash(s hypervisor.Spec) string {
 	const flash = ",pflash0=firmware,pflash1=vars"
 	switch {
@@ -151,7 +153,7 @@ func copyFile(from, to string) error {
 		return err
 	}
 	defer in.Close()
-	// The directory is the guest's, who may have put a link there before.
+	// The guest's user owns the directory and may have planted a symlink.
 	if err := os.Remove(to); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
-// guest is one QEMU; see hypervisor.Guest.
+// guest implements hypervisor.Guest for one QEMU process.
 type guest struct {
 	id, dir  string
 	spoolDir string
@@ -26,23 +26,22 @@ type guest struct {
 	runner   proc.Runner
 	done     <-chan struct{}
 	console  *console
-	// agent and screen are held by who uses them, dialling by who connects to the
-	// monitor: one at a time.
+	// agent, screen and dialling are context-aware mutexes. They serialize use of the guest agent,
+	// use of the display, and connecting to the monitor.
 	agent, screen, dialling chan struct{}
-	// news has something when a transfer of the guest's state has changed, or a
-	// device has gone.
+	// changed is signaled when the migration status changes or a device is removed.
 	news chan struct{}
-	// noWayOut is Options.NoWayOut.
+	// noOutbound blocks the guest's outbound network access. It is set from Options.
 	noWayOut bool
-	// runState is shared by those who ask or change whether it runs: see withoutIothreads.
+	// runState is held in shared mode to query or change the run state. See withoutIothreads.
 	runState *semaphore.Weighted
 
 	mu   sync.Mutex
-	qmp  *qmp.Client // nil: not connected
-	gone bool        // it has ended, or is not ours any more
-	// pausedAt is when it was told to stand still last.
+	qmp  *qmp.Client // nil if not connected
+	gone bool        // the guest has exited or been released
+	// pausedAt is the time of the last Pause.
 	pausedAt time.Time
-	// spool is where its memory is to be saved; nil: not got ready.
+	// spool is the file that memory will be saved to. It is nil until PrepareSave.
 	spool *os.File
 }
 
@@ -58,7 +57,7 @@ func (g *guest) Ended() string {
 	return ""
 }
 
-// letGo ends the connection to the monitor.
+// release closes the monitor connection and the spool file.
 func (g *guest) letGo() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -73,12 +72,12 @@ func (g *guest) letGo() {
 	}
 }
 
-// execute runs a command of the monitor.
+// execute runs a QMP command without arguments.
 func (g *guest) execute(ctx context.Context, command string, result any) error {
 	return g.executeWith(ctx, command, nil, result)
 }
 
-// executeWith runs a command that has arguments.
+// executeWith runs a QMP command with arguments.
 func (g *guest) executeWith(ctx context.Context, command string, args, result any) error {
 	client, err := g.monitor(ctx)
 	if err == nil {
@@ -90,23 +89,23 @@ func (g *guest) executeWith(ctx context.Context, command string, args, result an
 	return nil
 }
 
-// hand gives QEMU a file, which it knows by a name from then on.
+// passFD sends a file descriptor to QEMU and registers it under name.
 func (g *guest) hand(ctx context.Context, f *os.File, name string) error {
 	client, err := g.monitor(ctx)
 	if err == nil {
 		err = client.ExecuteWith(ctx, f, "getfd", map[string]string{"fdname": name}, nil)
 	}
 	if err != nil {
-		return fmt.Errorf("guest %s: handing a file to QEMU: %w", g.id, err)
+		return fmt.Errorf("guest %s: pass file descriptor to QEMU: %w", g.id, err)
 	}
 	return nil
 }
 
-var errGone = errors.New("it is gone")
+var errGone = errors.New("guest is gone")
 
-// monitor is the connection, made anew if it broke while the guest runs on. That may
-// take as long as ctx lets it, where QEMU hangs: others wait no longer than their own
-// lets them.
+// monitor returns the QMP connection, reconnecting if it broke while the guest is still running. If
+// QEMU hangs, reconnecting blocks until ctx is done. Concurrent callers are bounded by their own
+// contexts.
 func (g *guest) monitor(ctx context.Context) (*qmp.Client, error) {
 	if client, err := g.connected(); client != nil || err != nil {
 		return client, err
@@ -115,10 +114,10 @@ func (g *guest) monitor(ctx context.Context) (*qmp.Client, error) {
 	case g.dialling <- struct{}{}:
 		defer func() { <-g.dialling }()
 	case <-ctx.Done():
-		return nil, fmt.Errorf("waiting for QEMU's monitor: %w", ctx.Err())
+		return nil, fmt.Errorf("wait for QEMU monitor: %w", ctx.Err())
 	}
 	if client, err := g.connected(); client != nil || err != nil {
-		return client, err // somebody else has made it
+		return client, err // another caller reconnected
 	}
 	client, err := dialMonitor(ctx, g.dir, g.pid, g.done, heard(g.news))
 	if err != nil {
@@ -136,7 +135,7 @@ func (g *guest) monitor(ctx context.Context) (*qmp.Client, error) {
 	return client, nil
 }
 
-// connected is the connection if it is there; nil if it broke.
+// connected returns the current QMP connection, or nil if there is none or it broke.
 func (g *guest) connected() (*qmp.Client, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -154,11 +153,11 @@ func (g *guest) connected() (*qmp.Client, error) {
 	}
 }
 
-// statusTimeout bounds how long QEMU may take to say how its guest does.
+// statusTimeout bounds a status query.
 const statusTimeout = time.Second
 
-// Status implements hypervisor.Guest. A QEMU that says nothing may be busy, or may
-// stand still itself.
+// Status implements hypervisor.Guest. An unresponsive QEMU may be busy, or may have been stopped by
+// a signal.
 func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
 	bounded, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -173,8 +172,8 @@ func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
 	return s, err
 }
 
-// isStopped reports whether a signal has stopped all threads of a process (state T
-// of proc_pid_stat(5)). Threads that a debugger holds are in another state.
+// isStopped reports whether a signal has stopped all threads of a process (state T in
+// proc_pid_stat(5)). Threads stopped by a debugger are in a different state.
 func isStopped(pid int) bool {
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
 	if err != nil || len(threads) == 0 {
@@ -185,7 +184,7 @@ func isStopped(pid int) bool {
 		if err != nil {
 			return false
 		}
-		// The name before it, in brackets, may hold anything.
+		// The parenthesized command name before the state can contain any character.
 		_, after, _ := strings.Cut(string(stat[strings.LastIndexByte(string(stat), ')')+1:]), " ")
 		if !strings.HasPrefix(after, "T ") {
 			return false
@@ -212,12 +211,12 @@ func (g *guest) status(ctx context.Context) (hypervisor.Status, error) {
 	return hypervisor.Status{State: hypervisor.Paused, Reason: reason}, nil
 }
 
-// runStates and pauseReasons translate QEMU's RunState (qapi/run-state.json). A guest
-// is paused in all others, too.
+// runStates and pauseReasons translate QEMU's RunState (qapi/run-state.json). Any state not listed
+// also counts as paused.
 var (
 	runStates = map[string]hypervisor.RunState{
 		"running":        hypervisor.Running,
-		"suspended":      hypervisor.Running, // asleep by its own will
+		"suspended":      hypervisor.Running, // the guest suspended itself
 		"shutdown":       hypervisor.ShutDown,
 		"inmigrate":      hypervisor.Receiving,
 		"finish-migrate": hypervisor.Leaving,
@@ -230,8 +229,8 @@ var (
 	}
 )
 
-// Resume implements hypervisor.Guest. A disk that waits in an I/O error tries
-// again.
+// Resume implements hypervisor.Guest. If the guest was paused by an I/O error, the failed request
+// is retried.
 func (g *guest) Resume(ctx context.Context) error {
 	return g.holding(ctx, 1, func() error { return g.execute(ctx, "cont", nil) })
 }

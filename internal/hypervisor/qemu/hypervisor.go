@@ -21,42 +21,41 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 )
 
-// DefaultBinary is QEMU's program for guests of this kind.
+// DefaultBinary is the QEMU executable for x86-64 guests.
 const DefaultBinary = "qemu-system-x86_64"
 
-// Options are what a Hypervisor needs.
+// Options configures a Hypervisor.
 type Options struct {
-	// Binary is QEMU; empty: DefaultBinary.
+	// Binary is the QEMU executable. It defaults to DefaultBinary.
 	Binary string
-	// Runner runs QEMU.
+	// Runner runs the QEMU processes.
 	Runner proc.Runner
-	// Dir is the directory of a guest.
+	// Dir returns a guest's directory.
 	Dir func(guestID string) string
-	// Credential is what the probe runs guests with; nil: this process's. It
-	// should be what real ones have.
+	// Credential is the identity that the accelerator probe runs as. It should match that of real
+	// guests. If nil, the current process's identity is used.
 	Credential *syscall.Credential
-	// SpoolDir is where the memory of guests is kept while it is saved, in files
-	// without names: as large as the guest's. Empty: the system's.
+	// SpoolDir holds guest memory while it is being saved, in unlinked files as large as the
+	// guest's memory. It defaults to the system's temporary directory.
 	SpoolDir string
-	// TPM is what runs tpm.Main, as Runner finds it.
+	// TPM is the command that runs tpm.Main, as resolved by Runner.
 	TPM []string
-	// NoWayOut: guests' networks lead nowhere but to their published ports. QEMU
-	// would lead them to this host's loopback addresses, too.
+	// NoOutbound restricts user-mode networks to their published ports. Without it, QEMU also lets
+	// guests reach the host's loopback addresses.
 	NoWayOut bool
 	Log      *slog.Logger
 }
 
-// Hypervisor runs guests with QEMU; see hypervisor.Hypervisor. Safe for concurrent
-// use.
+// Hypervisor implements hypervisor.Hypervisor with QEMU. It is safe for concurrent use.
 type Hypervisor struct {
 	opts Options
-	// ctx ends with Close; wg has what runs on behalf of guests.
+	// ctx is canceled by Close. wg tracks the per-guest goroutines.
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 }
 
-// New makes a Hypervisor.
+// New returns a Hypervisor.
 func New(o Options) *Hypervisor {
 	if o.Binary == "" {
 		o.Binary = DefaultBinary
@@ -66,20 +65,20 @@ func New(o Options) *Hypervisor {
 	return h
 }
 
-// Close lets go of all guests; they run on.
+// Close disconnects from all guests and leaves them running.
 func (h *Hypervisor) Close() {
 	h.cancel()
 	h.wg.Wait()
 }
 
-// binary finds QEMU.
+// binary returns the path of the QEMU executable.
 func (h *Hypervisor) binary() (string, error) {
 	path, err := exec.LookPath(h.opts.Binary)
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
-		return "", fmt.Errorf("%s was not found: install QEMU (Debian: qemu-system-x86), or name it with `argon server --qemu`", h.opts.Binary)
+		return "", fmt.Errorf("%s was not found: install QEMU (Debian: qemu-system-x86) or set its path with `argon server --qemu`", h.opts.Binary)
 	}
 	if err != nil {
-		return "", fmt.Errorf("looking for QEMU: %w", err)
+		return "", fmt.Errorf("find QEMU executable: %w", err)
 	}
 	return path, nil
 }
@@ -97,7 +96,7 @@ func (h *Hypervisor) Receive(ctx context.Context, spec hypervisor.Spec) (hypervi
 	return h.start(ctx, spec, (*guest).receive, incoming...)
 }
 
-// start makes a guest and brings it where it should be.
+// start launches QEMU and calls begin to boot or receive the guest.
 func (h *Hypervisor) start(ctx context.Context, spec hypervisor.Spec, begin func(*guest, context.Context) error, more ...string) (hypervisor.Guest, error) {
 	ctx, cancel := context.WithTimeout(ctx, hypervisor.StartTimeout)
 	defer cancel()
@@ -111,11 +110,10 @@ func (h *Hypervisor) start(ctx context.Context, spec hypervisor.Spec, begin func
 	return g, nil
 }
 
-// incoming are the arguments of a QEMU that is told later where its guest's state
-// comes from.
+// incoming holds the arguments for a QEMU whose incoming migration source is set later.
 var incoming = []string{"-incoming", "defer"}
 
-// capabilities are what commandLine and device.go can make.
+// capabilities lists the disk and network kinds that commandLine and device.go support.
 var capabilities = hypervisor.Capabilities{
 	Kinds: []hypervisor.Kind{hypervisor.KindVM},
 	Disks: []hypervisor.DiskKind{hypervisor.NBD}, Networks: []hypervisor.NetworkKind{hypervisor.UserMode, hypervisor.Tap},
@@ -124,8 +122,8 @@ var capabilities = hypervisor.Capabilities{
 // Capabilities implements hypervisor.Hypervisor.
 func (h *Hypervisor) Capabilities() hypervisor.Capabilities { return capabilities }
 
-// launch starts QEMU, with arguments beyond those of every guest, and connects
-// to it. Nothing is left behind on an error.
+// launch starts QEMU with the extra arguments in more and connects to it. On error it kills the
+// process.
 func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...string) (*guest, error) {
 	if err := capabilities.Check(spec); err != nil {
 		return nil, err
@@ -154,8 +152,8 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 		ID: spec.ID, Path: command[0], Args: command[1:], Dir: spec.Dir, LogPath: ownLog(spec.Dir), Limits: limits(spec),
 	})
 	if err != nil {
-		// It may run all the same: nobody has heard how that went.
-		return nil, h.giveUp(ctx, spec, fmt.Errorf("starting QEMU: %w", err))
+		// The outcome is unknown, so QEMU may be running despite the error.
+		return nil, h.giveUp(ctx, spec, fmt.Errorf("start QEMU: %w", err))
 	}
 	g, err := h.takeUp(ctx, spec.ID, pid)
 	if err == nil {
@@ -173,18 +171,18 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 	return g, nil
 }
 
-// giveUp ends a guest that can't be used, and returns why.
+// abortStart kills a guest that failed to start and returns the cause.
 func (h *Hypervisor) giveUp(ctx context.Context, spec hypervisor.Spec, why error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
 	return errors.Join(explain(why, ownLog(spec.Dir)), h.opts.Runner.Kill(ctx, spec.ID))
 }
 
-// killTimeout bounds how long the end of a guest that can't be used is waited for.
+// killTimeout bounds the wait for a failed guest to exit.
 const killTimeout = 10 * time.Second
 
-// explain puts QEMU's own last words before an error that only says that it is
-// gone.
+// withQEMULog prefixes err with the last line of QEMU's log, since err often says only that QEMU
+// exited.
 func explain(err error, log string) error {
 	data, rerr := readOwn(log)
 	if rerr != nil {
@@ -195,18 +193,18 @@ func explain(err error, log string) error {
 	if last == "" {
 		return err
 	}
-	return fmt.Errorf("QEMU says: %s: %w", last, err)
+	return fmt.Errorf("QEMU reported: %s: %w", last, err)
 }
 
-// mostSaid bounds what is told of QEMU's last words, in bytes: they become a part of
-// the machine's record, and a guest may have had a hand in them.
+// maxLogLineBytes limits the QEMU log line included in an error. The error is stored in the
+// machine's record, and the guest may influence the line.
 const mostSaid = 500
 
 // Adopt implements hypervisor.Hypervisor.
 func (h *Hypervisor) Adopt(ctx context.Context, id string) (hypervisor.Guest, error) {
 	list, err := h.opts.Runner.List(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("looking for guest %s: %w", id, err)
+		return nil, fmt.Errorf("find guest %s: %w", id, err)
 	}
 	for _, r := range list {
 		if r.ID == id {
@@ -229,17 +227,17 @@ func (h *Hypervisor) List(ctx context.Context) ([]string, error) {
 	return ids, nil
 }
 
-// lookEvery is how often a socket is looked for that QEMU is about to make.
+// dialInterval is the retry interval for connecting to a socket that QEMU has yet to create.
 const lookEvery = 10 * time.Millisecond
 
-// takeUp connects to a guest that runs or is about to.
+// attach connects to a guest that is running or starting.
 func (h *Hypervisor) takeUp(ctx context.Context, id string, pid int) (*guest, error) {
 	dir := h.opts.Dir(id)
 	done := h.opts.Runner.Done(id)
 	news := make(chan struct{}, 1)
 	var client *qmp.Client
-	// One that a signal has stopped says nothing. It is connected to when it goes on;
-	// until then its status is that it is halted.
+	// A QEMU stopped by a signal does not respond. The monitor is connected after the process
+	// continues; until then the guest's status is Halted.
 	if !isStopped(pid) {
 		var err error
 		if client, err = dialMonitor(ctx, dir, pid, done, heard(news)); err != nil {
@@ -261,7 +259,7 @@ func (h *Hypervisor) takeUp(ctx context.Context, id string, pid int) (*guest, er
 	return g, nil
 }
 
-// dialMonitor connects as soon as QEMU listens.
+// dialMonitor connects to the QMP socket, retrying until QEMU is listening.
 func dialMonitor(ctx context.Context, dir string, pid int, done <-chan struct{}, onEvent func(qmp.Event)) (*qmp.Client, error) {
 	for {
 		conn, err := dial(ctx, monitorSocket(dir), pid)
@@ -273,9 +271,9 @@ func dialMonitor(ctx context.Context, dir string, pid int, done <-chan struct{},
 		}
 		select {
 		case <-done:
-			return nil, errors.New("it has ended")
+			return nil, errors.New("guest process exited")
 		case <-ctx.Done():
-			return nil, fmt.Errorf("waiting for QEMU's monitor: %w", err)
+			return nil, fmt.Errorf("wait for QEMU monitor: %w", err)
 		case <-time.After(lookEvery):
 		}
 	}

@@ -11,17 +11,18 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
-// throttleID names what all disks of a guest go through, so that their limits can
-// be changed while it runs.
+// throttleID is the ID of the throttle group that all of a guest's disks belong to, so that their
+// limits can be changed at run time.
 const throttleID = "disks"
 
-// throttleLimits is QEMU's ThrottleLimits (qapi/block-core.json). 0 is none.
+// throttleLimits converts limits to QEMU's ThrottleLimits (qapi/block-core.json). Zero means
+// unlimited.
 func throttleLimits(s hypervisor.Limits) map[string]uint64 {
 	return map[string]uint64{"iops-total": s.DiskIOPS, "bps-total": s.DiskBytesPerSecond}
 }
 
-// limits are what the process may have: the guest's memory, and what running it
-// takes.
+// limits returns the cgroup limits of the QEMU process. The memory limit covers the guest's memory
+// plus the hypervisor's overhead.
 func limits(s hypervisor.Spec) cgroup.Limits {
 	s.CPUs, s.MemoryBytes = max(s.CPUs, s.Room.CPUs), max(s.MemoryBytes, s.Room.MemoryBytes)
 	return cgroup.Limits{
@@ -37,13 +38,13 @@ func (g *guest) SetLimits(ctx context.Context, s hypervisor.Limits) error {
 		err = fmt.Errorf("%w: %w", hypervisor.ErrCannotLimit, err)
 	}
 	if err != nil {
-		err = fmt.Errorf("guest %s: its processors: %w", g.id, err)
+		err = fmt.Errorf("guest %s: set CPU limits: %w", g.id, err)
 	}
 	derr := g.executeWith(ctx, "qom-set", map[string]any{
 		"path": "/objects/" + throttleID, "property": "limits", "value": throttleLimits(s),
 	}, nil)
 	if refused := (*qmp.Error)(nil); errors.As(derr, &refused) {
-		derr = fmt.Errorf("guest %s: its disks: %w", g.id, hypervisor.ErrOldGuest)
+		derr = fmt.Errorf("guest %s: set disk limits: %w", g.id, hypervisor.ErrOldGuest)
 	}
 	return errors.Join(err, derr)
 }

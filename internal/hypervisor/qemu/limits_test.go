@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// What a running guest may have is what QEMU and its runner say it may, from
-// its start on and after each change; and its disk works all the while.
+// QEMU and the runner apply the guest's limits at start and after each change, and the disk keeps
+// working throughout.
 func TestLimits(t *testing.T) {
 	w := newWorld(t)
 	w.spec.Limits = hypervisor.Limits{CPUPercent: 50, CPUWeight: 10, DiskIOPS: 500, DiskBytesPerSecond: 1 << 20}
@@ -28,7 +28,7 @@ func TestLimits(t *testing.T) {
 		return l.IOPS, l.BPS
 	}
 	if iops, bps := disks(); iops != 500 || bps != 1<<20 {
-		t.Errorf("disks begin with %d operations, %d bytes", iops, bps)
+		t.Errorf("unexpected initial disk limits: %d IOPS, %d bytes/s", iops, bps)
 	}
 	c := listen(t, g)
 	c.hear("booted")
@@ -37,10 +37,10 @@ func TestLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 		if iops, bps := disks(); iops != s.DiskIOPS || bps != s.DiskBytesPerSecond {
-			t.Errorf("disks have %d operations, %d bytes, want %+v", iops, bps, s)
+			t.Errorf("disk limits are %d IOPS, %d bytes/s, want %+v", iops, bps, s)
 		}
 		if want := (cgroup.Limits{CPUPercent: s.CPUPercent, CPUWeight: s.CPUWeight}); w.runner.limits != want {
-			t.Errorf("processors have %+v, want %+v", w.runner.limits, want)
+			t.Errorf("CPU limits are %+v, want %+v", w.runner.limits, want)
 		}
 		c.say("w")
 		c.hear("W")

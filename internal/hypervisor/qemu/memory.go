@@ -18,25 +18,24 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
-// This file saves a guest's memory and makes guests of it. For QEMU both are
-// migrations: over a file descriptor that is handed over on its monitor's socket,
-// so that nothing depends on paths and on who may open them.
+// This file saves a guest's memory and restores guests from it. Both are QEMU migrations over a
+// file descriptor passed through the monitor socket, so they do not depend on paths or file
+// permissions.
 //
-// Memory is saved to a file on this server's disk first, without a name and with
-// its room reserved. So a guest waits for nothing but its own server; and QEMU
-// can go on to the end when the daemon does not: one that runs on while its
-// memory is saved stops for good when that fails (seen with QEMU 7.2: who would
-// free the page that it is about to write is gone).
+// Memory is first saved to an unlinked, preallocated spool file on the local disk. The guest
+// therefore waits only for its own server, and QEMU can finish even if the daemon exits. This
+// matters because a guest hangs permanently if a live save fails (observed with QEMU 7.2: the
+// thread that would unprotect the page being written has exited).
 
 const (
-	// live is the capability of QEMU that lets a guest run on while its memory,
-	// as it was, is saved: pages are saved before the guest may change them.
+	// liveSnapshotCap is the QEMU capability that saves a point-in-time copy of memory while the
+	// guest runs. Each page is saved before the guest can modify it.
 	live = "background-snapshot"
-	// memoryStream is what QEMU calls the descriptor.
+	// memoryStream is the name under which the file descriptor is passed to QEMU.
 	memoryStream = "memory"
-	// lookAfter is how often QEMU is asked how it does.
+	// savePollInterval is how often QEMU is polled for progress.
 	lookAfter = 2 * time.Millisecond
-	// devicesRoom is more than a guest's devices have of memory of their own.
+	// deviceStateBytes is an upper bound on the memory of a guest's devices.
 	devicesRoom = 128 << 20
 )
 
@@ -78,15 +77,15 @@ func (g *guest) capabilities(ctx context.Context) (set []capability, err error) 
 	return set, err
 }
 
-// savesLive reports whether what is under way, if anything is, is the saving of a
-// guest that runs on.
+// savesLive reports whether the current migration, if any, is a live save.
 func (g *guest) savesLive(ctx context.Context) (bool, error) {
 	set, err := g.capabilities(ctx)
 	return slices.Contains(set, capability{live, true}), err
 }
 
-// PrepareSave implements hypervisor.Saver. QEMU refuses what its server's kernel
-// or the guest's memory can't do (userfaultfd), and tells why.
+// PrepareSave implements hypervisor.Saver. If the host kernel or the guest's memory does not
+// support a live save (userfaultfd), QEMU rejects the capability and its reason is returned in the
+// SaveMode.
 func (g *guest) PrepareSave(ctx context.Context) (hypervisor.SaveMode, error) {
 	if err := cmp.Or(g.settle(ctx), g.movable(ctx)); err != nil {
 		return hypervisor.SaveMode{}, err
@@ -101,14 +100,14 @@ func (g *guest) PrepareSave(ctx context.Context) (hypervisor.SaveMode, error) {
 	case err != nil:
 		return hypervisor.SaveMode{}, err
 	}
-	// So that nothing but the saving itself is left to do while it stands still.
+	// Pass the descriptor now to keep the pause as short as possible.
 	g.mu.Lock()
 	spool := g.spool
 	g.mu.Unlock()
 	return hypervisor.SaveMode{Live: true}, g.hand(ctx, spool, memoryStream)
 }
 
-// DropSave implements hypervisor.Saver. QEMU has the file, too.
+// DropSave implements hypervisor.Saver. It closes the spool file and QEMU's descriptor for it.
 func (g *guest) DropSave(ctx context.Context) error {
 	g.mu.Lock()
 	spool := g.spool
@@ -119,13 +118,13 @@ func (g *guest) DropSave(ctx context.Context) error {
 	}
 	err := spool.Close()
 	var refused *qmp.Error
-	if cerr := g.executeWith(ctx, "closefd", map[string]string{"fdname": memoryStream}, nil); !errors.As(cerr, &refused) { // it had none
+	if cerr := g.executeWith(ctx, "closefd", map[string]string{"fdname": memoryStream}, nil); !errors.As(cerr, &refused) { // QEMU rejects closefd if it has no such descriptor
 		err = errors.Join(err, cerr)
 	}
 	return err
 }
 
-// openSpool makes the file that memory is saved to.
+// openSpool creates the file that memory is saved to.
 func (g *guest) openSpool(ctx context.Context) error {
 	var size struct {
 		Base    int64 `json:"base-memory"`
@@ -136,12 +135,12 @@ func (g *guest) openSpool(ctx context.Context) error {
 	}
 	f, err := os.CreateTemp(g.spoolDir, "memory-*")
 	if err != nil {
-		return fmt.Errorf("making a file for the guest's memory: %w", err)
+		return fmt.Errorf("create spool file for guest memory: %w", err)
 	}
 	room := size.Base + size.Plugged + size.Base/64 + devicesRoom
 	err = errors.Join(os.Remove(f.Name()), unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, room))
 	if err != nil {
-		return errors.Join(fmt.Errorf("making room for %d bytes of the guest's memory in %s: %w", room, g.spoolDir, err), f.Close())
+		return errors.Join(fmt.Errorf("reserve %d bytes for guest memory in %s: %w", room, g.spoolDir, err), f.Close())
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -152,8 +151,8 @@ func (g *guest) openSpool(ctx context.Context) error {
 	return nil
 }
 
-// settle waits until nothing is under way that an earlier run of the daemon began,
-// and takes back what was set for another kind of migration.
+// resetMigration waits for any migration started by a previous daemon process to finish, and resets
+// the settings left by other kinds of migration.
 func (g *guest) settle(ctx context.Context) error {
 	if err := g.wait(ctx, func(ctx context.Context) (bool, error) {
 		m, err := g.migration(ctx)
@@ -176,7 +175,7 @@ func (g *guest) settle(ctx context.Context) error {
 			return err
 		}
 	}
-	// As fast as it is taken.
+	// Remove the bandwidth limit.
 	return g.executeWith(ctx, "migrate-set-parameters", map[string]uint64{"max-bandwidth": 1 << 40}, nil)
 }
 
@@ -187,11 +186,11 @@ func (g *guest) Save(ctx context.Context, runsOn bool) (hypervisor.Saved, error)
 	g.spool = nil
 	g.mu.Unlock()
 	if spool == nil {
-		return saved, fmt.Errorf("guest %s: it was not got ready to be saved", g.id)
+		return saved, fmt.Errorf("guest %s: save was not prepared", g.id)
 	}
 	memory := &spooled{ctx: ctx, guest: g, file: spool}
 	if err := g.save(ctx, memory, runsOn); err != nil {
-		return saved, errors.Join(fmt.Errorf("saving the memory of guest %s: %w", g.id, err), memory.Close())
+		return saved, errors.Join(fmt.Errorf("save memory of guest %s: %w", g.id, err), memory.Close())
 	}
 	saved.Memory = memory
 	if runsOn {
@@ -220,7 +219,7 @@ func (g *guest) save(ctx context.Context, memory *spooled, runsOn bool) error {
 	return err
 }
 
-// giveUpSaving ends the saving of a guest that stands still.
+// cancelSave cancels the save of a paused guest.
 func (g *guest) giveUpSaving(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, endTimeout)
 	defer cancel()
@@ -232,10 +231,10 @@ func (g *guest) giveUpSaving(ctx context.Context) error {
 	})
 }
 
-// endTimeout bounds how long QEMU may take to give up.
+// cancelTimeout bounds how long QEMU may take to cancel a migration.
 const endTimeout = 10 * time.Second
 
-// spooled is the memory in its file; QEMU may still be writing it.
+// spoolReader reads saved memory from the spool file, which QEMU may still be writing.
 type spooled struct {
 	ctx   context.Context
 	guest *guest
@@ -265,23 +264,23 @@ func (s *spooled) Read(p []byte) (int, error) {
 		select {
 		case <-time.After(lookAfter):
 		case <-s.guest.done:
-			return 0, errors.New("the guest has ended before its memory was saved")
+			return 0, errors.New("guest exited before its memory was saved")
 		case <-s.ctx.Done():
 			return 0, s.ctx.Err()
 		}
 	}
 }
 
-// Close implements io.Closer. QEMU goes on to the end, for itself.
+// Close implements io.Closer. QEMU has its own descriptor and still runs the save to completion.
 func (s *spooled) Close() error { return s.file.Close() }
 
-// runs reports whether the processors do.
+// isRunning reports whether the guest's vCPUs are running.
 func (g *guest) runs(ctx context.Context) (bool, error) {
 	st, err := g.Status(ctx)
 	if err != nil || st.State == hypervisor.Running {
 		return err == nil, err
 	}
-	// It will not if this has failed.
+	// The guest will not resume if the migration failed.
 	m, err := g.migration(ctx)
 	if err == nil && m.over() && m.Status != "completed" {
 		return false, m.failure()
@@ -289,7 +288,7 @@ func (g *guest) runs(ctx context.Context) (bool, error) {
 	return false, err
 }
 
-// saved reports whether all was written, or read.
+// migrationDone reports whether all memory has been saved or loaded.
 func (g *guest) saved(ctx context.Context) (bool, error) {
 	m, err := g.migration(ctx)
 	switch {
@@ -301,7 +300,7 @@ func (g *guest) saved(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-// wait asks until something is so.
+// wait polls cond until it returns true or an error.
 func (g *guest) wait(ctx context.Context, so func(context.Context) (bool, error)) error {
 	tick := time.NewTicker(lookAfter)
 	defer tick.Stop()
@@ -314,23 +313,23 @@ func (g *guest) wait(ctx context.Context, so func(context.Context) (bool, error)
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-g.done:
-			return errors.New("it has ended")
+			return errors.New("guest process exited")
 		}
 	}
 }
 
-// openStream hands QEMU one end of a stream, and returns the other.
+// openStream creates a socket pair, passes one end to QEMU and returns the other.
 func (g *guest) openStream(ctx context.Context) (*net.UnixConn, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("making a stream for memory: %w", err)
+		return nil, fmt.Errorf("create memory stream: %w", err)
 	}
 	theirs, mine := os.NewFile(uintptr(fds[0]), memoryStream), os.NewFile(uintptr(fds[1]), memoryStream)
 	defer theirs.Close()
 	defer mine.Close()
 	conn, err := net.FileConn(mine)
 	if err != nil {
-		return nil, fmt.Errorf("making a stream for memory: %w", err)
+		return nil, fmt.Errorf("create memory stream: %w", err)
 	}
 	if err := g.hand(ctx, theirs, memoryStream); err != nil {
 		return nil, errors.Join(err, conn.Close())
@@ -338,8 +337,8 @@ func (g *guest) openStream(ctx context.Context) (*net.UnixConn, error) {
 	return conn.(*net.UnixConn), nil
 }
 
-// Restore implements hypervisor.Restorer. QEMU's processors stand still until Resume:
-// what it was given is whole by then, as the reader says at its end.
+// Restore implements hypervisor.Restorer. The vCPUs stay paused until Resume, by which time the
+// reader has reached EOF and so confirmed that the stream was complete.
 func (h *Hypervisor) Restore(ctx context.Context, spec hypervisor.Spec, memory io.Reader) (hypervisor.Guest, error) {
 	started, cancel := context.WithTimeout(ctx, hypervisor.StartTimeout)
 	defer cancel()
@@ -348,12 +347,12 @@ func (h *Hypervisor) Restore(ctx context.Context, spec hypervisor.Spec, memory i
 		return nil, err
 	}
 	if err := g.load(ctx, memory); err != nil {
-		return nil, h.giveUp(ctx, spec, fmt.Errorf("giving the guest its memory: %w", err))
+		return nil, h.giveUp(ctx, spec, fmt.Errorf("load guest memory: %w", err))
 	}
 	return g, nil
 }
 
-// load lets QEMU read its memory.
+// load streams the saved memory to QEMU.
 func (g *guest) load(ctx context.Context, memory io.Reader) error {
 	ours, err := g.openStream(ctx)
 	if err != nil {
@@ -375,8 +374,9 @@ func (g *guest) load(ctx context.Context, memory io.Reader) error {
 	return nil
 }
 
-// feeding writes to QEMU for as long as it reads: once it has all that it needs
-// it stops, before the very end. The rest is still read, to see that it is whole.
+// drainingWriter writes to QEMU until a write fails and discards the remaining data. QEMU stops
+// reading shortly before the end of the stream, but the source must still be read to EOF to verify
+// it.
 type feeding struct {
 	w   io.Writer
 	err error

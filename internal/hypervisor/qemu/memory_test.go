@@ -17,8 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// save writes a guest's memory, as a checkpoint does if it may run on, or as a
-// suspension does.
+// save saves a guest's memory, as a checkpoint does if live is true and as a suspend does
+// otherwise.
 func save(t *testing.T, g *guest, live bool) []byte {
 	t.Helper()
 	mode, err := g.PrepareSave(t.Context())
@@ -26,7 +26,7 @@ func save(t *testing.T, g *guest, live bool) []byte {
 		t.Fatal(err)
 	}
 	if live && !mode.Live {
-		t.Skip("a guest can't run on while its memory is written here: ", mode.Reason)
+		t.Skip("live save is not supported on this host: ", mode.Reason)
 	}
 	if err := g.Pause(t.Context()); err != nil {
 		t.Fatal(err)
@@ -41,14 +41,14 @@ func save(t *testing.T, g *guest, live bool) []byte {
 		t.Fatal(err)
 	}
 	if live != (saved.Pause > 0) {
-		t.Errorf("it stood still for %v", saved.Pause)
+		t.Errorf("unexpected pause duration %v", saved.Pause)
 	}
-	t.Logf("%d bytes, stood still for %v", len(memory), saved.Pause)
+	t.Logf("saved %d bytes, paused for %v", len(memory), saved.Pause)
 	return memory
 }
 
-// elsewhere makes a guest of the memory, as another server does: with a disk
-// that it could not boot from.
+// restore creates a guest from saved memory, as another server would. The disk is made unbootable
+// first.
 func (w *world) elsewhere(memory io.Reader, platform hypervisor.Platform) (*guest, error) {
 	w.t.Helper()
 	w.write(0, make([]byte, 512))
@@ -63,13 +63,13 @@ func (w *world) elsewhere(memory io.Reader, platform hypervisor.Platform) (*gues
 	return g.(*guest), nil
 }
 
-// What guests of these tests are started as, and woken as.
+// The VM generation IDs that test guests have when started and when restored.
 const (
 	startedAs = "4c1b6fd2-0a54-4d0b-8d35-2a6f2b7d9a01"
 	wokenAs   = "0d3b8a37-54a7-4c3a-9f0e-51c7d0a2be02"
 )
 
-// generation is a UUID as it lies in the guest's memory.
+// generation returns a UUID in the byte order that it has in guest memory.
 func generation(t *testing.T, uuid string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(strings.ReplaceAll(uuid, "-", ""))
@@ -82,10 +82,10 @@ func generation(t *testing.T, uuid string) []byte {
 	return b
 }
 
-// A guest goes on from its memory, in another process, without having booted.
-// What it was saved from goes on, too, or stands still.
+// A guest resumes from saved memory in another process without booting. The source guest keeps
+// running after a live save and otherwise stays paused.
 func TestWakes(t *testing.T) {
-	for name, live := range map[string]bool{"saved while it runs on": true, "saved while it stands still": false} {
+	for name, live := range map[string]bool{"live": true, "paused": false} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t)
 			g := w.start()
@@ -113,25 +113,25 @@ func TestWakes(t *testing.T) {
 			until(t, g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest})
 			w.runner.mu.Lock()
 			if got := w.runner.limits; got != limits(w.spec) || got.MemoryBytes == 0 {
-				t.Errorf("it is limited to %+v", got)
+				t.Errorf("unexpected cgroup limits %+v", got)
 			}
 			w.runner.mu.Unlock()
 			if err := g.Resume(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			c = listen(t, g)
-			for { // the console's connection is made in the background
+			for { // the console connects in the background
 				if _, err := c.rwc.Write([]byte("b")); err == nil {
 					break
 				}
 			}
 			c.hear("b")
 			c.say("w")
-			c.hear("W") // its disk works
-			// And again, from there.
+			c.hear("W") // the disk works
+			// Save the restored guest again.
 			again := save(t, g, live)
 			if !bytes.Contains(memory, generation(t, startedAs)) || !bytes.Contains(again, generation(t, wokenAs)) || bytes.Contains(again, generation(t, startedAs)) {
-				t.Error("the guest can't see that it goes on once more")
+				t.Error("the VM generation ID did not change on restore")
 			}
 		})
 	}
@@ -139,7 +139,7 @@ func TestWakes(t *testing.T) {
 
 var errCut = errors.New("cut off")
 
-// brokenReader ends in an error after n bytes.
+// brokenReader returns a reader that fails after n bytes.
 func brokenReader(memory []byte, n int) io.Reader {
 	return io.MultiReader(bytes.NewReader(memory[:n]), readerFunc(func([]byte) (int, error) { return 0, errCut }))
 }
@@ -148,7 +148,7 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
-// What can't be read to its end, or is no guest's memory, makes no guest.
+// Restore fails and leaves no guest behind if the stream is truncated or invalid.
 func TestDoesNotWake(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -166,26 +166,25 @@ func TestDoesNotWake(t *testing.T) {
 		says   string
 	}{
 		"cut off":            {brokenReader(memory, len(memory)/2), "cut off"},
-		"cut off at its end": {brokenReader(memory, len(memory)), "cut off"},
+		"cut off at the end": {brokenReader(memory, len(memory)), "cut off"},
 		"short":              {bytes.NewReader(memory[:len(memory)/2]), "QEMU"},
 		"nothing":            {bytes.NewReader(nil), "QEMU"},
-		"something else":     {strings.NewReader(strings.Repeat("no memory ", 1000)), "QEMU"},
+		"garbage":            {strings.NewReader(strings.Repeat("no memory ", 1000)), "QEMU"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if _, err := w.elsewhere(c.memory, platform); err == nil || !strings.Contains(err.Error(), c.says) {
-				t.Errorf("%v, which does not say %q", err, c.says)
+				t.Errorf("got error %v, want it to contain %q", err, c.says)
 			}
 			if got := must1(w.hypervisor.List(t.Context())); len(got) != 0 {
-				t.Errorf("%v run", got)
+				t.Errorf("guests still running: %v", got)
 			}
 		})
 	}
 }
 
-// A saving that nobody cares for any more leaves the guest as it was, whether the
-// daemon gave it up or was killed.
+// An abandoned save leaves the guest intact, whether the daemon canceled it or was killed.
 func TestSaveGivenUp(t *testing.T) {
-	for name, live := range map[string]bool{"running on": true, "standing still": false} {
+	for name, live := range map[string]bool{"live": true, "paused": false} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t)
 			g := w.start()
@@ -223,7 +222,7 @@ func TestSaveGivenUp(t *testing.T) {
 	}
 }
 
-// A saving that is cancelled before all is there: the guest goes on.
+// The guest can resume after a save is canceled before it completes.
 func TestSaveCancelled(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -248,8 +247,8 @@ func TestSaveCancelled(t *testing.T) {
 	save(t, g, false)
 }
 
-// What was taken for a saving that does not come about is given back at once, by
-// QEMU, too: it is as large as the guest's memory.
+// DropSave immediately releases the spool file, which is as large as the guest's memory, in both
+// the daemon and QEMU.
 func TestSaveDropped(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -269,7 +268,7 @@ func TestSaveDropped(t *testing.T) {
 		}
 		return n
 	}
-	if err := g.DropSave(t.Context()); err != nil { // there is nothing
+	if err := g.DropSave(t.Context()); err != nil { // nothing to drop yet
 		t.Fatal(err)
 	}
 	mode, err := g.PrepareSave(t.Context())
@@ -277,20 +276,20 @@ func TestSaveDropped(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := files(); n == 0 || mode.Live && n != 2 {
-		t.Fatalf("%d files for its memory", n)
+		t.Fatalf("unexpected number of open spool files: %d", n)
 	}
 	if err := g.DropSave(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if n := files(); n != 0 {
-		t.Errorf("%d files for its memory are left", n)
+		t.Errorf("%d spool files are still open", n)
 	}
 	c.say("x")
 	c.hear("x")
 	save(t, g, false)
 }
 
-// Without room for its memory a guest is not even stopped.
+// A guest is not paused if its spool file cannot be allocated.
 func TestNoRoomToSave(t *testing.T) {
 	w := newWorld(t)
 	w.hypervisor.Close()

@@ -13,27 +13,28 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
-// The words of this file are those of QEMU's qapi/migration.json.
+// This file implements live migration. It uses the terms of QEMU's qapi/migration.json.
 
 const (
-	// shortest and longest are how long QEMU may take a guest to stand still
-	// for the last of its memory: a guest that changes it too fast is given
-	// more, pass by pass, besides being slowed down.
+	// minDowntime and maxDowntime bound the pause allowed for the final memory transfer. A guest
+	// that dirties memory too fast is throttled and also gets a higher limit as the passes
+	// accumulate.
 	shortest = 30 * time.Millisecond
 	longest  = 500 * time.Millisecond
-	// passesEach is after how many passes over the memory it gets twice as long.
+	// passesPerDoubling is the number of passes over memory after which the downtime limit doubles.
 	passesEach = 8
-	// maxBandwidth is what a transfer may use, in bytes a second: all there is.
+	// maxBandwidth is the migration bandwidth limit in bytes per second. It is effectively
+	// unlimited.
 	maxBandwidth = 1 << 40
-	// lookAtTransfer is how often progress is asked for.
+	// migrationPollInterval is how often migration progress is polled.
 	lookAtTransfer = 100 * time.Millisecond
-	// stopSendingTimeout bounds how long QEMU may take to give up.
+	// stopSendingTimeout bounds how long QEMU may take to cancel a migration.
 	stopSendingTimeout = 10 * time.Second
-	// streamName is what QEMU knows the transfer's socket by.
+	// streamName is the name under which the migration socket is passed to QEMU.
 	streamName = "migration"
 )
 
-// sending and receiving are what the two sides must be able to do.
+// sourceCaps and targetCaps are the migration capabilities enabled on each side.
 var (
 	sending   = []string{"pause-before-switchover", "auto-converge", "return-path", "events"}
 	receiving = []string{"late-block-activate", "return-path", "events"}
@@ -66,7 +67,7 @@ func (m *migration) transfer() hypervisor.Transfer {
 	return t
 }
 
-// over reports whether nothing is being sent.
+// finished reports whether no migration is in progress.
 func (m *migration) over() bool {
 	switch m.Status {
 	case "", "none", "completed", "failed", "cancelled":
@@ -75,9 +76,11 @@ func (m *migration) over() bool {
 	return false
 }
 
-func (m *migration) failure() error { return fmt.Errorf("QEMU gave it up (%s): %s", m.Status, m.Error) }
+func (m *migration) failure() error {
+	return fmt.Errorf("QEMU aborted the migration (%s): %s", m.Status, m.Error)
+}
 
-// receive makes a new QEMU wait for another one's state.
+// receive makes a new QEMU process listen for an incoming migration.
 func (g *guest) receive(ctx context.Context) error {
 	if err := g.enable(ctx, receiving); err != nil {
 		return err
@@ -109,7 +112,7 @@ func (g *guest) Send(ctx context.Context, conn net.Conn, progress func(hyperviso
 			}
 			return err
 		})
-		if err == nil { // a small guest may be that far at the first look
+		if err == nil { // a small guest may reach pre-switchover before the first poll
 			progress(last)
 			err = ctx.Err()
 		}
@@ -122,16 +125,16 @@ func (g *guest) Send(ctx context.Context, conn net.Conn, progress func(hyperviso
 	return errors.Join(err, g.StopSending(bounded))
 }
 
-// beginSending hands the connection over and tells QEMU to begin.
+// beginSending passes the connection to QEMU and starts the migration.
 func (g *guest) beginSending(ctx context.Context, conn net.Conn, emulated bool) error {
 	defer conn.Close()
 	held, ok := conn.(interface{ File() (*os.File, error) })
 	if !ok {
-		return fmt.Errorf("guest %s: a %T can't be handed to QEMU", g.id, conn)
+		return fmt.Errorf("guest %s: cannot pass a %T to QEMU", g.id, conn)
 	}
 	f, err := held.File()
 	if err != nil {
-		return fmt.Errorf("guest %s: handing the connection to QEMU: %w", g.id, err)
+		return fmt.Errorf("guest %s: pass connection to QEMU: %w", g.id, err)
 	}
 	defer f.Close()
 	if err := g.settle(ctx); err != nil {
@@ -161,12 +164,11 @@ func (g *guest) beginSending(ctx context.Context, conn net.Conn, emulated bool) 
 	return start()
 }
 
-// emulated reports whether the guest's processors are TCG's. QEMU's record of the
-// memory that such a guest changes has two holes. What is in a processor's
-// translation buffer when the record begins is changed without a trace; and so
-// is, after a later look at the record, what was due to be sent already. So the
-// guest stands still for a moment at the beginning, and there is one pass over
-// its memory, without a look, before it stands still for the rest.
+// emulated reports whether the guest runs under TCG. QEMU's dirty page tracking has two gaps under
+// TCG. Writes to pages that are in a vCPU's TLB when tracking starts are missed. After a later sync
+// of the dirty bitmap, so are writes to pages that were already due to be sent. The guest is
+// therefore paused briefly at the start, and its memory is sent in a single pass, without a sync,
+// before the final pause.
 func (g *guest) emulated(ctx context.Context) (bool, error) {
 	var answer struct {
 		Enabled bool `json:"enabled"`
@@ -175,8 +177,8 @@ func (g *guest) emulated(ctx context.Context) (bool, error) {
 	return !answer.Enabled, err
 }
 
-// standingStill starts a transfer of a guest that stands still until QEMU records
-// what it changes.
+// startPaused starts a migration with the guest paused, and resumes the guest once QEMU has enabled
+// dirty page tracking.
 func (g *guest) standingStill(ctx context.Context, start func() error) error {
 	before, err := g.Status(ctx)
 	if err != nil {
@@ -198,7 +200,7 @@ func (g *guest) standingStill(ctx context.Context, start func() error) error {
 			err = g.awaitNews(ctx)
 		}
 	}
-	// It may be about to stand still for the rest: then it stays so.
+	// If the guest has already reached the switchover, it must stay paused.
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopSendingTimeout)
 	defer cancel()
 	if now, serr := g.Status(bounded); serr != nil || now.State == hypervisor.Paused {
@@ -207,7 +209,8 @@ func (g *guest) standingStill(ctx context.Context, start func() error) error {
 	return err
 }
 
-// contUnless makes a guest go on, unless it has come to a state meanwhile.
+// resumeUnless resumes the guest. It ignores a failure if the guest has entered state in the
+// meantime.
 func (g *guest) contUnless(ctx context.Context, state hypervisor.RunState) error {
 	err := g.Resume(ctx)
 	if err == nil {
@@ -224,17 +227,17 @@ func (g *guest) Finish(ctx context.Context) (hypervisor.Transfer, error) {
 	if err := g.executeWith(ctx, "migrate-continue", map[string]any{"state": "pre-switchover"}, nil); err != nil {
 		return hypervisor.Transfer{}, err
 	}
-	// With the return path QEMU calls it complete only when the other one has
-	// said that it has loaded everything.
+	// With the return path enabled, QEMU reports completion only after the target confirms that it
+	// has loaded everything.
 	if t, err := g.await(ctx, "completed", nil); err != nil {
 		return t, err
 	}
 	return g.settled(ctx)
 }
 
-// settled waits until QEMU has drawn the consequences of a transfer that it calls
-// complete: only then does its guest count as gone, and are the times summed up
-// (migration_iteration_finish of migration/migration.c). There is no event of that.
+// settled waits until QEMU has finalized a completed migration. Only then does the guest's run
+// state change and do the timing statistics become final (migration_iteration_finish in
+// migration/migration.c). QEMU sends no event for this.
 func (g *guest) settled(ctx context.Context) (hypervisor.Transfer, error) {
 	for {
 		s, err := g.Status(ctx)
@@ -258,7 +261,7 @@ func (g *guest) settled(ctx context.Context) (hypervisor.Transfer, error) {
 
 // StopSending implements hypervisor.Migrator.
 func (g *guest) StopSending(ctx context.Context) error {
-	// What it does for a checkpoint is not given up; see memory.go.
+	// A live save for a checkpoint must not be canceled; see memory.go.
 	cancelled, err := g.savesLive(ctx)
 	if err != nil {
 		return err
@@ -284,7 +287,7 @@ func (g *guest) StopSending(ctx context.Context) error {
 			}
 		}
 		if err := g.awaitNews(ctx); err != nil {
-			return fmt.Errorf("guest %s: waiting until it sends nothing more: %w", g.id, err)
+			return fmt.Errorf("guest %s: wait for migration to stop: %w", g.id, err)
 		}
 	}
 }
@@ -300,8 +303,8 @@ func (g *guest) wakeCancelled(ctx context.Context) error {
 	return err
 }
 
-// goOnAfter makes a guest go on whose transfer came to nothing. QEMU does that
-// only if it ran when the last of it was to be sent.
+// resumeAfterAbort resumes a guest whose migration failed or was canceled. QEMU does so only if the
+// guest was running when the switchover began.
 func (g *guest) goOnAfter(ctx context.Context, m *migration) error {
 	if m.Status != "failed" && m.Status != "cancelled" {
 		return nil
@@ -322,8 +325,8 @@ func (g *guest) migration(ctx context.Context) (*migration, error) {
 	return m, g.execute(ctx, "query-migrate", m)
 }
 
-// await waits until a transfer has come to a status. each, if it is not nil, is
-// called while it has not.
+// await waits until the migration reaches status. If each is not nil, it is called after every
+// earlier poll.
 func (g *guest) await(ctx context.Context, status string, each func(hypervisor.Transfer) error) (hypervisor.Transfer, error) {
 	for {
 		m, err := g.migration(ctx)
@@ -335,7 +338,7 @@ func (g *guest) await(ctx context.Context, status string, each func(hypervisor.T
 		case m.Status == status:
 			return t, nil
 		case m.over():
-			return t, fmt.Errorf("guest %s: sending its state: it is %s: %s", g.id, m.Status, m.Error)
+			return t, fmt.Errorf("guest %s: migration ended with status %s: %s", g.id, m.Status, m.Error)
 		}
 		if each != nil {
 			if err := each(t); err != nil {
@@ -343,12 +346,13 @@ func (g *guest) await(ctx context.Context, status string, each func(hypervisor.T
 			}
 		}
 		if err := g.awaitNews(ctx); err != nil {
-			return t, fmt.Errorf("guest %s: sending its state: %w", g.id, err)
+			return t, fmt.Errorf("guest %s: wait for migration: %w", g.id, err)
 		}
 	}
 }
 
-// allow lets a guest stand still for longer when many passes were not enough.
+// raiseDowntimeLimit increases the allowed downtime when the migration has not converged after many
+// passes.
 func (g *guest) allow(ctx context.Context, allowed time.Duration, passes int) (time.Duration, error) {
 	want := min(shortest<<min(passes/passesEach, 10), longest)
 	if want == allowed {
@@ -357,7 +361,7 @@ func (g *guest) allow(ctx context.Context, allowed time.Duration, passes int) (t
 	return want, g.executeWith(ctx, "migrate-set-parameters", map[string]any{"downtime-limit": want.Milliseconds()}, nil)
 }
 
-// awaitNews waits for QEMU to tell of a change, and not for long.
+// awaitChange waits for a change event from QEMU, for at most migrationPollInterval.
 func (g *guest) awaitNews(ctx context.Context) error {
 	timer := time.NewTimer(lookAtTransfer)
 	defer timer.Stop()
@@ -365,14 +369,14 @@ func (g *guest) awaitNews(ctx context.Context) error {
 	case <-g.news:
 	case <-timer.C:
 	case <-g.done:
-		return errors.New("it has ended")
+		return errors.New("guest process exited")
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	return nil
 }
 
-// heard notes an event that is waited for.
+// notifyOnChange returns a QMP event handler that signals the channel on each change event.
 func heard(news chan<- struct{}) func(qmp.Event) {
 	return func(e qmp.Event) {
 		if !tellsOfChange(e) {

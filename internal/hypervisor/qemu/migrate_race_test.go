@@ -18,7 +18,7 @@ import (
 // monitorState is the migration status and the run state of a scripted QEMU.
 type monitorState struct{ migration, run string }
 
-// monitorStep says that a command changes the state.
+// monitorStep describes a state change triggered by a command.
 type monitorStep struct {
 	command string
 	next    monitorState

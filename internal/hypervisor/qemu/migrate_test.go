@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/standby"
 )
 
-// destination starts a guest that waits for the state of w's, on a disk that
-// answers nothing yet.
+// destination starts a migration target for w's guest, on a standby disk that does not serve I/O
+// yet.
 func (w *world) destination() (hypervisor.Guest, *standby.Device) {
 	w.t.Helper()
 	spec := w.spec
@@ -41,7 +41,7 @@ func (w *world) destination() (hypervisor.Guest, *standby.Device) {
 	return g, disk
 }
 
-// toward connects to the guest that waits.
+// dialTarget connects to the migration target.
 func (w *world) toward() net.Conn {
 	w.t.Helper()
 	conn, err := net.Dial("unix", hypervisor.IncomingSocket(w.guestDir("h")))
@@ -60,8 +60,7 @@ func status(t *testing.T, g hypervisor.Guest) hypervisor.RunState {
 	return s.State
 }
 
-// A guest goes on in another QEMU, which touched its disk only when it was told
-// to go on.
+// A guest resumes in another QEMU process, which does not access the disk until it is resumed.
 func TestMigrate(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -69,14 +68,14 @@ func TestMigrate(t *testing.T) {
 	c.hear("booted")
 	h, disk := w.destination()
 	if got := status(t, h); got != hypervisor.Receiving {
-		t.Errorf("the one that waits is %s", got)
+		t.Errorf("target state is %s, want receiving", got)
 	}
 	told := 0
 	if err := g.Send(t.Context(), w.toward(), func(hypervisor.Transfer) { told++ }); err != nil {
 		t.Fatal(err)
 	}
 	if got := status(t, g); got != hypervisor.Leaving || told == 0 {
-		t.Errorf("before the last of it the guest is %s; it told %d times", got, told)
+		t.Errorf("before switchover: guest state is %s, progress was reported %d times", got, told)
 	}
 	sent, err := g.Finish(t.Context())
 	if err != nil {
@@ -84,7 +83,7 @@ func TestMigrate(t *testing.T) {
 	}
 	t.Logf("%+v", sent)
 	if a, b := status(t, g), status(t, h); a != hypervisor.Left || b != hypervisor.Paused {
-		t.Errorf("afterwards the one is %s, the other %s", a, b)
+		t.Errorf("after migration: source is %s, target is %s", a, b)
 	}
 	if err := g.Kill(t.Context()); err != nil {
 		t.Fatal(err)
@@ -98,8 +97,7 @@ func TestMigrate(t *testing.T) {
 	c.hear("W")
 }
 
-// Given up before the last of it is sent, the guest goes on, and can be sent
-// again.
+// If a migration is canceled before the switchover, the guest resumes and can be migrated again.
 func TestMigrationIsGivenUp(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -115,7 +113,7 @@ func TestMigrationIsGivenUp(t *testing.T) {
 	until(t, g, hypervisor.Status{State: hypervisor.Running})
 	c.say("x")
 	c.hear("x")
-	<-h.Done() // a QEMU that did not get all ends
+	<-h.Done() // QEMU exits after an incomplete incoming migration
 	if err := os.RemoveAll(w.guestDir("h")); err != nil {
 		t.Fatal(err)
 	}
@@ -124,13 +122,13 @@ func TestMigrationIsGivenUp(t *testing.T) {
 	h, _ = w.destination()
 	err := g.Send(ctx, w.toward(), func(hypervisor.Transfer) { cancel() })
 	if err == nil {
-		t.Error("a transfer that was cancelled was carried out")
+		t.Error("Send succeeded despite cancellation")
 	}
 	until(t, g, hypervisor.Status{State: hypervisor.Running})
 	<-h.Done()
 }
 
-// The other QEMU dies in the middle: the guest goes on here.
+// If the target dies during a migration, the guest resumes on the source.
 func TestMigrationBreaks(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -144,7 +142,7 @@ func TestMigrationBreaks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := g.Finish(t.Context()); err == nil {
-		t.Error("it was finished into nothing")
+		t.Error("Finish succeeded although the target is dead")
 	}
 	if err := g.StopSending(t.Context()); err != nil {
 		t.Fatal(err)
@@ -154,8 +152,8 @@ func TestMigrationBreaks(t *testing.T) {
 	c.hear("x")
 }
 
-// All is on the other side, and it is not to be: the guest goes on here when it
-// is told to, and only then.
+// If a migration is rolled back after the target has all the state, the guest resumes on the
+// source, but only on an explicit Resume.
 func TestMigrationIsTakenBack(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -175,7 +173,7 @@ func TestMigrationIsTakenBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := status(t, g); got != hypervisor.Left {
-		t.Errorf("it is %s", got)
+		t.Errorf("unexpected source state %s", got)
 	}
 	if err := g.Resume(t.Context()); err != nil {
 		t.Fatal(err)

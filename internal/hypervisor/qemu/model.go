@@ -10,21 +10,22 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 )
 
-// This file makes the hardware that guests of before virtual machines know.
+// This file configures emulated hardware for guests without virtio drivers.
 
-// controllerID names a controller for disks that a chipset does not have itself.
+// controllerID is the device ID of a disk controller that is not built into the chipset.
 const controllerID = "disks-at"
 
-// displays are the drivers of screens.
+// displays maps display models to QEMU drivers.
 var displays = map[hypervisor.Display]string{hypervisor.VGA: "VGA", hypervisor.Cirrus: "cirrus-vga", hypervisor.VMware: "vmware-svga"}
 
-// machineType is the kind of machine, with its options.
+// machineType returns the value of QEMU's -machine option.
 func machineType(s hypervisor.Spec) string {
 	kind := cmp.Or(s.Machine, string(cmp.Or(s.Model.Chipset, "pc")))
 	return escape(kind) + ",hpet=off,usb=off,vmport=off" + pflash(s)
 }
 
-// modelArgs are the devices that hang on the chipset and not on the slots of a PCI bus.
+// modelArgs returns the arguments for the devices that attach to the chipset rather than to PCI
+// slots.
 func modelArgs(s hypervisor.Spec) []string {
 	var args []string
 	if s.Model.Chipset == hypervisor.Q35 {
@@ -35,7 +36,7 @@ func modelArgs(s hypervisor.Spec) []string {
 	}
 	if hasUSB(s) {
 		at := addr(slotPointer).String()
-		if s.Model.Pointer == hypervisor.VirtIOPointer { // which is there
+		if s.Model.Pointer == hypervisor.VirtIOPointer { // the tablet occupies function 0
 			at += ".1"
 		}
 		args = append(args, "-device", "piix3-usb-uhci,id=usb,"+at)
@@ -56,7 +57,8 @@ func hasUSB(s hypervisor.Spec) bool {
 	return s.Model.Pointer == hypervisor.USB || s.Model.USBKeyboard || s.Model.Plain && s.Seed != ""
 }
 
-// controller is the driver of one for a guest's disks; empty: it needs none.
+// controller returns the QEMU driver of the disk controller that the guest needs, or "" if it needs
+// none.
 func controller(s hypervisor.Spec) string {
 	for _, d := range s.Disks {
 		switch {
@@ -69,8 +71,8 @@ func controller(s hypervisor.Spec) string {
 	return ""
 }
 
-// portArgs are places of PCI Express for network cards: on the chipset's own bus nothing can be put, or
-// taken away, once a guest is there. They are functions of one device.
+// portArgs returns the arguments for the PCIe root ports that hold NICs, since the chipset's root
+// bus does not support hotplug. The ports are functions of a single device.
 func portArgs() []string {
 	var args []string
 	for slot := range hypervisor.MaxNetworks {
@@ -85,8 +87,8 @@ func portArgs() []string {
 
 func portID(slot int) string { return fmt.Sprintf("port%d", slot) }
 
-// diskOn is a disk's driver and place. On IDE and SATA, where places are few and nothing comes later, it is
-// the n-th: what is in drives and stores has slots, too.
+// diskOn returns a disk's driver and address. IDE and SATA have few ports and no hotplug, so they
+// use the disk's ordinal n instead of its slot: media and firmware stores take up slots too.
 func diskOn(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 	switch d.Bus {
 	case hypervisor.SCSI:
@@ -105,26 +107,27 @@ func diskOn(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 	return properties{{"driver", "virtio-blk-pci"}, addr(slotDisk + d.Slot)}
 }
 
-// nics are the drivers of network cards.
+// nics maps NIC models to QEMU drivers.
 var nics = map[hypervisor.NIC]string{
 	hypervisor.VirtIONIC: "virtio-net-pci", hypervisor.E1000E: "e1000e", hypervisor.E1000: "e1000",
 	hypervisor.RTL8139: "rtl8139", hypervisor.PCnet: "pcnet", hypervisor.NE2K: "ne2k_pci",
 }
 
-// levels are what each level of x86-64 has beyond the one before, as far as it matters to guests: from the
-// System V ABI's supplement, and what all processors of the time had beside that.
+// levels lists the guest-relevant CPU features that each x86-64 microarchitecture level adds to the
+// previous one. They come from the System V ABI supplement, plus features that all CPUs of that
+// generation have.
 var levels = []struct {
 	level hypervisor.Processor
 	has   []string
 }{
-	{hypervisor.V1, []string{"x2apic", "tsc-deadline"}}, // KVM gives them anywhere
+	{hypervisor.V1, []string{"x2apic", "tsc-deadline"}}, // KVM provides these on any host
 	{hypervisor.V2, []string{"ssse3", "sse4.1", "sse4.2", "popcnt"}},
 	{hypervisor.V3, []string{"aes", "pclmulqdq", "avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "abm", "movbe", "xsave"}},
 	{hypervisor.V4, []string{"avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl"}},
 }
 
-// processor is QEMU's model of one. What a host lacks of a level all the same is left out; where it lacks
-// something of a real model, the guest does not start.
+// processor returns the value of QEMU's -cpu option. For a level, features that the host lacks are
+// omitted. For a named CPU model, a missing feature prevents the guest from starting.
 func processor(p hypervisor.Processor) string {
 	if p == hypervisor.HostProcessor || p == "host" {
 		return "host"

@@ -10,16 +10,16 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// publishedNetwork is the name of the network that ports lead to.
+// publishedNetwork is the ID of the netdev that published ports are forwarded to.
 const publishedNetwork = "net0"
 
-// SetPorts implements hypervisor.Publisher. QEMU knows this only as a command for people,
-// which says nothing where it succeeds; what is open stays open when its port is
-// taken away.
+// SetPorts implements hypervisor.Publisher. QEMU offers port forwarding only through HMP commands,
+// and hostfwd_add prints nothing on success. Established connections survive the removal of their
+// port.
 func (g *guest) SetPorts(ctx context.Context, wanted []hypervisor.Port) error {
 	said, err := g.forPeople(ctx, "info usernet")
 	if err != nil {
-		return fmt.Errorf("asking what is forwarded: %w", err)
+		return fmt.Errorf("list forwarded ports: %w", err)
 	}
 	for _, p := range forwards(said) {
 		if err := g.unforward(ctx, p); err != nil {
@@ -29,20 +29,20 @@ func (g *guest) SetPorts(ctx context.Context, wanted []hypervisor.Port) error {
 	for _, p := range wanted {
 		said, err := g.forPeople(ctx, fmt.Sprintf("hostfwd_add %s %s:%s:%d-:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort, p.GuestPort))
 		if err == nil && said != "" {
-			err = fmt.Errorf("guest %s: QEMU says: %s", g.id, printable(strings.ReplaceAll(said, "\r\n", " "), mostSaid))
+			err = fmt.Errorf("guest %s: QEMU reported: %s", g.id, printable(strings.ReplaceAll(said, "\r\n", " "), mostSaid))
 		}
 		if err != nil {
-			return fmt.Errorf("forwarding port %d: %w", p.GuestPort, err)
+			return fmt.Errorf("forward port %d: %w", p.GuestPort, err)
 		}
 	}
 	return nil
 }
 
-// forwarded is one of the lines that `info usernet` has of ports: protocol, file,
-// address and port on the host, address and port of the guest.
+// hostForwardRE matches a port forward in the output of `info usernet`: protocol, file descriptor,
+// host address and port, guest address and port.
 var forwarded = regexp.MustCompile(`(TCP|UDP)\[HOST_FORWARD\]\s+\d+\s+(\S+)\s+(\d+)\s+\S+\s+(\d+)\s`)
 
-// forwards reads what QEMU forwards.
+// parseForwards parses the port forwards in the output of `info usernet`.
 func forwards(said string) (ports []hypervisor.Port) {
 	for _, m := range forwarded.FindAllStringSubmatch(said, -1) {
 		host, _ := strconv.Atoi(m[3])
@@ -52,13 +52,13 @@ func forwards(said string) (ports []hypervisor.Port) {
 	return ports
 }
 
-// unforward takes a port away; one that is not there is no error.
+// unforward removes a port forward. It is not an error if the forward does not exist.
 func (g *guest) unforward(ctx context.Context, p hypervisor.Port) error {
 	_, err := g.forPeople(ctx, fmt.Sprintf("hostfwd_remove %s %s:%s:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort))
 	return err
 }
 
-// forPeople runs a command of the monitor for people, and returns what it says.
+// executeHMP runs a human monitor (HMP) command and returns its output.
 func (g *guest) forPeople(ctx context.Context, command string) (string, error) {
 	var said string
 	err := g.executeWith(ctx, "human-monitor-command", map[string]string{"command-line": command}, &said)

@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Ports of a guest that runs are forwarded, and no more, by the real QEMU: it
-// listens where it should, whatever was known before.
+// SetPorts adds and removes port forwards on a running QEMU, which listens on exactly the desired
+// ports regardless of its previous state.
 func TestSetPorts(t *testing.T) {
 	w := newWorld(t)
 	port := func(guest int) hypervisor.Port {
@@ -31,10 +31,10 @@ func TestSetPorts(t *testing.T) {
 			_ = conn.Close()
 		}
 		if (err == nil) != open {
-			t.Errorf("port %d: %v, want it open: %v", p.GuestPort, err, open)
+			t.Errorf("port %d: dial error %v, want open=%v", p.GuestPort, err, open)
 		}
 	}
-	// What was forwarded may be from a daemon before this one.
+	// The existing forwards may have been set by a previous daemon process.
 	for _, wanted := range [][]hypervisor.Port{{http, ssh}, {ssh}, nil, {http}} {
 		if err := g.SetPorts(t.Context(), wanted); err != nil {
 			t.Fatal(err)
@@ -49,6 +49,6 @@ func TestSetPorts(t *testing.T) {
 	}
 	defer taken.Close()
 	if err := g.SetPorts(t.Context(), []hypervisor.Port{{HostAddress: "127.0.0.1", HostPort: taken.Addr().(*net.TCPAddr).Port, GuestPort: 25}}); err == nil {
-		t.Error("a port that is in use was forwarded, it says")
+		t.Error("SetPorts succeeded for a host port that is in use")
 	}
 }

@@ -18,19 +18,17 @@ import (
 
 const (
 	kvmDevice = "/dev/kvm"
-	// emulatedTime is how long a boot sector may take when it is emulated; it needs a fifth of a
-	// second.
+	// tcgProbeTimeout bounds the boot sector probe under emulation, which normally takes 200 ms.
 	emulatedTime = 30 * time.Second
-	// leastTime and mostTime are between what is allowed with KVM, however long the emulated one took:
-	// this process may have stood still meanwhile.
+	// minKVMProbeTimeout and maxKVMProbeTimeout clamp the time allowed under KVM. The emulated run
+	// is an unreliable baseline, because this process may have stalled during it.
 	leastTime, mostTime = time.Second / 2, 2 * time.Second
-	// kernelTime is how long a kernel may take until its first message.
+	// kernelProbeTimeout bounds the wait for a kernel's first message.
 	kernelTime = 15 * time.Second
 )
 
-// Probe implements hypervisor.Hypervisor. It takes /dev/kvm for good only when it
-// has run a guest: there are hosts where it makes machines and processors that
-// then never get anywhere.
+// Probe implements hypervisor.Hypervisor. It selects KVM only after running a guest with it,
+// because on some hosts /dev/kvm creates VMs and vCPUs that never make progress.
 func (h *Hypervisor) Probe(ctx context.Context) (hypervisor.Probe, error) {
 	path, err := h.binary()
 	if err != nil {
@@ -52,18 +50,18 @@ func (h *Hypervisor) Probe(ctx context.Context) (hypervisor.Probe, error) {
 func version(ctx context.Context, path string) (string, error) {
 	out, err := exec.CommandContext(ctx, path, "--version").Output()
 	if err != nil {
-		return "", fmt.Errorf("asking %s for its version: %w", path, err)
+		return "", fmt.Errorf("get version of %s: %w", path, err)
 	}
 	line, _, _ := strings.Cut(string(out), "\n")
 	return strings.TrimPrefix(strings.TrimSpace(line), "QEMU emulator version "), nil
 }
 
-// tryKVM runs guests with KVM, from the simplest to an ordinary kernel if the
-// host has one that may be read.
+// tryKVM runs test guests with KVM: a boot sector, and then a real kernel if the host has a
+// readable one.
 func (h *Hypervisor) tryKVM(ctx context.Context, path string) error {
 	f, err := os.OpenFile(kvmDevice, os.O_RDWR, 0)
 	if err != nil {
-		return fmt.Errorf("%s can't be used: %w", kvmDevice, errors.Unwrap(err))
+		return fmt.Errorf("cannot use %s: %w", kvmDevice, errors.Unwrap(err))
 	}
 	_ = f.Close()
 	if err := h.pays(ctx, path); err != nil {
@@ -71,17 +69,17 @@ func (h *Hypervisor) tryKVM(ctx context.Context, path string) error {
 	}
 	if kernel := hostKernel(h.opts.Credential != nil); kernel != "" {
 		if err := bootKernel(ctx, path, kernel, h.opts.Credential); err != nil {
-			return fmt.Errorf("%s is there, but %w", kvmDevice, err)
+			return fmt.Errorf("%s exists, but %w", kvmDevice, err)
 		}
 	}
 	return nil
 }
 
-var errNowhere = errors.New("a guest gets nowhere")
+var errNowhere = errors.New("the test guest made no progress")
 
-// pays finds out whether a guest is sooner there with KVM than emulated. A host that is itself a guest may
-// have a KVM that takes half a minute for what takes an emulator a fifth of a second. As others use the
-// processors, too, it is tried more than once.
+// checkKVMSpeed returns an error if a guest is slower with KVM than with emulation. On a host that
+// is itself a guest, KVM can take 30 s for what emulation does in 200 ms. The check is retried
+// because other processes compete for the CPUs.
 func (h *Hypervisor) pays(ctx context.Context, path string) (err error) {
 	for range 2 {
 		began := time.Now()
@@ -93,38 +91,38 @@ func (h *Hypervisor) pays(ctx context.Context, path string) (err error) {
 		case err == nil:
 			return nil
 		case errors.Is(err, errNowhere):
-			err = errors.New("an emulated guest is faster") // no times: they would be others in each run
+			err = errors.New("emulation is faster than KVM") // omit the timings, which would differ on every run
 		}
 	}
-	return fmt.Errorf("%s is there, but %w", kvmDevice, err)
+	return fmt.Errorf("%s exists, but %w", kvmDevice, err)
 }
 
-// probeArgs are what all probes share.
+// probeArgs returns the QEMU arguments common to all probes.
 func probeArgs(a hypervisor.Acceleration) []string {
 	return append([]string{"-nodefaults", "-no-user-config", "-machine", "pc", "-m", "256", "-display", "none", "-no-reboot"}, accelerate(a, hypervisor.HostProcessor)...)
 }
 
-// exitCode is QEMU's when the boot sector writes exitValue to isa-debug-exit.
+// exitCode is QEMU's exit code when the boot sector writes exitValue to isa-debug-exit.
 const exitCode = exitValue<<1 | 1
 
-// bootSector runs a guest that needs a BIOS, interrupts of the timer, the switch
-// to long mode and page tables: what an ordinary kernel needs first.
+// bootSector runs a guest that exercises what a real kernel needs first: the BIOS, timer
+// interrupts, page tables and the switch to long mode.
 func bootSector(ctx context.Context, path string, a hypervisor.Acceleration, atMost time.Duration, as *syscall.Credential) error {
 	disk, err := os.CreateTemp("", "argon-probe-*.img")
 	if err != nil {
-		return fmt.Errorf("no guest could be tried: %w", err)
+		return fmt.Errorf("the test guest's disk could not be created: %w", err)
 	}
 	defer disk.Close()
-	// QEMU gets the open file, so that nothing is left where this server is killed meanwhile.
+	// QEMU inherits the open file, so nothing is left behind if this process is killed.
 	if err := os.Remove(disk.Name()); err != nil {
-		return fmt.Errorf("no guest could be tried: %w", err)
+		return fmt.Errorf("the test guest's disk could not be created: %w", err)
 	}
 	_, err = disk.Write(bootBlock())
 	if as != nil {
 		err = errors.Join(err, disk.Chown(int(as.Uid), int(as.Gid)))
 	}
 	if err != nil {
-		return fmt.Errorf("no guest could be tried: %w", err)
+		return fmt.Errorf("the test guest's disk could not be created: %w", err)
 	}
 	began := time.Now()
 	short, cancel := context.WithTimeout(ctx, atMost)
@@ -133,15 +131,15 @@ func bootSector(ctx context.Context, path string, a hypervisor.Acceleration, atM
 		"-device", "isa-debug-exit,iobase=0xf4,iosize=4", "-drive", "format=raw,if=ide,file=/proc/self/fd/3"), "", disk)
 	var exit *exec.ExitError
 	switch {
-	case time.Since(began) > atMost: // also if this process stood still, and QEMU did not
+	case time.Since(began) > atMost: // also if this process stalled while QEMU kept running
 		return errNowhere
 	case errors.As(err, &exit) && exit.ExitCode() == exitCode:
 		return nil
 	}
-	return fmt.Errorf("no guest runs: %w", lastLine(out, err))
+	return fmt.Errorf("the test guest failed: %w", lastLine(out, err))
 }
 
-// bootKernel runs a kernel without anything else, until its first message.
+// bootKernel boots a bare kernel until it prints its first message.
 func bootKernel(ctx context.Context, path, kernel string, as *syscall.Credential) error {
 	short, cancel := context.WithTimeout(ctx, kernelTime)
 	defer cancel()
@@ -152,13 +150,13 @@ func bootKernel(ctx context.Context, path, kernel string, as *syscall.Credential
 	case bytes.Contains(out, []byte(hello)):
 		return nil
 	case short.Err() != nil:
-		return fmt.Errorf("an ordinary kernel says nothing within %v", kernelTime)
+		return fmt.Errorf("the test kernel printed nothing within %v", kernelTime)
 	}
-	return fmt.Errorf("an ordinary kernel does not run: %w", lastLine(out, err))
+	return fmt.Errorf("the test kernel failed to boot: %w", lastLine(out, err))
 }
 
-// hostKernel is the newest kernel that lies here and may be read, by all users if
-// anyone is to; empty if there is none.
+// hostKernel returns the path of the newest readable kernel on this host, or "" if there is none.
+// If worldReadable is set, all users must be able to read it.
 func hostKernel(anyone bool) string {
 	found, _ := filepath.Glob("/boot/vmlinuz*")
 	slices.Sort(found)
@@ -176,7 +174,8 @@ func hostKernel(anyone bool) string {
 	return ""
 }
 
-// run runs QEMU, with files open from 3 on, until it ends, ctx does, or it has printed what it should.
+// run runs QEMU until it exits, ctx is done, or its output contains until. QEMU inherits files as
+// descriptors 3 and up.
 func run(ctx context.Context, as *syscall.Credential, path string, args []string, until string, files ...*os.File) ([]byte, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -188,14 +187,14 @@ func run(ctx context.Context, as *syscall.Credential, path string, args []string
 	return out.text, err
 }
 
-// watched keeps what is printed, and tells when it has what was waited for.
-// Only one goroutine writes, as it is standard output and error at once.
+// outputWatcher collects output and calls seen once it contains until. It serves as both stdout and
+// stderr, so only one goroutine writes to it.
 type watched struct {
 	text, until []byte
 	seen        func()
 }
 
-// mostPrinted bounds what is kept, in bytes.
+// maxProbeOutput limits the collected output, in bytes.
 const mostPrinted = 64 << 10
 
 func (w *watched) Write(p []byte) (int, error) {
@@ -208,14 +207,15 @@ func (w *watched) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// lastLine is what QEMU said last, or how it ended.
+// lastLine returns the last line of QEMU's output as an error, or its exit error if there is no
+// output.
 func lastLine(out []byte, err error) error {
 	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 	if last := strings.TrimSpace(lines[len(lines)-1]); last != "" {
 		return errors.New(last)
 	}
 	if err == nil {
-		return errors.New("QEMU ended at once")
+		return errors.New("QEMU exited immediately")
 	}
 	return err
 }

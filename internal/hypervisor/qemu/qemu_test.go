@@ -42,25 +42,25 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-const patience = time.Minute // a hang, not a measure
+const patience = time.Minute // detects hangs; not a performance bound
 
-// talker is the boot sector of a guest that says "booted", writes a sector when
-// it gets a w (and says W or E), powers itself off when it gets a q or its power
-// button is pressed, and sends everything else back.
+// testBootSector returns the boot sector of the test guest. The guest prints "booted" and then
+// reads the serial port. On "w" it writes a sector and prints W (or E on error). On "q" or a power
+// button press it powers off. It echoes everything else.
 func talker() []byte {
 	block := make([]byte, 512)
 	copy(block, []byte{
-		0x31, 0xc0, 0x8e, 0xd8, 0x8e, 0xc0, 0x8e, 0xd0, 0xbc, 0x00, 0x7c, // segments and a stack
-		0xba, 0x02, 0x06, 0xb8, 0x00, 0x01, 0xef, // PIIX4 shall tell of the power button
-		0xba, 0xf8, 0x03, 0xbe, 0x61, 0x7c, 0xac, 0x84, 0xc0, 0x74, 0x03, 0xee, 0xeb, 0xf8, // print what is at the end
-		0xba, 0x00, 0x06, 0xed, 0xf6, 0xc4, 0x01, 0x75, 0x30, // if it was pressed: power off
-		0xba, 0xfd, 0x03, 0xec, 0xa8, 0x01, 0x74, 0xef, 0xba, 0xf8, 0x03, 0xec, // wait for a byte on COM1, and read it
+		0x31, 0xc0, 0x8e, 0xd8, 0x8e, 0xc0, 0x8e, 0xd0, 0xbc, 0x00, 0x7c, // set up segments and a stack
+		0xba, 0x02, 0x06, 0xb8, 0x00, 0x01, 0xef, // enable the PIIX4 power button event
+		0xba, 0xf8, 0x03, 0xbe, 0x61, 0x7c, 0xac, 0x84, 0xc0, 0x74, 0x03, 0xee, 0xeb, 0xf8, // print the string at the end
+		0xba, 0x00, 0x06, 0xed, 0xf6, 0xc4, 0x01, 0x75, 0x30, // power off if the button was pressed
+		0xba, 0xfd, 0x03, 0xec, 0xa8, 0x01, 0x74, 0xef, 0xba, 0xf8, 0x03, 0xec, // wait for a byte on COM1 and read it
 		0x3c, 0x71, 0x74, 0x20, // q: power off
 		0x3c, 0x77, 0x74, 0x03, // w: write
-		0xee, 0xeb, 0xe0, // anything else: send it back
-		0xb8, 0x01, 0x03, 0xb9, 0x02, 0x00, 0xba, 0x80, 0x00, 0xbb, 0x00, 0x7c, 0xcd, 0x13, // int 13h: write one sector, behind this one
-		0xb0, 0x57, 0x73, 0x02, 0xb0, 0x45, // W if that worked, E if it did not
-		0xba, 0xf8, 0x03, 0xeb, 0xe4, // send that
+		0xee, 0xeb, 0xe0, // echo anything else
+		0xb8, 0x01, 0x03, 0xb9, 0x02, 0x00, 0xba, 0x80, 0x00, 0xbb, 0x00, 0x7c, 0xcd, 0x13, // int 13h: write this sector to the next one
+		0xb0, 0x57, 0x73, 0x02, 0xb0, 0x45, // W on success, E on error
+		0xba, 0xf8, 0x03, 0xeb, 0xe4, // print the result
 		0xba, 0x04, 0x06, 0xb8, 0x00, 0x20, 0xef, 0xf4, // power off: PIIX4, S5
 		0x62, 0x6f, 0x6f, 0x74, 0x65, 0x64, 0x0a, 0x00, // "booted\n"
 	})
@@ -68,13 +68,13 @@ func talker() []byte {
 	return block
 }
 
-// processes is a runtime.Runner; see its words.
+// testRunner is a proc.Runner that runs child processes directly.
 type processes struct {
 	mu    sync.Mutex
 	wg    sync.WaitGroup
 	byID  map[string]*process
 	exits proc.Exits
-	// limits are what was set last.
+	// limits holds the most recently set limits.
 	limits cgroup.Limits
 }
 
@@ -134,13 +134,13 @@ func (l *processes) List(context.Context) ([]proc.Running, error) {
 	return list, nil
 }
 
-// Limit keeps the limits for the test to see.
+// Limit records the limits for the test to inspect.
 func (l *processes) Limit(_ context.Context, id string, limits cgroup.Limits) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.limits = limits
 	if l.byID[id] == nil {
-		return errors.New("it does not run")
+		return errors.New("process is not running")
 	}
 	return nil
 }
@@ -160,7 +160,7 @@ func (l *processes) Done(id string) <-chan struct{} {
 	return gone
 }
 
-// world is one guest with its disk.
+// fixture is one guest with its disk.
 type world struct {
 	t          *testing.T
 	dir        string
@@ -247,7 +247,7 @@ func must1[T any](v T, err error) T {
 	return v
 }
 
-// forgetful starts processes, and does not come to say so.
+// timeoutRunner starts processes but reports a timeout.
 type forgetful struct{ *processes }
 
 func (l forgetful) Start(ctx context.Context, p proc.Process) (int, error) {
@@ -257,8 +257,8 @@ func (l forgetful) Start(ctx context.Context, p proc.Process) (int, error) {
 	return 0, context.DeadlineExceeded
 }
 
-// A guest that was started, though nobody has heard so in time, is ended: the next
-// one of its id can be started.
+// If the runner starts a guest but times out before confirming it, the guest is killed so that its
+// ID can be reused.
 func TestStartWithoutAnAnswer(t *testing.T) {
 	w := newWorld(t)
 	h := New(Options{Runner: forgetful{w.runner}, Dir: w.guestDir, Log: slog.New(slog.DiscardHandler)})
@@ -267,24 +267,25 @@ func TestStartWithoutAnAnswer(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	if got := must1(w.hypervisor.List(t.Context())); len(got) != 0 {
-		t.Errorf("%v run", got)
+		t.Errorf("guests still running: %v", got)
 	}
 }
 
-// QEMU's last words become a part of records, and may be a guest's.
+// QEMU's last log line is stored in records and may be guest-controlled, so it is truncated and
+// sanitized.
 func TestExplainIsBounded(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "qemu.log")
 	if err := os.WriteFile(path, []byte("first\n\x1b[2J"+strings.Repeat("x", 1<<20)), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	err := explain(errors.New("gone"), path)
-	if got := err.Error(); len(got) > mostSaid+100 || strings.ContainsRune(got, '\x1b') || !strings.HasPrefix(got, "QEMU says: [2Jxxx") {
+	if got := err.Error(); len(got) > mostSaid+100 || strings.ContainsRune(got, '\x1b') || !strings.HasPrefix(got, "QEMU reported: [2Jxxx") {
 		t.Errorf("%d bytes: %.100q", len(got), got)
 	}
 }
 
-// A guest that was there before may have put a link where its firmware's settings
-// go.
+// copyFile must not follow a symlink that a previous guest planted at the path of the UEFI variable
+// store.
 func TestFirmwareGoesThroughNoLink(t *testing.T) {
 	dir := t.TempDir()
 	from, other, to := filepath.Join(dir, "from"), filepath.Join(dir, "other"), filepath.Join(dir, "to")
@@ -301,16 +302,16 @@ func TestFirmwareGoesThroughNoLink(t *testing.T) {
 			t.Fatal(err)
 		}
 		if data := must1(os.ReadFile(to)); string(data) != from {
-			t.Errorf("it is %q", data)
+			t.Errorf("unexpected destination content %q", data)
 		}
 	}
 	if data := must1(os.ReadFile(other)); string(data) != other {
-		t.Errorf("what the link led to is %q", data)
+		t.Errorf("symlink target was overwritten with %q", data)
 	}
 }
 
-// QEMU hangs when its monitor's connection has broken: who wants something of it
-// waits no longer than he wants to, whoever else does.
+// If QEMU hangs after the monitor connection breaks, each caller waits only until its own context
+// is done, regardless of other callers.
 func TestMonitorThatHangs(t *testing.T) {
 	dir := t.TempDir()
 	ln, err := net.Listen("unix", monitorSocket(dir))
@@ -339,7 +340,7 @@ func TestMonitorThatHangs(t *testing.T) {
 		_, err := g.Status(patient)
 		first <- err
 	}()
-	held, err := ln.Accept() // and says nothing
+	held, err := ln.Accept() // never respond
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -351,12 +352,12 @@ func TestMonitorThatHangs(t *testing.T) {
 	}
 	giveUp()
 	if err := <-first; !errors.Is(err, context.Canceled) {
-		t.Errorf("the first got %v", err)
+		t.Errorf("first caller got %v, want context.Canceled", err)
 	}
 }
 
-// A guest may make its sockets links to others: nobody is taken for its QEMU who is
-// not.
+// A guest can replace its sockets with symlinks to other sockets. dial must reject any peer other
+// than the guest's QEMU.
 func TestForeignSocket(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -379,11 +380,11 @@ func TestForeignSocket(t *testing.T) {
 		}
 	}
 	if _, err := g.Display(t.Context()); !errors.Is(err, errForeign) {
-		t.Errorf("its screen: %v", err)
+		t.Errorf("Display: got %v, want errForeign", err)
 	}
 }
 
-// talk is an open console.
+// consoleSession is an open console.
 type talk struct {
 	t    *testing.T
 	rwc  io.ReadWriteCloser
@@ -424,7 +425,7 @@ func (c *talk) say(s string) {
 	}
 }
 
-// hear waits until the guest has printed something.
+// expect waits until the guest has printed want.
 func (c *talk) hear(want string) {
 	c.t.Helper()
 	var got []byte
@@ -432,11 +433,11 @@ func (c *talk) hear(want string) {
 		select {
 		case b, ok := <-c.seen:
 			if !ok {
-				c.t.Fatalf("the console ended after %q, waiting for %q", got, want)
+				c.t.Fatalf("console closed after %q while waiting for %q", got, want)
 			}
 			got = append(got, b)
 		case <-timeout:
-			c.t.Fatalf("heard %q, waiting for %q", got, want)
+			c.t.Fatalf("got %q, timed out waiting for %q", got, want)
 		}
 	}
 }
@@ -459,7 +460,7 @@ func TestConsole(t *testing.T) {
 	a := listen(t, g)
 	a.hear("booted\n")
 	b := listen(t, g)
-	b.hear("booted\n") // the history
+	b.hear("booted\n") // replayed from the history
 	a.say("x")
 	a.hear("x")
 	b.hear("x")
@@ -475,24 +476,23 @@ func TestStatusAndKill(t *testing.T) {
 	g := w.start()
 	until(t, g, hypervisor.Status{State: hypervisor.Running})
 	if got := must1(w.hypervisor.List(t.Context())); len(got) != 1 || got[0] != "g" || g.ID() != "g" {
-		t.Errorf("%v run", got)
+		t.Errorf("unexpected running guests: %v", got)
 	}
 	c := listen(t, g)
 	if err := g.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	<-g.Done()
-	c.wg.Wait() // its console ends with it
+	c.wg.Wait() // the console closes when the guest exits
 	if _, err := g.Status(t.Context()); err == nil {
-		t.Error("a guest that is gone has a status")
+		t.Error("Status succeeded for a killed guest")
 	}
 	if _, err := w.hypervisor.Adopt(t.Context(), "g"); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("it was taken up: %v", err)
+		t.Errorf("Adopt of a killed guest: got %v, want os.ErrNotExist", err)
 	}
 }
 
-// A QEMU that a signal has stopped says nothing: the guest is halted, and goes on
-// with it.
+// While a signal has stopped QEMU, the guest is reported as halted. It resumes when QEMU continues.
 func TestHalted(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -505,7 +505,7 @@ func TestHalted(t *testing.T) {
 	}
 	signal(syscall.SIGSTOP)
 	until(t, g, hypervisor.Status{State: hypervisor.Halted})
-	// So it is for a daemon that starts only now.
+	// A newly started daemon sees the same status.
 	w.hypervisor.Close()
 	w.hypervisor = w.newHypervisor()
 	bounded, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -518,12 +518,11 @@ func TestHalted(t *testing.T) {
 	signal(syscall.SIGCONT)
 	until(t, found, hypervisor.Status{State: hypervisor.Running})
 	if isStopped(os.Getpid()) || isStopped(1<<30) {
-		t.Error("a process that runs, or none, is stopped")
+		t.Error("isStopped returned true for a running or nonexistent process")
 	}
 }
 
-// A guest that has powered itself off says so, also to a daemon that was not
-// there then.
+// A guest that has powered off reports ShutDown, even to a daemon that started later.
 func TestPowerOff(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -538,7 +537,7 @@ func TestPowerOff(t *testing.T) {
 	until(t, g, want)
 }
 
-// The daemon is restarted: the new one finds guest and history.
+// After a daemon restart, the guest and its console history are adopted.
 func TestAdopt(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -556,7 +555,7 @@ func TestAdopt(t *testing.T) {
 	c = listen(t, g)
 	c.hear("booted")
 	for {
-		// The console's connection is made in the background.
+		// The console connects in the background.
 		if _, err := c.rwc.Write([]byte("x")); err == nil {
 			break
 		}
@@ -565,8 +564,8 @@ func TestAdopt(t *testing.T) {
 	c.hear("x")
 }
 
-// The volume's socket goes away while the guest writes, and comes back: the
-// guest sees a slow disk.
+// If the volume's socket disappears during a write and then returns, the guest sees only a slow
+// disk.
 func TestDiskAway(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -578,12 +577,12 @@ func TestDiskAway(t *testing.T) {
 	w.serveDisk()
 	c.hear("W")
 	if got := w.disk.Bytes()[512:1024]; !bytes.Equal(got, talker()) {
-		t.Error("what the guest wrote is not on the disk")
+		t.Error("the guest's write is missing from the disk")
 	}
 }
 
-// A volume that fails a write, full or broken, stops the guest; when it works
-// again, the guest goes on and never knew.
+// A write that fails on a full or broken volume pauses the guest. Once the volume recovers, the
+// guest resumes without seeing an error.
 func TestDiskFails(t *testing.T) {
 	for _, failure := range []error{volume.ErrNoSpace, errors.New("broken")} {
 		t.Run(failure.Error(), func(t *testing.T) {
@@ -600,7 +599,7 @@ func TestDiskFails(t *testing.T) {
 			c.hear("booted")
 			fails.Store(true)
 			c.say("w")
-			for range 2 { // the second time after it was told to try again
+			for range 2 { // the second iteration follows a retry
 				until(t, g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk})
 				if err := g.Resume(t.Context()); err != nil {
 					t.Fatal(err)
@@ -616,16 +615,16 @@ func TestDiskFails(t *testing.T) {
 	}
 }
 
-// What stops QEMU from starting is told in its own words, and nothing is left.
+// A failed start reports QEMU's own error message and leaves no process behind.
 func TestStartFails(t *testing.T) {
 	w := newWorld(t)
-	w.spec.Ports = []hypervisor.Port{{HostAddress: "192.0.2.1", HostPort: 1, GuestPort: 80}} // RFC 5737: nobody's
+	w.spec.Ports = []hypervisor.Port{{HostAddress: "192.0.2.1", HostPort: 1, GuestPort: 80}} // RFC 5737 documentation address
 	_, err := w.hypervisor.Start(t.Context(), w.spec)
 	if err == nil || !strings.Contains(err.Error(), "Could not set up host forwarding rule") {
 		t.Errorf("got %v", err)
 	}
 	if got := must1(w.hypervisor.List(t.Context())); len(got) != 0 {
-		t.Errorf("%v run", got)
+		t.Errorf("guests still running: %v", got)
 	}
 	w.spec.Ports = nil
 	w.start()
@@ -642,7 +641,7 @@ func TestNoQEMU(t *testing.T) {
 	}
 }
 
-// What the probe runs does run where guests do.
+// The probe's boot sector runs under every identity that guests run as.
 func TestBootSector(t *testing.T) {
 	path, err := exec.LookPath(DefaultBinary)
 	if err != nil {
@@ -659,7 +658,7 @@ func TestBootSector(t *testing.T) {
 	}
 }
 
-// The probe believes only what it has seen run.
+// The probe gives a reason exactly when it falls back to TCG.
 func TestProbe(t *testing.T) {
 	w := newWorld(t)
 	p, err := w.hypervisor.Probe(t.Context())
@@ -690,9 +689,9 @@ func TestLogIsShortened(t *testing.T) {
 		t.Fatal(err)
 	}
 	if st.Size() != historySize {
-		t.Errorf("the log is %d bytes long", st.Size())
+		t.Errorf("unexpected log size of %d bytes", st.Size())
 	}
 	if again := newConsole(dir, os.Getpid(), c.log); !bytes.Equal(again.history, c.history) {
-		t.Error("the history is another one after a restart")
+		t.Error("history changed after a restart")
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file gives a guest processors and memory while it runs. Memory is a virtio-mem device, of which the guest
-// takes as much as it is told; processors are added in their order, so that a copy of the guest can begin
-// with so many.
+// This file implements vCPU and memory hotplug. Extra memory is a virtio-mem device, of which the
+// guest plugs the requested size. vCPUs are added in order, so that a migration target or restored
+// guest can simply start with the same count.
 
 const moreMemoryID = "more-memory"
 
@@ -32,7 +32,8 @@ func memory(s hypervisor.Spec) string {
 	return fmt.Sprintf("%dk,maxmem=%dk", s.Room.BootMemoryBytes>>10, s.Room.MemoryBytes>>10)
 }
 
-// randomArgs are the source of chance, and the memory that shares its slot: no other is left.
+// randomArgs returns the arguments for the RNG device and for the virtio-mem device, which shares
+// its PCI slot because no other is free.
 func randomArgs(s hypervisor.Spec) []string {
 	grows := s.Room.MemoryBytes > 0
 	args := []string{"-object", "rng-builtin,id=random", "-device", "virtio-rng-pci,rng=random," + shared(slotRandom, grows)}
@@ -44,25 +45,26 @@ func randomArgs(s hypervisor.Spec) []string {
 		"-device", fmt.Sprintf("virtio-mem-pci,id=%s,memdev=more,block-size=2M,requested-size=%d,%s.1", moreMemoryID, s.MemoryBytes-s.Room.BootMemoryBytes, addr(slotRandom)))
 }
 
-// socket is a place for a processor; Path is empty while it has none.
+// cpuSlot is a hotpluggable vCPU slot. Path is empty while the slot is free.
 type socket struct {
 	Type  string         `json:"type"`
 	Path  string         `json:"qom-path"`
 	Props map[string]any `json:"props"`
 }
 
-// sockets counts the processors; free are the places for the next ones.
+// cpuSlots returns the number of vCPUs and the free slots, in hotplug order.
 func (g *guest) sockets(ctx context.Context) (taken int, free []socket, err error) {
 	var all []socket
 	if err := g.execute(ctx, "query-hotpluggable-cpus", &all); err != nil {
 		return 0, nil, err
 	}
-	slices.Reverse(all) // QEMU has the last one first
+	slices.Reverse(all) // QEMU lists the slots in reverse order
 	free = slices.DeleteFunc(slices.Clone(all), func(s socket) bool { return s.Path != "" })
 	return len(all) - len(free), free, nil
 }
 
-// memorySizes are in bytes: what a guest has booted with, and beyond that was offered and has taken.
+// memorySizes holds a guest's boot memory, and the extra memory requested and actually plugged, in
+// bytes.
 type memorySizes struct{ boot, offered, taken int64 }
 
 func (g *guest) memorySizes(ctx context.Context) (memorySizes, error) {
@@ -99,12 +101,12 @@ func (g *guest) Resize(ctx context.Context, to hypervisor.Size) error {
 		return err
 	}
 	if to.CPUs > cpus+len(free) {
-		return fmt.Errorf("guest %s has no room for %d processors: %w", g.id, to.CPUs, hypervisor.ErrUnsupported)
+		return fmt.Errorf("guest %s has too few slots for %d vCPUs: %w", g.id, to.CPUs, hypervisor.ErrUnsupported)
 	}
 	for _, s := range free[:max(0, to.CPUs-cpus)] {
 		s.Props["driver"] = s.Type
 		if err := g.executeWith(ctx, "device_add", s.Props, nil); err != nil {
-			return fmt.Errorf("give the guest a processor: %w", err)
+			return fmt.Errorf("add vCPU: %w", err)
 		}
 	}
 	m, err := g.memorySizes(ctx)
@@ -118,7 +120,7 @@ func (g *guest) Resize(ctx context.Context, to hypervisor.Size) error {
 			m, err = g.memorySizes(ctx)
 		}
 		if ctx.Err() != nil {
-			return fmt.Errorf("%w, and has %s of memory: it uses that, or has no driver for virtio-mem", hypervisor.ErrRefused, has)
+			return fmt.Errorf("%w: the guest has %s of memory; that memory is in use or the guest has no virtio-mem driver", hypervisor.ErrRefused, has)
 		}
 	}
 	return err

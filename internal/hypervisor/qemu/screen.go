@@ -19,10 +19,10 @@ import (
 const (
 	// screenTimeout bounds how long a screenshot may take.
 	screenTimeout = 10 * time.Second
-	// maxScreen bounds a screenshot's file, in bytes; the largest screen that
-	// the guest's graphics memory holds has 16 MiB.
+	// maxScreen limits the size of a screenshot file, in bytes. The largest framebuffer that fits
+	// in the guest's video memory is 16 MiB.
 	maxScreen = 64 << 20
-	// maxPixels bounds one side of a screen.
+	// maxPixels limits the width and height of a screenshot.
 	maxPixels = 16384
 )
 
@@ -30,15 +30,15 @@ const (
 func (g *guest) Display(ctx context.Context) (io.ReadWriteCloser, error) {
 	conn, err := dial(ctx, displaySocket(g.dir), g.pid)
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
-		return nil, fmt.Errorf("the screen of guest %s: %w", g.id, hypervisor.ErrOldGuest)
+		return nil, fmt.Errorf("open display of guest %s: %w", g.id, hypervisor.ErrOldGuest)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the screen of guest %s: %w", g.id, err)
+		return nil, fmt.Errorf("open display of guest %s: %w", g.id, err)
 	}
 	return conn, nil
 }
 
-// Screenshot implements hypervisor.Screen. QEMU writes PNG from 7.1 on.
+// Screenshot implements hypervisor.Screen. QEMU can write PNG since version 7.1.
 func (g *guest) Screenshot(ctx context.Context) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, screenTimeout)
 	defer cancel()
@@ -46,7 +46,7 @@ func (g *guest) Screenshot(ctx context.Context) ([]byte, error) {
 	case g.screen <- struct{}{}:
 		defer func() { <-g.screen }()
 	case <-ctx.Done():
-		return nil, fmt.Errorf("the screen of guest %s: %w", g.id, ctx.Err())
+		return nil, fmt.Errorf("take screenshot of guest %s: %w", g.id, ctx.Err())
 	}
 	path := screenFile(g.dir)
 	defer os.Remove(path)
@@ -55,21 +55,22 @@ func (g *guest) Screenshot(ctx context.Context) ([]byte, error) {
 		err = g.executeWith(ctx, "screendump", map[string]string{"filename": path}, nil)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the screen of guest %s: %w", g.id, err)
+		return nil, fmt.Errorf("take screenshot of guest %s: %w", g.id, err)
 	}
 	f, err := openOwn(path, os.O_RDONLY)
 	if err != nil {
-		return nil, fmt.Errorf("the screen of guest %s: %w", g.id, err)
+		return nil, fmt.Errorf("read screenshot of guest %s: %w", g.id, err)
 	}
 	defer f.Close()
 	data, err := io.ReadAll(io.LimitReader(f, maxScreen))
 	if err != nil {
-		return nil, fmt.Errorf("the screen of guest %s: %w", g.id, err)
+		return nil, fmt.Errorf("read screenshot of guest %s: %w", g.id, err)
 	}
 	return asPNG(data)
 }
 
-// asPNG also takes the format that QEMU wrote before.
+// asPNG returns a screenshot as PNG, converting it from the PPM format of older QEMU versions if
+// necessary.
 func asPNG(data []byte) ([]byte, error) {
 	if bytes.HasPrefix(data, []byte("\x89PNG")) {
 		return data, nil
@@ -80,7 +81,7 @@ func asPNG(data []byte) ([]byte, error) {
 	}
 	var out bytes.Buffer
 	if err := png.Encode(&out, picture); err != nil {
-		return nil, fmt.Errorf("making a PNG: %w", err)
+		return nil, fmt.Errorf("encode PNG: %w", err)
 	}
 	return out.Bytes(), nil
 }
@@ -93,7 +94,7 @@ func readPPM(data []byte) (image.Image, error) {
 	}
 	head := len(fmt.Sprintf("P6\n%d %d\n%d\n", width, height, most))
 	if width < 1 || height < 1 || width > maxPixels || height > maxPixels || most != 255 || head+width*height*3 > len(data) {
-		return nil, fmt.Errorf("QEMU's screenshot is not whole: %d by %d in %d bytes", width, height, len(data))
+		return nil, fmt.Errorf("QEMU's screenshot is truncated or invalid: %dx%d in %d bytes", width, height, len(data))
 	}
 	pixels := data[head:]
 	picture := image.NewNRGBA(image.Rect(0, 0, width, height))

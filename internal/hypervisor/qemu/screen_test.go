@@ -15,8 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// A screen is there from the start, for several at once, and can be
-// photographed.
+// The display is available from the start, accepts several clients and supports screenshots.
 func TestScreen(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -29,7 +28,7 @@ func TestScreen(t *testing.T) {
 		defer d.Close()
 		hello := make([]byte, 12)
 		if _, err := io.ReadFull(d, hello); err != nil || string(hello) != "RFB 003.008\n" {
-			t.Errorf("it says %q, %v", hello, err)
+			t.Errorf("unexpected VNC greeting %q, error %v", hello, err)
 		}
 	}
 	shot, err := g.Screenshot(t.Context())
@@ -41,11 +40,11 @@ func TestScreen(t *testing.T) {
 		t.Errorf("got %v, %v", picture.Bounds(), err)
 	}
 	if _, err := os.Stat(screenFile(w.spec.Dir)); !errors.Is(err, os.ErrNotExist) {
-		t.Error("the file is left behind")
+		t.Error("the screenshot file was not removed")
 	}
 }
 
-// A guest of an older daemon has no screen, and says what to do.
+// A guest started by an older daemon has no display and returns ErrOldGuest.
 func TestNoScreen(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -57,8 +56,7 @@ func TestNoScreen(t *testing.T) {
 	}
 }
 
-// Nothing in this guest speaks for an agent: nobody waits for it, and its power
-// button is pressed.
+// Without a guest agent, agent requests fail immediately and PowerDown presses the power button.
 func TestWithoutAgent(t *testing.T) {
 	w := newWorld(t)
 	g := w.start()
@@ -74,7 +72,7 @@ func TestWithoutAgent(t *testing.T) {
 	}
 }
 
-// The firmware finds no system on this disk, and says so where UEFI does.
+// The UEFI firmware finds no OS on this disk and reports that on the console.
 func TestUEFI(t *testing.T) {
 	if _, err := os.Stat(ovmf[0].code); err != nil {
 		t.Skip("needs OVMF: ", err)
@@ -83,11 +81,11 @@ func TestUEFI(t *testing.T) {
 	w.spec.Firmware, w.spec.MemoryBytes = hypervisor.UEFI, 128<<20
 	listen(t, w.start()).hear("BdsDxe")
 	if st, err := os.Stat(varsFile(w.spec.Dir)); err != nil || st.Mode().Perm() != 0o600 {
-		t.Errorf("its settings: %v, %v", st, err)
+		t.Errorf("variable store: %v, %v", st, err)
 	}
 }
 
-// The seed is a disk that can be read only, behind the others.
+// The cloud-init seed is a read-only disk after the other disks.
 func TestSeed(t *testing.T) {
 	w := newWorld(t)
 	w.spec.Seed = filepath.Join(w.spec.Dir, "seed,1")
@@ -121,7 +119,7 @@ func TestPPM(t *testing.T) {
 	}
 	for _, bad := range []string{"", "P6\n", "P6\n2 2\n255\n123456", "P6\n-1 -1\n255\n", "P6\n99999999 99999999\n255\n123", "P5\n1 1\n255\n123"} {
 		if _, err := asPNG([]byte(bad)); err == nil {
-			t.Errorf("%q is taken for a picture", bad)
+			t.Errorf("accepted invalid image %q", bad)
 		}
 	}
 }

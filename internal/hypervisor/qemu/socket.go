@@ -11,12 +11,12 @@ import (
 	"github.com/argon-cluster/argon/internal/host/nofollow"
 )
 
-// errForeign: what answers on a guest's socket is not the guest's QEMU.
-var errForeign = errors.New("another process answers there")
+// errForeign indicates that the peer on a guest's socket is not the guest's QEMU.
+var errForeign = errors.New("socket belongs to another process")
 
-// dial connects to a socket in a guest's directory. That is the guest's, who may
-// have put a link there that leads to another guest's monitor, or to this server's
-// own socket: what answers must be the process that was started.
+// dial connects to a socket in a guest's directory and verifies that the peer is process pid. The
+// guest's user owns the directory and could plant a symlink to another guest's monitor or to this
+// server's own socket.
 func dial(ctx context.Context, path string, pid int) (net.Conn, error) {
 	conn, err := nofollow.Dial(ctx, path)
 	if errors.Is(err, nofollow.ErrUnsafe) {
@@ -26,12 +26,12 @@ func dial(ctx context.Context, path string, pid int) (net.Conn, error) {
 		return nil, err
 	}
 	if err := isFrom(conn, pid); err != nil {
-		return nil, errors.Join(fmt.Errorf("connecting to %s: %w", path, err), conn.Close())
+		return nil, errors.Join(fmt.Errorf("connect to %s: %w", path, err), conn.Close())
 	}
 	return conn, nil
 }
 
-// isFrom looks whose process listens at the other end of a connection.
+// checkPeerPID returns errForeign unless the peer of conn is process pid.
 func isFrom(conn net.Conn, pid int) error {
 	raw, err := conn.(*net.UnixConn).SyscallConn()
 	if err != nil {

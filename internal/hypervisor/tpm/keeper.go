@@ -17,27 +17,28 @@ import (
 )
 
 const (
-	// stateFile is where swtpm has what a TPM remembers without power.
+	// stateFile is the file in which swtpm stores the TPM's non-volatile state.
 	stateFile = "tpm2-00.permall"
-	// maxMessage is more than a TPM's buffer.
+	// maxMessage exceeds the size of a TPM's command buffer.
 	maxMessage = 64 << 10
-	// volumePause is between two tries to reach the volume.
+	// retryInterval is the delay between attempts to write to the volume.
 	volumePause = 100 * time.Millisecond
 )
 
-// keeper is one guest's. Its goroutines end with its process, which ends with the first of them.
+// proxy relays one guest's TPM traffic and persists the TPM state. Its process exits as soon as any
+// of its goroutines finishes, which ends the others.
 type keeper struct {
 	Options
-	// saved is what the volume has; nil: not known.
+	// saved is the state on the volume, or nil if unknown.
 	saved []byte
 	ended chan error
 }
 
-// keep runs swtpm until the hypervisor's process has gone.
+// runProxy runs swtpm until the hypervisor process exits.
 func keep(o Options, hypervisor *os.File) error {
 	k := &keeper{Options: o, ended: make(chan error)}
 	if err := k.load(); err != nil {
-		return fmt.Errorf("read the TPM's state: %w", err)
+		return fmt.Errorf("read TPM state: %w", err)
 	}
 	control, theirs, err := socketPair()
 	if err != nil {
@@ -59,7 +60,7 @@ func keep(o Options, hypervisor *os.File) error {
 
 func (k *keeper) file() string { return filepath.Join(k.Dir, stateFile) }
 
-// load gives swtpm what the volume has, and nothing else.
+// load replaces swtpm's state file with the state on the volume, if any.
 func (k *keeper) load() error {
 	if err := os.RemoveAll(k.file()); err != nil || k.Incoming {
 		return err
@@ -74,10 +75,11 @@ func (k *keeper) load() error {
 	return os.WriteFile(k.file(), k.saved, 0o600)
 }
 
-// save waits for the volume for as long as that takes, as the guest's disks do.
+// save writes changed state to the volume. Like the guest's disks, it waits indefinitely for the
+// volume.
 func (k *keeper) save() error {
 	state, err := os.ReadFile(k.file())
-	if errors.Is(err, fs.ErrNotExist) { // the TPM is not switched on yet
+	if errors.Is(err, fs.ErrNotExist) { // the TPM has not been powered on yet
 		return nil
 	}
 	if err != nil || bytes.Equal(state, k.saved) {
@@ -103,8 +105,8 @@ func (k *keeper) withVolume(do func(device) error) error {
 	return errors.Join(do(v), v.Close())
 }
 
-// control hands on what the hypervisor says. When that passes the socket for the guest's commands
-// (CMD_SET_DATAFD of swtpm_ioctls(3)), swtpm gets one of the keeper's in its place.
+// control forwards the hypervisor's control messages to swtpm. When the hypervisor passes the
+// socket for guest commands (CMD_SET_DATAFD in swtpm_ioctls(3)), the proxy substitutes its own.
 func (k *keeper) control(from, to *os.File) error {
 	data := make([]byte, maxMessage)
 	for {
@@ -149,7 +151,7 @@ func relay(guest, tpm io.ReadWriter, save func() error) error {
 			return err
 		}
 		if err := save(); err != nil {
-			return fmt.Errorf("keep the TPM's state: %w", err)
+			return fmt.Errorf("save TPM state: %w", err)
 		}
 		if _, err := guest.Write(answer); err != nil {
 			return err
@@ -157,8 +159,9 @@ func relay(guest, tpm io.ReadWriter, save func() error) error {
 	}
 }
 
-// receive is one message. Each is sent by one write, and the next only after its answer; swtpm counts on
-// the same. What its header says of its length is the guest's word, and for the TPM to judge.
+// receive reads one message. Like swtpm, it assumes that each message is sent in a single write and
+// only after the previous response. The length in the message header is guest-controlled and left
+// for the TPM to validate.
 func receive(from io.Reader) ([]byte, error) {
 	message := make([]byte, maxMessage)
 	n, err := from.Read(message)

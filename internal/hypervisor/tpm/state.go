@@ -10,24 +10,24 @@ import (
 	"slices"
 )
 
-// This file is the volume's format. It has two halves, which are written in turns, so that a write that is
-// cut off leaves the state before it. Each has, big-endian:
+// This file defines the on-volume format. The volume has two halves that are written alternately,
+// so an interrupted write leaves the previous state intact. Each half has this big-endian layout:
 //
-//	 0  SHA-256 of what follows
-//	32  how many states were written, with this one
-//	40  the state's length
-//	44  the state
+//	 0  SHA-256 of the remaining fields
+//	32  sequence number, starting at 1
+//	40  length of the state
+//	44  state
 
 const (
-	// VolumeBytes is what the state takes.
+	// VolumeBytes is the volume size needed for the TPM state.
 	VolumeBytes                = 1 << 20
 	halfBytes                  = VolumeBytes / 2
 	countAt, lengthAt, stateAt = 32, 40, 44
 	sectorBytes                = 512
 )
 
-// errUnfit: no further try will help.
-var errUnfit = errors.New("the volume and the TPM's state don't fit")
+// errInvalidState indicates a permanent error that retrying cannot fix.
+var errUnfit = errors.New("invalid TPM state")
 
 type device interface {
 	io.ReaderAt
@@ -35,7 +35,8 @@ type device interface {
 	Flush() error
 }
 
-// read is the newest state that is whole, and its number; nil and 0 if there has never been one.
+// read returns the newest intact state and its sequence number, or nil and 0 if no state was ever
+// written.
 func read(v io.ReaderAt) (state []byte, count uint64, err error) {
 	all := make([]byte, VolumeBytes)
 	if _, err := v.ReadAt(all, 0); err != nil {
@@ -47,24 +48,25 @@ func read(v io.ReaderAt) (state []byte, count uint64, err error) {
 			state, count = half[stateAt:end], n
 		}
 	}
-	// The first state goes into the second half. A new TPM in the place of a damaged one would lose keys unseen.
+	// The first state goes into the second half, so a non-zero first half indicates corruption.
+	// Replacing a damaged TPM with a new one would silently lose its keys.
 	if count == 0 && !bytes.Equal(all[:stateAt], make([]byte, stateAt)) {
-		return nil, 0, fmt.Errorf("%w: it is damaged: roll the machine back to a snapshot", errUnfit)
+		return nil, 0, fmt.Errorf("%w: volume is damaged: roll the machine back to a snapshot", errUnfit)
 	}
 	return state, count, nil
 }
 
-// write returns when the state is flushed.
+// write stores state and flushes the volume.
 func write(v device, state []byte) error {
 	end := stateAt + len(state)
 	if end > halfBytes {
-		return fmt.Errorf("%w: it has %d bytes", errUnfit, len(state))
+		return fmt.Errorf("%w: too large (%d bytes)", errUnfit, len(state))
 	}
 	newest, count, err := read(v)
 	if err != nil {
 		return err
 	}
-	if bytes.Equal(newest, state) { // by a try whose flush was not answered: the other half may be all that is safe
+	if bytes.Equal(newest, state) { // an earlier attempt's flush is unconfirmed, so the other half may hold the only durable state
 		return v.Flush()
 	}
 	count++

@@ -1,8 +1,9 @@
-// Package tpm gives a guest a TPM 2.0 whose state is on a volume (docs/decisions/0057).
+// Package tpm provides a guest with a TPM 2.0 whose state is stored on a volume
+// (docs/decisions/0057).
 //
-// What lives here: a keeper that stands between a hypervisor's process and swtpm. The guest gets the answer
-// to a command only when what the command has changed is flushed to the volume. What must not: what a TPM
-// does (swtpm), and the words of any one hypervisor.
+// A proxy sits between the hypervisor process and swtpm. It delivers the response to a command only
+// after the command's changes have been flushed to the volume. TPM emulation is left to swtpm, and
+// nothing here is specific to one hypervisor.
 package tpm
 
 import (
@@ -18,43 +19,46 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Emulator is the program that is the TPM.
+// Emulator is the TPM emulator executable.
 const Emulator = "swtpm"
 
-// Descriptor stands in a hypervisor's arguments for the socket on which it finds swtpm's control channel.
+// Descriptor is a placeholder in the hypervisor's arguments. It is replaced by the file descriptor
+// of swtpm's control channel.
 const Descriptor = "{tpm-descriptor}"
 
-// Options say where a TPM's state is.
+// Options configures a guest's TPM.
 type Options struct {
-	// Self runs Main: a program with its first arguments.
+	// Self is the command, with leading arguments, that runs Main.
 	Self []string
-	// Socket and Export are the volume's, of VolumeBytes or more; Dir is the guest's directory.
+	// Socket and Export identify the state volume, which must be at least VolumeBytes large. Dir is
+	// the guest's directory.
 	Socket, Export, Dir string
-	// Incoming: the state comes with the guest's memory, and the volume is not touched before the guest runs.
+	// Incoming means that the state arrives with the guest's memory. The volume is not accessed
+	// until the guest runs.
 	Incoming bool
 }
 
-// Possible reports whether this server can give guests a TPM.
+// Available reports whether this server can provide guests with a TPM.
 func Possible() bool {
 	_, err := exec.LookPath(Emulator)
 	return err == nil
 }
 
-// Wrap is a command that begins a keeper and then becomes the hypervisor's command, in the same process.
-// So both have one user and one control group, and outlive the daemon.
+// Wrap returns a command that starts the proxy and then execs the hypervisor's command. The proxy
+// and the hypervisor therefore share a user and a cgroup, and both outlive the daemon.
 func Wrap(o Options, command []string) ([]string, error) {
 	if !Possible() {
-		return nil, errors.New("this server has no TPM for guests: install swtpm, or make the machine with --tpm off")
+		return nil, errors.New("no TPM emulator on this server: install swtpm or create the machine with --tpm off")
 	}
 	options, err := json.Marshal(o)
 	return slices.Concat(o.Self, []string{string(options)}, command), err
 }
 
-// Main is what Options.Self runs, with the arguments that follow.
+// Main is the entry point for Options.Self. args holds the arguments that follow Self.
 func Main(args []string) error {
 	var o Options
 	if len(args) == 0 || json.Unmarshal([]byte(args[0]), &o) != nil || len(o.Self) == 0 {
-		return errors.New("this is for servers to run")
+		return errors.New("this command is for internal use by the server")
 	}
 	if len(args) == 1 {
 		return keep(o, os.NewFile(3, "control"))
@@ -66,11 +70,11 @@ func Main(args []string) error {
 	keeper := exec.Command(o.Self[0], append(o.Self[1:], args[0])...)
 	keeper.ExtraFiles, keeper.Stderr = []*os.File{theirs}, os.Stderr
 	if err := keeper.Start(); err != nil {
-		return fmt.Errorf("start the TPM's keeper: %w", err)
+		return fmt.Errorf("start TPM proxy: %w", err)
 	}
-	fd, err := unix.Dup(int(ours.Fd())) // which stays open over exec
+	fd, err := unix.Dup(int(ours.Fd())) // the duplicate is not close-on-exec
 	if err != nil {
-		return fmt.Errorf("hand the TPM over: %w", err)
+		return fmt.Errorf("duplicate TPM descriptor: %w", err)
 	}
 	command := args[1:]
 	for i := range command {
@@ -82,7 +86,7 @@ func Main(args []string) error {
 func socketPair() (a, b *os.File, err error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, nil, fmt.Errorf("make a channel to the TPM: %w", err)
+		return nil, nil, fmt.Errorf("create TPM socket pair: %w", err)
 	}
 	return os.NewFile(uintptr(fds[0]), "tpm"), os.NewFile(uintptr(fds[1]), "tpm"), nil
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// volume takes so many bytes of each write, if that is not 0.
+// volume is an in-memory device that truncates each write to writeLimit bytes, unless that is 0.
 type volume struct {
 	data  []byte
 	takes int
@@ -39,7 +39,7 @@ func TestWriteThatIsCutOff(t *testing.T) {
 	}
 	v.data[halfBytes+stateAt]++
 	if _, _, err := read(v); !errors.Is(err, errUnfit) {
-		t.Errorf("with nothing whole: %v", err)
+		t.Errorf("read with no intact state: got error %v", err)
 	}
 }
 
@@ -55,7 +55,7 @@ func TestNoAnswerBeforeItIsSaved(t *testing.T) {
 		return nil
 	})
 	if before != "" || heard.String() != "answer" {
-		t.Errorf("the guest had %q when it was saved, and %q in the end", before, heard.String())
+		t.Errorf("guest had received %q at save time and %q at the end", before, heard.String())
 	}
 }
 

@@ -1,7 +1,7 @@
-// Package bootcheck finds what ties a Linux on some disks to the hardware that it had.
+// Package bootcheck finds the dependencies of an installed Linux system on its previous hardware.
 //
-// What lives here: reading its files without mounting them (docs/decisions/0060), and what follows from them
-// for a bus. What must not: changing anything in a guest.
+// It reads the guest's files without mounting them (docs/decisions/0060) and determines which disk
+// buses the guest can boot from. It never modifies a guest.
 package bootcheck
 
 import (
@@ -10,29 +10,29 @@ import (
 	"strings"
 )
 
-// Report is what was found. It is empty for other systems.
+// Report holds the findings. It is empty for systems other than Linux.
 type Report struct {
-	// kernel is the newest one's version. drivers are those that it has before its disks are there; nil: that
-	// is not known.
+	// kernel is the version of the newest kernel. drivers records which drivers are available
+	// before the root disk is mounted; it is nil if unknown.
 	kernel  string
 	drivers map[string]bool
-	// disks and cards are named by where they were.
+	// disks and nics list the references to devices by location-dependent names.
 	disks, nics []mention
 }
 
-// mention is a device's name in a file.
+// deviceRef is a device name found in a configuration file.
 type mention struct{ file, name string }
 
-// bus is a way for a Linux to find its disks.
+// bus is a disk bus as Linux sees it.
 type bus struct {
 	name, profile string
-	// prefix is what their names begin with.
+	// prefix is the prefix of the bus's disk device names.
 	prefix string
-	// drivers are the modules that it takes, with their options in a kernel's configuration.
+	// drivers maps each required module to its kernel configuration option.
 	drivers map[string]string
 }
 
-// buses are all, the best first.
+// buses lists all buses in order of preference.
 var buses = []bus{
 	{"virtio", "virtio", "/dev/vd", map[string]string{"virtio_blk": "VIRTIO_BLK", "virtio_pci": "VIRTIO_PCI"}},
 	{"sata", "modern", "/dev/sd", map[string]string{"ahci": "SATA_AHCI"}},
@@ -42,15 +42,15 @@ var buses = []bus{
 	{"nvme", "modern", "/dev/nvme", map[string]string{"nvme": "BLK_DEV_NVME"}},
 }
 
-// Advice says, a line each, what keeps a machine from booting or from its network with its disks on a bus,
-// and with which hardware it boots as it is.
+// Advice returns one line for each problem that would break the machine's boot or networking with
+// its disks on the named bus. It also suggests hardware on which the machine boots unmodified.
 func (r Report) Advice(machine, on string) (lines []string) {
 	boots := slices.DeleteFunc(slices.Clone(buses), func(b bus) bool { return len(r.obstacles(b)) > 0 })
 	asked := func(b bus) bool { return b.name == on }
 	if i := slices.IndexFunc(buses, asked); i >= 0 && !slices.ContainsFunc(boots, asked) {
-		way := "no hardware here boots it as it is: mend that where it ran, or from a rescue CD"
+		way := "no supported hardware boots this guest unmodified: fix it on the original host or from a rescue CD"
 		if b := boots; len(b) > 0 {
-			way = fmt.Sprintf("to boot it as it is: argon machine set %s --hardware %s --disk-bus %s", machine, b[0].profile, b[0].name)
+			way = fmt.Sprintf("to boot it unmodified: argon machine set %s --hardware %s --disk-bus %s", machine, b[0].profile, b[0].name)
 			if b[0].name == "ide" {
 				way += " --chipset pc"
 			}
@@ -58,7 +58,7 @@ func (r Report) Advice(machine, on string) (lines []string) {
 		lines = append(r.obstacles(buses[i]), way)
 	}
 	for _, c := range r.nics {
-		lines = append(lines, fmt.Sprintf("its %s has the card %s, which may have another name here: see `ip link` on its console", c.file, c.name))
+		lines = append(lines, fmt.Sprintf("%s refers to NIC %s, which may have a different name here: check `ip link` on the console", c.file, c.name))
 	}
 	return lines
 }
@@ -66,12 +66,12 @@ func (r Report) Advice(machine, on string) (lines []string) {
 func (r Report) obstacles(b bus) (lines []string) {
 	for module := range b.drivers {
 		if r.drivers != nil && !r.drivers[module] {
-			lines = []string{fmt.Sprintf("neither its Linux %s nor the initramfs has the driver for disks on %s", r.kernel, b.name)}
+			lines = []string{fmt.Sprintf("neither Linux %s nor its initramfs has the driver for %s disks", r.kernel, b.name)}
 		}
 	}
 	for _, d := range r.disks {
 		if !strings.HasPrefix(d.name, b.prefix) {
-			lines = append(lines, fmt.Sprintf("its %s has %s, which has another name on %s: use UUID= there", d.file, d.name, b.name))
+			lines = append(lines, fmt.Sprintf("%s refers to %s, which has a different name on %s: use UUID= instead", d.file, d.name, b.name))
 		}
 	}
 	return lines

@@ -13,7 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/sandbox/diskfs"
 )
 
-// guest makes a disk with /boot and / in partitions. Its initramfs has microcode before it.
+// guest is a script that creates a disk with /boot and / partitions. Its initramfs starts with a
+// microcode archive.
 const guest = `PATH=$PATH:/usr/sbin
 mkdir -p root/etc/network boot/grub early main
 printf '%s / ext4 defaults\n#/dev/hdb /old\n/dev/hdc /cdrom auto noauto\n' "$1" >root/etc/fstab
@@ -36,7 +37,7 @@ func needFUSE(t *testing.T) {
 	}
 }
 
-// A look ends, though another mount namespace was made during it.
+// Unmounting completes even if another mount namespace was created during the inspection.
 func TestHideBesideAContainer(t *testing.T) {
 	needFUSE(t)
 	_, hide, err := diskfs.Mount(0, nil)
@@ -59,11 +60,11 @@ func TestLook(t *testing.T) {
 		want       []string
 	}{
 		{"UUID=1 eth0 virtio_blk gzip", "virtio", nil},
-		{"UUID=1 eth0 ahci base64", "virtio", nil}, // what can't be read is not said to lack anything
-		{"UUID=1 eno1 ahci xz", "virtio", []string{"Linux 4.19 nor", "set m --hardware modern", "interfaces has the card eno1"}},
-		{"/dev/sda2 eth0 ata_piix cat", "virtio", []string{"driver", "fstab has /dev/sda2", "grub.cfg has /dev/sda2", "--disk-bus ide"}},
+		{"UUID=1 eth0 ahci base64", "virtio", nil}, // an unreadable initramfs is not reported as lacking a driver
+		{"UUID=1 eno1 ahci xz", "virtio", []string{"Linux 4.19 nor", "set m --hardware modern", "interfaces refers to NIC eno1"}},
+		{"/dev/sda2 eth0 ata_piix cat", "virtio", []string{"driver", "fstab refers to /dev/sda2", "grub.cfg refers to /dev/sda2", "--disk-bus ide"}},
 		{"/dev/sda2 eth0 ata_piix gzip", "ide", nil},
-		{"UUID=1 eth0 mptspi gzip", "sata", []string{"driver", "no hardware here"}},
+		{"UUID=1 eth0 mptspi gzip", "sata", []string{"driver", "no supported hardware"}},
 	} {
 		cmd := exec.Command("sh", append([]string{"-ec", guest, "sh"}, strings.Fields(c.guest)...)...)
 		cmd.Dir = t.TempDir()
@@ -87,7 +88,8 @@ func TestLook(t *testing.T) {
 	}
 }
 
-// Each file and directory has the same in it, and nothing of that may steer a terminal.
+// Every file and directory listing has the fuzzed content, and no terminal control characters may
+// reach the advice.
 func FuzzInspect(f *testing.F) {
 	f.Add("/dev/sda1 / vmlinuz-1 initrd-1 eno1 \x1b[2J")
 	f.Add("070701" + strings.Repeat("00000008", 13) + "ahci.ko\x00 vmlinuz-1 initrd-1")

@@ -14,13 +14,13 @@ import (
 
 // This file lists an initramfs. See Linux's Documentation/driver-api/early-userspace/buffer-format.rst.
 
-// maxInitramfs bounds what one unpacks to, in bytes.
+// maxInitramfs limits the decompressed size of an initramfs, in bytes.
 const maxInitramfs = 2 << 30
 
-var errOther = errors.New("this is no cpio archive")
+var errOther = errors.New("not a cpio archive")
 
-// findModules sets those of some modules that an initramfs has: in plain archives, and in a compressed one
-// that follows them.
+// findModules sets has[m] for each key m that the initramfs contains as a module. It searches the
+// uncompressed archives and a compressed archive that follows them.
 func findModules(from io.Reader, has map[string]bool) error {
 	r := bufio.NewReader(from)
 	if err := listArchives(r, has); !errors.Is(err, errOther) {
@@ -34,7 +34,7 @@ func findModules(from io.Reader, has map[string]bool) error {
 	return listArchives(bufio.NewReader(io.LimitReader(plain, maxInitramfs)), has)
 }
 
-// listArchives reads to the end, or until something else begins: errOther.
+// listArchives scans cpio archives until EOF. It returns errNotCPIO when it reaches other data.
 func listArchives(r *bufio.Reader, has map[string]bool) error {
 	const header, sizeAt, nameSizeAt = 110, 54, 94
 	for {

@@ -7,10 +7,12 @@ import (
 	"strings"
 )
 
-// This file reads a guest's files. They may hold anything, so only what matches a pattern is ever told.
+// This file reads a guest's files. Their content is untrusted, so only text that matches a pattern
+// is reported.
 
 const (
-	// maxText bounds a file or a listing, in bytes, and maxMentions what is told of one kind.
+	// maxText limits the size of a file or listing, in bytes. maxDeviceRefs limits the references
+	// reported per kind of device.
 	maxText     = 1 << 20
 	maxMentions = 8
 
@@ -27,9 +29,9 @@ var (
 	digits      = regexp.MustCompile(`\d+`)
 )
 
-// dir is one in a guest's file system. What can't be read is empty.
+// dir is a directory in a guest's file system. Unreadable files and directories appear empty.
 type dir struct {
-	// run hands read what "ls" or "cat" prints of a path.
+	// run passes the output of "ls" or "cat" on a path to read.
 	run  func(read func(io.Reader) error, args ...string) error
 	path string
 }
@@ -56,11 +58,11 @@ func (d dir) names() (list []string) {
 	return list
 }
 
-// inspect looks at file systems, each of which may be a root, a /boot or both.
+// inspect examines file systems, each of which may be a root, a /boot or both.
 func inspect(systems []dir) (r Report) {
 	for _, d := range systems {
 		names := d.names()
-		for _, subvolume := range []string{"@", "@rootfs", "root"} { // of Btrfs
+		for _, subvolume := range []string{"@", "@rootfs", "root"} { // Btrfs subvolumes
 			if slices.Contains(names, subvolume) && !slices.Contains(names, "etc") {
 				d = d.in(subvolume)
 				names = d.names()
@@ -77,7 +79,7 @@ func inspect(systems []dir) (r Report) {
 	return r
 }
 
-// add notes what a pattern has found in a file, if anything.
+// add appends the pattern match found in a file, if any, to list.
 func add(list []mention, file string, found []string) []mention {
 	if found == nil || len(list) == maxMentions || slices.Contains(list, mention{file, found[1]}) {
 		return list
@@ -100,7 +102,7 @@ func (r *Report) readEtc(etc dir) {
 		}
 	}
 	for _, file := range files {
-		if text := etc.text(file); !strings.Contains(text, "set-name:") { // netplan gives the name itself
+		if text := etc.text(file); !strings.Contains(text, "set-name:") { // set-name makes netplan assign the name
 			r.nics = add(r.nics, "/etc/"+file, nicByPlace.FindStringSubmatch(text+"\n"+file))
 		}
 	}
@@ -123,12 +125,13 @@ func (r *Report) readBoot(boot dir, names []string) {
 	}
 }
 
-// sortable is a version whose numbers all have the same length.
+// sortable zero-pads the numbers in a version so that versions compare as strings.
 func sortable(version string) string {
 	return digits.ReplaceAllStringFunc(version, func(n string) string { return strings.Repeat("0", max(0, 8-len(n))) + n })
 }
 
-// driversOf are those in a kernel and its initramfs; nil if either can't be read.
+// driversOf returns the drivers that are built into a kernel or present in its initramfs, or nil if
+// either is unreadable.
 func driversOf(boot dir, names []string, version string) map[string]bool {
 	config, has := boot.text("config-"+version), map[string]bool{}
 	for _, b := range buses {

@@ -17,22 +17,24 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 )
 
-// This file has GRUB's drivers read the disks, as files of a small file system.
+// This file exposes the disks as files of a small FUSE file system and reads them with GRUB's
+// drivers.
 
 const (
-	// lookWithin bounds a look: a damaged file system may lead in circles.
+	// inspectTimeout bounds an inspection, because a corrupt file system may contain cycles.
 	lookWithin = 2 * time.Minute
 )
 
-// guestDevice is a disk, a partition or a logical volume of the guest. GRUB lists this host's files, too.
+// guestDevice matches a disk, partition or logical volume of the guest. GRUB also lists the host's
+// file system.
 var guestDevice = regexp.MustCompile(`\((?:loop\d|lvm/|md/)[\w,.+/-]*\)`)
 
-// Check is Report.Advice for a machine's disks, which are NBD exports. That they can't be looked into is one
-// line of it.
+// Check returns Report.Advice for a machine whose disks are NBD exports. If the disks cannot be
+// inspected, the result is one line with the reason.
 func Check(ctx context.Context, machine, bus string, uris []string) []string {
 	r, err := lookAtExports(ctx, uris)
 	if err != nil {
-		return []string{fmt.Sprintf("it was not checked whether it will boot: %v", err)}
+		return []string{fmt.Sprintf("boot check skipped: %v", err)}
 	}
 	return r.Advice(machine, bus)
 }
@@ -53,19 +55,19 @@ func lookAtExports(ctx context.Context, uris []string) (Report, error) {
 	return Look(ctx, disks)
 }
 
-// Look reads a machine's disks. It needs FUSE and grub-fstest.
+// Inspect examines a machine's disks. It requires FUSE and grub-fstest.
 func Look(ctx context.Context, disks []*io.SectionReader) (Report, error) {
 	app, err := exec.LookPath("grub-fstest")
 	if err != nil {
 		if app, err = exec.LookPath("grub2-fstest"); err != nil {
-			return Report{}, errors.New("that needs grub-fstest: install grub-common")
+			return Report{}, errors.New("grub-fstest not found: install grub-common")
 		}
 	}
 	box := sandbox.New()
 	defer box.Close()
 	paths, hide, err := diskfs.Mount(box.Group(), disks)
 	if err != nil {
-		return Report{}, fmt.Errorf("show its disks by FUSE: %w", err)
+		return Report{}, fmt.Errorf("expose disks through FUSE: %w", err)
 	}
 	defer hide()
 	top := dir{run: func(read func(io.Reader) error, args ...string) error {
@@ -76,7 +78,7 @@ func Look(ctx context.Context, disks []*io.SectionReader) (Report, error) {
 		systems = append(systems, dir{top.run, device})
 	}
 	if len(systems) == 0 {
-		return Report{}, fmt.Errorf("%s can't read %s", app, paths[0])
+		return Report{}, fmt.Errorf("%s cannot read %s", app, paths[0])
 	}
 	return inspect(systems), ctx.Err()
 }

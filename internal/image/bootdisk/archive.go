@@ -6,7 +6,7 @@ import (
 	"fmt"
 )
 
-// archive is an initial file system as the kernel unpacks it
+// archive is an initramfs cpio archive
 // (https://docs.kernel.org/driver-api/early-userspace/buffer-format.html).
 type archive struct {
 	bytes.Buffer
@@ -19,7 +19,7 @@ const (
 	plain      = 0o100644
 )
 
-// add adds a file or a directory, behind that which it is in.
+// add appends a file or directory. Its parent directory must already have been added.
 func (a *archive) add(name string, mode uint32, data []byte) {
 	a.files++
 	fmt.Fprintf(a, "070701%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%s\x00",
@@ -31,7 +31,7 @@ func (a *archive) add(name string, mode uint32, data []byte) {
 
 func (a *archive) align() { a.Write(make([]byte, -a.Len()&3)) }
 
-// compressed ends it.
+// compressed appends the trailer and returns the gzip-compressed archive.
 func (a *archive) compressed() ([]byte, error) {
 	a.add("TRAILER!!!", 0, nil)
 	var out bytes.Buffer

@@ -1,12 +1,12 @@
-// Package bootdisk makes disks that boot the images of programs, each in a machine of its own.
+// Package bootdisk builds disks that boot an app image in its own machine.
 //
-// What lives here: a disk with all that a PC's BIOS needs to start Linux from it, on any server:
-// a boot sector, a kernel, an initial file system with the first process (internal/image/guestinit) and
-// the kernel's drivers, and the program's files as the root. What must not: where images come from
-// (container/rootfs) and are kept (image).
+// A disk has everything that a PC BIOS needs to start Linux on any server: a boot sector, a kernel,
+// an initramfs with the init process (internal/image/guestinit) and kernel modules, and the app's
+// files as the root file system. Fetching images (container/rootfs) and storing them (image) happen
+// elsewhere.
 //
 //	kernel, err := bootdisk.FindKernel("/")
-//	err = bootdisk.Make(ctx, file, bootdisk.Contents{Kernel: kernel, Tree: dir, Order: …})
+//	err = bootdisk.Build(ctx, file, bootdisk.Contents{Kernel: kernel, Tree: dir, Config: …})
 //
 // See docs/decisions/0048.
 package bootdisk

@@ -14,20 +14,21 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// needed are the drivers without which nothing works, and useful those that not every kernel has.
+// requiredDrivers must be present in the kernel. optionalDrivers are included if the kernel has
+// them.
 var (
 	needed = []string{"virtio_pci", "virtio_blk", "virtio_net", "ext4", "isofs"}
 	useful = []string{"crc32c_generic", "crc32c_intel", "virtio_rng", "af_packet", "button", "evdev"}
 )
 
-// driver is a module of a kernel, as it is loaded.
+// driver is an uncompressed kernel module.
 type driver struct {
 	name string
 	data []byte
 }
 
-// drivers are those that a machine needs, each behind those that it needs itself, and which it needs
-// for volumes with XFS, too; none: the kernel has them, or nobody has.
+// drivers returns the modules that every machine needs, and the additional modules for XFS volumes,
+// in dependency order. Modules that are built in or unavailable are omitted.
 func (k Kernel) drivers() (all, forXFS []driver, err error) {
 	files := map[string]string{}
 	err = filepath.WalkDir(k.Modules, func(path string, d fs.DirEntry, err error) error {
@@ -37,15 +38,15 @@ func (k Kernel) drivers() (all, forXFS []driver, err error) {
 		return err
 	})
 	if err != nil {
-		return nil, nil, fmt.Errorf("looking for the kernel's drivers: %w", err)
+		return nil, nil, fmt.Errorf("find kernel modules: %w", err)
 	}
 	builtin, err := os.ReadFile(filepath.Join(k.Modules, "modules.builtin"))
 	if err != nil {
-		return nil, nil, fmt.Errorf("looking for the kernel's drivers: %w", err)
+		return nil, nil, fmt.Errorf("find kernel modules: %w", err)
 	}
 	for _, name := range needed {
 		if files[name] == "" && !strings.Contains(moduleName(string(builtin)), "/"+name+".ko") {
-			return nil, nil, fmt.Errorf("kernel %s has no driver %s: install another", filepath.Base(k.Modules), name)
+			return nil, nil, fmt.Errorf("kernel %s has no driver %s: install a different kernel", filepath.Base(k.Modules), name)
 		}
 	}
 	l := loader{files: files, done: map[string]bool{}}
@@ -61,7 +62,7 @@ func (k Kernel) drivers() (all, forXFS []driver, err error) {
 	return l.list[:ordinary], l.list[ordinary:], nil
 }
 
-// addDrivers adds a directory with drivers, whose names have their order.
+// addDrivers adds a directory of modules whose file names sort in load order.
 func (a *archive) addDrivers(dir string, list []driver) {
 	a.add(dir, directory, nil)
 	for i, d := range list {
@@ -69,18 +70,19 @@ func (a *archive) addDrivers(dir string, list []driver) {
 	}
 }
 
-// moduleName writes a module's name as the kernel does; files have either.
+// moduleName normalizes a module name as the kernel does. File names may use hyphens or
+// underscores.
 func moduleName(name string) string { return strings.ReplaceAll(name, "-", "_") }
 
-// loader puts drivers in order.
+// loader orders modules by their dependencies.
 type loader struct {
 	files map[string]string
 	done  map[string]bool
 	list  []driver
 }
 
-// add adds a driver, behind those that it needs. What is no file is in the kernel itself, or not
-// there.
+// add appends a module after its dependencies. A module without a file is built in or absent, and
+// is skipped.
 func (l *loader) add(name string) error {
 	path := l.files[name]
 	if path == "" || l.done[name] {
@@ -122,7 +124,7 @@ func readModule(path string) ([]byte, error) {
 	return io.ReadAll(r)
 }
 
-// dependsOn reads which others a module needs.
+// dependsOn returns the dependencies listed in a module's .modinfo section.
 func dependsOn(module []byte) ([]string, error) {
 	f, err := elf.NewFile(bytes.NewReader(module))
 	if err != nil {
@@ -131,7 +133,7 @@ func dependsOn(module []byte) ([]string, error) {
 	defer f.Close()
 	section := f.Section(".modinfo")
 	if section == nil {
-		return nil, fmt.Errorf("it is no module")
+		return nil, fmt.Errorf("not a kernel module")
 	}
 	info, err := section.Data()
 	if err != nil {

@@ -13,19 +13,21 @@ import (
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
-// This file: what machines give to volumes that have no files yet. They have no program that makes a
-// file system, so they have some that are empty, and grow them.
+// This file builds the empty file system templates with which machines format blank volumes. The
+// machines have no mkfs, so they write a template and grow it.
 
 const gib = 1024 * mib
 
-// xfsSizes are those in which there is an empty XFS, in bytes. One that has grown much more than
-// eightfold would be in too many parts.
+// xfsSizes lists the sizes of the XFS templates in bytes. An XFS that has grown much more than
+// eightfold would have too many allocation groups.
 var xfsSizes = []int64{300 * mib, 2 * gib, 16 * gib, 128 * gib, 1024 * gib}
 
-// ext4Size is that of the only ext4: it grows as well as it is made.
+// ext4Size is the size of the only ext4 template. A grown ext4 is as good as one created at full
+// size.
 const ext4Size = 64 * mib
 
-// addEmptyFiles adds them. A server without xfsprogs makes disks without XFS.
+// addEmptyFilesystems adds the templates to the archive. XFS is omitted if the server lacks
+// xfsprogs.
 func addEmptyFiles(ctx context.Context, a *archive) error {
 	a.add(initconfig.EmptyFiles, directory, nil)
 	err := addEmpty(ctx, a, "ext4", []int64{ext4Size}, func(file string, size int64) error {
@@ -37,7 +39,7 @@ func addEmptyFiles(ctx context.Context, a *archive) error {
 	return addEmpty(ctx, a, "xfs", xfsSizes, func(file string, _ int64) error {
 		out, err := exec.CommandContext(ctx, "mkfs.xfs", "-q", "-K", "-l", "size=64m", file).CombinedOutput()
 		if err != nil {
-			return fmt.Errorf("making a file system: %w: %s", err, out)
+			return fmt.Errorf("create file system: %w: %s", err, out)
 		}
 		return nil
 	})
@@ -55,7 +57,7 @@ func addEmpty(ctx context.Context, a *archive, kind string, sizes []int64, fill 
 	return ctx.Err()
 }
 
-// pack packs what is made in a file of so many bytes.
+// pack calls fill on a temporary file of the given size and returns the packed result.
 func pack(size int64, fill func(file string) error) (pack []byte, err error) {
 	f, err := os.CreateTemp("", "argon-empty-")
 	if err != nil {

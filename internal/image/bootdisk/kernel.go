@@ -10,17 +10,17 @@ import (
 	"time"
 )
 
-// Kernel is a Linux for machines: what a distribution installs.
+// Kernel is a distribution-installed Linux kernel for machines.
 type Kernel struct {
-	// File is its image, and Modules the directory of its drivers.
+	// File is the kernel image and Modules is its module directory.
 	File, Modules string
 }
 
-// ErrNoKernel says what to do.
-var ErrNoKernel = errors.New("this server has no kernel for machines: install one (Debian: linux-image-cloud-amd64, Ubuntu: linux-image-virtual, Fedora: kernel-core)")
+// ErrNoKernel indicates that no guest kernel is installed.
+var ErrNoKernel = errors.New("no guest kernel on this server: install one (Debian: linux-image-cloud-amd64, Ubuntu: linux-image-virtual, Fedora: kernel-core)")
 
-// FindKernel finds the kernel that was installed last below one of these directories, the first
-// that has any; "/" is where distributions install them. ErrNoKernel: there is none.
+// FindKernel returns the most recently installed kernel under the first root that has one.
+// Distributions install kernels under "/". It returns ErrNoKernel if there is none.
 func FindKernel(roots ...string) (Kernel, error) {
 	for _, root := range roots {
 		drivers, err := filepath.Glob(filepath.Join(root, "lib/modules/*"))
@@ -43,7 +43,7 @@ func FindKernel(roots ...string) (Kernel, error) {
 	return Kernel{}, ErrNoKernel
 }
 
-// Where a kernel says what it is and needs, and what it is to be told
+// Offsets of the setup header fields in the x86 boot protocol
 // (https://docs.kernel.org/arch/x86/boot.html#details-of-header-fields).
 const (
 	setupSectorsAt = 0x1f1
@@ -59,42 +59,43 @@ const (
 	headerEnd      = 0x264
 
 	loadedHigh, canUseHeap = 0x01, 0x80
-	// since this version of the protocol it says how much memory it needs to start.
+	// minProtocolVersion is the first version in which the kernel declares its startup memory
+	// needs.
 	knowsItsSize = 0x20a
-	unknown      = 0xff // a boot loader without a number
+	unknown      = 0xff // boot loader without an assigned ID
 )
 
-// linux is a kernel that is ready to be loaded.
+// linux is a kernel image that is ready to be loaded.
 type linux struct {
-	// setup has setupSize bytes.
+	// setup is setupSize bytes long.
 	setup, rest []byte
-	// free is the address from which on it lets others be while it starts.
+	// free is the lowest address above the memory that the kernel uses during startup.
 	free uint32
 }
 
-// parseLinux takes a kernel's file apart.
+// parseLinux splits a kernel image into its setup code and the rest.
 func parseLinux(file []byte) (linux, error) {
 	le := binary.LittleEndian
 	if len(file) < headerEnd || string(file[magicAt:magicAt+4]) != "HdrS" ||
 		le.Uint16(file[versionAt:]) < knowsItsSize || file[flagsAt]&loadedHigh == 0 {
-		return linux{}, errors.New("it is no Linux for PCs")
+		return linux{}, errors.New("not an x86 Linux kernel image")
 	}
 	size := (int(file[setupSectorsAt]) + 1) * sectorSize
 	if size > stackTop || size > len(file) {
-		return linux{}, errors.New("it is damaged: it speaks of more than it has")
+		return linux{}, errors.New("kernel image is damaged: invalid setup size")
 	}
 	l := linux{setup: make([]byte, setupSize), rest: file[size:]}
 	copy(l.setup, file[:size])
 	const page = 4096
 	free := (le.Uint64(file[prefersAt:]) + uint64(le.Uint32(file[initSizeAt:])) + page - 1) / page * page
 	if free > 1<<30 {
-		return linux{}, fmt.Errorf("it wants %d bytes of memory to start", free)
+		return linux{}, fmt.Errorf("kernel requires %d bytes of memory to start", free)
 	}
 	l.free = uint32(free)
 	return l, nil
 }
 
-// tell gives it its command line, and says where its initial file system will be.
+// setBootParams sets the kernel's command line and the location of its initramfs.
 func (l linux) tell(commandLine string, ramdisk part) {
 	le := binary.LittleEndian
 	l.setup[loaderAt] = unknown

@@ -13,11 +13,11 @@ import (
 	"time"
 )
 
-// The kernel that was installed last is taken, from the first place that has one with its drivers.
+// FindKernel picks the newest kernel from the first root that has a kernel with modules.
 func TestFindKernel(t *testing.T) {
 	own, system := t.TempDir(), t.TempDir()
 	if _, err := FindKernel(own, system); !errors.Is(err, ErrNoKernel) {
-		t.Errorf("without any: %v", err)
+		t.Errorf("with no kernel: got %v, want ErrNoKernel", err)
 	}
 	install := func(root, version, file string, age time.Duration) {
 		t.Helper()
@@ -31,7 +31,7 @@ func TestFindKernel(t *testing.T) {
 	}
 	install(system, "6.9", "boot/vmlinuz-6.9", time.Hour)
 	install(system, "6.10", "lib/modules/6.10/vmlinuz", time.Minute)
-	write(t, filepath.Join(system, "boot/vmlinuz-7.0"), nil) // without drivers
+	write(t, filepath.Join(system, "boot/vmlinuz-7.0"), nil) // no modules
 	if k, err := FindKernel(own, system); err != nil || filepath.Base(k.Modules) != "6.10" || filepath.Base(k.File) != "vmlinuz" {
 		t.Errorf("got %v, %v", k, err)
 	}
@@ -53,22 +53,22 @@ func TestParseLinux(t *testing.T) {
 	}
 	l.tell(" quiet ", part{to: 5, size: 6})
 	if at := int(binary.LittleEndian.Uint32(l.setup[commandLineAt:])) - setupAt; string(l.setup[at:at+6]) != "quiet\x00" {
-		t.Errorf("it is told %q", l.setup[at:at+6])
+		t.Errorf("unexpected command line %q", l.setup[at:at+6])
 	}
 	for name, spoil := range map[string]func([]byte) []byte{
-		"another file": func([]byte) []byte { return []byte("#!/bin/sh") },
+		"not a kernel": func([]byte) []byte { return []byte("#!/bin/sh") },
 		"no magic":     func(b []byte) []byte { b[magicAt] = 0; return b },
-		"an old one":   func(b []byte) []byte { b[versionAt] = 9; return b },
-		"cut off":      func(b []byte) []byte { return b[:30*sectorSize] },
-		"a huge one":   func(b []byte) []byte { b[prefersAt+4] = 1; return b },
+		"old protocol": func(b []byte) []byte { b[versionAt] = 9; return b },
+		"truncated":    func(b []byte) []byte { return b[:30*sectorSize] },
+		"too large":    func(b []byte) []byte { b[prefersAt+4] = 1; return b },
 	} {
 		if _, err := parseLinux(spoil(slices.Clone(good))); err == nil {
-			t.Errorf("%s is taken for a kernel", name)
+			t.Errorf("%s: accepted as a kernel", name)
 		}
 	}
 }
 
-// Each driver comes behind those that it needs, once; what the kernel has built in is no file.
+// Each module appears once, after its dependencies. Built-in modules have no file.
 func TestDrivers(t *testing.T) {
 	dir := t.TempDir()
 	for name, needs := range map[string]string{
@@ -95,15 +95,15 @@ func TestDrivers(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := (Kernel{Modules: dir}).drivers(); err == nil || !strings.Contains(err.Error(), "no driver ext4") {
-		t.Errorf("without a driver: %v", err)
+		t.Errorf("with a missing driver: got error %v", err)
 	}
 }
 
-// module is the least that says what it needs.
+// module returns a minimal ELF module that declares the given dependencies.
 func module(needs string) []byte {
 	info, names := "license=GPL\x00depends="+needs+"\x00", "\x00.modinfo\x00"
 	var file bytes.Buffer
-	put := func(v any) { _ = binary.Write(&file, binary.LittleEndian, v) } // a buffer takes all
+	put := func(v any) { _ = binary.Write(&file, binary.LittleEndian, v) } // writes to a Buffer never fail
 	const header, section = 64, 64
 	text := uint64(header + 3*section)
 	put(elf.Header64{

@@ -15,28 +15,28 @@ import (
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
-// Contents are what a disk is made of.
+// Contents holds the inputs for a disk.
 type Contents struct {
 	Kernel Kernel
-	// Tree is a directory that becomes the root.
+	// Tree is the directory that becomes the root file system.
 	Tree string
-	// Order is what the image says of its program.
+	// Config is the image's description of how to run the app.
 	Order initconfig.Order
 }
 
 const (
-	// commandLine: after a panic it starts again. Emulated processors are too slow for the check of
-	// timers.
+	// commandLine makes the kernel reboot after a panic. It disables the timer check, for which
+	// emulated CPUs are too slow.
 	commandLine = "console=ttyS0 quiet panic=1 no_timer_check"
 	mib         = 1 << 20
-	// LeastMemory is what a machine with such a disk needs to start, in bytes.
+	// MinMemory is the memory that a machine needs to boot such a disk, in bytes.
 	LeastMemory = 128 * mib
-	// unpackRoom is what the initial file system needs beside itself.
+	// unpackHeadroom is the extra memory needed to unpack the initramfs.
 	unpackRoom = 24 * mib
 )
 
-// Make writes a disk into an empty file, which is then as large as the disk. A machine may have a
-// larger one: the file system grows when it boots. Only root can give files their owners.
+// Build writes a disk to an empty file and extends the file to the disk's size. A machine may use a
+// larger disk, since the file system grows at boot. Preserving file ownership requires root.
 func Make(ctx context.Context, disk *os.File, c Contents) error {
 	ramdisk, err := initial(ctx, c)
 	if err != nil {
@@ -44,14 +44,14 @@ func Make(ctx context.Context, disk *os.File, c Contents) error {
 	}
 	file, err := os.ReadFile(c.Kernel.File)
 	if err != nil {
-		return fmt.Errorf("reading the kernel for machines: %w", err)
+		return fmt.Errorf("read guest kernel: %w", err)
 	}
 	l, err := parseLinux(file)
 	if err != nil {
 		return fmt.Errorf("kernel %s: %w", c.Kernel.File, err)
 	}
 	if needs := int(l.free) + len(ramdisk) + unpackRoom; needs > LeastMemory {
-		return fmt.Errorf("kernel %s needs %d MiB of memory to start, and machines may have %d: install a smaller one, such as those for clouds", c.Kernel.File, needs/mib, LeastMemory/mib)
+		return fmt.Errorf("kernel %s needs %d MiB of memory to start, but machines may have only %d: install a smaller one, such as a cloud kernel", c.Kernel.File, needs/mib, LeastMemory/mib)
 	}
 	size, err := roomFor(c.Tree)
 	if err != nil {
@@ -59,15 +59,16 @@ func Make(ctx context.Context, disk *os.File, c Contents) error {
 	}
 	start, err := writeLinux(disk, l, ramdisk, size)
 	if err != nil {
-		return fmt.Errorf("writing the disk: %w", err)
+		return fmt.Errorf("write disk: %w", err)
 	}
 	return makeFiles(ctx, disk.Name(), size, "-d", c.Tree, "-E", fmt.Sprintf("%s,offset=%d", later, start))
 }
 
-// initial is the first file system: the first process, its order, and the kernel's drivers.
+// buildInitramfs returns the initramfs, which holds the init process, its configuration and the
+// kernel modules.
 func initial(ctx context.Context, c Contents) ([]byte, error) {
 	if len(program) == 0 {
-		return nil, errors.New("this argon was built without what machines of programs begin with: build it with `make build`")
+		return nil, errors.New("this argon binary was built without the guest init program: build it with `make build`")
 	}
 	drivers, forXFS, err := c.Kernel.drivers()
 	if err != nil {
@@ -88,8 +89,8 @@ func initial(ctx context.Context, c Contents) ([]byte, error) {
 	return a.compressed()
 }
 
-// writeLinux writes all that is before the partition, for which there are size bytes, and returns
-// where that begins.
+// writeLinux writes everything that precedes the root partition and returns the partition's offset.
+// size is the partition's size in bytes.
 func writeLinux(disk *os.File, l linux, ramdisk []byte, size int64) (int64, error) {
 	parts := []part{{kernelAt, uint32(len(l.rest))}, {l.free, uint32(len(ramdisk))}}
 	l.tell(commandLine, parts[1])
@@ -109,11 +110,11 @@ func writeLinux(disk *os.File, l linux, ramdisk []byte, size int64) (int64, erro
 	return start, errors.Join(append(errs, err, disk.Truncate(start+size))...)
 }
 
-// perFile is what a file needs beside its content, in bytes, and what a file system has for each.
+// perFile is the estimated overhead per file and the file system's bytes-per-inode ratio.
 const perFile = 8192
 
-// roomFor is how large a file system has to be that holds a tree, with some room. The content of a
-// file with hard links counts once, as mkfs.ext4 stores it once.
+// filesystemSize returns the size of a file system that holds tree with some headroom. The content
+// of a file with hard links counts once, as mkfs.ext4 stores it once.
 func roomFor(tree string) (int64, error) {
 	size := int64(0)
 	linked := map[uint64]bool{} // by inode number
@@ -136,23 +137,23 @@ func roomFor(tree string) (int64, error) {
 		return nil
 	})
 	if err != nil {
-		return 0, fmt.Errorf("measuring the image's files: %w", err)
+		return 0, fmt.Errorf("measure image files: %w", err)
 	}
 	return (size*5/4/mib + 64) * mib, nil
 }
 
-// later has the kernel write what is not needed at first.
+// lazyInitOptions defers inode table initialization to the guest's kernel.
 const later = "nodiscard,lazy_itable_init=1"
 
-// makeFiles makes a file system of size bytes in a file.
+// mkfsExt4 creates an ext4 file system of size bytes in a file.
 func makeFiles(ctx context.Context, file string, size int64, more ...string) error {
 	args := append([]string{"-q", "-F", "-b", "4096", "-i", strconv.Itoa(perFile), "-m", "0"}, more...)
 	out, err := exec.CommandContext(ctx, "mkfs.ext4", append(args, file, fmt.Sprintf("%dk", size/1024))...).CombinedOutput()
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
-		return errors.New("making a file system: mkfs.ext4 is not installed (package e2fsprogs)")
+		return errors.New("create file system: mkfs.ext4 is not installed (package e2fsprogs)")
 	case err != nil:
-		return fmt.Errorf("making a file system: %w: %s", err, out)
+		return fmt.Errorf("create file system: %w: %s", err, out)
 	}
 	return nil
 }

@@ -4,7 +4,7 @@ package bootdisk
 
 import _ "embed"
 
-// program is the first process of machines: cmd/guestinit.
+// program is the guest's init executable, built from cmd/guestinit.
 //
 //go:embed program
 var program []byte

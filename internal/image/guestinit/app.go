@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
-// runProgram runs it, and returns how it ended.
+// runApp runs the app and returns an error that describes how it exited.
 func runProgram(o initconfig.Order, who *user.ExecUser) error {
 	args, err := o.Args()
 	if err != nil {
@@ -34,7 +34,7 @@ func runProgram(o initconfig.Order, who *user.ExecUser) error {
 	}
 	cmd := command(o, args, who, console)
 	if err := cmd.Start(); err != nil {
-		return fmt.Errorf("starting %s: %w", args[0], err)
+		return fmt.Errorf("start %s: %w", args[0], err)
 	}
 	go onPowerButton(func() { _ = unix.Kill(cmd.Process.Pid, stopSignal(o.StopSignal)) })
 	status, err := reap(cmd.Process.Pid)
@@ -42,16 +42,16 @@ func runProgram(o initconfig.Order, who *user.ExecUser) error {
 	case err != nil:
 		return err
 	case status.Signaled():
-		return fmt.Errorf("%s was ended by %s", args[0], unix.SignalName(status.Signal()))
+		return fmt.Errorf("%s was killed by %s", args[0], unix.SignalName(status.Signal()))
 	}
-	return fmt.Errorf("%s has ended with exit code %d", args[0], status.ExitStatus())
+	return fmt.Errorf("%s exited with code %d", args[0], status.ExitStatus())
 }
 
-// userOf finds whom a program runs as.
+// userOf resolves the user that the app runs as.
 func userOf(name string) (*user.ExecUser, error) {
 	who, err := user.GetExecUserPath(name, &user.ExecUser{Home: "/"}, "/etc/passwd", "/etc/group")
 	if err != nil {
-		return nil, fmt.Errorf("the image has no user %q: %w", name, err)
+		return nil, fmt.Errorf("look up user %q in the image: %w", name, err)
 	}
 	return who, nil
 }
@@ -63,7 +63,7 @@ func command(o initconfig.Order, args []string, who *user.ExecUser, console *os.
 	}
 	for _, v := range o.Env {
 		if path, ok := strings.CutPrefix(v, "PATH="); ok {
-			_ = os.Setenv("PATH", path) // by which it is found
+			_ = os.Setenv("PATH", path) // exec.Command searches this process's PATH
 		}
 	}
 	cmd := exec.Command(args[0], args[1:]...)
@@ -77,7 +77,7 @@ func command(o initconfig.Order, args []string, who *user.ExecUser, console *os.
 	return cmd
 }
 
-// openConsole opens the terminal that the kernel's console is, for a user.
+// openConsole opens the terminal behind the kernel console and changes its owner to the app's user.
 func openConsole(who *user.ExecUser) (*os.File, error) {
 	names, err := os.ReadFile("/sys/class/tty/console/active")
 	if err != nil {
@@ -94,7 +94,7 @@ func openConsole(who *user.ExecUser) (*os.File, error) {
 	return f, f.Chown(who.Uid, who.Gid)
 }
 
-// reap waits for a process, and for all that lose their parents meanwhile.
+// reap waits for process pid, reaping orphaned processes in the meantime.
 func reap(pid int) (status unix.WaitStatus, err error) {
 	for {
 		ended, err := unix.Wait4(-1, &status, 0, nil)
@@ -104,7 +104,8 @@ func reap(pid int) (status unix.WaitStatus, err error) {
 	}
 }
 
-// stopSignal reads an image's word. One that is none can't be asked about here: it is SIGTERM.
+// stopSignal parses an image's stop signal. It falls back to SIGTERM, because an invalid name
+// cannot be reported at this point.
 func stopSignal(word string) unix.Signal {
 	if n, err := signals.Number(word); err == nil {
 		return n
@@ -112,7 +113,7 @@ func stopSignal(word string) unix.Signal {
 	return unix.SIGTERM
 }
 
-// onPowerButton calls do each time that it is pressed.
+// onPowerButton calls do each time the power button is pressed.
 func onPowerButton(do func()) {
 	names, _ := filepath.Glob("/sys/class/input/event*/device/name")
 	for _, path := range names {
@@ -122,10 +123,10 @@ func onPowerButton(do func()) {
 		}
 		f, err := os.Open("/dev/input/" + filepath.Base(filepath.Dir(filepath.Dir(path))))
 		if err != nil {
-			fmt.Println("argon: the power button:", err)
+			fmt.Println("argon: open power button device:", err)
 			return
 		}
-		// An event ends with its kind, its code, and its value (linux/input.h).
+		// An input event ends with its type, code and value (linux/input.h).
 		for event := make([]byte, 24); ; {
 			if _, err := f.Read(event); err != nil {
 				return

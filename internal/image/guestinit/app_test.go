@@ -11,7 +11,7 @@ func TestStopSignal(t *testing.T) {
 		"": unix.SIGTERM, "SIGQUIT": unix.SIGQUIT, "int": unix.SIGINT, "3": unix.SIGQUIT, "nonsense": unix.SIGTERM, "0": unix.SIGTERM, "-9": unix.SIGTERM,
 	} {
 		if got := stopSignal(word); got != want {
-			t.Errorf("%q is %v, want %v", word, got, want)
+			t.Errorf("stopSignal(%q) = %v, want %v", word, got, want)
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kernelMounts are what the kernel itself shows, and what only lasts while the machine runs.
+// kernelMounts lists the kernel's pseudo file systems and the tmpfs mounts.
 var kernelMounts = []struct {
 	kind, at string
 	flags    uintptr
@@ -29,7 +29,7 @@ var kernelMounts = []struct {
 	{"cgroup2", "sys/fs/cgroup", unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC, ""},
 }
 
-// mountKernel mounts those below a root.
+// mountKernel mounts kernelMounts under root.
 func mountKernel(root string) error {
 	for _, m := range kernelMounts {
 		at := filepath.Join(root, m.at)
@@ -37,35 +37,35 @@ func mountKernel(root string) error {
 			return err
 		}
 		if err := unix.Mount(m.kind, at, m.kind, m.flags, m.options); err != nil {
-			return fmt.Errorf("mounting %s: %w", at, err)
+			return fmt.Errorf("mount %s: %w", at, err)
 		}
 	}
 	return nil
 }
 
-// enterRoot makes the file system of a partition the root, as large as its disk.
+// enterRoot grows a partition and its file system to fill the disk, and switches to it as the root.
 func enterRoot(device string) error {
 	if err := awaitFile(device); err != nil {
 		return err
 	}
 	if err := growPartition(strings.TrimSuffix(device, "1")); err != nil {
-		return fmt.Errorf("growing %s: %w", device, err)
+		return fmt.Errorf("grow partition %s: %w", device, err)
 	}
 	const root = "/root"
 	if err := os.MkdirAll(root, 0o755); err != nil {
 		return err
 	}
 	if err := unix.Mount(device, root, "ext4", 0, "discard"); err != nil {
-		return fmt.Errorf("mounting the root: %w", err)
+		return fmt.Errorf("mount root file system: %w", err)
 	}
 	if err := growFiles(device, root); err != nil {
-		return fmt.Errorf("growing the root: %w", err)
+		return fmt.Errorf("grow root file system: %w", err)
 	}
 	if err := mountKernel(root); err != nil {
 		return err
 	}
 	if err := errors.Join(os.Chdir(root), unix.Mount(".", "/", "", unix.MS_MOVE, ""), unix.Chroot("."), os.Chdir("/")); err != nil {
-		return fmt.Errorf("entering the root: %w", err)
+		return fmt.Errorf("switch root: %w", err)
 	}
 	for name, to := range map[string]string{"fd": "", "stdin": "/0", "stdout": "/1", "stderr": "/2"} {
 		if err := os.Symlink("/proc/self/fd"+to, "/dev/"+name); err != nil && !errors.Is(err, os.ErrExist) {
@@ -75,7 +75,7 @@ func enterRoot(device string) error {
 	return nil
 }
 
-// awaitFile waits for a device, which is found after its driver has come.
+// awaitFile waits for a device node, which appears some time after its driver is loaded.
 func awaitFile(path string) error {
 	const every, timeout = 10 * time.Millisecond, time.Minute
 	for range timeout / every {
@@ -84,12 +84,12 @@ func awaitFile(path string) error {
 		}
 		time.Sleep(every)
 	}
-	return fmt.Errorf("there is no %s", path)
+	return fmt.Errorf("timed out waiting for %s", path)
 }
 
 const sector = 512
 
-// growPartition gives a disk's only partition all that is behind it.
+// growPartition extends a disk's only partition to the end of the disk.
 func growPartition(disk string) error {
 	f, err := os.OpenFile(disk, os.O_RDWR|os.O_SYNC, 0)
 	if err != nil {
@@ -106,7 +106,7 @@ func growPartition(disk string) error {
 	}
 	entry, le := table[0x1be:], binary.LittleEndian
 	start, has := int64(le.Uint32(entry[8:])), int64(le.Uint32(entry[12:]))
-	wants := min(size-start, 1<<32-1) // all that the table can say
+	wants := min(size-start, 1<<32-1) // the MBR limit
 	if wants <= has {
 		return nil
 	}
@@ -122,7 +122,7 @@ func growPartition(disk string) error {
 	return nil
 }
 
-// sizeOf is a device's, in sectors.
+// sizeOf returns the size of a device in sectors.
 func sizeOf(device string) (int64, error) {
 	text, err := os.ReadFile(filepath.Join("/sys/class/block", filepath.Base(device), "size"))
 	if err != nil {
@@ -131,12 +131,12 @@ func sizeOf(device string) (int64, error) {
 	return strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
 }
 
-// resizeFS is EXT4_IOC_RESIZE_FS (https://docs.kernel.org/admin-guide/ext4.html): it takes the
-// number of blocks that a file system is to have.
+// resizeFS is EXT4_IOC_RESIZE_FS (https://docs.kernel.org/admin-guide/ext4.html). Its argument is
+// the new number of blocks.
 const resizeFS = 0x40086610
 
-// growXFS makes a mounted XFS as large as its device, if that matters. What it may use for inodes
-// stays as it is (sb_imax_pct).
+// growXFS grows a mounted XFS to the size of its device, unless the gain is below minXFSGrowth. It
+// preserves the maximum inode percentage (sb_imax_pct).
 func growXFS(device, at string) error {
 	sectors, err := sizeOf(device)
 	if err != nil {
@@ -171,10 +171,10 @@ func growXFS(device, at string) error {
 	return nil
 }
 
-// leastGrowth is what is worth it, in bytes: XFS adds no less.
+// minXFSGrowth is the smallest amount by which XFS can grow, in bytes.
 const leastGrowth = 16 << 20
 
-// growFiles makes a mounted ext4 as large as its device.
+// growExt4 grows a mounted ext4 to the size of its device.
 func growFiles(device, at string) error {
 	sectors, err := sizeOf(device)
 	if err != nil {

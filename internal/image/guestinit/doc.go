@@ -1,6 +1,6 @@
-// Package guestinit is the first process of a machine that runs a program's image.
+// Package guestinit is the init process of a machine that runs an app image.
 //
-// What lives here: all between the kernel and the program, in the machine: drivers, disks, network,
-// and then starting the program, passing on the power button to it, and switching the machine off
-// at its end. What must not: making its disk (image/bootdisk).
+// It runs inside the machine, between the kernel and the app. It loads drivers, sets up disks and
+// networking, starts the app, forwards the power button to it, and powers off when the app exits.
+// The machine's disk is built by image/bootdisk.
 package guestinit

@@ -17,21 +17,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// forAll are settings of the network by which programs may do what they may in containers, whoever
-// they run as: use any port, and ping.
+// unprivilegedSysctls let any user bind any port and use ping, as in a container.
 var forAll = map[string]string{"ip_unprivileged_port_start": "0", "ping_group_range": "0 2147483647"}
 
-// connect gives all network cards their addresses, those that come later, too, for as long as the
-// machine runs. It returns when the first address has come, or patience is over.
+// connect configures all NICs with DHCP, including hotplugged ones, for as long as the machine
+// runs. It returns when the first address is assigned or the timeout expires.
 func connect(timeout time.Duration) error {
 	for name, value := range forAll {
 		if err := os.WriteFile(filepath.Join("/proc/sys/net/ipv4", name), []byte(value), 0); err != nil {
-			return fmt.Errorf("opening ports to the program: %w", err)
+			return fmt.Errorf("set network sysctl: %w", err)
 		}
 	}
 	nics := make(chan netlink.LinkUpdate)
 	if err := netlink.LinkSubscribeWithOptions(nics, nil, netlink.LinkSubscribeOptions{ListExisting: true}); err != nil {
-		return fmt.Errorf("looking for network cards: %w", err)
+		return fmt.Errorf("watch NICs: %w", err)
 	}
 	first := make(chan struct{}, 1)
 	go func() {
@@ -46,21 +45,21 @@ func connect(timeout time.Duration) error {
 	select {
 	case <-first:
 	case <-time.After(timeout):
-		fmt.Println("argon: no network has given this machine an address yet")
+		fmt.Println("argon: no DHCP address has been assigned yet")
 	}
 	return nil
 }
 
-// begin has a card used.
+// startNIC brings a NIC up and starts its DHCP clients.
 func begin(nic netlink.Link, first chan<- struct{}) {
 	about := nic.Attrs()
-	// Its addresses are its own: whether others have them need not be found out.
+	// Assigned addresses are unique, so skip duplicate address detection.
 	err := os.WriteFile(filepath.Join("/proc/sys/net/ipv6/conf", about.Name, "accept_dad"), []byte("0"), 0)
 	if errors.Is(err, os.ErrNotExist) {
-		err = nil // a kernel without IPv6
+		err = nil // the kernel has no IPv6 support
 	}
 	if err := errors.Join(err, netlink.LinkSetUp(nic)); err != nil {
-		fmt.Printf("argon: network card %s: %v\n", about.Name, err)
+		fmt.Printf("argon: NIC %s: %v\n", about.Name, err)
 		return
 	}
 	if about.Flags&net.FlagLoopback == 0 {
@@ -69,11 +68,11 @@ func begin(nic netlink.Link, first chan<- struct{}) {
 	}
 }
 
-// lease is what a network gives: an address, for a while.
+// lease is a DHCP lease.
 type lease struct {
 	address netlink.Addr
 	gateway net.IP
-	// names are of who knows names, and domain is where they are looked for.
+	// nameservers lists the DNS servers, and domain is the search domain.
 	names  []net.IP
 	domain string
 	lasts  time.Duration
@@ -81,7 +80,7 @@ type lease struct {
 
 const askAgain = 10 * time.Second
 
-// keep asks for an address until there is one, and again before it is over, until the card is gone.
+// maintainLease acquires a lease and renews it before it expires, until the NIC is removed.
 func keep(nic netlink.Link, ask func(context.Context, string) (lease, error), first chan<- struct{}) {
 	var has lease
 	for {
@@ -94,28 +93,28 @@ func keep(nic netlink.Link, ask func(context.Context, string) (lease, error), fi
 			continue
 		}
 		if has.address.IPNet != nil && !has.address.Equal(l.address) {
-			_ = netlink.AddrDel(nic, &has.address) // it may be another's now
+			_ = netlink.AddrDel(nic, &has.address) // the old address may have been reassigned
 		}
 		has = l
 		if err := l.use(nic); err != nil {
-			fmt.Printf("argon: network card %s: %v\n", nic.Attrs().Name, err)
+			fmt.Printf("argon: NIC %s: %v\n", nic.Attrs().Name, err)
 		}
 		select {
 		case first <- struct{}{}:
-		default: // somebody was first
+		default: // another lease was first
 		}
 		time.Sleep(max(l.lasts/2, askAgain))
 	}
 }
 
-// use gives a card what was given.
+// apply configures a NIC's address and default route, and DNS, from the lease.
 func (l lease) use(nic netlink.Link) error {
 	if err := netlink.AddrReplace(nic, &l.address); err != nil {
-		return fmt.Errorf("address %s: %w", l.address.IPNet, err)
+		return fmt.Errorf("add address %s: %w", l.address.IPNet, err)
 	}
 	if l.gateway != nil {
 		if err := netlink.RouteReplace(&netlink.Route{LinkIndex: nic.Attrs().Index, Gw: l.gateway, Priority: nic.Attrs().Index}); err != nil {
-			return fmt.Errorf("route by %s: %w", l.gateway, err)
+			return fmt.Errorf("add route via %s: %w", l.gateway, err)
 		}
 	}
 	if len(l.names) == 0 {
@@ -131,7 +130,7 @@ func (l lease) use(nic netlink.Link) error {
 	return writeFile("/etc/resolv.conf", text.String())
 }
 
-// ask4 asks for an address of IPv4.
+// requestDHCP4 requests a DHCPv4 lease.
 func ask4(ctx context.Context, nic string) (l lease, err error) {
 	c, err := nclient4.New(nic)
 	if err != nil {
@@ -153,7 +152,8 @@ func ask4(ctx context.Context, nic string) (l lease, err error) {
 	return l, nil
 }
 
-// ask6 asks for one of IPv6. The way out is told by routers, to the kernel.
+// requestDHCP6 requests a DHCPv6 lease. The kernel learns the default route from router
+// advertisements.
 func ask6(ctx context.Context, nic string) (l lease, err error) {
 	c, err := nclient6.New(nic)
 	if err != nil {
@@ -165,7 +165,7 @@ func ask6(ctx context.Context, nic string) (l lease, err error) {
 		return l, err
 	}
 	if m.Options.OneIANA() == nil || m.Options.OneIANA().Options.OneAddress() == nil {
-		return l, errors.New("it gives none")
+		return l, errors.New("DHCPv6 reply has no address")
 	}
 	a := m.Options.OneIANA().Options.OneAddress()
 	return lease{address: netlink.Addr{IPNet: &net.IPNet{IP: a.IPv6Addr, Mask: net.CIDRMask(128, 128)}}, lasts: a.ValidLifetime}, nil

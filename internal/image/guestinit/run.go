@@ -14,10 +14,10 @@ import (
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
-// Run boots the machine, runs its program, and switches the machine off. It does not return.
+// Run boots the machine, runs its app and powers off. It does not return.
 func Run() {
 	fmt.Println("argon:", run())
-	// Nobody is left who writes.
+	// Kill all remaining processes so that nothing writes during the sync.
 	_ = unix.Kill(-1, unix.SIGKILL)
 	unix.Sync()
 	_ = unix.Mount("", "/", "", unix.MS_REMOUNT|unix.MS_RDONLY, "")
@@ -25,12 +25,13 @@ func Run() {
 	select {}
 }
 
-// run returns how it ended.
+// run sets up the machine and runs the app. The returned error describes the failure or how the app
+// exited.
 func run() error {
 	if err := mountKernel("/"); err != nil {
 		return err
 	}
-	initial, err := os.OpenRoot("/") // which is out of sight soon
+	initial, err := os.OpenRoot("/") // the initramfs is unreachable by path after enterRoot
 	if err != nil {
 		return err
 	}
@@ -56,7 +57,7 @@ func run() error {
 	if err := mountVolumes(o.Mounts, who, initial); err != nil {
 		return err
 	}
-	if err := errors.Join(initial.RemoveAll(initconfig.XFSDrivers), initial.RemoveAll(initconfig.EmptyFiles), initial.Close()); err != nil { // the memory is the program's
+	if err := errors.Join(initial.RemoveAll(initconfig.XFSDrivers), initial.RemoveAll(initconfig.EmptyFiles), initial.Close()); err != nil { // free the memory for the app
 		return err
 	}
 	if err := placeFiles(o.Files, who); err != nil {
@@ -71,11 +72,11 @@ func run() error {
 	return runProgram(o, who)
 }
 
-// networkTimeout is how long a program waits for a first address. Without any it runs all the same.
+// networkTimeout is how long to wait for a first address before starting the app without one.
 const networkTimeout = 30 * time.Second
 
-// loadDrivers loads modules in the order of their names. That one has nothing to do here is no
-// mistake.
+// loadDrivers loads the modules in dir in name order. It ignores modules that are already loaded or
+// find no device.
 func loadDrivers(initial *os.Root, dir string) error {
 	files, err := fs.ReadDir(initial.FS(), dir)
 	if err != nil {
@@ -89,15 +90,15 @@ func loadDrivers(initial *os.Root, dir string) error {
 		}
 		err = unix.FinitModule(int(f.Fd()), "", 0)
 		if err != nil && !errors.Is(err, unix.ENODEV) && !errors.Is(err, unix.EEXIST) {
-			return fmt.Errorf("loading driver %s: %w", file.Name(), err)
+			return fmt.Errorf("load driver %s: %w", file.Name(), err)
 		}
 		_ = f.Close()
-		_ = initial.Remove(name) // its memory is the program's
+		_ = initial.Remove(name) // free the memory for the app
 	}
 	return nil
 }
 
-// ownOrder is what the image says.
+// readImageConfig reads the configuration that was stored with the image.
 func ownOrder(path string) (o initconfig.Order, err error) {
 	data, err := os.ReadFile(path)
 	if err == nil {

@@ -12,13 +12,13 @@ import (
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
-// seed is what the cluster tells this machine (image/seed).
+// seed is the machine's configuration from the cloud-init seed disk (image/seed).
 type seed struct {
 	name  string
 	order initconfig.Order
 }
 
-// readSeed reads the disk that has it; without one there is nothing to know.
+// readSeed reads the seed disk. It returns an empty seed if there is none.
 func readSeed() (s seed, err error) {
 	disks, err := filepath.Glob("/sys/class/block/*/serial")
 	if err != nil {
@@ -29,7 +29,7 @@ func readSeed() (s seed, err error) {
 			continue
 		}
 		if err := s.read("/dev/" + filepath.Base(filepath.Dir(path))); err != nil {
-			return s, fmt.Errorf("reading what the cluster tells this machine: %w", err)
+			return s, fmt.Errorf("read cloud-init seed: %w", err)
 		}
 	}
 	return s, nil
@@ -61,13 +61,13 @@ func (s *seed) read(device string) error {
 	return err
 }
 
-// tellName gives the machine its name, and the files by which programs look names up.
+// setHostname sets the host name and writes /etc/hostname and /etc/hosts.
 func (s seed) tellName() error {
 	if s.name == "" {
 		return nil
 	}
 	if err := unix.Sethostname([]byte(s.name)); err != nil {
-		return fmt.Errorf("naming the machine: %w", err)
+		return fmt.Errorf("set hostname: %w", err)
 	}
 	if err := writeFile("/etc/hostname", s.name+"\n"); err != nil {
 		return err
@@ -75,8 +75,8 @@ func (s seed) tellName() error {
 	return writeFile("/etc/hosts", fmt.Sprintf("127.0.0.1 localhost\n::1 localhost\n127.0.1.1 %s\n", s.name))
 }
 
-// writeFile takes the place of what is there, were it a link to what the image's own system had
-// made.
+// writeFile replaces path without following it, because the image may have a symlink there to a
+// file that its own system would have created.
 func writeFile(path, text string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err

@@ -18,21 +18,21 @@ import (
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
-// mountVolumes mounts the disks behind the first one, in their order. initial is the machine's
-// first root, with what volumes may need. A place that the image does not have is who's.
+// mountVolumes mounts the disks after the boot disk, in order. initramfs provides the drivers and
+// file system templates. A mount point that the image lacks is created and owned by runAs.
 func mountVolumes(mounts []initconfig.Mount, who *user.ExecUser, initial *os.Root) error {
 	for i, m := range mounts {
 		if err := makePlace(m.Path, who); err != nil {
 			return err
 		}
 		if err := mountVolume(fmt.Sprintf("/dev/vd%c", 'b'+i), m, initial); err != nil {
-			return fmt.Errorf("the volume at %s: %w", m.Path, err)
+			return fmt.Errorf("mount volume at %s: %w", m.Path, err)
 		}
 	}
 	return nil
 }
 
-// makePlace makes a directory that is not there.
+// ensureDir creates dir, owned by runAs, if it does not exist.
 func makePlace(dir string, who *user.ExecUser) error {
 	if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -51,7 +51,7 @@ func mountVolume(device string, m initconfig.Mount, initial *os.Root) error {
 	if blank {
 		kind = cmp.Or(m.FileSystem, "ext4")
 		if err := makeFiles(device, kind, initial); err != nil {
-			return fmt.Errorf("making a file system: %w", err)
+			return fmt.Errorf("create file system: %w", err)
 		}
 	}
 	flags, options := uintptr(0), "discard"
@@ -62,14 +62,14 @@ func mountVolume(device string, m initconfig.Mount, initial *os.Root) error {
 		if err := loadDrivers(initial, initconfig.XFSDrivers); err != nil {
 			return err
 		}
-		options = "discard,nouuid" // a copy of another one is as good
+		options = "discard,nouuid" // clones share a UUID
 	}
 	place, err := os.Stat(m.Path)
 	if err != nil {
 		return err
 	}
 	if err := unix.Mount(device, m.Path, kind, flags, options); err != nil {
-		return fmt.Errorf("it has no %s that can be mounted: %w", kind, err)
+		return fmt.Errorf("mount as %s: %w", kind, err)
 	}
 	if m.ReadOnly {
 		return nil
@@ -85,7 +85,7 @@ func mountVolume(device string, m initconfig.Mount, initial *os.Root) error {
 	return growFiles(device, m.Path)
 }
 
-// fileSystemOn is what a disk has.
+// fileSystemOn returns the file system type of a disk, or reports that the disk is blank.
 func fileSystemOn(device string) (kind string, blank bool, err error) {
 	f, err := os.Open(device)
 	if err != nil {
@@ -105,7 +105,7 @@ func fileSystemOn(device string) (kind string, blank bool, err error) {
 	return "ext4", false, nil
 }
 
-// makeFiles gives a blank disk a file system: the largest there is that fits.
+// formatDisk writes the largest file system template that fits to a blank disk.
 func makeFiles(device, kind string, initial *os.Root) error {
 	sectors, err := sizeOf(device)
 	if err != nil {
@@ -114,7 +114,7 @@ func makeFiles(device, kind string, initial *os.Root) error {
 	dir := path.Join(initconfig.EmptyFiles, kind)
 	packs, err := fs.ReadDir(initial.FS(), dir)
 	if err != nil {
-		return fmt.Errorf("the server that made this machine's image had no mkfs.%s: %w", kind, err)
+		return fmt.Errorf("the server that built this machine's image had no mkfs.%s: %w", kind, err)
 	}
 	best, name := int64(0), ""
 	for _, p := range packs {
@@ -136,8 +136,8 @@ func makeFiles(device, kind string, initial *os.Root) error {
 	return errors.Join(emptyfs.Unpack(pack, f), f.Close())
 }
 
-// settle makes a new file system what was at its place: whose it is, and empty, as some programs
-// want it.
+// initMountRoot gives the root of a new file system the owner and mode of its mount point. It also
+// removes lost+found, because some apps require an empty directory.
 func settle(dir string, was os.FileInfo) error {
 	owner := was.Sys().(*syscall.Stat_t)
 	err := os.Remove(filepath.Join(dir, "lost+found"))
@@ -147,11 +147,11 @@ func settle(dir string, was os.FileInfo) error {
 	return errors.Join(err, os.Chown(dir, int(owner.Uid), int(owner.Gid)), os.Chmod(dir, was.Mode()))
 }
 
-// inMemory is where files are that lie on no disk.
+// memoryFilesDir is the tmpfs directory for files that must not be written to disk.
 const inMemory = "/run/argon-files"
 
-// placeFiles shows files to the program where it expects them. They lie in memory, and only its
-// user reads them.
+// mountFiles bind-mounts files at the paths where the app expects them. They are kept in memory and
+// are readable only by the app's user.
 func placeFiles(files []initconfig.File, who *user.ExecUser) error {
 	if err := os.MkdirAll(inMemory, 0o700); err != nil {
 		return err
@@ -166,13 +166,13 @@ func placeFiles(files []initconfig.File, who *user.ExecUser) error {
 			err = errors.Join(place.Close(), unix.Mount(at, f.Path, "", unix.MS_BIND, ""))
 		}
 		if err != nil {
-			return fmt.Errorf("the file %s: %w", f.Path, err)
+			return fmt.Errorf("mount file %s: %w", f.Path, err)
 		}
 	}
 	return nil
 }
 
-// openPlace opens the file that another is shown in the place of, and makes it if need be.
+// openMountTarget opens the target of a file bind mount, creating it if necessary.
 func openPlace(path string) (*os.File, error) {
 	if f, err := os.Open(path); !errors.Is(err, os.ErrNotExist) {
 		return f, err

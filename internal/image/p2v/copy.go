@@ -9,23 +9,24 @@ import (
 	"time"
 )
 
-// Target is the volume that is copied to.
+// Target is the destination volume.
 type Target interface {
 	io.ReaderAt
 	io.WriterAt
 	Flush() error
 }
 
-// Pass is what one copy has done.
+// Pass holds the statistics of one copy pass.
 type Pass struct {
-	// Copied are the bytes that differed, Size is all of the disk.
+	// Copied is the number of bytes that differed, and Size is the size of the disk.
 	Copied, Size int64
-	// Compared is how long it took to find them. The last copy takes at least that long.
+	// Compared is the time spent comparing, which is a lower bound for the final pass.
 	Compared time.Duration
 }
 
-// sums prints one line for each block from the beginning on. Linux keeps what was read of a disk for as
-// long as a partition is mounted, and file systems write past that: the copy before would be read again.
+// checksumScript prints one checksum per block, in order. It first drops the disk's cache. Linux
+// caches a block device while any of its partitions is mounted, and file system writes bypass that
+// cache, so the script would otherwise read the previous pass's data.
 const sums = `D=%s
 if [ -b "$D" ] && [ $(uname) = Linux ]; then
 	blockdev --flushbufs "$D" || echo 1 >/proc/sys/vm/drop_caches || exit 1
@@ -37,21 +38,21 @@ while [ $n -lt %d ]; do
 done
 `
 
-// blocks sends those that are named.
+// sendBlocksScript writes the listed blocks to stdout.
 const blocks = `D=%s
 while read n; do
-	dd if="$D" bs=%d skip=$n count=1 2>/dev/null || { echo "the host can't read its block $n, of %[2]d bytes each" >&2; exit 1; }
+	dd if="$D" bs=%d skip=$n count=1 2>/dev/null || { echo "cannot read block $n on the host (block size %[2]d bytes)" >&2; exit 1; }
 done <<'END'
 %[3]s
 END
 `
 
-// again is what to do after a copy has failed.
-const again = "when that is mended begin again: what was copied stays"
+// retryHint is the advice appended to the error of a failed copy.
+const again = "fix the problem and run the command again; copied data is kept"
 
-// Copy makes the volume what the disk is, as far as nobody writes to that meanwhile. progress is told how many
-// bytes are done of how many: first those that are compared, then those that are copied. If it fails, it can be
-// begun again: what is there stays.
+// Copy makes the volume identical to the disk, apart from concurrent writes to the disk. It calls
+// progress with the bytes done and the total, first while comparing and then while copying. A
+// failed Copy can be repeated and keeps the data already copied.
 func (h Host) Copy(ctx context.Context, disk string, about About, to Target, progress func(what string, done, total int64)) (Pass, error) {
 	began := time.Now()
 	differ, err := h.compare(ctx, disk, about, to, progress)
@@ -71,10 +72,10 @@ func (h Host) Copy(ctx context.Context, disk string, about About, to Target, pro
 	return p, nil
 }
 
-// length is that of a block: the last one may be shorter.
+// length returns the size of a block in bytes. The last block may be short.
 func (a About) length(block int64) int64 { return min(BlockSize, a.Size-block*BlockSize) }
 
-// compare returns the blocks that differ.
+// compare returns the indexes of the blocks that differ.
 func (h Host) compare(ctx context.Context, disk string, about About, with io.ReaderAt, progress func(string, int64, int64)) (differ []int64, err error) {
 	count := (about.Size + BlockSize - 1) / BlockSize
 	err = h.read(ctx, fmt.Sprintf(bourne(sums), quote(disk), count, BlockSize, about.sum), func(out io.Reader) error {
@@ -89,7 +90,7 @@ func (h Host) compare(ctx context.Context, disk string, about About, with io.Rea
 			}
 			own := own[:about.length(n)]
 			if _, err := with.ReadAt(own, n*BlockSize); err != nil {
-				return fmt.Errorf("read the volume: %w", err)
+				return fmt.Errorf("read volume: %w", err)
 			}
 			if about.sum.of(own) != theirs {
 				differ = append(differ, n)
@@ -115,7 +116,7 @@ func (h Host) fetch(ctx context.Context, disk string, about About, wanted []int6
 				return errCutShort
 			}
 			if _, err := to.WriteAt(data, n*BlockSize); err != nil {
-				return fmt.Errorf("write to the volume: %w", err)
+				return fmt.Errorf("write volume: %w", err)
 			}
 			done += int64(len(data))
 			progress(done)

@@ -1,9 +1,9 @@
-// Package p2v copies the disk of a host that runs into a volume, again and again, each time only what has
-// changed.
+// Package p2v copies the disk of a running host into a volume in repeated passes, each of which
+// transfers only the changed blocks.
 //
-// What lives here: what is asked of the host, by a shell and with nothing but what every UNIX has had since the
-// nineties (sh, dd, wc, expr and some program for checksums), and the comparison. What must not: how the shell
-// is reached, what becomes of the volume (cli/).
+// It contains the shell scripts that run on the host and the block comparison. The scripts use only
+// tools that every UNIX has had since the 1990s: sh, dd, wc, expr and a checksum program. How the
+// shell is reached and what happens to the volume are up to the CLI.
 package p2v
 
 import (
@@ -23,37 +23,39 @@ import (
 	"time"
 )
 
-// Host is one that runs.
+// Host is a running source host.
 type Host struct {
-	// Shell runs sh there, as somebody who may read its disks, with the script that it gets: such as
-	// "ssh", "root@old", "sh -s".
+	// Shell is a command that runs sh on the host with the script on stdin, as a user who can read
+	// the disks. An example is "ssh", "root@old", "sh -s".
 	Shell []string
-	// Timeout is for how long it may send nothing while its disk is read; 0: five minutes. A connection that
-	// is cut without a word, by a firewall or with the host's power, would be waited for for hours.
+	// Timeout is how long the host may send nothing while its disk is being read. It defaults to
+	// five minutes. Without it, a connection silently dropped by a firewall or a power failure
+	// would hang for hours.
 	Timeout time.Duration
 }
 
-// BlockSize is how much is compared at once, in bytes: a checksum costs the host a process or two.
+// BlockSize is the unit of comparison in bytes. It is large because each checksum costs the host a
+// process or two.
 const BlockSize = 4 << 20
 
-// About is what a host says of itself and of one of its disks.
+// HostInfo describes a host and one of its disks.
 type About struct {
-	System string // as uname has it
-	Size   int64  // of the disk, in bytes
+	System string // as printed by uname
+	Size   int64  // disk size in bytes
 	NICs   []NIC
-	UEFI   bool // it is a Linux that was started so
+	UEFI   bool // the host is a Linux system booted with UEFI
 	sum    checksum
 }
 
-// prelude is before each script: administrators' programs may be in no PATH.
+// prelude precedes every script. It adds the system directories, which may be missing from PATH.
 const prelude = `PATH=$PATH:/sbin:/usr/sbin:/usr/bin:/bin; export PATH
 LC_ALL=C; export LC_ALL
 `
 
-// look finds out what there is. A disk whose size nobody says is read at places that are twice as far each
-// time, and then between the last two.
+// inspectScript gathers the HostInfo. If no tool reports the disk's size, it probes at doubling
+// offsets and then bisects.
 const look = `D=%s
-[ -r "$D" ] || { echo "$D can't be read: is it there, and may this user read it?" >&2; exit 1; }
+[ -r "$D" ] || { echo "cannot read $D: check that it exists and that this user may read it" >&2; exit 1; }
 echo "system $(uname -sr)"
 for t in md5sum 'openssl md5' 'digest -a md5' md5 cksum; do
 	s=$(echo argon | $t 2>/dev/null) && [ -n "$s" ] && { echo "sum $t"; break; }
@@ -78,7 +80,7 @@ for d in /sys/class/net/*; do [ -d "$d/device" ] && echo "device $d"; done
 exit 0
 `
 
-// Look asks about a disk.
+// Inspect returns information about the host and one of its disks.
 func (h Host) Look(ctx context.Context, disk string) (About, error) {
 	var about About
 	err := h.read(ctx, fmt.Sprintf(bourne(look), quote(disk)), func(out io.Reader) error {
@@ -92,7 +94,7 @@ func (h Host) Look(ctx context.Context, disk string) (About, error) {
 			case "sum":
 				about.sum = checksum(rest)
 			case "size":
-				var mib int64 // apart from the bytes: an old expr has 32 bits
+				var mib int64 // sent separately from the bytes, because an old expr is limited to 32 bits
 				_, _ = fmt.Sscan(rest, &about.Size, &mib)
 				about.Size += mib << 20
 			case "uefi":
@@ -108,16 +110,16 @@ func (h Host) Look(ctx context.Context, disk string) (About, error) {
 	})
 	switch {
 	case err != nil:
-		return about, fmt.Errorf("look at %s: %w", disk, err)
+		return about, fmt.Errorf("inspect %s: %w", disk, err)
 	case about.sum == "":
-		return about, errors.New("the host has no program for checksums: it needs md5sum, openssl, digest, md5 or cksum")
+		return about, errors.New("no checksum program on the host: install md5sum, openssl, digest, md5 or cksum")
 	case about.Size <= 0:
 		return about, fmt.Errorf("%s seems to be empty", disk)
 	}
 	return about, nil
 }
 
-// Do runs a command on the host, such as one that stops what writes there.
+// Do runs a command on the host, for example to stop the services that write to the disk.
 func (h Host) Do(ctx context.Context, command string) error {
 	if err := h.run(ctx, command+"\n", func(out io.Reader) error { _, err := io.Copy(io.Discard, out); return err }); err != nil {
 		return fmt.Errorf("run %q on the host: %w", command, err)
@@ -125,14 +127,15 @@ func (h Host) Do(ctx context.Context, command string) error {
 	return nil
 }
 
-// errCutShort: a script's output has ended early. The connection has broken, or the disk can't be read or has shrunk.
-var errCutShort = errors.New("the host has ceased to answer")
+// errTruncatedOutput indicates that a script's output ended early, because the connection broke or
+// the disk is unreadable or has shrunk.
+var errCutShort = errors.New("unexpected end of output from the host")
 
-// goodbye is how long a shell has to end, and to say why, once its output has. What it has started, such as
-// ssh's ProxyCommand, may live on and hold its pipes.
+// exitGracePeriod is how long the shell has to exit and report an error after its output ends. Its
+// children, such as ssh's ProxyCommand, may outlive it and keep its pipes open.
 const goodbye = 5 * time.Second
 
-// run has the host's shell carry out a script, whose output goes to read.
+// run runs a script in the host's shell and passes the output to read.
 func (h Host) run(ctx context.Context, script string, read func(io.Reader) error) error {
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -154,7 +157,7 @@ func (h Host) run(ctx context.Context, script string, read func(io.Reader) error
 		cancel()
 	}
 	if err = cmd.Wait(); errors.Is(err, exec.ErrWaitDelay) {
-		err = nil // the script has succeeded
+		err = nil // the script succeeded
 	}
 	lines := strings.Split(strings.TrimSpace(said.String()), "\n")
 	switch last := lines[len(lines)-1]; {
@@ -170,17 +173,18 @@ func (h Host) run(ctx context.Context, script string, read func(io.Reader) error
 	return failed
 }
 
-// read is run for a script that never keeps silent for long.
+// runWithIdleTimeout is like run, but fails if the script produces no output for Timeout.
 func (h Host) read(ctx context.Context, script string, read func(io.Reader) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	timeout := cmp.Or(h.Timeout, 5*time.Minute)
 	return h.run(ctx, script, func(out io.Reader) error {
-		return read(watched{out, timeout, func() { cancel(fmt.Errorf("the host has sent nothing for %s", timeout)) }})
+		return read(watched{out, timeout, func() { cancel(fmt.Errorf("no data from the host for %s", timeout)) }})
 	})
 }
 
-// watched gives up on a read that takes too long. The time between reads is the volume's, and does not count.
+// timeoutReader calls onTimeout if a single read takes too long. Time between reads is spent on the
+// volume and does not count.
 type watched struct {
 	from    io.Reader
 	timeout time.Duration
@@ -194,17 +198,17 @@ func (w watched) Read(p []byte) (int, error) {
 
 var substitution = regexp.MustCompile(`\$\(([^()]*)\)`)
 
-// bourne writes a script's $(command) with backquotes, which a raw string can't hold. The sh of Solaris 10
-// and of SCO knows only those.
+// bourne rewrites $(command) to backquotes, which a raw string literal cannot contain. The sh of
+// Solaris 10 and SCO supports only backquotes.
 func bourne(script string) string { return substitution.ReplaceAllString(script, "`$1`") }
 
-// quote makes one word of a text for a shell.
+// quote quotes s as a single shell word.
 func quote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
-// checksum is the command for it on the host.
+// checksum is the checksum command on the host.
 type checksum string
 
-// of is what the command says of data.
+// compute returns the checksum that the command would print for data.
 func (c checksum) of(data []byte) string {
 	if c == "cksum" {
 		return strconv.FormatUint(uint64(cksum(data)), 10)
@@ -212,10 +216,10 @@ func (c checksum) of(data []byte) string {
 	return fmt.Sprintf("%x", md5.Sum(data))
 }
 
-// hash is an MD5 in hex, alone or behind a name.
+// md5RE matches a hex MD5 digest, which may follow a label.
 var hash = regexp.MustCompile(`\b[0-9a-f]{32}\b`)
 
-// said reads the command's line.
+// parse extracts the checksum from a line of the command's output.
 func (c checksum) said(line string) (string, error) {
 	if c == "cksum" {
 		if sum, _, ok := strings.Cut(strings.TrimSpace(line), " "); ok {
@@ -224,10 +228,10 @@ func (c checksum) said(line string) (string, error) {
 	} else if sum := hash.FindString(line); sum != "" {
 		return sum, nil
 	}
-	return "", fmt.Errorf("its checksums can't be read: %q", line)
+	return "", fmt.Errorf("invalid checksum output %q", line)
 }
 
-// cksum is POSIX's: a CRC of the data and then of its length.
+// cksum computes the POSIX cksum: a CRC of the data followed by its length.
 func cksum(data []byte) uint32 {
 	var crc uint32
 	add := func(b byte) {
@@ -249,8 +253,9 @@ func cksum(data []byte) uint32 {
 	return ^crc
 }
 
-// Profile is the hardware by which a host most likely boots as a machine: what is nearest to its own, whose
-// drivers start before its disks are there. disk is the first one's name there.
+// Profile returns the hardware profile on which the host is most likely to boot as a machine. That
+// is the one closest to its own hardware, whose drivers are available before the root disk is
+// mounted. disk is the name of the first disk on the host.
 func (a About) Profile(disk string) string {
 	name := disk[strings.LastIndex(disk, "/")+1:]
 	system, version, _ := strings.Cut(a.System, " ")

@@ -7,21 +7,22 @@ import (
 	"strings"
 )
 
-// NIC is a network card of a host.
+// NIC is a host's network interface.
 type NIC struct {
 	MAC       string
 	Addresses []netip.Addr
 }
 
 var (
-	// begins is an interface's first line. The name is without that of an alias.
+	// interfaceRE matches the first line of an interface and captures its name without any alias
+	// suffix.
 	begins = regexp.MustCompile(`^(?:\d+: )?([\w.-]+)`)
 	mac    = regexp.MustCompile(`(?i)\b(?:ether|hwaddr|lladdr|address:?)\s+((?:[0-9a-f]{1,2}:){5}[0-9a-f]{1,2})\b`)
 	inet   = regexp.MustCompile(`\binet6? (?:addr: ?)?([0-9a-fA-F.:]+)`)
 )
 
-// readNICs reads what `ip addr` or `ifconfig -a` prints. devices are the interfaces that are real, if the
-// host says so. A card also has the addresses of bridges and bonds that have taken its hardware address.
+// readNICs parses the output of `ip addr` or `ifconfig -a`. devices lists the physical interfaces,
+// if known. A NIC also gets the IP addresses of bridges and bonds that share its MAC address.
 func readNICs(lines, devices []string) (nics []NIC) {
 	var names []string
 	macs, addresses, name := map[string]string{}, map[string][]netip.Addr{}, ""
@@ -53,7 +54,7 @@ func readNICs(lines, devices []string) (nics []NIC) {
 	return nics
 }
 
-// whole writes a hardware address with two digits each, which some systems leave out.
+// normalizeMAC lower-cases a MAC address and restores the leading zeros that some systems omit.
 func whole(mac string) string {
 	parts := strings.Split(strings.ToLower(mac), ":")
 	for i, p := range parts {

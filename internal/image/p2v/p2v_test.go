@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
-// memory is a volume.
+// memory is an in-memory volume.
 type memory []byte
 
 func (m memory) ReadAt(p []byte, off int64) (int, error)  { return copy(p, m[off:]), nil }
@@ -22,7 +22,7 @@ func (m memory) Flush() error                             { return nil }
 
 func quiet(string, int64, int64) {}
 
-// Each copy brings what has changed since the last one, and no more.
+// Each pass copies exactly the blocks that changed since the previous one.
 func TestCopy(t *testing.T) {
 	disk := filepath.Join(t.TempDir(), "it's a disk")
 	content := make([]byte, 5*BlockSize/2)
@@ -45,37 +45,38 @@ func TestCopy(t *testing.T) {
 		if _, err := exec.LookPath(strings.Fields(string(tool))[0]); err != nil {
 			continue
 		}
-		content[2*BlockSize+7]++ // in the last, short one
+		content[2*BlockSize+7]++ // in the short last block
 		write()
 		first, err := h.Copy(t.Context(), disk, about, volume, quiet)
 		if err != nil || !bytes.Equal(volume, content) {
-			t.Fatalf("with %s: %+v, %v; they are equal: %v", tool, first, err, bytes.Equal(volume, content))
+			t.Fatalf("with %s: got %+v, %v; volume equals disk: %v", tool, first, err, bytes.Equal(volume, content))
 		}
 		if again, err := h.Copy(t.Context(), disk, about, volume, quiet); err != nil || again.Copied != 0 {
-			t.Errorf("with %s, and nothing has changed: %+v, %v", tool, again, err)
+			t.Errorf("with %s and no changes: %+v, %v", tool, again, err)
 		}
 	}
 	content[0]++
 	write()
 	if p, err := h.Copy(t.Context(), disk, about, volume, quiet); err != nil || p.Copied != BlockSize || !bytes.Equal(volume, content) {
-		t.Errorf("after a change of one byte: %+v, %v", p, err)
+		t.Errorf("after a one-byte change: %+v, %v", p, err)
 	}
 
-	// A disk that shrinks, or a host that goes away, is an error, and the next copy goes on.
+	// A disk that shrinks, like a host that disappears, causes an error, and the next pass
+	// recovers.
 	if err := os.Truncate(disk, BlockSize); err != nil {
 		t.Fatal(err)
 	}
 	content[BlockSize]++
 	if _, err := h.Copy(t.Context(), disk, about, volume, quiet); err == nil {
-		t.Error("a disk that is shorter than it was is copied")
+		t.Error("Copy succeeded for a disk that shrank")
 	}
 	write()
 	if _, err := h.Copy(t.Context(), disk, about, volume, quiet); err != nil || !bytes.Equal(volume, content) {
-		t.Errorf("the copy after that: %v", err)
+		t.Errorf("next pass: %v", err)
 	}
 }
 
-// A copy that breaks off says why, and the next one brings only the rest.
+// An interrupted copy reports the cause, and the next pass copies only the remainder.
 func TestCopyBreaksOff(t *testing.T) {
 	disk, content := filepath.Join(t.TempDir(), "disk"), make([]byte, 3*BlockSize)
 	_, _ = rand.Read(content)
@@ -83,7 +84,7 @@ func TestCopyBreaksOff(t *testing.T) {
 		t.Fatal(err)
 	}
 	about := About{Size: int64(len(content)), sum: "md5sum"}
-	// whileCopying is a shell that has its way with the script that sends blocks.
+	// whileCopying returns a shell that pipes the block-sending script through the given command.
 	whileCopying := func(way string) []string {
 		return []string{"/bin/sh", "-c", `s=$(cat); case $s in *END*) printf '%s\n' "$s" | ` + way + `;; *) sh -c "$s";; esac`}
 	}
@@ -95,22 +96,22 @@ func TestCopyBreaksOff(t *testing.T) {
 	}{
 		"dropped while comparing": {Host{Shell: []string{"/bin/sh", "-c", "sh -s | head -n 1; " + drops}}, "Connection reset by peer", 3},
 		"dropped within a block":  {Host{Shell: whileCopying("sh -s 2>/dev/null | head -c 6000000; " + drops)}, "Connection reset by peer", 2},
-		"ended without a word":    {Host{Shell: whileCopying("sh -s 2>/dev/null | head -c 6000000")}, "ceased to answer", 2},
-		"a bad sector":            {Host{Shell: whileCopying(`sed 's/dd if/[ $n != 2 ] \&\& &/' | sh -s`)}, "can't read its block 2", 1},
-		"silent for ever":         {Host{Shell: []string{"/bin/sh", "-c", "exec sleep 100000"}, Timeout: time.Millisecond}, "has sent nothing", 3},
+		"silent truncation":       {Host{Shell: whileCopying("sh -s 2>/dev/null | head -c 6000000")}, "unexpected end of output", 2},
+		"bad sector":              {Host{Shell: whileCopying(`sed 's/dd if/[ $n != 2 ] \&\& &/' | sh -s`)}, "cannot read block 2", 1},
+		"hung host":               {Host{Shell: []string{"/bin/sh", "-c", "exec sleep 100000"}, Timeout: time.Millisecond}, "no data from the host", 3},
 	} {
 		volume := make(memory, len(content))
-		if _, err := c.host.Copy(t.Context(), disk, about, volume, quiet); err == nil || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), "begin again") {
+		if _, err := c.host.Copy(t.Context(), disk, about, volume, quiet); err == nil || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), "run the command again") {
 			t.Errorf("%s: %v, want %q", name, err, c.want)
 		}
 		p, err := Host{Shell: []string{"/bin/sh", "-s"}}.Copy(t.Context(), disk, about, volume, quiet)
 		if err != nil || p.Copied != c.rest*BlockSize || !bytes.Equal(volume, content) {
-			t.Errorf("%s: the next copy: %+v, %v", name, p, err)
+			t.Errorf("%s: next pass: %+v, %v", name, p, err)
 		}
 	}
 }
 
-// What was written past the cache of a disk, as its file systems do, is in the next copy.
+// Writes that bypass the block device's cache, as file system writes do, appear in the next pass.
 func TestCopyIsNotOfTheCache(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "disk")
 	if err := os.WriteFile(file, make([]byte, BlockSize), 0o600); err != nil {
@@ -133,35 +134,35 @@ func TestCopyIsNotOfTheCache(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := h.Copy(t.Context(), disk, About{Size: BlockSize, sum: "md5sum"}, volume, quiet); err != nil || volume[0] != pass {
-			t.Errorf("copy %d has %d: %v", pass, volume[0], err)
+			t.Errorf("pass %d copied value %d, error %v", pass, volume[0], err)
 		}
 	}
 }
 
 func TestScriptsSuitOldShells(t *testing.T) {
 	if all := prelude + bourne(look) + bourne(sums) + blocks; strings.Contains(all, "$(") {
-		t.Errorf("there is a $( in:\n%s", all)
+		t.Errorf("scripts contain $(:\n%s", all)
 	}
 }
 
-// Systems without blockdev are asked by reading.
+// On systems without blockdev, the size is found by reading.
 func TestLook(t *testing.T) {
 	disk := filepath.Join(t.TempDir(), "disk")
 	if err := os.WriteFile(disk, make([]byte, 5<<20+512), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// As if it were no file: what is no disk either has no size that anybody says.
+	// Disable the regular file check, so that no tool reports the size.
 	shell := []string{"/bin/sh", "-c", `sed 's/\[ -f "$D" \]/false/' | /bin/sh -s`}
 	if about, err := (Host{Shell: shell}).Look(t.Context(), disk); err != nil || about.Size != 5<<20+512 {
 		t.Errorf("%+v, %v", about, err)
 	}
-	for _, tt := range []struct{ disk, want string }{{disk + "-not", "can't be read"}, {os.DevNull, "empty"}} {
+	for _, tt := range []struct{ disk, want string }{{disk + "-not", "cannot read"}, {os.DevNull, "empty"}} {
 		if _, err := (Host{Shell: []string{"/bin/sh", "-s"}}).Look(t.Context(), tt.disk); err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: %v, want %q", tt.disk, err, tt.want)
 		}
 	}
 	if got := mac.FindStringSubmatch("	ether 0:3:BA:1:2:3"); got == nil || whole(got[1]) != "00:03:ba:01:02:03" {
-		t.Errorf("a hardware address as Solaris has it is %v", got)
+		t.Errorf("Solaris-style MAC address parsed as %v", got)
 	}
 }
 
@@ -177,7 +178,7 @@ func TestProfile(t *testing.T) {
 	} {
 		got := About{System: tt.system}.Profile(tt.disk)
 		if _, known := hardware.Named(got); got != tt.want || !known {
-			t.Errorf("%s from %s gets %s, want %s", tt.system, tt.disk, got, tt.want)
+			t.Errorf("profile for %s on %s is %s, want %s", tt.system, tt.disk, got, tt.want)
 		}
 	}
 }

@@ -14,20 +14,20 @@ import (
 
 const (
 	sector = 2048
-	// label is what cloud-init looks for.
+	// label is the volume label that cloud-init looks for.
 	label = "cidata"
-	// noDate is a date of ISO 9660 that says nothing; the descriptors have four
-	// of them.
+	// noDate is the ISO 9660 encoding of an unspecified date. Each volume descriptor has four
+	// dates.
 	noDate      = "0000000000000000\x00"
 	dates       = 813
 	datesNumber = 4
 )
 
-// Write makes the disk, ISO 9660, as a file that only its owner may read. The
-// same files make the same bytes. It is whole or not there.
+// Write creates an ISO 9660 seed disk that only its owner can read. The output is reproducible. On
+// error the file is removed.
 func Write(path string, files []File) error {
 	if err := write(path, files); err != nil {
-		return errors.Join(fmt.Errorf("making the disk for the first boot: %w", err), remove(path))
+		return errors.Join(fmt.Errorf("create cloud-init seed disk: %w", err), remove(path))
 	}
 	return nil
 }
@@ -40,7 +40,7 @@ func remove(path string) error {
 }
 
 func write(path string, files []File) (err error) {
-	// The library gathers the files in a directory of its own.
+	// The library stages the files in a working directory.
 	work, err := os.MkdirTemp(filepath.Dir(path), "seed-")
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func write(path string, files []File) (err error) {
 		if err := os.WriteFile(filepath.Join(disk.Workspace(), one.Name), one.Data, 0o600); err != nil {
 			return err
 		}
-		// Not when it was made: that differs from server to server.
+		// Use a fixed time, so that every server produces the same bytes.
 		if err := os.Chtimes(filepath.Join(disk.Workspace(), one.Name), epoch, epoch); err != nil {
 			return err
 		}
@@ -80,7 +80,8 @@ func write(path string, files []File) (err error) {
 	return clearDates(f)
 }
 
-// fill makes the last sector whole: the library ends with the last file.
+// padToSector pads the image to a whole sector, because the library stops at the end of the last
+// file.
 func fill(f *os.File) error {
 	st, err := f.Stat()
 	if err != nil {
@@ -89,8 +90,8 @@ func fill(f *os.File) error {
 	return f.Truncate((st.Size() + sector - 1) / sector * sector)
 }
 
-// clearDates takes the dates of the making out of the volume descriptors, which
-// begin with the 16th sector; see ECMA-119, 8.4.26.
+// clearDates removes the creation dates from the volume descriptors, which start at sector 16; see
+// ECMA-119, 8.4.26.
 func clearDates(f *os.File) error {
 	const first, last, most = 16, 255, 8
 	for n := int64(first); n < first+most; n++ {
@@ -107,5 +108,5 @@ func clearDates(f *os.File) error {
 			}
 		}
 	}
-	return errors.New("the volume descriptors have no end")
+	return errors.New("missing volume descriptor set terminator")
 }

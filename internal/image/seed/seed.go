@@ -1,8 +1,7 @@
-// Package seed makes what a guest finds when it starts for the first time: a
-// small disk that cloud-init reads (its NoCloud source).
+// Package seed builds the cloud-init NoCloud seed disk that a guest reads at first boot.
 //
-// What lives here: checking what a user gives, the files of the disk, the disk
-// itself. What must not: where it is kept, and when it is made (agent/).
+// It validates the user's input and generates the disk's files and the disk itself. The agent
+// decides where the disk is stored and when it is built.
 package seed
 
 import (
@@ -20,14 +19,14 @@ import (
 )
 
 const (
-	// MaxBytes bounds all that a user gives for one machine. It is part of the
+	// MaxBytes limits the total size of a machine's cloud-init input. The input is part of the
 	// machine's record, which every server keeps in memory.
 	MaxBytes = 64 << 10
 	maxKeys  = 100
 )
 
-// ErrBad: what was given can't be what was meant.
-var ErrBad = errors.New("not a usable first boot")
+// ErrInvalid indicates an invalid cloud-init configuration.
+var ErrBad = errors.New("invalid cloud-init configuration")
 
 type badError struct{ text string }
 
@@ -41,33 +40,33 @@ var (
 	goodHash = regexp.MustCompile(`^\$[0-9a-z]+\$[!-9;-~]+$`)
 )
 
-// Check refuses, with an ErrBad, what cloud-init would refuse or ignore without
-// anybody noticing, and what is too much.
+// Check returns ErrInvalid for input that is too large, or that cloud-init would silently reject or
+// ignore.
 func Check(b *argonv1.CloudInit) error {
 	if n := Size(b); n > MaxBytes {
-		return bad("all that is given for the first boot has %d bytes: at most %d; have the rest fetched with #include", n, MaxBytes)
+		return bad("cloud-init data has %d bytes, but at most %d are allowed: load the rest with #include", n, MaxBytes)
 	}
 	if b.GetUser() != "" && !goodUser.MatchString(b.GetUser()) {
-		return bad("user %q: use 1 to 32 of a-z, 0-9, '_' and '-', a letter first", b.GetUser())
+		return bad("invalid user %q: use 1 to 32 of a-z, 0-9, '_' and '-', starting with a letter", b.GetUser())
 	}
 	if h := b.GetPasswordHash(); h != "" && !goodHash.MatchString(h) {
-		return bad("the password's hash is none: make one with `openssl passwd -6`")
+		return bad("invalid password hash: generate one with `openssl passwd -6`")
 	}
 	if len(b.GetSshKeys()) > maxKeys {
-		return bad("%d SSH keys: at most %d", len(b.GetSshKeys()), maxKeys)
+		return bad("too many SSH keys: %d (at most %d)", len(b.GetSshKeys()), maxKeys)
 	}
 	for _, k := range b.GetSshKeys() {
 		if err := checkKey(k); err != nil {
 			return err
 		}
 	}
-	if err := checkYAML("the user data", b.GetUserData(), "#cloud-config"); err != nil {
+	if err := checkYAML("user data", b.GetUserData(), "#cloud-config"); err != nil {
 		return err
 	}
-	return checkYAML("the network configuration", b.GetNetworkConfig(), "")
+	return checkYAML("network configuration", b.GetNetworkConfig(), "")
 }
 
-// Size is how much of MaxBytes is used.
+// Size returns the number of bytes that count against MaxBytes.
 func Size(b *argonv1.CloudInit) int {
 	n := len(b.GetUser()) + len(b.GetPasswordHash()) + len(b.GetUserData()) + len(b.GetNetworkConfig())
 	for _, k := range b.GetSshKeys() {
@@ -76,15 +75,14 @@ func Size(b *argonv1.CloudInit) int {
 	return n
 }
 
-// checkKey accepts a line of an authorized_keys file: options, a type, the key,
-// a comment.
+// checkKey validates a line in authorized_keys format: options, type, key and comment.
 func checkKey(line string) error {
 	short := line[:min(len(line), 40)]
 	if strings.ContainsAny(line, "\r\n\x00") {
 		return bad("SSH key %q has more than one line", short)
 	}
 	if strings.Contains(line, "PRIVATE KEY") {
-		return bad("that is a private SSH key: give the public one, which ends with .pub")
+		return bad("got a private SSH key: use the public key, whose file name ends in .pub")
 	}
 	fields := strings.Fields(line)
 	for i := range len(fields) - 1 {
@@ -92,17 +90,17 @@ func checkKey(line string) error {
 		if err != nil || len(raw) < 4 {
 			continue
 		}
-		// The key begins with its own type.
+		// The key blob starts with its type.
 		n := int(binary.BigEndian.Uint32(raw))
 		if n == len(fields[i]) && len(raw) > 4+n && string(raw[4:4+n]) == fields[i] {
 			return nil
 		}
 	}
-	return bad("%q is no public SSH key: give a line such as \"ssh-ed25519 AAAA... name\", or its file", short)
+	return bad("invalid public SSH key %q: pass a line such as \"ssh-ed25519 AAAA... name\" or the key's file", short)
 }
 
-// checkYAML finds mistakes that would show only in a log inside the guest. Data
-// that does not begin with mark is not YAML.
+// checkYAML catches syntax errors that would otherwise appear only in a log inside the guest. Data
+// that does not start with mark is not YAML and is not checked.
 func checkYAML(what string, data []byte, mark string) error {
 	if len(data) == 0 || !bytes.HasPrefix(data, []byte(mark)) {
 		return nil
@@ -110,18 +108,18 @@ func checkYAML(what string, data []byte, mark string) error {
 	var v map[string]any
 	if err := yaml.Unmarshal(data, &v); err != nil {
 		line, _, _ := strings.Cut(err.Error(), "\n")
-		return bad("%s can't be read: %s", what, strings.TrimPrefix(line, "error converting YAML to JSON: "))
+		return bad("parse %s: %s", what, strings.TrimPrefix(line, "error converting YAML to JSON: "))
 	}
 	return nil
 }
 
-// File is one of the disk's.
+// File is a file on the seed disk.
 type File struct {
 	Name string
 	Data []byte
 }
 
-// Files are those that a machine's disk has: the same wherever they are made.
+// Files returns the files of a machine's seed disk. The result is the same on every server.
 func Files(m *argonv1.Machine) ([]File, error) {
 	b := m.GetSpec().GetCloudInit()
 	meta, err := yaml.Marshal(map[string]any{
@@ -129,7 +127,7 @@ func Files(m *argonv1.Machine) ([]File, error) {
 		"local-hostname": m.GetMeta().GetName(),
 	})
 	if err != nil {
-		return nil, fmt.Errorf("writing the meta data: %w", err)
+		return nil, fmt.Errorf("encode meta-data: %w", err)
 	}
 	config, err := cloudConfig(b)
 	if err != nil {
@@ -137,7 +135,7 @@ func Files(m *argonv1.Machine) ([]File, error) {
 	}
 	files := []File{{"meta-data", meta}}
 	if user := b.GetUserData(); len(user) > 0 {
-		// What the user says counts where both say something.
+		// User data overrides vendor data.
 		files = append(files, File{"user-data", user}, File{"vendor-data", config})
 	} else {
 		files = append(files, File{"user-data", config})
@@ -148,7 +146,7 @@ func Files(m *argonv1.Machine) ([]File, error) {
 	return files, nil
 }
 
-// cloudConfig is what the fields of a first boot mean to cloud-init.
+// cloudConfig converts the fields of b to a cloud-config document.
 func cloudConfig(b *argonv1.CloudInit) ([]byte, error) {
 	config := map[string]any{}
 	user := map[string]any{}
@@ -162,14 +160,14 @@ func cloudConfig(b *argonv1.CloudInit) ([]byte, error) {
 		user["hashed_passwd"], user["lock_passwd"] = hash, false
 	}
 	if len(user) > 0 {
-		config["user"] = user // what it does not say is the image's default
+		config["user"] = user // unset fields keep the image's defaults
 	}
 	if keys := b.GetSshKeys(); len(keys) > 0 {
 		config["ssh_authorized_keys"] = keys
 	}
 	body, err := yaml.Marshal(config)
 	if err != nil {
-		return nil, fmt.Errorf("writing the user data: %w", err)
+		return nil, fmt.Errorf("encode user-data: %w", err)
 	}
 	return append([]byte("#cloud-config\n"), body...), nil
 }

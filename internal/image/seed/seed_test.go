@@ -18,32 +18,32 @@ import (
 
 const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJL7S4ZQ7ZC0nT3tX1HnJ8s2r6QX1xM9vYx0m1iU9q3k alice@home"
 
-// folded is how YAML writes a long line.
+// folded is key with the line break that YAML inserts in long lines.
 var folded = strings.Replace(key, " alice", "\n  alice", 1)
 
 func TestCheck(t *testing.T) {
 	for name, c := range map[string]struct {
 		boot *argonv1.CloudInit
-		says string // "": it is fine
+		says string // expected error substring; "" if valid
 	}{
-		"nothing":              {nil, ""},
-		"all":                  {&argonv1.CloudInit{User: "alice", SshKeys: []string{key, `from="10.*" ` + key}, PasswordHash: "$6$salt$abc/DEF.", UserData: []byte("#cloud-config\na: 1\n"), NetworkConfig: []byte("version: 2\n")}, ""},
-		"a script":             {&argonv1.CloudInit{UserData: []byte("#!/bin/sh\n\tx: [\n")}, ""},
-		"a strange user":       {&argonv1.CloudInit{User: "Alice"}, "a-z"},
-		"a user with options":  {&argonv1.CloudInit{User: "-o"}, "a-z"},
-		"a password":           {&argonv1.CloudInit{PasswordHash: "secret"}, "openssl passwd"},
-		"a hash and more":      {&argonv1.CloudInit{PasswordHash: "$6$x$y:\nz"}, "openssl passwd"},
-		"a private key":        {&argonv1.CloudInit{SshKeys: []string{"-----BEGIN OPENSSH PRIVATE KEY-----"}}, "private"},
-		"a key that is none":   {&argonv1.CloudInit{SshKeys: []string{"ssh-rsa hello"}}, "no public SSH key"},
-		"a key of another":     {&argonv1.CloudInit{SshKeys: []string{strings.Replace(key, "ssh-ed25519", "ssh-rsa", 1)}}, "no public SSH key"},
-		"an empty key":         {&argonv1.CloudInit{SshKeys: []string{""}}, "no public SSH key"},
-		"two keys in one":      {&argonv1.CloudInit{SshKeys: []string{key + "\n" + key}}, "more than one line"},
-		"many keys":            {&argonv1.CloudInit{SshKeys: make([]string, 101)}, "at most 100"},
-		"broken configuration": {&argonv1.CloudInit{UserData: []byte("#cloud-config\na: [\n")}, "user data can't be read"},
-		"broken network":       {&argonv1.CloudInit{NetworkConfig: []byte("a: [\n")}, "network configuration can't be read"},
-		"a list":               {&argonv1.CloudInit{NetworkConfig: []byte("- a\n")}, "network configuration can't be read"},
-		"as much as may be":    {&argonv1.CloudInit{UserData: bytes.Repeat([]byte("x"), MaxBytes)}, ""},
-		"too much":             {&argonv1.CloudInit{UserData: bytes.Repeat([]byte("x"), MaxBytes), User: "a"}, "at most 65536"},
+		"nothing":                        {nil, ""},
+		"all":                            {&argonv1.CloudInit{User: "alice", SshKeys: []string{key, `from="10.*" ` + key}, PasswordHash: "$6$salt$abc/DEF.", UserData: []byte("#cloud-config\na: 1\n"), NetworkConfig: []byte("version: 2\n")}, ""},
+		"a script":                       {&argonv1.CloudInit{UserData: []byte("#!/bin/sh\n\tx: [\n")}, ""},
+		"upper-case user":                {&argonv1.CloudInit{User: "Alice"}, "a-z"},
+		"user that looks like an option": {&argonv1.CloudInit{User: "-o"}, "a-z"},
+		"plaintext password":             {&argonv1.CloudInit{PasswordHash: "secret"}, "openssl passwd"},
+		"hash with trailing data":        {&argonv1.CloudInit{PasswordHash: "$6$x$y:\nz"}, "openssl passwd"},
+		"a private key":                  {&argonv1.CloudInit{SshKeys: []string{"-----BEGIN OPENSSH PRIVATE KEY-----"}}, "private"},
+		"malformed key":                  {&argonv1.CloudInit{SshKeys: []string{"ssh-rsa hello"}}, "invalid public SSH key"},
+		"mismatched key type":            {&argonv1.CloudInit{SshKeys: []string{strings.Replace(key, "ssh-ed25519", "ssh-rsa", 1)}}, "invalid public SSH key"},
+		"an empty key":                   {&argonv1.CloudInit{SshKeys: []string{""}}, "invalid public SSH key"},
+		"two keys in one":                {&argonv1.CloudInit{SshKeys: []string{key + "\n" + key}}, "more than one line"},
+		"many keys":                      {&argonv1.CloudInit{SshKeys: make([]string, 101)}, "at most 100"},
+		"broken configuration":           {&argonv1.CloudInit{UserData: []byte("#cloud-config\na: [\n")}, "parse user data"},
+		"broken network":                 {&argonv1.CloudInit{NetworkConfig: []byte("a: [\n")}, "parse network configuration"},
+		"a list":                         {&argonv1.CloudInit{NetworkConfig: []byte("- a\n")}, "parse network configuration"},
+		"at the size limit":              {&argonv1.CloudInit{UserData: bytes.Repeat([]byte("x"), MaxBytes)}, ""},
+		"above the size limit":           {&argonv1.CloudInit{UserData: bytes.Repeat([]byte("x"), MaxBytes), User: "a"}, "at most 65536"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := Check(c.boot)
@@ -77,7 +77,7 @@ func TestFiles(t *testing.T) {
 		"root": {&argonv1.CloudInit{User: "root"}, map[string]string{
 			"meta-data": "instance-id: 01M-0\nlocal-hostname: web\n", "user-data": "#cloud-config\ndisable_root: false\nuser:\n  name: root\n",
 		}},
-		"their own": {&argonv1.CloudInit{SshKeys: []string{key}, UserData: own, NetworkConfig: []byte("version: 2\n")}, map[string]string{
+		"custom user data": {&argonv1.CloudInit{SshKeys: []string{key}, UserData: own, NetworkConfig: []byte("version: 2\n")}, map[string]string{
 			"meta-data": "instance-id: 01M-0\nlocal-hostname: web\n", "user-data": string(own), "network-config": "version: 2\n",
 			"vendor-data": "#cloud-config\nssh_authorized_keys:\n- " + folded + "\n",
 		}},
@@ -96,7 +96,7 @@ func TestFiles(t *testing.T) {
 	}
 }
 
-// What a user gives can't become more than the value it is.
+// User input cannot inject YAML structure.
 func TestNothingEscapes(t *testing.T) {
 	evil := key + "' \"\\ : {[#&*!|> runcmd: [reboot]"
 	files, err := Files(machine(&argonv1.CloudInit{SshKeys: []string{evil}}))
@@ -126,20 +126,20 @@ func TestDisk(t *testing.T) {
 	if err != nil || st.Mode().Perm() != 0o600 || st.Size() > MaxBytes+(512<<10) || st.Size()%sector != 0 {
 		t.Errorf("got %v, %d bytes, %v", st.Mode(), st.Size(), err)
 	}
-	// Made again, at another time, it has the same bytes.
+	// Rebuilding at a later time produces the same bytes.
 	if err := Write(two, files); err != nil {
 		t.Fatal(err)
 	}
-	if err := Write(two, files); err != nil { // over the old one
+	if err := Write(two, files); err != nil { // overwrite the existing file
 		t.Fatal(err)
 	}
 	a, errA := os.ReadFile(one)
 	b, errB := os.ReadFile(two)
 	if errA != nil || errB != nil || !bytes.Equal(a, b) {
-		t.Error("the same files made other bytes")
+		t.Error("output is not reproducible")
 	}
 	if entries, _ := os.ReadDir(dir); len(entries) != 2 {
-		t.Errorf("something is left behind: %v", entries)
+		t.Errorf("files left behind: %v", entries)
 	}
 
 	f, err := os.Open(one)

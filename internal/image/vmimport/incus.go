@@ -18,9 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// This file reads what `incus export` and `lxc export` write of a machine.
+// This file reads machines exported by `incus export` and `lxc export`.
 
-// incusFolder has all of the archive's files.
+// incusFolder is the directory that contains all of the archive's files.
 const incusFolder = "backup/"
 
 func (m *Machine) incus(ctx context.Context, from io.Reader) error {
@@ -28,9 +28,9 @@ func (m *Machine) incus(ctx context.Context, from io.Reader) error {
 		h, err := archive.Next()
 		switch {
 		case errors.Is(err, io.EOF) && len(m.Uploads) == 0:
-			return errors.New("the export has no machine's disk")
+			return errors.New("the export contains no VM disk")
 		case errors.Is(err, io.EOF):
-			_, err := io.Copy(io.Discard, from) // the compression's checksum comes last
+			_, err := io.Copy(io.Discard, from) // read on to verify the compression checksum
 			return err
 		case err != nil:
 			return fmt.Errorf("the export is damaged or truncated: %w", err)
@@ -46,17 +46,17 @@ func (m *Machine) incus(ctx context.Context, from io.Reader) error {
 }
 
 func (m *Machine) unpackIncusDisk(ctx context.Context, from io.Reader) error {
-	raw, err := m.addRaw("its root disk")
+	raw, err := m.addRaw("root disk")
 	if err != nil {
 		return err
 	}
 	if err := image.WriteSparse(ctx, raw, from); err != nil {
-		return fmt.Errorf("unpacking its disk: %w", err)
+		return fmt.Errorf("unpack disk: %w", err)
 	}
 	return nil
 }
 
-// incusInstance is one with what its profiles say.
+// incusInstance is an instance's configuration with its profiles expanded.
 type incusInstance struct {
 	Architecture string                       `json:"architecture"`
 	Config       map[string]string            `json:"expanded_config"`
@@ -72,11 +72,11 @@ func (m *Machine) readIncusIndex(from io.Reader) error {
 	text, err := io.ReadAll(io.LimitReader(from, maxDescription))
 	switch err := cmp.Or(err, unmarshalWithoutAliases(text, &index)); {
 	case err != nil:
-		return fmt.Errorf("its index can't be read: %w", err)
+		return fmt.Errorf("parse export index: %w", err)
 	case index.Type != "virtual-machine":
-		return errors.New("it is no virtual machine: for containers, see `argon app`")
+		return errors.New("the export is not a virtual machine: for containers, see `argon app`")
 	case index.Optimized:
-		return errors.New("only its own kind of pool can read it: export it without --optimized-storage")
+		return errors.New("the export is specific to its storage driver: export it without --optimized-storage")
 	}
 	instance := cmp.Or(index.Config.Container, index.Config.Instance, &incusInstance{})
 	m.takeIncus(instance)
@@ -114,13 +114,13 @@ func (m *Machine) takeIncus(i *incusInstance) {
 		case d["type"] == "disk" && d["path"] == "/":
 			h.Bus = cmp.Or(d["io.bus"], "virtio-scsi")
 		default:
-			m.note("its device %.60q stays behind", name)
+			m.note("device %.60q is not imported", name)
 		}
 	}
 	m.take(h)
 }
 
-// incusCPUs reads a number of processors, or counts those in a list such as "0-2,5".
+// incusCPUs parses a vCPU count, or counts the CPUs in a list such as "0-2,5".
 func incusCPUs(text string) (n uint64) {
 	if !strings.ContainsAny(text, ",-") {
 		return number(text)

@@ -15,9 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/image/vmimport/chain"
 )
 
-// This file reads what `virsh dumpxml` prints. See libvirt's "Domain XML format".
+// This file parses the output of `virsh dumpxml`. See libvirt's "Domain XML format".
 
-// element is any of the XML: libvirt says nearly everything by attributes.
+// element is a generic XML element. libvirt stores nearly everything in attributes.
 type element struct {
 	XMLName  xml.Name
 	Attrs    []xml.Attr `xml:",any,attr"`
@@ -29,7 +29,7 @@ func (e element) all(name string) []element {
 	return slices.DeleteFunc(slices.Clone(e.Children), func(c element) bool { return c.XMLName.Local != name })
 }
 
-// first is the first child of a name; an empty one if there is none.
+// first returns the first child with the given name, or an empty element.
 func (e element) first(name string) element { return append(e.all(name), element{})[0] }
 
 func (e element) attr(name string) string {
@@ -46,7 +46,7 @@ func isDomain(f *chain.File) bool {
 	return bytes.HasPrefix(head, []byte("<")) && bytes.Contains(head, []byte("<domain"))
 }
 
-// libvirt finds a domain's disks among the files.
+// libvirt reads a domain and locates its disks among the files.
 func (m *Machine) libvirt(domain *chain.File, files chain.Files) (disks []*chain.Disk, err error) {
 	described, err := m.readDomain(io.LimitReader(content(domain), maxDescription))
 	if err != nil {
@@ -62,7 +62,7 @@ func (m *Machine) libvirt(domain *chain.File, files chain.Files) (disks []*chain
 			return nil, err
 		}
 		if base := sourceOf(disk.first("backingStore")); base != "" && d.Whole() {
-			return nil, fmt.Errorf("only %s says that %s is based on %.200q: have that file say so with `qemu-img rebase -u`", domain.Name(), f.Name(), base)
+			return nil, fmt.Errorf("only %s records that %s has the backing file %.200q: record it in the image with `qemu-img rebase -u`", domain.Name(), f.Name(), base)
 		}
 		disks = append(disks, d)
 	}
@@ -74,11 +74,11 @@ func sourceOf(disk element) string {
 	return cmp.Or(s.attr("file"), s.attr("dev"), s.attr("volume"), s.attr("name"))
 }
 
-// readDomain returns the disks, the one that boots first.
+// readDomain parses a domain and returns its disks, boot disk first.
 func (m *Machine) readDomain(from io.Reader) ([]element, error) {
 	var domain element
 	if err := xml.NewDecoder(from).Decode(&domain); err != nil {
-		return nil, fmt.Errorf("it can't be read: %w", err)
+		return nil, fmt.Errorf("parse domain XML: %w", err)
 	}
 	os, devices, cpus := domain.first("os"), domain.first("devices"), domain.first("vcpu")
 	if err := onlyX86(os.first("type").attr("arch")); err != nil {
@@ -100,7 +100,7 @@ func (m *Machine) readDomain(from io.Reader) ([]element, error) {
 		h.Bus = busOf(disks[0], devices)
 	}
 	if len(devices.all("hostdev"))+len(devices.all("filesystem")) > 0 {
-		m.note("the devices and folders that it had of its host stay behind")
+		m.note("host devices and shared folders are not imported")
 	}
 	m.take(h)
 	return disks, nil
@@ -111,7 +111,7 @@ func (m *Machine) disksOf(devices element) (disks []element) {
 		if kind := d.attr("device"); kind != "cdrom" && kind != "floppy" {
 			disks = append(disks, d)
 		} else if sourceOf(d) != "" {
-			m.note("%.200q was in a drive, and stays behind", sourceOf(d))
+			m.note("removable medium %.200q is not imported", sourceOf(d))
 		}
 	}
 	order := func(d element) uint64 { return cmp.Or(number(d.first("boot").attr("order")), math.MaxUint64) }
@@ -129,10 +129,10 @@ func busOf(disk, devices element) string {
 			return model
 		}
 	}
-	return "lsi" // which is what libvirt has QEMU make for lsilogic
+	return "lsi" // libvirt maps lsilogic to QEMU's lsi
 }
 
-// scaled is a size in bytes. A unit of one letter is a power of 1024.
+// scaled returns an element's size in bytes. Single-letter units are powers of 1024.
 func scaled(e element) uint64 {
 	unit := strings.TrimSuffix(cmp.Or(e.attr("unit"), "KiB"), "ytes")
 	if len(unit) == 1 && !strings.EqualFold(unit, "b") {

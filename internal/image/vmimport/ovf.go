@@ -16,20 +16,21 @@ import (
 
 func isOVF(f *chain.File) bool { return strings.EqualFold(filepath.Ext(f.Path), ".ovf") }
 
-// ovf refuses a file that the description does not name: a server would leave it out.
+// ovf bundles an OVF descriptor with its files. It rejects a file that the descriptor does not
+// reference, because the server would ignore it.
 func (m *Machine) ovf(description *chain.File, files chain.Files) error {
 	text := html.UnescapeString(string(description.At(0, maxDescription)))
 	for _, f := range files {
 		named := strings.Contains(text, f.Name()) || strings.Contains(text, url.PathEscape(f.Name()))
 		if !named && !slices.Contains([]string{".ovf", ".mf", ".cert"}, strings.ToLower(filepath.Ext(f.Path))) {
-			return fmt.Errorf("%s does not name %s: leave it out, and see `argon volume import`", description.Name(), f.Name())
+			return fmt.Errorf("%s does not reference %s: omit the file, or import it with `argon volume import`", description.Name(), f.Name())
 		}
 	}
 	m.Uploads = []Upload{asOVA(files)}
 	return nil
 }
 
-// asOVA is an OVF with its files as one archive, which is all that an OVA is.
+// asOVA returns an upload of an OVF descriptor and its files as a tar archive, which is an OVA.
 func asOVA(files chain.Files) Upload {
 	return Upload{Name: "the OVF and its files", Format: image.OVA, Write: func(w io.Writer) error {
 		archive := tar.NewWriter(w)

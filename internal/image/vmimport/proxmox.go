@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/image/vmimport/vma"
 )
 
-// This file reads what vzdump writes of a machine. See qm.conf(5) of Proxmox VE.
+// This file reads vzdump backups of machines. See qm.conf(5) of Proxmox VE.
 
 var (
 	proxmoxDisk = regexp.MustCompile(`^(ide|sata|scsi|virtio)\d+$`)
@@ -47,10 +47,11 @@ func (m *Machine) proxmox(ctx context.Context, from io.Reader) error {
 	return archive.Extract(ctx)
 }
 
-// readProxmox returns the disks, of which there is at least one, with the one that boots first.
+// readProxmox applies a machine's configuration and returns disks reordered with the boot disk
+// first. disks must not be empty.
 func (m *Machine) readProxmox(text string, disks []string) []string {
 	conf := map[string]string{}
-	now, _, _ := strings.Cut(text, "\n[") // what follows is of snapshots
+	now, _, _ := strings.Cut(text, "\n[") // the remaining sections describe snapshots
 	for line := range strings.Lines(now) {
 		key, value, _ := strings.Cut(line, ":")
 		conf[key] = strings.TrimSpace(value)
@@ -77,7 +78,7 @@ func (m *Machine) readProxmox(text string, disks []string) []string {
 		case strings.HasPrefix(key, "net") && nic != nil:
 			h.NIC, h.macs = cmp.Or(h.NIC, nic[1]), append(h.macs, nic[2])
 		case proxmoxDisk.MatchString(key) && !slices.Contains(disks, key) && !strings.Contains(conf[key], "media=cdrom"):
-			m.note("its disk %s is not in the backup", key)
+			m.note("disk %s is not in the backup", key)
 		}
 	}
 	m.take(h)
@@ -86,7 +87,7 @@ func (m *Machine) readProxmox(text string, disks []string) []string {
 
 const digits = "0123456789"
 
-// numbered orders names such that scsi2 comes before scsi10.
+// compareNumbered orders names so that scsi2 comes before scsi10.
 func numbered(a, b string) int {
 	return cmp.Or(cmp.Compare(strings.TrimRight(a, digits), strings.TrimRight(b, digits)), cmp.Compare(len(a), len(b)), cmp.Compare(a, b))
 }

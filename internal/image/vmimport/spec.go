@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
-// had is what a description says of a machine. What is zero is not said.
+// sourceConfig is a machine's configuration on the source product. Zero values mean unspecified.
 type had struct {
 	hardware.Had
 	cpus, memoryBytes uint64
@@ -19,7 +19,7 @@ type had struct {
 	macs              []string
 }
 
-// take makes the spec of it.
+// applyConfig builds m.Spec from the source configuration.
 func (m *Machine) take(h had) {
 	const mib = 1 << 20
 	m.Spec = &argonv1.MachineSpec{
@@ -27,10 +27,10 @@ func (m *Machine) take(h had) {
 	}
 	if h.SecureBoot = h.SecureBoot && h.uefi; h.uefi {
 		m.Spec.Firmware = argonv1.Firmware_FIRMWARE_UEFI
-		m.note("its UEFI's boot entries stay behind")
+		m.note("UEFI boot entries are not imported")
 	}
 	if h.TPM {
-		m.note("it gets a new TPM: have the recovery keys of encrypted disks at hand")
+		m.note("the machine gets a new TPM: have the recovery keys of encrypted disks ready")
 	}
 	model, notes := hardware.Nearest(h.Had)
 	m.Spec.Model, m.Notes = model, append(m.Notes, notes...)
@@ -43,7 +43,7 @@ func (m *Machine) take(h had) {
 	}
 }
 
-// number is 0 for what is none.
+// number parses an unsigned integer. It returns 0 for invalid input.
 func number(text string) uint64 {
 	n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 32)
 	if err != nil {
@@ -54,7 +54,7 @@ func number(text string) uint64 {
 
 func onlyX86(arch string) error {
 	if arch != "" && arch != "x86_64" && arch != "i686" {
-		return fmt.Errorf("its processors are %.30q, and machines here have x86", arch)
+		return fmt.Errorf("unsupported CPU architecture %.30q (want x86)", arch)
 	}
 	return nil
 }

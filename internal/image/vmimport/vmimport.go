@@ -1,9 +1,9 @@
-// Package vmimport reads machines as other products keep them: libvirt's XML, a backup of Proxmox VE, an
-// export of Incus or LXD, an OVF with its files, and disks that are in several files.
+// Package vmimport reads machines in other products' formats: libvirt XML, Proxmox VE backups,
+// Incus and LXD exports, an OVF with its files, and disks that span several files.
 //
-// What lives here: one file for each product, which says what the machine had, and makes files of its disks
-// that a server can read. This runs where the command does (docs/decisions/0059). What must not: the API,
-// and what is whole in one file, such as an OVA (internal/image).
+// Each product has one source file, which extracts the machine's configuration and turns its disks
+// into files that a server can read. The package runs on the client (docs/decisions/0059). It does
+// not call the API, and it leaves self-contained files such as OVAs to internal/image.
 package vmimport
 
 import (
@@ -24,16 +24,16 @@ import (
 	"github.com/argon-cluster/argon/internal/image/vmimport/vma"
 )
 
-// maxDescription bounds what is read of a machine's description, in bytes.
+// maxDescription limits how much of a machine's configuration is read, in bytes.
 const maxDescription = 4 << 20
 
-// Machine is one from elsewhere. It needs room until Close.
+// Machine is a machine being imported. It occupies scratch space until Close.
 type Machine struct {
-	// Spec has what the files say of processors, memory, firmware, model and hardware addresses.
+	// Spec holds the vCPUs, memory, firmware, hardware model and MAC addresses found in the files.
 	Spec *argonv1.MachineSpec
-	// Notes say what does not come with it, a line each.
+	// Notes lists what is not imported, one line per item.
 	Notes []string
-	// Uploads are its disks; the first one boots.
+	// Uploads holds the disks, boot disk first.
 	Uploads []Upload
 
 	scratch     string
@@ -41,20 +41,21 @@ type Machine struct {
 	given, made []*os.File
 }
 
-// Upload is a file for a server.
+// Upload is a file to send to a server.
 type Upload struct {
 	Name string
-	// Format is empty if the server is to look, and Size, in bytes, 0 if it is not known.
+	// Format is empty if the server should detect it. Size is in bytes, or 0 if unknown.
 	Format image.Format
 	Size   int64
-	// Write writes all of it.
+	// Write writes the whole file.
 	Write func(io.Writer) error
 }
 
 func newMachine() *Machine { return &Machine{Spec: &argonv1.MachineSpec{}} }
 
-// Open reads files or block devices, and no others than these. Disks that have to be unpacked or put
-// together are kept in the directory scratch. say is told each step that takes long.
+// Open reads a machine from the given files or block devices and opens no others. Disks that must
+// be unpacked or flattened are stored in the directory scratch. progress is called before each slow
+// step.
 func Open(ctx context.Context, paths []string, scratch string, say func(string)) (*Machine, error) {
 	m := newMachine()
 	m.scratch, m.say = scratch, say
@@ -69,7 +70,7 @@ func Open(ctx context.Context, paths []string, scratch string, say func(string))
 	return m, nil
 }
 
-// Close gives the room back.
+// Close closes the input files and deletes the scratch files.
 func (m *Machine) Close() {
 	for _, f := range m.made {
 		_ = os.Remove(f.Name())
@@ -85,7 +86,7 @@ func (m *Machine) open(paths []string) (files chain.Files, err error) {
 			return nil, err
 		}
 		if slices.ContainsFunc(files, func(f *chain.File) bool { return f.Path == path }) {
-			continue // as in "web.xml *"
+			continue // a duplicate, as in "web.xml *"
 		}
 		f, err := os.Open(path)
 		if err != nil {
@@ -101,7 +102,8 @@ func (m *Machine) open(paths []string) (files chain.Files, err error) {
 	return files, nil
 }
 
-// read takes the disks that a description names, and then the other files as further disks.
+// read imports the disks that a machine configuration references, and then the remaining files as
+// additional disks.
 func (m *Machine) read(ctx context.Context, files chain.Files) error {
 	if i := slices.IndexFunc(files, isOVF); i >= 0 {
 		return m.ovf(files[i], files)
@@ -131,7 +133,7 @@ func (m *Machine) read(ctx context.Context, files chain.Files) error {
 	return nil
 }
 
-// archive unpacks a file if it is a backup of a whole machine, and reports whether it is.
+// archive reports whether a file is a backup of a whole machine, and unpacks it if so.
 func (m *Machine) archive(ctx context.Context, f *chain.File) (is bool, err error) {
 	from := content(f)
 	if plain, err := image.Decompress(content(f)); err != nil {
@@ -165,7 +167,7 @@ func (m *Machine) addDisk(ctx context.Context, d *chain.Disk) error {
 		m.Uploads = append(m.Uploads, u)
 		return nil
 	}
-	m.say("putting " + d.Name() + " together")
+	m.say("flattening " + d.Name() + " into one file")
 	raw, err := m.addRaw(d.Name())
 	if err != nil {
 		return err
@@ -173,11 +175,12 @@ func (m *Machine) addDisk(ctx context.Context, d *chain.Disk) error {
 	return d.Flatten(ctx, raw)
 }
 
-// addRaw makes an empty file that is sent as a raw disk: compressed, for its holes.
+// addRaw creates an empty file that is uploaded as a raw disk. The upload is compressed so that
+// holes cost little.
 func (m *Machine) addRaw(name string) (*os.File, error) {
 	f, err := os.CreateTemp(m.scratch, "argon-import-")
 	if err != nil {
-		return nil, fmt.Errorf("make room for %s: %w", name, err)
+		return nil, fmt.Errorf("create scratch file for %s: %w", name, err)
 	}
 	m.made = append(m.made, f)
 	m.Uploads = append(m.Uploads, Upload{Name: name, Format: image.Raw, Write: func(w io.Writer) error {
@@ -186,7 +189,7 @@ func (m *Machine) addRaw(name string) (*os.File, error) {
 			return err
 		}
 		if _, err = io.Copy(z, f); err != nil {
-			return err // without an end, what was sent is no disk
+			return err // leave the stream unterminated, so that the server rejects it
 		}
 		return z.Close()
 	}})

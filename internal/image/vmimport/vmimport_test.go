@@ -28,7 +28,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// open reads a description, and other files that hold their own names. Nothing may stay behind.
+// open imports first together with other files whose content is their own name. It fails the test
+// if scratch files are left behind.
 func open(t *testing.T, first []byte, others ...string) (summary string, disks []string, err error) {
 	scratch := t.TempDir()
 	defer func() { must(t, os.Remove(scratch)) }()
@@ -84,7 +85,7 @@ func TestLibvirt(t *testing.T) {
 	must(t, err)
 	for _, text := range [][]byte{dumped, []byte(domain)} {
 		got, disks, err := open(t, text, "more", "passwd", "root")
-		want := `3 2048 [uefi q35 sata ne2k local 52:54:00:00:00:0a 52:54:00:00:00:02] ["/a.iso" was in a drive, and stays behind]`
+		want := `3 2048 [uefi q35 sata ne2k local 52:54:00:00:00:0a 52:54:00:00:00:02] [removable medium "/a.iso" is not imported]`
 		if got != want || !slices.Equal(disks, []string{"root", "passwd", "more"}) {
 			t.Errorf("%s, %q, %v", got, disks, err)
 		}
@@ -109,8 +110,9 @@ scsi3: local:vm-100-disk-3,backup=0
 memory: 1
 `
 
-// backup is written by the specification, for Debian has no vma. Each disk has a cluster of zeros,
-// which comes last, then a block of zeros and a sector of its number.
+// backup builds a VMA archive from the specification, because Debian has no vma tool. Each disk has
+// a zero cluster, which is stored last, followed by a zero block and a sector filled with the
+// disk's number.
 func backup() []byte {
 	be := binary.BigEndian
 	head, blobs := make([]byte, 12288), []byte{0}
@@ -149,7 +151,7 @@ func TestProxmox(t *testing.T) {
 	disk := func(id string) string { return string(make([]byte, 65536+4096)) + strings.Repeat(id, 512) }
 	for _, file := range [][]byte{whole, z.EncodeAll(whole, nil)} {
 		got, disks, err := open(t, file)
-		if got != "4 3072 [uefi pc scsi e1000 local bc:24:11:00:00:01 bc:24:11:00:00:02] [its disk scsi3 is not in the backup]" {
+		if got != "4 3072 [uefi pc scsi e1000 local bc:24:11:00:00:01 bc:24:11:00:00:02] [disk scsi3 is not in the backup]" {
 			t.Errorf("%s, %v", got, err)
 		}
 		if !slices.Equal(disks, []string{disk("3"), disk("4"), disk("2")}) {
@@ -185,7 +187,8 @@ config:
       data: {type: disk, source: data}
 `
 
-// LXD 5.0.2 of Debian 12 has made this export, whose format Incus has kept. Its disk had "then" at the snapshot.
+// The test data was exported by LXD 5.0.2 on Debian 12; Incus uses the same format. The disk
+// contained "then" when the snapshot was taken.
 //
 //	lxc profile device add default root disk path=/ pool=default size=1MiB
 //	lxc profile set default limits.memory=2GiB
@@ -200,16 +203,17 @@ func TestExportOfLXD(t *testing.T) {
 	must(t, err)
 	got, disks, err := open(t, export)
 	must(t, err)
-	const want = "3 2048 [uefi q35 virtio virtio utc 00:16:3e:4c:1e:02 00:16:3e:00:00:02] [it gets a new TPM"
+	const want = "3 2048 [uefi q35 virtio virtio utc 00:16:3e:4c:1e:02 00:16:3e:00:00:02] [the machine gets a new TPM"
 	if !strings.HasPrefix(got, want) {
 		t.Errorf("%s, want %s", got, want)
 	}
 	if len(disks) != 1 || len(disks[0]) != 1<<20 || strings.TrimRight(disks[0], "\x00") != "now." {
-		t.Errorf("its disks: %.8q", disks)
+		t.Errorf("unexpected disks %.8q", disks)
 	}
 }
 
-// These exports are made here: they have what LXD does not know, or does not make with a pool in a folder.
+// These exports are synthetic. They cover features that LXD lacks or does not produce with a
+// directory pool.
 func TestIncus(t *testing.T) {
 	export := func(index string) []byte {
 		var b bytes.Buffer
@@ -224,15 +228,15 @@ func TestIncus(t *testing.T) {
 	}
 	whole := export(index)
 	got, disks, err := open(t, whole)
-	if got != `4 1908 [uefi q35 nvme virtio utc 00:16:3e:00:00:01 00:16:3e:00:00:02] [its device "data" stays behind]` || !slices.Equal(disks, []string{"now"}) {
+	if got != `4 1908 [uefi q35 nvme virtio utc 00:16:3e:00:00:01 00:16:3e:00:00:02] [device "data" is not imported]` || !slices.Equal(disks, []string{"now"}) {
 		t.Errorf("%s, %q, %v", got, disks, err)
 	}
-	refused(t, "unpacking its disk", whole[:len(whole)-1535])
+	refused(t, "unpack disk", whole[:len(whole)-1535])
 	refused(t, "--optimized-storage", export(strings.Replace(index, "false", "true", 1)))
 	refused(t, "containers", export(strings.Replace(index, "virtual-machine", "container", 1)))
 }
 
-// Whatever a description says, it comes to hardware that there is.
+// Any input yields a valid hardware model.
 func FuzzDescriptions(f *testing.F) {
 	for _, text := range []string{domain, qmConf, index} {
 		f.Add(text)
@@ -247,12 +251,12 @@ func FuzzDescriptions(f *testing.F) {
 	})
 }
 
-// within is a disk of a size that only minds writes beyond it.
+// boundsChecker is a disk of the given size that discards writes and panics if one is out of range.
 type within int64
 
 func (size within) WriteAt(p []byte, off int64) (int, error) {
 	if off < 0 || off+int64(len(p)) > int64(size) {
-		panic("a write beyond the disk")
+		panic("write out of range")
 	}
 	return len(p), nil
 }
@@ -260,7 +264,7 @@ func (size within) WriteAt(p []byte, off int64) (int, error) {
 func FuzzVMA(f *testing.F) {
 	f.Add(backup())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		// With the sums put right, or no change would get past them.
+		// Fix up the checksums, which would otherwise reject every mutation.
 		if b = slices.Clone(b); len(b) >= 13312 {
 			for at, head := range map[int][]byte{32: b[:12800], 24: b[12800:13312]} {
 				clear(head[at:][:16])

@@ -1,8 +1,8 @@
-// Package advertise tells machines that their network has IPv6, where the way out is, and
-// that their addresses are asked for by DHCP (RFC 4861).
+// Package advertise sends IPv6 router advertisements (RFC 4861). They announce a network's prefix
+// and default router, and direct machines to get their addresses by DHCPv6.
 //
-// What lives here: the router advertisement of a network, a function on values, and when it is
-// sent. What must not: the choice of addresses (dhcp has them from the catalog).
+// The package builds the advertisement, as a pure function of the network, and decides when to send
+// it. Addresses are assigned by package dhcp from the catalog.
 package advertise
 
 import (
@@ -21,19 +21,20 @@ import (
 )
 
 const (
-	// every is how often all are told. Who does not want to wait asks.
+	// advertiseInterval is the interval between unsolicited advertisements. A host that needs one
+	// sooner sends a router solicitation.
 	every = 200 * time.Second
-	// lifetime is how long it holds, if nothing more is heard.
+	// lifetime is how long an advertisement stays valid without being refreshed.
 	lifetime = 30 * time.Minute
 )
 
-// The machines on a link, and the routers.
+// The all-nodes and all-routers multicast addresses.
 var (
 	all     = netip.MustParseAddr("ff02::1")
 	routers = netip.MustParseAddr("ff02::2")
 )
 
-// service is that of one network.
+// service sends the advertisements of one network.
 type service struct {
 	*ndp.Conn
 	now   func() layout.Network
@@ -41,7 +42,8 @@ type service struct {
 	ended chan struct{}
 }
 
-// Begin tells on a network's bridge (gateway.Begin).
+// Start starts sending advertisements on a network's bridge. It has the signature that package
+// gateway uses to start services.
 func Begin(now func() layout.Network) (io.Closer, error) {
 	if !now().HasIPv6() {
 		return io.NopCloser(nil), nil
@@ -51,7 +53,7 @@ func Begin(now func() layout.Network) (io.Closer, error) {
 		return nil, err
 	}
 	numbered := *bridge
-	numbered.Name = strconv.Itoa(bridge.Index) // Go remembers names for a minute, and it may be new
+	numbered.Name = strconv.Itoa(bridge.Index) // Go caches interface names for a minute, and the bridge may be new
 	conn, _, err := ndp.Listen(&numbered, ndp.Addr(ipam.Link.String()))
 	if err != nil {
 		return nil, err
@@ -78,14 +80,14 @@ func (s *service) Close() error {
 	return s.Conn.Close()
 }
 
-// answer ends when the socket is closed.
+// answerSolicitations replies to router solicitations until the socket is closed.
 func (s *service) answer() {
 	for {
 		_, _, from, err := s.ReadFrom()
 		if err != nil {
 			return
 		}
-		if from.IsUnspecified() { // it has no address yet
+		if from.IsUnspecified() { // the host has no address yet
 			from = all
 		}
 		s.tell(from)
@@ -106,22 +108,23 @@ func (s *service) repeat() {
 }
 
 func (s *service) tell(whom netip.Addr) {
-	_ = s.WriteTo(advertisement(s.now(), s.mac), nil, whom) // who hears nothing asks again
+	_ = s.WriteTo(advertisement(s.now(), s.mac), nil, whom) // the host solicits again if this is lost
 }
 
-// advertisement is what machines in a network are told. mac is the gateway's.
+// advertisement returns a network's router advertisement. mac is the gateway's MAC address.
 func advertisement(n layout.Network, mac net.HardwareAddr) *ndp.RouterAdvertisement {
 	a := &ndp.RouterAdvertisement{
 		CurrentHopLimit: 64, ManagedConfiguration: true, OtherConfiguration: true, RouterLifetime: lifetime,
 	}
 	if n.Isolated {
-		a.RouterLifetime = 0 // it is no way out
+		a.RouterLifetime = 0 // not a default router
 	}
 	a.Options = []ndp.Option{&ndp.LinkLayerAddress{Direction: ndp.Source, Addr: mac}, ndp.NewMTU(uint32(n.MTU()))}
 	for _, p := range n.Subnets {
 		if p.Addr().Is6() {
 			a.Options = append(a.Options,
-				// Nobody makes an address of it himself: others would not find him.
+				// SLAAC is disabled, because other machines could not reach a self-assigned
+				// address.
 				&ndp.PrefixInformation{
 					Prefix: p.Addr(), PrefixLength: uint8(p.Bits()), OnLink: true,
 					ValidLifetime: ndp.Infinity, PreferredLifetime: ndp.Infinity,

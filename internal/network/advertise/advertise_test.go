@@ -26,12 +26,13 @@ func TestAdvertisement(t *testing.T) {
 			t.Error(err)
 		}
 		if a.RouterLifetime == 0 != n.Isolated || !a.ManagedConfiguration {
-			t.Errorf("isolated: %v; it says %+v", n.Isolated, a)
+			t.Errorf("isolated = %v: unexpected advertisement %+v", n.Isolated, a)
 		}
 	}
 }
 
-// TestBegin: a machine's kernel learns the way out by asking, and makes itself no address.
+// TestStart checks that a machine's kernel learns the default route by solicitation, and does not
+// autoconfigure an address.
 func TestBegin(t *testing.T) {
 	server, machine := networktest.NewHost(t), networktest.NewHost(t)
 	networktest.Connect(server, networktest.End{Name: shop.Bridge(), Address: "fe80::1/64"}, machine, networktest.End{Name: "eth0"})
@@ -43,7 +44,7 @@ func TestBegin(t *testing.T) {
 		return err
 	})
 	machine.Do(func() error {
-		// Its kernel asks when a device comes up.
+		// The kernel sends a solicitation when an interface comes up.
 		eth0, err := netlink.LinkByName("eth0")
 		if err != nil {
 			return err
@@ -63,20 +64,21 @@ func TestBegin(t *testing.T) {
 				break
 			}
 			if time.Now().After(deadline) {
-				t.Fatalf("it knows no way out: %v", routes)
+				t.Fatalf("no default route was learned: %v", routes)
 			}
 		}
 		list, err := netlink.AddrList(eth0, netlink.FAMILY_V6)
 		for _, a := range list {
 			if !a.IP.IsLinkLocalUnicast() {
-				t.Errorf("it has made itself the address %s", a.IP)
+				t.Errorf("the machine autoconfigured address %s", a.IP)
 			}
 		}
 		return err
 	})
 }
 
-// TestBeginAnew: on a bridge that was removed and made again, under the same name, it begins at once.
+// TestStartOnRecreatedBridge checks that Start works immediately on a bridge that was deleted and
+// recreated with the same name.
 func TestBeginAnew(t *testing.T) {
 	server := networktest.NewHost(t)
 	for range 3 {

@@ -20,8 +20,8 @@ import (
 
 const networkd = "/lib/systemd/systemd-networkd"
 
-// asIfBooted starts it without the rest of systemd, and as most images have it: nobody has said a
-// word of IPv6.
+// runNetworkd starts systemd-networkd without the rest of systemd. As in most images, the
+// configuration does not mention IPv6.
 const asIfBooted = `set -e
 mount -t tmpfs run /run
 mount -t sysfs -o ro sys /sys # or it waits for udev
@@ -31,12 +31,12 @@ mount --bind /run/machine-id /etc/machine-id
 printf '[Match]\nName=eth0\n[Network]\nDHCP=ipv4\n' >/run/systemd/network/eth0.network
 exec ` + networkd
 
-// TestNetworkd: what configures the network of most Linux machines asks for the address, because
-// it is told to.
+// TestNetworkd checks that the advertisement makes systemd-networkd, which most Linux machines use,
+// request an address by DHCPv6.
 func TestNetworkd(t *testing.T) {
 	for _, needed := range []string{networkd, "/etc/machine-id"} {
 		if _, err := os.Stat(needed); err != nil {
-			t.Skipf("there is no systemd-networkd here: %v", err)
+			t.Skipf("systemd-networkd is not available: %v", err)
 		}
 	}
 	const mac = "52:54:00:00:00:02"
@@ -75,7 +75,7 @@ func TestNetworkd(t *testing.T) {
 				return err
 			}
 			if time.Now().After(deadline) {
-				t.Fatalf("it has the addresses %v", list)
+				t.Fatalf("no DHCPv6 address among %v", list)
 			}
 		}
 	})

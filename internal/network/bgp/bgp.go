@@ -1,7 +1,7 @@
-// Package bgp tells routers which addresses this server answers for.
+// Package bgp announces this server's addresses to routers by BGP.
 //
-// What lives here: the sessions with routers. What must not: who answers for what (layout),
-// and how (fabric, filter).
+// It manages only the BGP sessions. Package layout decides which server owns an address, and
+// packages fabric and filter deliver the traffic.
 package bgp
 
 import (
@@ -19,38 +19,40 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// timers are in seconds. A router forgets a server that says nothing for the hold time, which
-// can't be shorter (RFC 4271, section 4.2).
+// timers are in seconds. A router withdraws the routes of a server that is silent for the hold
+// time, which is set to the minimum (RFC 4271, section 4.2).
 var timers = api.TimersConfig{HoldTime: 3, KeepaliveInterval: 1, ConnectRetry: 2}
 
-// Speaker has a session with each router that it is told of. Not safe for concurrent use.
+// Speaker maintains a session with each configured router. It is not safe for concurrent use.
 type Speaker struct {
 	id  netip.Addr
 	log *slog.Logger
-	// transport is how routers are reached; nil: as usual.
+	// transport overrides how routers are reached. Nil selects the defaults.
 	transport *api.Transport
 	sessions  map[layout.Router]*session
 }
 
-// session is a BGP server of its own: each router may know this host by another AS.
+// session runs a separate BGP server for one router, because each router may know this host by a
+// different AS number.
 type session struct {
 	*server.BgpServer
 	told Routes
 }
 
-// Routes lead to addresses, each by one that this server has itself.
+// Routes maps each announced address to its next hop, which is an address of this server.
 type Routes map[netip.Addr]netip.Addr
 
-// New makes one without sessions, for the server at an address.
+// New returns a Speaker with no sessions for the server at address.
 func New(address string, log *slog.Logger) *Speaker {
-	// Routers tell servers apart by four bytes. One that has a name only has no networks.
+	// The router ID is the last four bytes of the address. A server that has only a host name has
+	// no networks.
 	ip, _ := netip.ParseAddr(address)
 	last := ip.As16()
 	return &Speaker{id: netip.AddrFrom4([4]byte(last[12:])), log: log, sessions: map[layout.Router]*session{}}
 }
 
-// Update has each router lead these addresses to this server, and no others. Sessions with
-// routers that are not named end.
+// Update announces exactly the given routes to each router, and closes the sessions with all other
+// routers.
 func (s *Speaker) Update(routes map[layout.Router]Routes) error {
 	for r, old := range s.sessions {
 		if _, stays := routes[r]; !stays {
@@ -69,16 +71,16 @@ func (s *Speaker) Update(routes map[layout.Router]Routes) error {
 			err = one.tell(list)
 		}
 		if err != nil {
-			failed = append(failed, fmt.Errorf("tell router %s by BGP which addresses are here: %w", r.IP, err))
+			failed = append(failed, fmt.Errorf("announce BGP routes to router %s: %w", r.IP, err))
 		}
 	}
 	return errors.Join(failed...)
 }
 
-// begin begins a session. It is tried again and again until the router answers.
+// startSession starts a session, which keeps reconnecting until the router responds.
 func (s *Speaker) begin(r layout.Router) (*session, error) {
 	b := server.NewBgpServer(server.LoggerOption(s.log.With("router", r.IP), nil))
-	go b.Serve() // Stop waits for it
+	go b.Serve() // Stop waits for Serve to return
 	ctx := context.Background()
 	err := b.StartBgp(ctx, &api.StartBgpRequest{Global: &api.Global{Asn: r.Own, RouterId: s.id.String(), ListenPort: -1}})
 	if err == nil {
@@ -91,7 +93,7 @@ func (s *Speaker) begin(r layout.Router) (*session, error) {
 	return &session{BgpServer: b, told: Routes{}}, nil
 }
 
-// peer is a router in the words of the protocol's library.
+// peer converts a router to a GoBGP peer.
 func (s *Speaker) peer(r layout.Router) *api.Peer {
 	p := &api.Peer{
 		Conf:   &api.PeerConf{NeighborAddress: r.IP.String(), PeerAsn: r.AS, AuthPassword: r.Password},
@@ -107,7 +109,7 @@ func (s *Speaker) peer(r layout.Router) *api.Peer {
 	return p
 }
 
-// tell says what has changed.
+// announce sends the differences between routes and the routes already announced.
 func (s *session) tell(routes Routes) error {
 	for ip, by := range s.told {
 		if _, stays := routes[ip]; stays {
@@ -130,9 +132,9 @@ func (s *session) tell(routes Routes) error {
 	return nil
 }
 
-// route leads to one address by another.
+// route returns a host route to ip through nextHop.
 func route(ip, by netip.Addr) *apiutil.Path {
-	to, _ := bgp.NewIPAddrPrefix(netip.PrefixFrom(ip, ip.BitLen())) // fails for what is no prefix
+	to, _ := bgp.NewIPAddrPrefix(netip.PrefixFrom(ip, ip.BitLen())) // fails only for an invalid prefix
 	here, _ := bgp.NewPathAttributeNextHop(by)
 	family := bgp.RF_IPv4_UC
 	if ip.Is6() {

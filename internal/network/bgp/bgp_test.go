@@ -18,8 +18,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// A router leads an address to the server that answers for it: to another one when that does,
-// and nowhere when nobody does, or when the server has gone.
+// A router's route follows the server that announces the address, and is withdrawn when no server
+// announces it or the server disconnects.
 func TestRoutes(t *testing.T) {
 	defer goleak.VerifyNone(t)
 	r := newRouter(t, "127.0.0.1")
@@ -34,10 +34,10 @@ func TestRoutes(t *testing.T) {
 		site, mail string
 	}{
 		{"both on a", r.leads(site, "192.0.2.2", mail, "2001:db8::2"), r.leads(), "192.0.2.2", "2001:db8::2"},
-		{"one moves", r.leads(mail, "2001:db8::2"), r.leads(site, "192.0.2.3"), "192.0.2.3", "2001:db8::2"},
-		{"one goes", r.leads(), r.leads(site, "192.0.2.3"), "192.0.2.3", ""},
-		{"b has another address", r.leads(), r.leads(site, "192.0.2.4"), "192.0.2.4", ""},
-		{"it is back, and b has gone", r.leads(mail, "2001:db8::2"), nil, "", "2001:db8::2"},
+		{"one moves to b", r.leads(mail, "2001:db8::2"), r.leads(site, "192.0.2.3"), "192.0.2.3", "2001:db8::2"},
+		{"one is withdrawn", r.leads(), r.leads(site, "192.0.2.3"), "192.0.2.3", ""},
+		{"b changes its next hop", r.leads(), r.leads(site, "192.0.2.4"), "192.0.2.4", ""},
+		{"one returns and b disconnects", r.leads(mail, "2001:db8::2"), nil, "", "2001:db8::2"},
 	} {
 		for s, routes := range map[*Speaker]map[layout.Router]Routes{a: step.a, b: step.b} {
 			if err := s.Update(routes); err != nil {
@@ -50,7 +50,7 @@ func TestRoutes(t *testing.T) {
 	r.forgetsSoon()
 }
 
-// A router that is reached by IPv6 hears of addresses of both kinds, too.
+// A session over IPv6 carries routes of both address families.
 func TestRoutesOverIPv6(t *testing.T) {
 	if l, err := net.Listen("tcp", "[::1]:0"); err != nil {
 		t.Skipf("this host has no IPv6: %v", err)
@@ -65,14 +65,14 @@ func TestRoutesOverIPv6(t *testing.T) {
 	if err := s.Update(r.leads("192.0.2.50", "192.0.2.2", "2001:db8::50", "2001:db8::2")); err != nil {
 		t.Fatal(err)
 	}
-	r.wait("of IPv4", "192.0.2.50", "192.0.2.2")
-	r.wait("of IPv6", "2001:db8::50", "2001:db8::2")
+	r.wait("IPv4", "192.0.2.50", "192.0.2.2")
+	r.wait("IPv6", "2001:db8::50", "2001:db8::2")
 }
 
-// password is what router and servers know.
+// password is shared by the router and the servers.
 const password = "secret"
 
-// Without routers nothing runs.
+// A Speaker without routers starts no goroutines.
 func TestNoRouters(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	if err := New("192.0.2.11", slog.New(slog.DiscardHandler)).Update(nil); err != nil {
@@ -80,7 +80,7 @@ func TestNoRouters(t *testing.T) {
 	}
 }
 
-// router is another BGP server, on this host's loopback device.
+// router is a BGP server on the loopback interface.
 type router struct {
 	*server.BgpServer
 	t  *testing.T
@@ -105,7 +105,7 @@ func newRouter(t *testing.T, address string) *router {
 	return r
 }
 
-// speaker is that of a server, which the router knows.
+// speaker returns a server's Speaker, and adds it to the router as a peer.
 func (r *router) speaker(address string) *Speaker {
 	r.t.Helper()
 	s := New(address, slog.New(slog.NewTextHandler(r.t.Output(), nil)))
@@ -118,7 +118,7 @@ func (r *router) speaker(address string) *Speaker {
 	return s
 }
 
-// leads are routes to addresses, each with the one by which it is reached.
+// routes builds routes from pairs of address and next hop.
 func (r *router) leads(pairs ...string) map[layout.Router]Routes {
 	routes := Routes{}
 	for pair := range slices.Chunk(pairs, 2) {
@@ -127,12 +127,12 @@ func (r *router) leads(pairs ...string) map[layout.Router]Routes {
 	return map[layout.Router]Routes{{IP: r.at.Addr(), AS: 64513, Own: 64512, Password: password, Hops: 2}: routes}
 }
 
-// forgetsSoon checks how long the router waits for who says nothing.
+// checkHoldTime checks the negotiated hold time.
 func (r *router) forgetsSoon() {
 	r.t.Helper()
 	err := r.ListPeer(r.t.Context(), &api.ListPeerRequest{Address: "127.0.0.2"}, func(p *api.Peer) {
 		if got := p.GetTimers().GetState().GetNegotiatedHoldTime(); got != 3 {
-			r.t.Errorf("the router forgets a server after %d s", got)
+			r.t.Errorf("negotiated hold time = %d s, want 3 s", got)
 		}
 	})
 	if err != nil {
@@ -140,10 +140,10 @@ func (r *router) forgetsSoon() {
 	}
 }
 
-// wait waits until the router leads an address to a server, or nowhere.
+// wait waits until the router's next hop for ip is want. An empty want means no route.
 func (r *router) wait(step, ip, want string) {
 	r.t.Helper()
-	family, got := bgp.RF_IPv4_UC, "not asked"
+	family, got := bgp.RF_IPv4_UC, "not queried"
 	if strings.Contains(ip, ":") {
 		family = bgp.RF_IPv6_UC
 	}
@@ -172,5 +172,5 @@ func (r *router) wait(step, ip, want string) {
 			return
 		}
 	}
-	r.t.Fatalf("%s: the router leads %s to %q, want %q", step, ip, got, want)
+	r.t.Fatalf("%s: next hop of %s = %q, want %q", step, ip, got, want)
 }

@@ -1,8 +1,8 @@
-// Package dhcp tells machines the addresses that the catalog has for them (RFC 2131).
+// Package dhcp serves machines the addresses that the catalog assigns to them (RFC 2131).
 //
-// What lives here: the answer to each question, a function on values, and the socket on a
-// network's bridge. There are no leases to keep: an address is its machine's for life, and
-// every server gives the same answer. What must not: the choice of addresses.
+// It contains the reply to each request, as a pure function, and the sockets on a network's bridge.
+// There is no lease state: a machine keeps its address for life, and every server gives the same
+// reply. Address allocation does not belong here.
 package dhcp
 
 import (
@@ -20,13 +20,14 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// leaseTime is how long a machine need not ask again.
+// leaseTime is the duration of a DHCP lease.
 const leaseTime = 24 * time.Hour
 
-// Domain is that of all machines' names: web.shop.argon.
+// Domain is the DNS suffix of all machine names, as in web.shop.argon.
 const Domain = "argon"
 
-// Begin answers on a network's bridge (gateway.Begin).
+// Start starts a DHCPv4 server on a network's bridge. It has the signature that package gateway
+// uses to start services.
 func Begin(now func() layout.Network) (io.Closer, error) {
 	conn, err := server4.NewIPv4UDPConn(now().Bridge(), &net.UDPAddr{Port: dhcpv4.ServerPort})
 	if err != nil {
@@ -36,7 +37,7 @@ func Begin(now func() layout.Network) (io.Closer, error) {
 	return conn, nil
 }
 
-// serve ends when the socket is closed.
+// serve handles requests until the socket is closed.
 func serve(conn net.PacketConn, now func() layout.Network) {
 	buf := make([]byte, layout.MTU)
 	for {
@@ -46,19 +47,19 @@ func serve(conn net.PacketConn, now func() layout.Network) {
 		}
 		question, err := dhcpv4.FromBytes(buf[:n])
 		if err != nil {
-			continue // it is no DHCP
+			continue // not a DHCP message
 		}
 		if reply := answer(now(), question); reply != nil {
 			to := &net.UDPAddr{IP: net.IPv4bcast, Port: dhcpv4.ClientPort}
 			if !question.ClientIPAddr.IsUnspecified() {
 				to.IP = question.ClientIPAddr
 			}
-			_, _ = conn.WriteTo(reply.ToBytes(), to) // who hears nothing asks again
+			_, _ = conn.WriteTo(reply.ToBytes(), to) // the client retransmits if this is lost
 		}
 	}
 }
 
-// answer is what a machine is told; nil: nothing.
+// replyTo returns the reply to a request, or nil if there should be none.
 func answer(n layout.Network, m *dhcpv4.DHCPv4) *dhcpv4.DHCPv4 {
 	here := n.Here()
 	i := slices.IndexFunc(here, func(one layout.Member) bool { return one.MAC == m.ClientHWAddr.String() })
@@ -71,7 +72,7 @@ func answer(n layout.Network, m *dhcpv4.DHCPv4) *dhcpv4.DHCPv4 {
 	}
 	about := termsOf(n, subnet)
 	if id := m.ServerIdentifier(); id != nil && !id.Equal(about.server) {
-		return nil // it has chosen another
+		return nil // the client selected another server
 	}
 	kind := dhcpv4.MessageTypeAck
 	switch m.MessageType() {
@@ -93,7 +94,7 @@ func answer(n layout.Network, m *dhcpv4.DHCPv4) *dhcpv4.DHCPv4 {
 		dhcpv4.WithOption(dhcpv4.OptServerIdentifier(about.server)),
 		dhcpv4.WithNetmask(net.CIDRMask(subnet.Bits(), 32)),
 		dhcpv4.WithOption(dhcpv4.OptHostName(here[i].Machine)))
-	if url := here[i].BootURL; url != "" { // the cards have iPXE, which takes a URL for a file's name
+	if url := here[i].BootURL; url != "" { // the NICs use iPXE, which accepts a URL as the boot file name
 		with = append(with, dhcpv4.WithOption(dhcpv4.OptBootFileName(url)))
 	}
 	if m.MessageType() != dhcpv4.MessageTypeInform {
@@ -102,7 +103,8 @@ func answer(n layout.Network, m *dhcpv4.DHCPv4) *dhcpv4.DHCPv4 {
 	return reply(m, kind, with...)
 }
 
-// terms are what a machine is told of a network, beside its address. server is who says so.
+// networkOptions holds a network's server identifier, and the options that a machine gets in
+// addition to its address.
 type terms struct {
 	server net.IP
 	more   []dhcpv4.Modifier
@@ -132,7 +134,7 @@ func reply(m *dhcpv4.DHCPv4, kind dhcpv4.MessageType, with ...dhcpv4.Modifier) *
 	return r
 }
 
-// addressOf is an interface's address of one kind, with its subnet.
+// addressOf returns an interface's address of one family, and its subnet.
 func addressOf(n layout.Network, m layout.Member, kind func(netip.Addr) bool) (netip.Addr, netip.Prefix, bool) {
 	for _, p := range n.Subnets {
 		for _, a := range m.Addresses {

@@ -21,12 +21,12 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file is the same for IPv6 (RFC 8415). There a machine gives itself a name, the DUID,
-// which is any other after an installation or in a copy, and its address on the link may be any,
-// too. So questions are taken from the bridge as packets, with the hardware address that they
-// came from: a machine can't send from another one (filter).
+// This file implements DHCPv6 (RFC 8415). A client's DUID cannot identify a machine, because it
+// changes on reinstallation or cloning, and its link-local address is arbitrary too. Requests are
+// therefore read from the bridge with a packet socket, which gives the source MAC address. Package
+// filter prevents a machine from spoofing that address.
 
-// A packet's parts, from IPv6's header on. What comes with more headers is no question.
+// Offsets from the start of the IPv6 header. Packets with extension headers are ignored.
 const (
 	protocolAt = 6
 	sourceAt   = 8
@@ -34,7 +34,7 @@ const (
 	questionAt = 48
 )
 
-// service6 is that of one network.
+// service6 is the DHCPv6 server of one network.
 type service6 struct {
 	now       func() layout.Network
 	mac       net.HardwareAddr
@@ -42,7 +42,8 @@ type service6 struct {
 	answers   net.PacketConn
 }
 
-// Begin6 answers on a network's bridge (gateway.Begin).
+// Start6 starts a DHCPv6 server on a network's bridge. It has the signature that package gateway
+// uses to start services.
 func Begin6(now func() layout.Network) (io.Closer, error) {
 	if !now().HasIPv6() {
 		return io.NopCloser(nil), nil
@@ -56,8 +57,8 @@ func Begin6(now func() layout.Network) (io.Closer, error) {
 		var err error
 		return errors.Join(c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), bridge.Name) }), err)
 	}}
-	// Guests' firewalls let in what is from this port. The device is known by its number: Go
-	// remembers for a minute which one had a name, and a network's may be made anew.
+	// Guest firewalls accept replies from this port. The zone is the interface index, because Go
+	// caches interface names for a minute and a network's bridge may be recreated.
 	at := net.UDPAddr{IP: ipam.Link.AsSlice(), Port: dhcpv6.DefaultServerPort, Zone: strconv.Itoa(bridge.Index)}
 	if s.answers, err = here.ListenPacket(context.Background(), "udp6", at.String()); err != nil {
 		return nil, err
@@ -83,7 +84,7 @@ func Begin6(now func() layout.Network) (io.Closer, error) {
 // Close implements io.Closer.
 func (s *service6) Close() error { return errors.Join(s.questions.Close(), s.answers.Close()) }
 
-// serve ends when the sockets are closed.
+// serve handles requests until the sockets are closed.
 func (s *service6) serve() {
 	buf := make([]byte, layout.MTU)
 	for {
@@ -96,18 +97,18 @@ func (s *service6) serve() {
 		}
 		question, err := parse6(buf[questionAt:n])
 		if err != nil {
-			continue // it is no DHCP
+			continue // not a DHCP message
 		}
 		asks := netip.AddrFrom16([16]byte(buf[sourceAt:]))
 		if reply := answer6(s.now(), from.String(), s.mac, question); reply != nil && asks.IsLinkLocalUnicast() {
 			to := &net.UDPAddr{IP: asks.AsSlice(), Port: dhcpv6.DefaultClientPort}
-			_, _ = s.answers.WriteTo(reply.ToBytes(), to) // who hears nothing asks again
+			_, _ = s.answers.WriteTo(reply.ToBytes(), to) // the client retransmits if this is lost
 		}
 	}
 }
 
-// answer6 is what the machine with a hardware address is told; nil: nothing. gateway is that of
-// who tells it, the same on all servers.
+// replyTo6 returns the reply to the machine with the given MAC address, or nil if there should be
+// none. gateway is the MAC address for the server's DUID, and is the same on all servers.
 func answer6(n layout.Network, mac string, gateway net.HardwareAddr, m *dhcpv6.Message) *dhcpv6.Message {
 	machines := n.Here()
 	i := slices.IndexFunc(machines, func(one layout.Member) bool { return one.MAC == mac })
@@ -117,7 +118,7 @@ func answer6(n layout.Network, mac string, gateway net.HardwareAddr, m *dhcpv6.M
 	own, subnet, ok := addressOf(n, machines[i], netip.Addr.Is6)
 	here := &dhcpv6.DUIDLL{HWType: iana.HWTypeEthernet, LinkLayerAddr: gateway}
 	if id := m.Options.ServerID(); !ok || id != nil && !id.Equal(here) {
-		return nil // it has chosen another
+		return nil // the client selected another server
 	}
 	r := &dhcpv6.Message{MessageType: dhcpv6.MessageTypeReply, TransactionID: m.TransactionID}
 	r.AddOption(dhcpv6.OptServerID(here))
@@ -137,7 +138,7 @@ func answer6(n layout.Network, mac string, gateway net.HardwareAddr, m *dhcpv6.M
 	case dhcpv6.MessageTypeConfirm:
 		r.AddOption(confirm(m, own))
 		return r
-	case dhcpv6.MessageTypeRelease, dhcpv6.MessageTypeDecline: // it stays the machine's
+	case dhcpv6.MessageTypeRelease, dhcpv6.MessageTypeDecline: // the address stays assigned to the machine
 		r.AddOption(&dhcpv6.OptStatusCode{StatusCode: iana.StatusSuccess})
 		return r
 	case dhcpv6.MessageTypeInformationRequest:
@@ -153,8 +154,8 @@ func answer6(n layout.Network, mac string, gateway net.HardwareAddr, m *dhcpv6.M
 	return r
 }
 
-// give answers for each interface that a machine asks for an address for. One that it had, and
-// that is not its own, is over at once.
+// assignAddress adds the machine's address to r for each IA_NA in the request. Any other address
+// that the client holds is expired immediately.
 func give(r, m *dhcpv6.Message, own netip.Addr) {
 	for _, asks := range m.Options.IANA() {
 		gets := &dhcpv6.OptIANA{IaId: asks.IaId, T1: leaseTime / 2, T2: leaseTime * 4 / 5}
@@ -168,7 +169,7 @@ func give(r, m *dhcpv6.Message, own netip.Addr) {
 	}
 }
 
-// confirm says whether what a machine has is still right.
+// confirm returns the status for a Confirm message: whether the client's addresses are still valid.
 func confirm(m *dhcpv6.Message, own netip.Addr) *dhcpv6.OptStatusCode {
 	for _, asks := range m.Options.IANA() {
 		for _, has := range asks.Options.Addresses() {

@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// shop6 is shop with IPv6 addresses, too.
+// shop6 is the shop network with additional IPv6 addresses.
 func shop6() layout.Network {
 	n := shop()
 	n.Subnets = append(n.Subnets, netip.MustParsePrefix("fd07::/64"))
@@ -27,7 +27,7 @@ func shop6() layout.Network {
 func TestAnswer6(t *testing.T) {
 	gateway, other := net.HardwareAddr{2, 0, 0, 0, 0, 1}, net.HardwareAddr{2, 0, 0, 0, 0, 2}
 	asks := func(kind dhcpv6.MessageType, more ...dhcpv6.Modifier) *dhcpv6.Message {
-		// Its name tells of a hardware address that it does not have.
+		// The DUID contains a MAC address that is not the machine's.
 		m, err := dhcpv6.NewSolicit(other, more...)
 		if err != nil {
 			t.Fatal(err)
@@ -45,27 +45,27 @@ func TestAnswer6(t *testing.T) {
 	for what, tc := range map[string]struct {
 		mac      string
 		question *dhcpv6.Message
-		want     dhcpv6.MessageType // none: nothing is said
+		want     dhcpv6.MessageType // none means no reply
 		address  string
 		status   iana.StatusCode
 	}{
-		"it looks for a server":         {mac, asks(dhcpv6.MessageTypeSolicit), dhcpv6.MessageTypeAdvertise, "fd07::2", 0},
-		"it is in a hurry":              {mac, asks(dhcpv6.MessageTypeSolicit, dhcpv6.WithRapidCommit), dhcpv6.MessageTypeReply, "fd07::2", 0},
-		"it wants its address":          {mac, asks(dhcpv6.MessageTypeRequest, chose(gateway)), dhcpv6.MessageTypeReply, "fd07::2", 0},
-		"it wants another address":      {mac, asks(dhcpv6.MessageTypeRenew, chose(gateway), has("fd07::9")), dhcpv6.MessageTypeReply, "fd07::2", 0},
-		"it has chosen another server":  {mac, asks(dhcpv6.MessageTypeRequest, chose(other)), none, "", 0},
-		"it is back with its address":   {mac, asks(dhcpv6.MessageTypeConfirm, has("fd07::2")), dhcpv6.MessageTypeReply, "", iana.StatusSuccess},
-		"it comes from another network": {mac, asks(dhcpv6.MessageTypeConfirm, has("fd08::2")), dhcpv6.MessageTypeReply, "", iana.StatusNotOnLink},
-		"it gives the address back":     {mac, asks(dhcpv6.MessageTypeRelease, chose(gateway)), dhcpv6.MessageTypeReply, "", iana.StatusSuccess},
-		"it needs to know all but its":  {mac, &dhcpv6.Message{MessageType: dhcpv6.MessageTypeInformationRequest}, dhcpv6.MessageTypeReply, "", 0},
-		"it answers":                    {mac, asks(dhcpv6.MessageTypeReply), none, "", 0},
-		"it is on another server":       {"52:54:00:00:00:03", asks(dhcpv6.MessageTypeSolicit), none, "", 0},
-		"it is nobody that is known":    {"52:54:00:00:00:04", asks(dhcpv6.MessageTypeSolicit), none, "", 0},
+		"solicit":                            {mac, asks(dhcpv6.MessageTypeSolicit), dhcpv6.MessageTypeAdvertise, "fd07::2", 0},
+		"rapid commit":                       {mac, asks(dhcpv6.MessageTypeSolicit, dhcpv6.WithRapidCommit), dhcpv6.MessageTypeReply, "fd07::2", 0},
+		"request":                            {mac, asks(dhcpv6.MessageTypeRequest, chose(gateway)), dhcpv6.MessageTypeReply, "fd07::2", 0},
+		"renew of another address":           {mac, asks(dhcpv6.MessageTypeRenew, chose(gateway), has("fd07::9")), dhcpv6.MessageTypeReply, "fd07::2", 0},
+		"request to another server":          {mac, asks(dhcpv6.MessageTypeRequest, chose(other)), none, "", 0},
+		"confirm own address":                {mac, asks(dhcpv6.MessageTypeConfirm, has("fd07::2")), dhcpv6.MessageTypeReply, "", iana.StatusSuccess},
+		"confirm address of another network": {mac, asks(dhcpv6.MessageTypeConfirm, has("fd08::2")), dhcpv6.MessageTypeReply, "", iana.StatusNotOnLink},
+		"release":                            {mac, asks(dhcpv6.MessageTypeRelease, chose(gateway)), dhcpv6.MessageTypeReply, "", iana.StatusSuccess},
+		"information request":                {mac, &dhcpv6.Message{MessageType: dhcpv6.MessageTypeInformationRequest}, dhcpv6.MessageTypeReply, "", 0},
+		"reply from a client":                {mac, asks(dhcpv6.MessageTypeReply), none, "", 0},
+		"machine on another server":          {"52:54:00:00:00:03", asks(dhcpv6.MessageTypeSolicit), none, "", 0},
+		"unknown MAC address":                {"52:54:00:00:00:04", asks(dhcpv6.MessageTypeSolicit), none, "", 0},
 	} {
 		got := answer6(shop6(), tc.mac, gateway, tc.question)
 		if got == nil {
 			if tc.want != none {
-				t.Errorf("%s: nothing is said", what)
+				t.Errorf("%s: no reply", what)
 			}
 			continue
 		}
@@ -82,11 +82,11 @@ func TestAnswer6(t *testing.T) {
 		}
 	}
 	if got := answer6(shop(), mac, gateway, asks(dhcpv6.MessageTypeSolicit)); got != nil {
-		t.Errorf("in a network without IPv6: %s", got.Summary())
+		t.Errorf("got a reply in a network without IPv6: %s", got.Summary())
 	}
 }
 
-// TestBegin6 has a client get its address over a cable.
+// TestStart6 checks that a real client gets its address over a veth pair.
 func TestBegin6(t *testing.T) {
 	server, machine := networktest.NewHost(t), networktest.NewHost(t)
 	network := shop6()
@@ -115,7 +115,7 @@ func TestBegin6(t *testing.T) {
 		}
 		defer c.Close()
 		got, err := c.RapidSolicit(t.Context())
-		for deadline := time.Now().Add(30 * time.Second); err != nil && time.Now().Before(deadline); { // the cable needs a moment
+		for deadline := time.Now().Add(30 * time.Second); err != nil && time.Now().Before(deadline); { // the link takes a moment to come up
 			time.Sleep(10 * time.Millisecond)
 			got, err = c.RapidSolicit(t.Context())
 		}
@@ -123,7 +123,7 @@ func TestBegin6(t *testing.T) {
 			return err
 		}
 		if a := got.Options.OneIANA().Options.OneAddress().IPv6Addr.String(); a != "fd07::2" || got.Options.DNS()[0].String() != "fd07::1" || got.Options.DomainSearchList().Labels[0] != "shop.argon" {
-			t.Errorf("it is told %s", got.Summary())
+			t.Errorf("unexpected reply: %s", got.Summary())
 		}
 		return nil
 	})

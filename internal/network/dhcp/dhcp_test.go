@@ -24,7 +24,7 @@ func shop() layout.Network {
 	}
 }
 
-// asks is a machine's question.
+// newRequest returns a DHCP request from the given MAC address.
 func asks(t *testing.T, mac string, kind dhcpv4.MessageType, more ...dhcpv4.Modifier) *dhcpv4.DHCPv4 {
 	hardware, err := net.ParseMAC(mac)
 	if err != nil {
@@ -43,19 +43,19 @@ func TestAnswer(t *testing.T) {
 	}
 	for what, tc := range map[string]struct {
 		question *dhcpv4.DHCPv4
-		want     dhcpv4.MessageType // none: nothing is said
+		want     dhcpv4.MessageType // MessageTypeNone means no reply
 		address  string
 	}{
-		"it looks for a server":       {asks(t, mac, dhcpv4.MessageTypeDiscover), dhcpv4.MessageTypeOffer, "10.7.0.2"},
-		"it wants its address":        {asks(t, mac, dhcpv4.MessageTypeRequest, wants("10.7.0.2")), dhcpv4.MessageTypeAck, "10.7.0.2"},
-		"it wants the address longer": {asks(t, mac, dhcpv4.MessageTypeRequest, dhcpv4.WithClientIP(net.ParseIP("10.7.0.2"))), dhcpv4.MessageTypeAck, "10.7.0.2"},
-		"it wants another address":    {asks(t, mac, dhcpv4.MessageTypeRequest, wants("10.7.0.3")), dhcpv4.MessageTypeNak, "0.0.0.0"},
-		"it has chosen another server": {asks(t, mac, dhcpv4.MessageTypeRequest, wants("10.7.0.2"),
+		"discover":                   {asks(t, mac, dhcpv4.MessageTypeDiscover), dhcpv4.MessageTypeOffer, "10.7.0.2"},
+		"request":                    {asks(t, mac, dhcpv4.MessageTypeRequest, wants("10.7.0.2")), dhcpv4.MessageTypeAck, "10.7.0.2"},
+		"renew":                      {asks(t, mac, dhcpv4.MessageTypeRequest, dhcpv4.WithClientIP(net.ParseIP("10.7.0.2"))), dhcpv4.MessageTypeAck, "10.7.0.2"},
+		"request of another address": {asks(t, mac, dhcpv4.MessageTypeRequest, wants("10.7.0.3")), dhcpv4.MessageTypeNak, "0.0.0.0"},
+		"request to another server": {asks(t, mac, dhcpv4.MessageTypeRequest, wants("10.7.0.2"),
 			dhcpv4.WithOption(dhcpv4.OptServerIdentifier(net.ParseIP("10.7.0.9")))), dhcpv4.MessageTypeNone, ""},
-		"it gives the address back":    {asks(t, mac, dhcpv4.MessageTypeRelease), dhcpv4.MessageTypeNone, ""},
-		"it is on another server":      {asks(t, "52:54:00:00:00:03", dhcpv4.MessageTypeDiscover), dhcpv4.MessageTypeNone, ""},
-		"it is nobody that is known":   {asks(t, "52:54:00:00:00:04", dhcpv4.MessageTypeDiscover), dhcpv4.MessageTypeNone, ""},
-		"it needs to know all but its": {asks(t, mac, dhcpv4.MessageTypeInform), dhcpv4.MessageTypeAck, "0.0.0.0"},
+		"release":                   {asks(t, mac, dhcpv4.MessageTypeRelease), dhcpv4.MessageTypeNone, ""},
+		"machine on another server": {asks(t, "52:54:00:00:00:03", dhcpv4.MessageTypeDiscover), dhcpv4.MessageTypeNone, ""},
+		"unknown MAC address":       {asks(t, "52:54:00:00:00:04", dhcpv4.MessageTypeDiscover), dhcpv4.MessageTypeNone, ""},
+		"inform":                    {asks(t, mac, dhcpv4.MessageTypeInform), dhcpv4.MessageTypeAck, "0.0.0.0"},
 	} {
 		got := answer(shop(), tc.question)
 		if got == nil != (tc.want == dhcpv4.MessageTypeNone) || got != nil && (got.MessageType() != tc.want || got.YourIPAddr.String() != tc.address) {
@@ -65,11 +65,11 @@ func TestAnswer(t *testing.T) {
 	isolated := shop()
 	isolated.Isolated = true
 	if got := answer(isolated, asks(t, mac, dhcpv4.MessageTypeDiscover)); got.Router() != nil {
-		t.Errorf("a way out of an isolated network: %v", got.Router())
+		t.Errorf("isolated network has a router option: %v", got.Router())
 	}
 }
 
-// TestBegin has a client get its address over a cable.
+// TestStart checks that a real client gets its address over a veth pair.
 func TestBegin(t *testing.T) {
 	server, machine := networktest.NewHost(t), networktest.NewHost(t)
 	network := shop()
@@ -93,7 +93,7 @@ func TestBegin(t *testing.T) {
 		}
 		a := lease.ACK
 		if a.YourIPAddr.String() != "10.7.0.2" || a.HostName() != "web" || a.DomainName() != "shop.argon" || a.Router()[0].String() != "10.7.0.1" || a.DNS()[0].String() != "10.7.0.1" {
-			t.Errorf("it is told %s", a.Summary())
+			t.Errorf("unexpected reply: %s", a.Summary())
 		}
 		return nil
 	})

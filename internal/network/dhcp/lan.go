@@ -20,18 +20,20 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file answers machines in a network outside. Others there have their own DHCP server,
-// and so may this host. So nothing is sent into that network, nor heard from there: each
-// machine is answered at its own device, where its questions end (filter).
+// This file serves machines on a bridged network. The physical network has its own DHCP server, and
+// this host may run one too, so no DHCP traffic is sent to or received from that network. Each
+// machine is served on its own tap device, beyond which package filter drops its requests.
 
-// itself is who answers there: an address that nobody has, on any network.
+// bridgedServerID is the DHCP server identifier on bridged networks. No host on any network has
+// this address.
 var itself = net.IPv4(169, 254, 0, 67).To4()
 
-// resolvers are where a host says whom it asks for names. The second is there if the first
-// says no more than that a service on the host itself knows.
+// resolvConfPaths lists the host's resolver configurations. The second is used if the first names
+// only a local stub resolver.
 var resolvers = []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"}
 
-// termsOfLAN has machines ask those for names whom their server asks.
+// bridgedOptions returns the options for a bridged network, where machines use their server's
+// resolvers.
 func termsOfLAN(n layout.Network) terms {
 	t := terms{server: itself}
 	if n.Router.IsValid() {
@@ -43,7 +45,7 @@ func termsOfLAN(n layout.Network) terms {
 	return t
 }
 
-// outside are the resolvers that others than this host reach, too.
+// externalResolvers returns the IPv4 resolvers that are reachable from outside this host.
 func outside(files []string) (list []net.IP) {
 	for _, file := range files {
 		config, err := dns.ClientConfigFromFile(file)
@@ -62,10 +64,10 @@ func outside(files []string) (list []net.IP) {
 	return list
 }
 
-// atDevice answers one machine.
+// deviceServer serves one machine on its tap device.
 type atDevice struct {
 	*os.File
-	// lan is a socket that tells others there where the machine is.
+	// lan is a packet socket for sending gratuitous ARP to the physical network.
 	lan   int
 	ended chan struct{}
 }
@@ -77,7 +79,8 @@ func (a atDevice) Close() error {
 	return errors.Join(err, unix.Close(a.lan))
 }
 
-// BeginAt answers the machine behind a device (gateway.BeginAt).
+// StartOnDevice starts a DHCPv4 server for the machine behind a tap device. It has the signature
+// that package gateway uses to start per-device services.
 func BeginAt(device string, now func() layout.Network) (io.Closer, error) {
 	i, err := net.InterfaceByName(device)
 	if err != nil {
@@ -85,11 +88,11 @@ func BeginAt(device string, now func() layout.Network) (io.Closer, error) {
 	}
 	f, err := listen(i)
 	if err != nil {
-		return nil, fmt.Errorf("listen at device %s: %w", device, err)
+		return nil, fmt.Errorf("listen on device %s: %w", device, err)
 	}
-	lan, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0) // it hears nothing
+	lan, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0) // protocol 0 receives nothing
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("speak in a LAN: %w", err), f.Close())
+		return nil, errors.Join(fmt.Errorf("open packet socket for ARP announcements: %w", err), f.Close())
 	}
 	a := atDevice{f, lan, make(chan struct{})}
 	go func() {
@@ -99,14 +102,14 @@ func BeginAt(device string, now func() layout.Network) (io.Closer, error) {
 	return a, nil
 }
 
-// serveAt ends when the file is closed.
+// serveDevice handles requests until the file is closed.
 func serveAt(f io.ReadWriter, lan int, at *net.Interface, now func() layout.Network) {
 	buf := make([]byte, 1<<16)
 	limiter := rate.NewLimiter(requestsPerSecond, requestBurst)
 	for {
 		n, err := f.Read(buf)
 		if errors.Is(err, unix.ENETDOWN) {
-			continue // said once: it is not up yet, or its guest has ended
+			continue // reported once: the device is not up yet, or its guest has exited
 		}
 		if err != nil {
 			return
@@ -121,7 +124,7 @@ func serveAt(f io.ReadWriter, lan int, at *net.Interface, now func() layout.Netw
 		network := now()
 		network.Members, network.Later = slices.DeleteFunc(network.Here(), func(m layout.Member) bool { return m.Tap != at.Name }), nil
 		if reply := answer(network, question); reply != nil {
-			_, _ = f.Write(frame(at.HardwareAddr, question, reply)) // who hears nothing asks again
+			_, _ = f.Write(frame(at.HardwareAddr, question, reply)) // the client retransmits if this is lost
 			if ip := reply.YourIPAddr.To4(); reply.MessageType() == dhcpv4.MessageTypeAck && !ip.IsUnspecified() {
 				_ = announce(lan, network.Switch(), question.ClientHWAddr, ip)
 			}
@@ -129,14 +132,14 @@ func serveAt(f io.ReadWriter, lan int, at *net.Interface, now func() layout.Netw
 	}
 }
 
-// The sizes of headers, and where in them something is.
+// Header sizes and field offsets.
 const (
 	linkHeader, ipHeader, udpHeader = 14, 20, 8
 	ipProtocol                      = linkHeader + 9
 	ipFragment                      = linkHeader + 6
 )
 
-// questions has the kernel pass nothing but what is for a DHCP server.
+// requestFilter is a BPF program that accepts only packets for a DHCP server.
 var questions = []bpf.Instruction{
 	bpf.LoadAbsolute{Off: 12, Size: 2},
 	bpf.JumpIf{Cond: bpf.JumpNotEqual, Val: unix.ETH_P_IP, SkipTrue: 8},
@@ -151,13 +154,14 @@ var questions = []bpf.Instruction{
 	bpf.RetConstant{Val: 0},
 }
 
-// listen hears the questions that come in at a device, before any rule or bridge does.
+// listen opens a packet socket that receives a device's DHCP requests before any firewall rule or
+// bridge sees them.
 func listen(at *net.Interface) (*os.File, error) {
 	app, err := bpf.Assemble(questions)
 	if err != nil {
 		return nil, err
 	}
-	// Protocol 0: nothing comes before it is said what is to.
+	// With protocol 0, the socket receives nothing until it is bound, after the filter is attached.
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
@@ -166,7 +170,8 @@ func listen(at *net.Interface) (*os.File, error) {
 	for i, one := range app {
 		filter[i] = unix.SockFilter{Code: one.Op, Jt: one.Jt, Jf: one.Jf, K: one.K}
 	}
-	// Kernels before 4.20 can't leave out what goes the other way: it is no question.
+	// Kernels before 4.20 lack this option. That is harmless, because outgoing packets are not
+	// requests.
 	_ = unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1)
 	err = unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
 	if err == nil {
@@ -179,9 +184,9 @@ func listen(at *net.Interface) (*os.File, error) {
 	return os.NewFile(uintptr(fd), at.Name), nil
 }
 
-var errShort = errors.New("it is too short")
+var errShort = errors.New("packet is too short")
 
-// parse reads the question in a frame.
+// parse parses the DHCP request in an Ethernet frame.
 func parse(frame []byte) (*dhcpv4.DHCPv4, error) {
 	if len(frame) < linkHeader+ipHeader {
 		return nil, errShort
@@ -193,7 +198,7 @@ func parse(frame []byte) (*dhcpv4.DHCPv4, error) {
 	return dhcpv4.FromBytes(frame[begin:])
 }
 
-// frame is a reply as it is on the wire, from a hardware address of this host.
+// frame builds the Ethernet frame for a reply, with a MAC address of this host as the source.
 func frame(from net.HardwareAddr, question, reply *dhcpv4.DHCPv4) []byte {
 	to := net.IPv4bcast.To4()
 	if ip := question.ClientIPAddr.To4(); ip != nil && !ip.IsUnspecified() {
@@ -214,7 +219,7 @@ func frame(from net.HardwareAddr, question, reply *dhcpv4.DHCPv4) []byte {
 	return bytes.Join([][]byte{question.ClientHWAddr, from, {0x08, 0x00}, head, ports, data}, nil)
 }
 
-// checksum is that of an IPv4 header (RFC 1071).
+// checksum computes an IPv4 header checksum (RFC 1071).
 func checksum(head []byte) uint16 {
 	sum := uint32(0)
 	for i := 0; i < len(head); i += 2 {
@@ -226,8 +231,9 @@ func checksum(head []byte) uint16 {
 	return ^uint16(sum)
 }
 
-// announce tells the LAN where a machine is. It was on another server, perhaps, and the switches
-// there send what is for it to that one until they hear something else. What it asks they don't.
+// announce sends a gratuitous ARP for a machine. The machine may have moved from another server,
+// and switches forward its traffic there until they learn its new port. They never see its DHCP
+// requests.
 func announce(lan int, bridge string, mac net.HardwareAddr, ip net.IP) error {
 	at, err := unix.NewIfreq(bridge)
 	if err == nil {
@@ -237,7 +243,7 @@ func announce(lan int, bridge string, mac net.HardwareAddr, ip net.IP) error {
 		return fmt.Errorf("device %s: %w", bridge, err)
 	}
 	everybody := net.HardwareAddr{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
-	// It asks for its own address (RFC 5227).
+	// An ARP announcement is a request for the sender's own address (RFC 5227).
 	arp := bytes.Join([][]byte{everybody, mac, {0x08, 0x06, 0, 1, 0x08, 0, 6, 4, 0, 1}, mac, ip, make([]byte, 6), ip}, nil)
 	return unix.Sendto(lan, arp, 0, &unix.SockaddrLinklayer{Ifindex: int(at.Uint32())})
 }

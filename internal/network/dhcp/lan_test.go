@@ -17,14 +17,14 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// TestBeginAt: a machine in a LAN gets its address at its own device, where its server has none.
-// Another's address is not told there.
+// TestStartOnDevice checks that a machine on a bridged network gets its address on its own tap
+// device, which has no server address, and cannot get another machine's address there.
 func TestBeginAt(t *testing.T) {
 	server, machine := networktest.NewHost(t), networktest.NewHost(t)
 	tap := layout.TapName("web", mac)
 	network := shop()
 	network.LAN, network.Router, network.Members[0].Tap = "br0", netip.MustParseAddr("10.7.0.254"), tap
-	// Nobody there is sent anything but where the machine is.
+	// The physical network must receive nothing but the ARP announcement.
 	other := networktest.NewHost(t)
 	networktest.Connect(server, networktest.End{Name: network.LAN}, other, networktest.End{Name: "eth0"})
 	told := hear(t, other)
@@ -57,23 +57,24 @@ func TestBeginAt(t *testing.T) {
 	}
 	a := lease.ACK
 	if a.YourIPAddr.String() != "10.7.0.2" || a.HostName() != "web" || a.Router()[0].String() != "10.7.0.254" || a.Options.Has(dhcpv4.OptionInterfaceMTU) {
-		t.Errorf("it is told %s", a.Summary())
+		t.Errorf("unexpected reply: %s", a.Summary())
 	}
 	select {
 	case frame := <-told:
 		if frame != "ffffffffffff"+"525400000002"+"0806" {
-			t.Errorf("others in the LAN are told %s", frame)
+			t.Errorf("physical network received frame %s, want an ARP announcement", frame)
 		}
 	case <-time.After(30 * time.Second):
-		t.Error("others in the LAN are not told where the machine is")
+		t.Error("physical network received no ARP announcement")
 	}
 	machine.Do(func() error { return networktest.End{Name: "eth0", MAC: another}.Up() })
 	if lease, err := ask(700 * time.Millisecond); err == nil {
-		t.Errorf("at web's device db is told %s", lease.ACK.Summary())
+		t.Errorf("db's MAC address got a lease on web's device: %s", lease.ACK.Summary())
 	}
 }
 
-// hear sends the headers of what comes to a host by IPv4 and ARP.
+// captureHeaders returns a channel with the Ethernet headers of the IPv4 and ARP frames that a host
+// receives.
 func hear(t *testing.T, h *networktest.Host) <-chan string {
 	var f *os.File
 	h.Do(func() error {
@@ -98,7 +99,7 @@ func hear(t *testing.T, h *networktest.Host) <-chan string {
 	return frames
 }
 
-// TestOutside: a resolver on the host itself is none for others.
+// TestExternalResolvers checks that a loopback resolver is not offered to machines.
 func TestOutside(t *testing.T) {
 	file := func(name, content string) string {
 		path := filepath.Join(t.TempDir(), name)
@@ -109,14 +110,14 @@ func TestOutside(t *testing.T) {
 	}
 	stub, real := file("stub", "nameserver 127.0.0.53\n"), file("real", "nameserver 192.0.2.53\nnameserver fd00::53\n")
 	if got := outside([]string{stub, real}); len(got) != 1 || got[0].String() != "192.0.2.53" {
-		t.Errorf("behind a service on the host: %v", got)
+		t.Errorf("resolvers behind a local stub = %v", got)
 	}
 	if got := outside([]string{"/not there", stub}); len(got) > 0 {
-		t.Errorf("others are to ask %v", got)
+		t.Errorf("got resolvers %v, want none", got)
 	}
 }
 
-// FuzzParse: whatever a machine sends, it is a question or an error.
+// FuzzParse checks that any frame yields either a request or an error.
 func FuzzParse(f *testing.F) {
 	f.Add([]byte("\x00"))
 	f.Add(append(make([]byte, linkHeader), 0x4f))

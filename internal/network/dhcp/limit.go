@@ -20,8 +20,8 @@ const (
 	addressFields = 24
 )
 
-// parse6 parses a DHCPv6 message, but decodes only the options that answer6 uses. Other options can
-// hold compressed domain names, and one packet of those takes the library 370 ms to decode.
+// parse6 parses a DHCPv6 message, but decodes only the options that replyTo6 uses. Other options
+// can hold compressed domain names, and one packet of those takes the library 370 ms to decode.
 func parse6(data []byte) (*dhcpv6.Message, error) {
 	if len(data) < messageFields {
 		return nil, errShort

@@ -1,8 +1,8 @@
-// Package dns answers machines who ask their network's gateway for names.
+// Package dns implements the DNS server on each network's gateway.
 //
-// What lives here: the names of machines, forwards and backwards, a function on values;
-// and the way on to this server's own resolvers for all others. What must not: names of
-// other networks, which machines do not reach.
+// It answers forward and reverse queries for the network's machines, as a pure function of the
+// network, and forwards all other queries to this server's resolvers. It never resolves names in
+// other networks, which machines cannot reach.
 package dns
 
 import (
@@ -25,22 +25,22 @@ import (
 )
 
 const (
-	// lifetime is how long an answer may be remembered, in seconds: a machine that is made
-	// anew under the same name has another address.
+	// recordTTL is the TTL of answers, in seconds. It is short because a machine that is recreated
+	// with the same name has a different address.
 	lifetime = 5
-	// atOnce bounds the questions of one network that are under way elsewhere.
+	// maxForwards limits one network's queries that wait for a resolver.
 	atOnce = 512
-	// streamsAtOnce bounds the TCP connections of one network.
+	// maxStreams limits one network's TCP connections.
 	streamsAtOnce = 128
-	// lastWords is how long answers under way may take when a network goes.
+	// shutdownTimeout bounds the wait for pending replies when a network is removed.
 	lastWords = time.Second
-	// resolvers is where this host says whom it asks.
+	// resolvConf lists this host's resolvers.
 	resolvers = "/etc/resolv.conf"
-	// timeout is for each of them.
+	// timeout applies to each resolver.
 	timeout = 3 * time.Second
 )
 
-// service is that of one network.
+// service is the DNS server of one network.
 type service struct {
 	now      func() layout.Network
 	forwards *slots
@@ -52,10 +52,12 @@ func newService(now func() layout.Network) *service {
 	return &service{now: now, forwards: newSlots(atOnce, forwardsPerWorkload), streams: newSlots(streamsAtOnce, streamsPerWorkload)}
 }
 
-// Begin answers at a network's gateway (gateway.Begin).
+// Start starts a DNS server on a network's gateway addresses. It has the signature that package
+// gateway uses to start services.
 func Begin(now func() layout.Network) (io.Closer, error) {
 	s := newService(now)
-	// Only who is in the network gets here, not who has a way to the gateway's address.
+	// Bind to the bridge, so that hosts that merely have a route to the gateway's address are not
+	// served.
 	only := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var err error
 		return errors.Join(c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), now().Bridge()) }), err)
@@ -80,7 +82,7 @@ func (s *service) serve(d *dns.Server) {
 	s.servers = append(s.servers, d)
 	started := make(chan struct{})
 	d.NotifyStartedFunc = func() { close(started) }
-	go func() { _ = d.ActivateAndServe() }() // ends with Close
+	go func() { _ = d.ActivateAndServe() }() // returns on Close
 	<-started
 }
 
@@ -90,7 +92,7 @@ func (s *service) Close() error {
 	defer cancel()
 	var failed []error
 	for _, d := range s.servers {
-		if err := d.ShutdownContext(ctx); !errors.Is(err, context.DeadlineExceeded) { // its sockets are closed all the same
+		if err := d.ShutdownContext(ctx); !errors.Is(err, context.DeadlineExceeded) { // the sockets are closed even after a timeout
 			failed = append(failed, err)
 		}
 	}
@@ -108,10 +110,10 @@ func (s *service) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 		}
 		reply = new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)
 	}
-	_ = w.WriteMsg(reply) // who hears nothing asks again
+	_ = w.WriteMsg(reply) // the client retries
 }
 
-// answer is that of a network itself; nil: others have to be asked.
+// answer returns the network's own reply to a query, or nil if the query must be forwarded.
 func answer(n layout.Network, q *dns.Msg) *dns.Msg {
 	reply := new(dns.Msg).SetReply(q)
 	if len(q.Question) != 1 || q.Opcode != dns.OpcodeQuery {
@@ -124,7 +126,7 @@ func answer(n layout.Network, q *dns.Msg) *dns.Msg {
 	case known && records == nil:
 		reply.Rcode = dns.RcodeNameError
 	case !known && n.Isolated:
-		reply.Rcode = dns.RcodeRefused // questions, too, would be a way out
+		reply.Rcode = dns.RcodeRefused // forwarded queries could be used to tunnel out
 	case !known:
 		return nil
 	}
@@ -137,8 +139,8 @@ func answer(n layout.Network, q *dns.Msg) *dns.Msg {
 	return reply
 }
 
-// lookUp finds what there is of a name. known: it is one of the network's, and nobody else
-// has it; without records there is no such name.
+// lookUp returns the records for a name. known reports whether the network is authoritative for the
+// name. A known name with nil records does not exist.
 func lookUp(n layout.Network, name string) (records []dns.RR, known bool) {
 	zone := n.Name + "." + dhcp.Domain + "."
 	if a, ok := reversed(name); ok {
@@ -150,12 +152,12 @@ func lookUp(n layout.Network, name string) (records []dns.RR, known bool) {
 		return records, slices.ContainsFunc(n.Subnets, func(p netip.Prefix) bool { return p.Contains(a) })
 	}
 	if name == zone || name == dhcp.Domain+"." {
-		return []dns.RR{}, true // there are names below them
+		return []dns.RR{}, true // empty non-terminals
 	}
 	machine := strings.TrimSuffix(strings.TrimSuffix(name, "."), "."+strings.TrimSuffix(zone, "."))
 	for m := range n.All() {
 		if runs := m.Here || m.At.IsValid(); m.Machine != machine && (m.App != machine || !runs) {
-			continue // a program's name leads to all its copies that run
+			continue // an app's name resolves to all its running instances
 		}
 		for _, a := range m.Addresses {
 			if a.Is4() {
@@ -168,8 +170,8 @@ func lookUp(n layout.Network, name string) (records []dns.RR, known bool) {
 	return records, dns.CountLabel(name) == 1 || dns.IsSubDomain(dhcp.Domain+".", name)
 }
 
-// reversed is the address that a name is of, such as 2.0.7.10.in-addr.arpa. or, digit by digit,
-// one that ends with ip6.arpa.
+// parseReverseName returns the address in a reverse lookup name, such as 2.0.7.10.in-addr.arpa. or
+// a nibble-format name under ip6.arpa.
 func reversed(name string) (netip.Addr, bool) {
 	text, four := strings.CutSuffix(name, ".in-addr.arpa.")
 	text, six := strings.CutSuffix(text, ".ip6.arpa.")

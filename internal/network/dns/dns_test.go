@@ -35,7 +35,7 @@ func TestAnswer(t *testing.T) {
 		in   layout.Network
 		name string
 		kind uint16
-		want string // what comes, or how it fails; empty: others are asked
+		want string // the answers or the response code; empty if forwarded
 	}{
 		{shop, "web.shop.argon.", dns.TypeA, "10.7.0.2"},
 		{shop, "Web.", dns.TypeA, "10.7.0.2"},
@@ -76,7 +76,7 @@ func reverse(address string) string {
 	return name
 }
 
-// TestBegin asks over the wire, by both protocols. Who is not in the network is not heard.
+// TestStart sends real queries over UDP and TCP. Hosts outside the network get no reply.
 func TestBegin(t *testing.T) {
 	server, machine, outside := networktest.NewHost(t), networktest.NewHost(t), networktest.NewHost(t)
 	network := shop
@@ -102,7 +102,7 @@ func TestBegin(t *testing.T) {
 			defer conn.Close()
 			reply, _, err := (&dns.Client{Net: protocol, Timeout: timeout}).ExchangeWithConn(new(dns.Msg).SetQuestion("db.", dns.TypeA), &dns.Conn{Conn: conn})
 			if err == nil && len(reply.Answer) != 1 {
-				err = fmt.Errorf("answered %v", reply)
+				err = fmt.Errorf("unexpected reply %v", reply)
 			}
 			return err
 		})
@@ -110,11 +110,11 @@ func TestBegin(t *testing.T) {
 	for _, protocol := range []string{"udp", "tcp"} {
 		for _, at := range []string{"10.7.0.1", "[fd07::1]"} {
 			if err := ask(machine, protocol, at, 20*time.Second); err != nil {
-				t.Errorf("at %s over %s: %v", at, protocol, err)
+				t.Errorf("query %s over %s: %v", at, protocol, err)
 			}
 		}
 		if ask(outside, protocol, "10.7.0.1", time.Second) == nil {
-			t.Errorf("somebody outside is answered over %s", protocol)
+			t.Errorf("a host outside the network got a reply over %s", protocol)
 		}
 	}
 	if err := s.Close(); err != nil {
@@ -122,8 +122,8 @@ func TestBegin(t *testing.T) {
 	}
 }
 
-// TestBounds: who keeps connections open, or waits for an answer, keeps only so much busy, and
-// not the end of the service.
+// TestBounds checks that open connections are limited, and that a pending query does not block
+// shutdown.
 func TestBounds(t *testing.T) {
 	server, machine := networktest.NewHost(t), networktest.NewHost(t)
 	networktest.Connect(server, networktest.End{Name: shop.Bridge(), Address: "10.7.0.1/24"}, machine, networktest.End{Name: "eth0", Address: "10.7.0.2/24"})
@@ -174,6 +174,6 @@ func TestBounds(t *testing.T) {
 			t.Error(err)
 		}
 	case <-time.After(10 * lastWords):
-		t.Error("an answer that does not come keeps the service from its end")
+		t.Error("a pending query blocked Close")
 	}
 }

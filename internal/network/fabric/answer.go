@@ -16,30 +16,31 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file has this host answer for addresses of networks outside that lead to machines here.
+// This file makes the host answer for the floating IPs of its machines.
 //
-// Linux answers for each address that any of its devices has. The one of the machine that an
-// address leads to has it: that goes with the guest, and so does the address, whoever ends it.
-// Of IPv6 it has to be told to answer on the bridge, too; answer6.go does that.
+// Linux answers ARP for an address on any of its devices. A floating IP is therefore assigned to
+// its machine's tap device, so that it disappears with the guest, however the guest is stopped.
+// IPv6 also needs a proxy NDP entry on the bridge; see floatingip6.go.
 
-// announcements are how often others are told that an address is here now: some may not hear the
-// first, and would look for it where it was for a while.
+// announcements is the number of times that a newly acquired address is announced. A neighbour that
+// misses one announcement would keep using the old server for a while.
 const announcements = 3
 
-// answer is an address that a guest's device has.
+// tapAddress is a floating IP on a guest's tap device.
 type answer struct {
 	device int
 	ip     netip.Addr
 }
 
-// Settle has this host cease to answer at once for what it is to answer for no more.
+// ReleaseStaleIPs immediately stops answering for the floating IPs that are no longer assigned to
+// this host.
 func (f *Fabric) Settle() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err := f.begin(); err != nil {
 		return err
 	}
-	f.stands = nil // if the machine stays after all, what there was has to be made again
+	f.stands = nil // forces a full reapply, in case the machine stays after all
 	select {
 	case f.settled <- struct{}{}:
 	default:
@@ -49,24 +50,24 @@ func (f *Fabric) Settle() error {
 	return err
 }
 
-// announce tells others again of what came here.
+// announce repeats the announcements of recently acquired addresses.
 func (f *Fabric) announce() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.kernel != nil {
-		_ = f.kernel.announce() // who has not heard it asks sooner or later
+		_ = f.kernel.announce() // a neighbour that missed it resolves the address again eventually
 	}
 }
 
-// answer has this host answer for the addresses of the networks, and for no others. The caller
-// holds mu.
+// syncFloatingIPs makes this host answer for exactly the networks' floating IPs. The caller holds
+// mu.
 func (f *Fabric) answer(networks []layout.Network) error {
 	if f.opts.Lead == nil {
 		return nil
 	}
 	taps, has, err := f.kernel.silence(networks)
 	if err == nil {
-		err = f.opts.Lead(networks) // before it has any: it would refuse what comes for them
+		err = f.opts.Lead(networks) // before adding addresses, or the host would reject their traffic
 	}
 	if err == nil {
 		err = f.kernel.answer(taps, has, networks)
@@ -74,8 +75,8 @@ func (f *Fabric) answer(networks []layout.Network) error {
 	return err
 }
 
-// silence takes the addresses away that no machine here is to be found at, and returns the
-// guests' devices with those that they keep.
+// removeStaleIPs removes the floating IPs that belong to no local machine. It returns the host's
+// devices, and the addresses that remain on the taps.
 func (k *kernel) silence(networks []layout.Network) (taps map[string]netlink.Link, has map[answer]bool, err error) {
 	if taps, err = k.links(); err != nil {
 		return nil, nil, err
@@ -94,7 +95,7 @@ func (k *kernel) silence(networks []layout.Network) (taps map[string]netlink.Lin
 	maps.DeleteFunc(k.announced, func(ip netip.Addr, _ announcement) bool { return !here[ip] })
 	list, err := whole(func() ([]netlink.Addr, error) { return k.handle.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
-		return nil, nil, fmt.Errorf("list the addresses that this host answers for: %w", err)
+		return nil, nil, fmt.Errorf("list host addresses: %w", err)
 	}
 	told, err := k.silence6(here)
 	has = map[answer]bool{}
@@ -106,15 +107,15 @@ func (k *kernel) silence(networks []layout.Network) (taps map[string]netlink.Lin
 		case wanted[a]:
 			has[a] = a.ip.Is4() || told[a.ip]
 		default:
-			if failed := k.handle.AddrDel(tap, &one); failed != nil && !errors.Is(failed, unix.EADDRNOTAVAIL) && !errors.Is(failed, unix.ENODEV) { // its guest has ended
-				err = errors.Join(err, fmt.Errorf("cease to answer for %s: %w", a.ip, failed))
+			if failed := k.handle.AddrDel(tap, &one); failed != nil && !errors.Is(failed, unix.EADDRNOTAVAIL) && !errors.Is(failed, unix.ENODEV) { // those errors mean that the guest has exited
+				err = errors.Join(err, fmt.Errorf("remove floating IP %s: %w", a.ip, failed))
 			}
 		}
 	}
 	return taps, has, err
 }
 
-// answer gives the devices of guests the addresses that they lack.
+// addFloatingIPs adds the missing floating IPs to the guests' tap devices.
 func (k *kernel) answer(taps map[string]netlink.Link, has map[answer]bool, networks []layout.Network) error {
 	var failed []error
 	for _, a := range layout.Answered(networks) {
@@ -130,7 +131,7 @@ func (k *kernel) answer(taps map[string]netlink.Link, has map[answer]bool, netwo
 			err = k.handle.AddrReplace(tap, atGuest(a.IP))
 		}
 		if err != nil {
-			failed = append(failed, fmt.Errorf("address %s (%s): %w", a.Name, a.IP, err))
+			failed = append(failed, fmt.Errorf("floating IP %s (%s): %w", a.Name, a.IP, err))
 			continue
 		}
 		k.announced[a.IP] = announcement{a.Bridge, announcements}
@@ -138,40 +139,41 @@ func (k *kernel) answer(taps map[string]netlink.Link, has map[answer]bool, netwo
 	return errors.Join(append(failed, k.announce())...)
 }
 
-// atGuest is an address as a guest's device has it: no connection of this host's own begins there.
+// tapAddr returns ip as configured on a tap device, in a form that the host never selects as the
+// source of its own connections.
 func atGuest(ip netip.Addr) *netlink.Addr {
 	size := ip.BitLen()
 	a := &netlink.Addr{IPNet: &net.IPNet{IP: ip.AsSlice(), Mask: net.CIDRMask(size, size)}, Scope: unix.RT_SCOPE_HOST}
-	if ip.Is6() { // there only one that is preferred no more is left alone
+	if ip.Is6() { // IPv6 source selection avoids only deprecated addresses
 		a.Flags, a.ValidLft, a.PreferedLft = unix.IFA_F_NODAD, math.MaxUint32, 0
 	}
 	return a
 }
 
-// near is the bridge that an address is answered at, or says why this host can't lead back what
-// comes for it.
+// bridgeFor returns the bridge on which a floating IP is answered, or an error if this host has no
+// return route for its traffic.
 func (k *kernel) near(a layout.Address) (netlink.Link, error) {
 	bridge, err := k.handle.LinkByName(a.Bridge)
 	if err != nil {
-		return nil, fmt.Errorf("this host has no bridge called %s", a.Bridge)
+		return nil, fmt.Errorf("bridge %s not found on this host", a.Bridge)
 	}
 	list, err := whole(func() ([]netlink.Addr, error) { return k.handle.AddrList(bridge, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, fmt.Errorf("list the addresses of %s: %w", a.Bridge, err)
 	}
 	near := slices.ContainsFunc(list, func(own netlink.Addr) bool { return own.Contains(a.IP.AsSlice()) })
-	if a.Router.IP.IsValid() { // it leads here what may be of no network there
+	if a.Router.IP.IsValid() { // a BGP router may route an address that is in none of the bridge's subnets
 		near = hopTo(list, a).IsValid()
 	}
 	if !near {
-		return nil, fmt.Errorf("this host has no address of its own in that network: give one to %s", a.Bridge)
+		return nil, fmt.Errorf("this host has no address in the floating IP's subnet; add one to %s", a.Bridge)
 	}
 	return bridge, nil
 }
 
-// Hop is the address by which a router gets to this host with what is for an address that is
-// answered here: one of the same kind that the bridge has, near the router if there is such. It is
-// zero if there is none.
+// Hop returns the next hop through which a router reaches a floating IP on this host. It is a
+// bridge address of the same family, preferably in the router's subnet. Hop returns the zero value
+// if there is none.
 func Hop(a layout.Address) netip.Addr {
 	bridge, err := netlink.LinkByName(a.Bridge)
 	if err != nil {
@@ -200,13 +202,13 @@ func hopTo(list []netlink.Addr, a layout.Address) (hop netip.Addr) {
 	return hop
 }
 
-// announcement is still to be made so often on a bridge.
+// announcement counts the announcements that remain to be sent on a bridge.
 type announcement struct {
 	bridge string
 	left   int
 }
 
-// announce tells others that addresses are here.
+// announce sends one round of pending announcements.
 func (k *kernel) announce() error {
 	var failed []error
 	for ip, a := range k.announced {
@@ -216,13 +218,13 @@ func (k *kernel) announce() error {
 			delete(k.announced, ip)
 		}
 		if err := announce(a.bridge, ip); err != nil {
-			failed = append(failed, fmt.Errorf("tell others that %s is here: %w", ip, err))
+			failed = append(failed, fmt.Errorf("announce floating IP %s: %w", ip, err))
 		}
 	}
 	return errors.Join(failed...)
 }
 
-// announce tells all on a bridge that an address is here.
+// announce sends a gratuitous ARP or unsolicited neighbour advertisement for ip on a bridge.
 func announce(bridge string, ip netip.Addr) error {
 	device, err := net.InterfaceByName(bridge)
 	if err != nil {
@@ -245,7 +247,7 @@ func announce(bridge string, ip netip.Addr) error {
 	return unix.Sendto(socket, packet, 0, &to)
 }
 
-// announcement4 asks for the address in its own name (RFC 5227, section 3).
+// announcement4 builds an ARP announcement (RFC 5227, section 3).
 func announcement4(mac net.HardwareAddr, ip netip.Addr) (unix.SockaddrLinklayer, []byte, error) {
 	packet := slices.Concat([]byte{0, 1, 8, 0, 6, 4, 0, 1}, mac, ip.AsSlice(), make([]byte, 6), ip.AsSlice())
 	return unix.SockaddrLinklayer{Protocol: bits.ReverseBytes16(unix.ETH_P_ARP), Addr: [8]byte{255, 255, 255, 255, 255, 255}}, packet, nil

@@ -17,16 +17,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file is what answer.go needs more for IPv6.
+// This file adds the IPv6 parts of floatingip.go.
 //
-// There Linux answers on a device for that one's addresses, and for those that it was told to
-// answer for as a proxy. The bridge stays when a guest ends, and so does the order: filter has the
-// answer be dropped once no guest's device has the address.
+// For IPv6, Linux answers on a device only for that device's addresses and for its proxy NDP
+// entries. The bridge and its proxy entry outlive a guest, so package filter drops the
+// advertisement once no tap device has the address.
 
-// proxied marks orders that are Argon's: a host may have others.
+// proxied marks Argon's proxy NDP entries, to distinguish them from any others on the host.
 const proxied = netlink.NTF_PROXY | netlink.NTF_EXT_LEARNED
 
-// silence6 takes back the orders to answer for what is not here, and returns the others.
+// removeStaleProxies deletes the proxy NDP entries for addresses that are not in here, and returns
+// the remaining ones.
 func (k *kernel) silence6(here map[netip.Addr]bool) (told map[netip.Addr]bool, err error) {
 	list, err := whole(func() ([][]byte, error) {
 		ask := nl.NewNetlinkRequest(unix.RTM_GETNEIGH, unix.NLM_F_DUMP)
@@ -34,7 +35,7 @@ func (k *kernel) silence6(here map[netip.Addr]bool) (told map[netip.Addr]bool, e
 		return ask.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWNEIGH)
 	})
 	if err != nil {
-		return nil, fmt.Errorf("list the IPv6 addresses that this host answers for: %w", err)
+		return nil, fmt.Errorf("list proxy NDP entries: %w", err)
 	}
 	told = map[netip.Addr]bool{}
 	for _, one := range list {
@@ -46,22 +47,22 @@ func (k *kernel) silence6(here map[netip.Addr]bool) (told map[netip.Addr]bool, e
 		if here[ip] {
 			told[ip] = true
 		} else if failed := k.handle.NeighDel(order); failed != nil && !errors.Is(failed, unix.ENOENT) {
-			err = errors.Join(err, fmt.Errorf("cease to answer for %s: %w", ip, failed))
+			err = errors.Join(err, fmt.Errorf("delete proxy NDP entry for %s: %w", ip, failed))
 		}
 	}
 	return told, err
 }
 
-// answer6 has this host answer on a bridge for what a guest's device is about to have.
+// addProxy adds a proxy NDP entry on a bridge for an address that is about to be added to a tap.
 func (k *kernel) answer6(bridge, tap netlink.Link, ip netip.Addr) error {
 	const neighbours6 = "/proc/sys/net/ipv6/neigh"
 	name := bridge.Attrs().Name
 	err := errors.Join(
 		set(filepath.Join(devices6, tap.Attrs().Name, "disable_ipv6"), "0"),
 		set(filepath.Join(devices6, name, "proxy_ndp"), "1"),
-		set(filepath.Join(neighbours6, name, "proxy_delay"), "0")) // nobody else answers
+		set(filepath.Join(neighbours6, name, "proxy_delay"), "0")) // no other host answers, so there is no need to wait
 	if errors.Is(err, fs.ErrNotExist) {
-		return errors.New("this host's kernel does without IPv6")
+		return errors.New("IPv6 is disabled in this host's kernel")
 	}
 	if err != nil {
 		return err
@@ -69,7 +70,7 @@ func (k *kernel) answer6(bridge, tap netlink.Link, ip netip.Addr) error {
 	return k.handle.NeighSet(&netlink.Neigh{LinkIndex: bridge.Attrs().Index, Family: unix.AF_INET6, Flags: proxied, IP: ip.AsSlice()})
 }
 
-// announcement6 is an answer that nobody has asked for (RFC 4861, section 7.2.6).
+// announcement6 builds an unsolicited neighbour advertisement (RFC 4861, section 7.2.6).
 func announcement6(mac net.HardwareAddr, ip netip.Addr) (to unix.SockaddrLinklayer, packet []byte, err error) {
 	everybody := netip.MustParseAddr("ff02::1")
 	answer, err := ndp.MarshalMessageChecksum(&ndp.NeighborAdvertisement{

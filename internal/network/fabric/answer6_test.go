@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// newOffice6 is an office whose address, and machine, are of IPv6.
+// newOffice6 returns an office whose floating IP and machine use IPv6.
 func newOffice6(t *testing.T, ports ...layout.AddressPort) *office {
 	o := newOffice(t, ports...)
 	o.machine, o.subnet = newGuest(t, "web", "52:54:00:00:00:02", "fd07::2"), subnet6
@@ -29,7 +29,7 @@ func newOffice6(t *testing.T, ports ...layout.AddressPort) *office {
 	return o
 }
 
-// answers6 is answers for IPv6.
+// responders6 is the IPv6 version of responders.
 func (o *office) answers6() []string {
 	o.t.Helper()
 	everybody, err := ndp.SolicitedNodeMulticast(o.site)
@@ -57,7 +57,7 @@ func (o *office) asks(whom netip.Addr) (from []string) {
 			var m ndp.Message
 			m, _, _, err = conn.ReadFrom()
 			if a, ok := m.(*ndp.NeighborAdvertisement); ok && a.Solicited && a.TargetAddress == o.site {
-				mac := "" // who asks one host only knows it
+				mac := "" // a reply to a unicast solicitation omits the link-layer address
 				if len(a.Options) > 0 {
 					mac = a.Options[0].(*ndp.LinkLayerAddress).Addr.String()
 				}
@@ -78,18 +78,18 @@ func TestAddressPortsIPv6(t *testing.T) { ports(t, newOffice6(t, some...), "fd07
 
 func TestSilenceIPv6(t *testing.T) { silence(t, newOffice6(t)) }
 
-// TestStillThere: who knows where the address is asks there now and then, not everybody. That is
-// not the machine's to answer.
+// TestUnicastSolicitation checks that the server, not the machine, answers the unicast
+// solicitations with which a neighbour confirms reachability.
 func TestStillThere(t *testing.T) {
 	o := newOffice6(t)
 	o.starts(0)
 	if from := o.asks(o.site); !slices.Contains(from, "") {
-		t.Errorf("only %v answer, as if everybody were asked", from)
+		t.Errorf("got replies %v, want one to the unicast solicitation", from)
 	}
 }
 
-// TestOrdersEnd: the next daemon takes back the order to answer for a machine that has ended
-// meanwhile, and leaves alone what others have the host answer for.
+// TestStaleProxyEntries checks that a restarted daemon deletes the proxy NDP entry of a machine
+// that exited in the meantime, and keeps entries that others created.
 func TestOrdersEnd(t *testing.T) {
 	o := newOffice6(t)
 	o.starts(0)
@@ -109,10 +109,10 @@ func TestOrdersEnd(t *testing.T) {
 	s.Do(func() error {
 		told, err := s.fabric.kernel.silence6(map[netip.Addr]bool{o.site: true})
 		if len(told) > 0 {
-			t.Errorf("the host is to answer for %v", told)
+			t.Errorf("stale proxy NDP entries remain: %v", told)
 		}
 		if list, _ := netlink.NeighProxyList(other.LinkIndex, netlink.FAMILY_V6); len(list) != 1 {
-			t.Errorf("of others' orders %v are left", list)
+			t.Errorf("got proxy NDP entries %v, want only the foreign one", list)
 		}
 		return err
 	})

@@ -20,8 +20,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// office is a network outside with a client in it, and two servers that have machines in a
-// network of Argon's.
+// office is an external LAN with one client, and two servers that host machines in an Argon
+// network.
 type office struct {
 	t       *testing.T
 	client  *networktest.Host
@@ -29,7 +29,7 @@ type office struct {
 	leads   []*filter.Addresses
 	machine *guest
 	subnet  netip.Prefix
-	// site is the address that leads to the machine, caller the client's own.
+	// site is the machine's floating IP, and caller is the client's address.
 	site, caller netip.Addr
 	ports        []layout.AddressPort
 }
@@ -76,7 +76,7 @@ func join(h *networktest.Host, port, bridge string) {
 	})
 }
 
-// see has a server know whether the machine is its own.
+// applyOn applies the network on a server. here selects whether the machine is local to it.
 func (o *office) see(server int, here bool) {
 	n := layout.Network{ID: "shop", Name: "shop", Number: 1, NAT: true, Subnets: []netip.Prefix{o.subnet}}
 	m, tap := o.machine.Member, layout.TapName(o.machine.Machine, o.machine.MAC)
@@ -84,20 +84,20 @@ func (o *office) see(server int, here bool) {
 		m.Tap = tap
 		n.Addresses = []layout.Address{{Name: "site", IP: o.site, Bridge: "br0", Machine: "web", To: m.Addresses[0], Tap: tap, Ports: o.ports}}
 	} else {
-		m.At = netip.AddrFrom4([4]byte{192, 0, 2, byte(2 - server)}) // the other one
+		m.At = netip.AddrFrom4([4]byte{192, 0, 2, byte(2 - server)}) // the other server
 	}
 	n.Members = []layout.Member{m}
 	o.servers[server].apply(n)
 }
 
-// starts has the machine be plugged in on a server that it is the machine of.
+// startOn starts the machine on a server and assigns it there.
 func (o *office) starts(server int) {
 	o.machine.starts(o.servers[server])
 	o.machine.Do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: ipam.Gateway(o.subnet).AsSlice()}) })
 	o.see(server, true)
 }
 
-// answers are the hardware addresses that the client is told when it asks for the address.
+// responders returns the MAC addresses that reply when the client resolves the floating IP.
 func (o *office) answers() (from []string) {
 	o.t.Helper()
 	if o.site.Is6() {
@@ -145,7 +145,7 @@ func (o *office) answered(by int, when string) {
 		})
 	}
 	if got := o.answers(); !slices.Equal(got, want) {
-		o.t.Errorf("%s %v answer for the address, want %v", when, got, want)
+		o.t.Errorf("%s: responders for the floating IP = %v, want %v", when, got, want)
 	}
 }
 
@@ -159,7 +159,7 @@ func dial(h *networktest.Host, protocol, to string, within time.Duration) (conn 
 	return conn, err
 }
 
-// talks sends something, and gets it back.
+// checkEcho sends data and reads it back.
 func talks(t *testing.T, conn net.Conn, when string) {
 	t.Helper()
 	_ = conn.SetDeadline(time.Now().Add(30 * time.Second))
@@ -170,14 +170,15 @@ func talks(t *testing.T, conn net.Conn, when string) {
 	}
 }
 
-// TestAddressFollows: one connection outlives all moves of the machine that an address leads to.
-// Never do two servers answer for it, and the machine sees who the client is.
+// TestFloatingIPFollowsMachine checks that a connection to a floating IP survives every migration
+// of its machine, that two servers never answer for the address, and that the machine sees the
+// client's address.
 func TestAddressFollows(t *testing.T) { follows(t, newOffice(t)) }
 
 func follows(t *testing.T, o *office) {
-	o.answered(-1, "without the machine")
+	o.answered(-1, "before the machine starts")
 	o.starts(0)
-	o.answered(0, "when it runs")
+	o.answered(0, "while the machine runs")
 	var ln net.Listener
 	o.machine.Do(func() (err error) {
 		ln, err = net.Listen("tcp", ":7")
@@ -196,26 +197,26 @@ func follows(t *testing.T, o *office) {
 	defer there.Close()
 	go func() { _, _ = io.Copy(there, there) }()
 	if from := there.RemoteAddr().(*net.TCPAddr).IP.String(); from != o.caller.String() {
-		t.Errorf("the machine is called by %s", from)
+		t.Errorf("the machine sees client address %s", from)
 	}
-	talks(t, conn, "before it moves")
+	talks(t, conn, "before migration")
 	for at := range 3 {
 		from, to := at%2, 1-at%2
-		// As its server does before the record says that it has moved.
+		// The source server does this before the catalog records the migration.
 		s := o.servers[from]
 		s.mu.Lock()
 		s.networks = []layout.Network{slices.Clone(s.networks)[0]}
 		s.networks[0].Addresses = nil
 		s.mu.Unlock()
 		s.Do(s.fabric.Settle)
-		o.answered(-1, "on the way")
+		o.answered(-1, "during migration")
 		o.machine.stops()
 		o.starts(to)
 		o.see(from, false)
-		talks(t, conn, "after it has moved")
-		o.answered(to, "after it has moved")
+		talks(t, conn, "after migration")
+		o.answered(to, "after migration")
 	}
-	// What it calls itself knows it by the address, too.
+	// The machine's outbound connections also use the floating IP.
 	o.client.Do(func() (err error) {
 		ln, err = net.Listen("tcp", ":8")
 		return err
@@ -227,14 +228,14 @@ func follows(t *testing.T, o *office) {
 	}
 	defer calls.Close()
 	if heard, err := ln.Accept(); err != nil || heard.RemoteAddr().(*net.TCPAddr).IP.String() != o.site.String() {
-		t.Errorf("the machine calls as %v, %v", heard.RemoteAddr(), err)
+		t.Errorf("outbound connection came from %v, err = %v", heard.RemoteAddr(), err)
 	}
 	o.machine.stops()
-	o.answered(-1, "when it has ended")
+	o.answered(-1, "after the machine stops")
 }
 
-// TestAddressStays: if a machine stays after all, its server answers for the address again,
-// though nothing is other than before.
+// TestFloatingIPAfterAbortedMigration checks that a server answers for the address again if the
+// machine stays after all, even though the networks are unchanged.
 func TestAddressStays(t *testing.T) {
 	o := newOffice(t)
 	o.starts(0)
@@ -245,60 +246,61 @@ func TestAddressStays(t *testing.T) {
 		return list, changed
 	}
 	s.run(t)
-	changed <- struct{}{} // it has made them, and waits
+	changed <- struct{}{} // Run has applied the networks and is waiting
 	s.mu.Lock()
 	with := s.networks
 	s.networks = slices.Clone(with)
 	s.networks[0].Addresses = nil
 	s.mu.Unlock()
 	s.Do(s.fabric.Settle)
-	o.answered(-1, "on the way")
+	o.answered(-1, "during migration")
 	s.mu.Lock()
 	s.networks = with
 	s.mu.Unlock()
 	changed <- struct{}{}
-	until(t, "it answers again", func() bool { return len(o.answers()) == 1 })
+	until(t, "the server answers again", func() bool { return len(o.answers()) == 1 })
 }
 
-// TestSilence: a server whose lease has ended does not answer for an address, though nobody there
-// does anything about it; nor does it say that it has it.
+// TestLeaseExpiry checks that a server whose lease has expired neither answers for nor announces a
+// floating IP, without any action by its daemon.
 func TestSilence(t *testing.T) { silence(t, newOffice(t)) }
 
 func silence(t *testing.T, o *office) {
 	o.starts(0)
 	s, leads := o.servers[0], o.leads[0]
 	s.Do(func() error { return leads.Limit(boottime.Now() + time.Second) })
-	o.answered(0, "while the lease lasts")
+	o.answered(0, "while the lease is valid")
 	time.Sleep(time.Second)
-	o.answered(-1, "after it")
+	o.answered(-1, "after the lease expires")
 	heard := o.hears(func() { s.Do(func() error { return announce("br0", o.site) }) })
 	if heard {
-		t.Error("it says that it has the address")
+		t.Error("the server announced the address after its lease expired")
 	}
 	s.Do(func() error { return leads.Extend(boottime.Now() + time.Hour) })
-	o.answered(0, "with a new one")
+	o.answered(0, "with a new lease")
 	if !o.hears(func() { s.Do(func() error { return announce("br0", o.site) }) }) {
-		t.Error("it does not say that it has the address")
+		t.Error("the server did not announce the address")
 	}
-	// The next daemon goes on with what it finds, and what it is told first may be less.
+	// A restarted daemon adopts the existing rules, and its first lease may be shorter.
 	next := filter.NewAddresses(boottime.Now)
 	s.Do(func() error { return next.Limit(boottime.Now() + 100*time.Millisecond) })
 	time.Sleep(100 * time.Millisecond)
-	o.answered(-1, "after the shorter lease of the next daemon")
+	o.answered(-1, "after the restarted daemon's shorter lease expires")
 	s.fabric.opts.Lead = next.Apply
 	s.Do(func() error { return next.Extend(boottime.Now() + time.Hour) })
 	s.Do(func() error { return s.fabric.apply(s.networks, true) })
-	o.answered(0, "with the next daemon")
+	o.answered(0, "after the daemon restart")
 	s.apply()
 	s.Do(func() error {
 		if next.Stand(); filter.Stands() {
-			t.Error("rules are left")
+			t.Error("nftables rules remain")
 		}
 		return nil
 	})
 }
 
-// hears reports whether the client learns where the address is, while something is done.
+// receivesAnnouncement reports whether the client updates its neighbour entry for the floating IP
+// when the given function runs.
 func (o *office) hears(while func()) bool {
 	o.t.Helper()
 	var l netlink.Link
@@ -328,8 +330,9 @@ func (o *office) hears(while func()) bool {
 	return heard
 }
 
-// TestAddressPorts: of an address with ports only those lead to the machine, and the server
-// serves nothing there itself. Others on its side of the address get there, too.
+// TestFloatingIPPorts checks that a floating IP with a port list forwards only those ports, and
+// exposes none of the server's own. Clients on the machine's side of the address reach the ports
+// too.
 func TestAddressPorts(t *testing.T) { ports(t, newOffice(t, some...), "10.7.0.3") }
 
 var some = []layout.AddressPort{{Number: 7}, {Number: 53, UDP: true}}
@@ -373,14 +376,14 @@ func ports(t *testing.T, o *office, other string) {
 	for who, h := range map[string]*networktest.Host{"a client": o.client, "a machine of the same network": neighbour.Host, "the server": s.Host, "another server": o.servers[1].Host} {
 		conn, err := dial(h, "tcp", netip.AddrPortFrom(o.site, 7).String(), 10*time.Second)
 		if err != nil {
-			t.Errorf("%s does not get to the port: %v", who, err)
+			t.Errorf("%s cannot reach the forwarded port: %v", who, err)
 			continue
 		}
 		talks(t, conn, who)
 		_ = conn.Close()
 		if conn, err := dial(h, "tcp", netip.AddrPortFrom(o.site, 9).String(), 500*time.Millisecond); err == nil {
 			_ = conn.Close()
-			t.Errorf("%s gets to a port that does not lead there", who)
+			t.Errorf("%s reached a port that is not forwarded", who)
 		}
 	}
 	conn, err := dial(o.client, "udp", netip.AddrPortFrom(o.site, 53).String(), time.Second)
@@ -391,6 +394,6 @@ func ports(t *testing.T, o *office, other string) {
 	_ = conn.SetDeadline(time.Now().Add(30 * time.Second))
 	_, err = conn.Write([]byte("?"))
 	if _, failed := conn.Read(make([]byte, 10)); err != nil || failed != nil {
-		t.Errorf("by UDP: %v, %v", err, failed)
+		t.Errorf("UDP: write error %v, read error %v", err, failed)
 	}
 }

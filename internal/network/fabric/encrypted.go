@@ -8,8 +8,9 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// vxlan is the device by which a network leads to other servers. That of an encrypted one leads
-// through the device that encrypts, and goes with it: nothing finds another way.
+// vxlan returns the VXLAN device that connects a network to other servers. For an encrypted
+// network, it is bound to the WireGuard device and is deleted with it, so traffic can never take an
+// unencrypted path.
 func (k *kernel) vxlan(links map[string]netlink.Link, n layout.Network) (*netlink.Vxlan, error) {
 	v := &netlink.Vxlan{LinkAttrs: attributes(n.Tunnel(), n), VxlanId: int(n.Number), SrcAddr: k.local, Port: layout.Port}
 	if !n.Encrypted {
@@ -17,13 +18,13 @@ func (k *kernel) vxlan(links map[string]netlink.Link, n layout.Network) (*netlin
 	}
 	through := links[layout.WireGuard(k.serverID)]
 	if through == nil {
-		return nil, errors.New("there is nothing here that encrypts it")
+		return nil, errors.New("WireGuard device is missing")
 	}
 	v.SrcAddr, v.Port, v.VtepDevIndex = layout.InnerAddress(k.serverID).AsSlice(), layout.InnerPort, through.Attrs().Index
 	return v, nil
 }
 
-// HasWireGuard reports whether this host's kernel encrypts by itself.
+// HasWireGuard reports whether this host's kernel supports WireGuard.
 func HasWireGuard() bool {
 	failed := make(chan error)
 	go func() {

@@ -19,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/wireguard"
 )
 
-// TestMain is also the process that encrypts where the kernel does not.
+// TestMain also acts as the userspace WireGuard process, for kernels without WireGuard.
 func TestMain(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == "tunnel" {
 		if err := wireguard.Serve(context.Background(), os.Args[2]); err != nil {
@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// encrypts has a server encrypt, and returns how others know it.
+// enableEncryption sets up WireGuard on a server, and returns the server as a peer.
 func (s *server) encrypts(t testing.TB) layout.Peer {
 	id := s.fabric.opts.ServerID
 	path := filepath.Join(t.TempDir(), "key")
@@ -42,11 +42,11 @@ func (s *server) encrypts(t testing.TB) layout.Peer {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { s.apply() }) // ends the process
+	t.Cleanup(func() { s.apply() }) // stops the WireGuard process
 	return layout.Peer{Key: key.PublicKey().String(), Address: netip.MustParseAddr(id), Inner: layout.InnerAddress(id)}
 }
 
-// seenEncrypted is seen, of a network that is encrypted on the way to the one other server.
+// encryptedViewFrom is like viewFrom, for a network that is encrypted to a single peer.
 func seenEncrypted(from string, where map[*guest]string, peer layout.Peer) layout.Network {
 	n := seen(from, where)
 	n.Encrypted, n.Peers = true, []layout.Peer{peer}
@@ -59,11 +59,11 @@ func seenEncrypted(from string, where map[*guest]string, peer layout.Peer) layou
 	return n
 }
 
-// zeros are what reaches sends, and in no header.
+// zeros is the payload that checkReachable sends. It occurs in no header.
 var zeros = make([]byte, 100)
 
-// TestEncryptedNetwork: what machines say to each other passes the link between their servers
-// only encrypted, and not at all without the device that encrypts, or with a wrong key.
+// TestEncryptedNetwork checks that traffic between machines crosses the link between their servers
+// only in encrypted form, and not at all without the WireGuard device or with a wrong key.
 func TestEncryptedNetwork(t *testing.T) {
 	const at1, at2 = "192.0.2.1", "192.0.2.2"
 	s1, s2 := newServer(t, at1), newServer(t, at2)
@@ -80,23 +80,24 @@ func TestEncryptedNetwork(t *testing.T) {
 	reaches(t, web, far)
 	reaches(t, far, web)
 	if heard() {
-		t.Fatal("what machines say passes in the clear")
+		t.Fatal("traffic was sent in cleartext")
 	}
 
-	// The next daemon finds it as it is, and takes nothing away.
+	// A restarted daemon adopts the device instead of recreating it.
 	before := deviceOf(t, s1)
 	s1.fabric.close()
 	s1.fabric = New(s1.fabric.opts)
 	s1.apply(encrypted(at1, peer2))
 	if after := deviceOf(t, s1); after != before {
-		t.Errorf("a new daemon makes device %d in the place of %d", after, before)
+		t.Errorf("restarted daemon created device %d to replace %d", after, before)
 	}
 
-	// Without it nothing finds another way, even if there is one; then it is made right again.
+	// With the device down, traffic takes no other route even if one exists. Reapplying repairs the
+	// device.
 	s1.leadsPast(t, peer2.Inner)
 	web.sends(t, far)
 	if heard() {
-		t.Fatal("what machines say passes in the clear while the device that encrypts is down")
+		t.Fatal("traffic was sent in cleartext while the WireGuard device was down")
 	}
 	s1.Do(func() error { return s1.fabric.apply(s1.networks, true) })
 	reaches(t, web, far)
@@ -108,13 +109,13 @@ func TestEncryptedNetwork(t *testing.T) {
 		return netlink.LinkDel(l)
 	})
 	if !s1.fabric.robbed() {
-		t.Error("nobody sees that the device is gone")
+		t.Error("deletion of the WireGuard device was not detected")
 	}
 	silent(t, web, far)
 	s1.Do(func() error { return s1.fabric.apply(s1.networks, true) })
 	reaches(t, web, far)
 
-	// Who has another key than its record says is not spoken to.
+	// A peer whose key does not match its record is unreachable.
 	wrong := peer2
 	wrong.Key = peer1.Key[:20] + peer2.Key[20:]
 	s1.apply(encrypted(at1, wrong))
@@ -122,26 +123,25 @@ func TestEncryptedNetwork(t *testing.T) {
 	s1.apply(encrypted(at1, peer2))
 	reaches(t, web, far)
 	if heard() {
-		t.Fatal("what machines say passes in the clear")
+		t.Fatal("traffic was sent in cleartext")
 	}
 
-	// Otherwise it is heard.
+	// As a control, unencrypted traffic is visible.
 	plain1, plain2 := seen(at1, where), seen(at2, where)
 	plain1.Servers, plain2.Servers = []netip.Addr{peer2.Address}, []netip.Addr{peer1.Address}
 	s1.apply(plain1)
 	s2.apply(plain2)
 	reaches(t, web, far)
-	until(t, "it is heard where it is not encrypted", heard)
+	until(t, "unencrypted traffic is visible on the link", heard)
 	s1.Do(func() error {
 		if _, err := netlink.LinkByName(layout.WireGuard(at1)); err == nil {
-			t.Error("the device that encrypts is left though no network needs it")
+			t.Error("the WireGuard device remains although no network needs it")
 		}
 		return nil
 	})
 }
 
-// leadsPast sets the device down that encrypts, and has the server know another way to an
-// address behind it.
+// addBypassRoute sets the WireGuard device down, and adds another route to an address behind it.
 func (s *server) leadsPast(t *testing.T, to netip.Addr) {
 	t.Helper()
 	s.Do(func() error {
@@ -162,7 +162,7 @@ func (s *server) leadsPast(t *testing.T, to netip.Addr) {
 	})
 }
 
-// sends says something without waiting for an answer.
+// sendUDP sends datagrams without waiting for a reply.
 func (g *guest) sends(t *testing.T, to *guest) {
 	t.Helper()
 	g.Do(func() error {
@@ -172,7 +172,7 @@ func (g *guest) sends(t *testing.T, to *guest) {
 		}
 		defer conn.Close()
 		for range 20 {
-			_, _ = conn.Write(zeros) // it may be told that nobody listens
+			_, _ = conn.Write(zeros) // may fail with ICMP port unreachable
 			time.Sleep(10 * time.Millisecond)
 		}
 		return nil
@@ -191,7 +191,7 @@ func deviceOf(t *testing.T, s *server) (index int) {
 	return index
 }
 
-// silent demands that one does not reach the other.
+// checkUnreachable fails the test if from can reach to.
 func silent(t *testing.T, from, to *guest) {
 	t.Helper()
 	err := from.Try(func() error {
@@ -202,12 +202,12 @@ func silent(t *testing.T, from, to *guest) {
 		return err
 	})
 	if e, ok := err.(net.Error); !ok || !e.Timeout() {
-		t.Errorf("%s reaches %s: %v", from.Machine, to.Machine, err)
+		t.Errorf("%s can reach %s: got %v, want a timeout", from.Machine, to.Machine, err)
 	}
 }
 
-// TestEncryptedNetworkAdmitsOnlyItsPeers: a server that shares one encrypted network with another
-// server cannot send frames into that server's other encrypted networks.
+// TestEncryptedNetworkAdmitsOnlyItsPeers checks that a server that shares one encrypted network
+// with another server cannot send frames into that server's other encrypted networks.
 func TestEncryptedNetworkAdmitsOnlyItsPeers(t *testing.T) {
 	const at1, at2 = "192.0.2.1", "192.0.2.2"
 	s1, s2 := newServer(t, at1), newServer(t, at2)

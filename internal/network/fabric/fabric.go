@@ -1,13 +1,13 @@
-// Package fabric connects the interfaces of machines: those on one server by a bridge,
-// and those on different servers by tunnels between them (VXLAN, RFC 7348).
+// Package fabric connects machine interfaces: with a bridge on each server, and with VXLAN tunnels
+// (RFC 7348) between servers.
 //
-// What lives here: the devices of each network that this server has machines in, and what
-// the kernel is told of who is where. All of it comes from the catalog (layout), so
-// nothing is learned from packets, and nothing is flooded to other servers. What must
-// not: the decision who has which address, and which packets are allowed (filter).
+// It manages the devices and forwarding entries of each network in which this server has machines.
+// All entries come from the catalog (see layout), so nothing is learned from packets or flooded to
+// other servers. The package neither allocates addresses nor decides which packets are allowed (see
+// filter).
 //
-// plan.go has what should be, kernel.go makes it so, and this file knows when. Devices
-// stay when the daemon ends: the next one takes them up as they are.
+// plan.go computes the desired state, kernel.go applies it, and this file decides when. Devices
+// outlive the daemon, and the next daemon adopts them.
 package fabric
 
 import (
@@ -30,64 +30,67 @@ import (
 )
 
 const (
-	// checkEvery is how often the kernel is compared with what was told it; others may
-	// have changed it.
+	// resyncInterval is how often the kernel's state is compared with the desired state, in case
+	// other software has changed it.
 	checkEvery = time.Minute
-	// guardEvery is how often it is seen to that machines are protected at all.
+	// protectCheckInterval is how often the firewall rules and encryption are checked for
+	// existence.
 	guardEvery = time.Second
-	// firstPause is how long it is until what failed is tried again; each time it doubles,
-	// up to checkEvery.
+	// initialBackoff is the delay before the first retry. It doubles up to resyncInterval.
 	firstPause = time.Second
 )
 
-// Options are what a Fabric works with. All are required but Lead.
+// Options configures a Fabric. All fields except ForwardFloatingIPs are required.
 type Options struct {
-	// ServerID marks what is this server's on its host.
+	// ServerID marks this server's devices on the host.
 	ServerID string
-	// Address is this server's, where tunnels from other servers end.
+	// Address is this server's address, the endpoint of tunnels from other servers.
 	Address string
-	// Networks are those of now, and what is closed when that may have changed.
+	// Networks returns the current networks, and a channel that is closed when they may have
+	// changed.
 	Networks func() ([]layout.Network, <-chan struct{})
-	// Protect sees to it that machines can do in these networks what they may, and no
-	// more. Without it none is connected.
+	// Protect installs the firewall rules for the networks. No machine is connected unless it
+	// succeeds.
 	Protect func([]layout.Network) error
-	// Encrypt has the device be there through which encrypted networks lead to other servers
-	// (layout.WireGuard), if there are any. Without it none of them is made.
+	// Encrypt sets up the WireGuard device (layout.WireGuard) if any network is encrypted. No
+	// encrypted network is created unless it succeeds.
 	Encrypt func([]layout.Network) error
-	// Protected reports whether all that still holds: others may have removed it. It is
-	// asked each second.
+	// Protected reports whether the rules and the WireGuard device still exist, since other
+	// software may remove them. It is called every second.
 	Protected func() bool
-	// Lead has what is for addresses outside led to machines in these networks. It may be nil:
-	// then this host answers for none.
+	// ForwardFloatingIPs forwards floating IP traffic to the machines in the networks. If it is
+	// nil, this host answers for no floating IP.
 	Lead func([]layout.Network) error
-	// Serve answers machines in the networks that stand. It is called until it can.
+	// Serve starts the gateway services of the networks that were set up. It is retried until it
+	// succeeds.
 	Serve func([]layout.Network) error
 	Log   *slog.Logger
 }
 
-// Fabric is one server's. Safe for concurrent use.
+// Fabric manages one server's part of the networks. It is safe for concurrent use.
 type Fabric struct {
 	opts Options
 
 	mu sync.Mutex
-	// sole is held by the one who changes this host's networks; nil: not yet.
+	// hostLock gives exclusive control of this host's networks. It is nil until acquired.
 	sole   net.Listener
 	kernel *kernel
-	// stands is what was applied last, but for the troubles; served: it is answered in.
+	// applied holds the networks that were last applied, and errs the failures from applying them.
+	// served is true once their gateway services run.
 	stands   []layout.Network
 	troubles troubles
 	served   bool
-	// settled has something once this host has ceased to answer for addresses.
+	// ipsReleased is signalled when ReleaseStaleIPs has run.
 	settled chan struct{}
-	// looked: nothing is left of an earlier daemon.
+	// noLeftovers is true once the host is known to have no state from an earlier daemon.
 	looked bool
 }
 
-// New makes a Fabric, which does nothing until it is run or asked for a tap.
+// New returns a Fabric, which does nothing until Run or Tap is called.
 func New(o Options) *Fabric { return &Fabric{opts: o, settled: make(chan struct{}, 1)} }
 
-// Run makes the kernel equal to the networks until ctx ends. Without networks it waits for
-// some, and does nothing else.
+// Run reconciles the kernel's state with the networks until ctx is done. It is idle while there are
+// no networks.
 func (f *Fabric) Run(ctx context.Context) error {
 	defer f.close()
 	check, guard := time.NewTicker(checkEvery), time.NewTicker(guardEvery)
@@ -101,7 +104,7 @@ func (f *Fabric) Run(ctx context.Context) error {
 			failed, pause = "", firstPause
 		} else {
 			if err.Error() != failed {
-				f.opts.Log.Warn("this server's part of the networks is not as it should be; it is tried again, more and more seldom", "err", err)
+				f.opts.Log.Warn("failed to configure networks; retrying with backoff", "err", err)
 			}
 			failed, again, pause = err.Error(), time.After(pause), min(2*pause, checkEvery)
 		}
@@ -115,7 +118,7 @@ func (f *Fabric) Run(ctx context.Context) error {
 			case <-changed:
 				var now []layout.Network
 				now, changed = f.opts.Networks()
-				waits = reflect.DeepEqual(now, networks) // most of what changes is something else
+				waits = reflect.DeepEqual(now, networks) // most changes do not affect the networks
 			case <-again:
 				waits = false
 			case <-f.settled:
@@ -125,7 +128,7 @@ func (f *Fabric) Run(ctx context.Context) error {
 			case <-guards:
 				f.announce()
 				if f.robbed() {
-					f.opts.Log.Warn("somebody has removed the rules that machines in networks are held to, or what encrypts; that is made again")
+					f.opts.Log.Warn("firewall rules or WireGuard device were removed externally; restoring them")
 					afresh, waits = true, false
 				}
 			case <-ctx.Done():
@@ -135,14 +138,16 @@ func (f *Fabric) Run(ctx context.Context) error {
 	}
 }
 
-// robbed reports whether machines were protected, and are not any more.
+// protectionLost reports whether the firewall rules or the WireGuard device were installed and have
+// since disappeared.
 func (f *Fabric) robbed() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.sole != nil && f.troubles[ofAll] == nil && !f.opts.Protected()
 }
 
-// Clear removes all that this server has made on its host: it is in no cluster any more.
+// Clear removes everything that this server has created on the host, after the server has left its
+// cluster.
 func (f *Fabric) Clear() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -155,7 +160,8 @@ func (f *Fabric) close() {
 	f.release()
 }
 
-// release lets another server on this host have networks. The caller holds mu.
+// release drops the host lock, so that another server on this host can have networks. The caller
+// holds mu.
 func (f *Fabric) release() {
 	if f.sole != nil {
 		_ = f.sole.Close()
@@ -164,17 +170,16 @@ func (f *Fabric) release() {
 	}
 }
 
-// update applies the networks of now, and returns them with what is closed when they may have
-// changed.
+// update applies the current networks, and returns them with their change channel.
 func (f *Fabric) update(afresh bool) ([]layout.Network, <-chan struct{}, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	networks, changed := f.opts.Networks() // not before: what Tap has made since would go
+	networks, changed := f.opts.Networks() // read under mu, or a stale list could remove what Tap has just created
 	return networks, changed, f.apply(networks, afresh)
 }
 
-// apply makes the kernel equal to the networks. afresh: look at what it has, too. The caller
-// holds mu.
+// apply reconciles the kernel's state with the networks. If resync is true, it rereads that state
+// first. The caller holds mu.
 func (f *Fabric) apply(networks []layout.Network, afresh bool) error {
 	f.stand(networks, afresh)
 	err := errors.Join(f.troubles.all(), f.serve())
@@ -184,7 +189,7 @@ func (f *Fabric) apply(networks []layout.Network, afresh bool) error {
 	return err
 }
 
-// serve has machines answered. The caller holds mu.
+// serve starts the gateway services. The caller holds mu.
 func (f *Fabric) serve() error {
 	if f.served {
 		return nil
@@ -196,20 +201,20 @@ func (f *Fabric) serve() error {
 	return err
 }
 
-// stand makes the networks and protects them, as far as that can be done: see troubles. The
-// caller holds mu.
+// configure creates the networks and their firewall rules as far as possible, and records failures
+// in f.errs. The caller holds mu.
 func (f *Fabric) stand(networks []layout.Network, afresh bool) {
 	if len(networks) == 0 && f.sole == nil {
 		if f.looked = f.looked || os.Geteuid() != 0 || !leftovers(f.opts.ServerID) && !f.opts.Protected(); f.looked {
 			f.stands, f.troubles, f.served = nil, nil, true
-			return // this host is as if there were no networks
+			return // leave the host untouched
 		}
 	}
 	if !afresh && len(f.troubles) == 0 && reflect.DeepEqual(networks, f.stands) {
 		return
 	}
-	// Most machines that move go from one other server to another: that is told the kernel, and
-	// nothing else here is about them.
+	// Most migrations are between two other servers. Those change only the kernel's forwarding
+	// entries.
 	far := !afresh && len(f.troubles) == 0 && f.sole != nil && reflect.DeepEqual(here(networks), here(f.stands))
 	f.stands, f.served = networks, false
 	if far {
@@ -217,7 +222,7 @@ func (f *Fabric) stand(networks []layout.Network, afresh bool) {
 		return
 	}
 	if err := f.begin(); err != nil {
-		f.troubles, f.served = nil, true // there is nothing to be served in
+		f.troubles, f.served = nil, true // there is no network to serve
 		if len(networks) > 0 {
 			f.troubles = troubles{ofAll: err}
 		}
@@ -239,7 +244,7 @@ func (f *Fabric) stand(networks []layout.Network, afresh bool) {
 	}
 }
 
-// here are networks as far as they are about this server.
+// localView returns the networks reduced to their members on this server.
 func here(networks []layout.Network) []layout.Network {
 	networks = slices.Clone(networks)
 	for i, n := range networks {
@@ -248,10 +253,10 @@ func here(networks []layout.Network) []layout.Network {
 	return networks
 }
 
-var errNotRoot = errors.New("this server can't make networks: argon is not root there")
+var errNotRoot = errors.New("cannot create networks: argon is not running as root on this server")
 
-// begin sees to it that nobody else has this host's networks: there may be several servers
-// on a host, and all would give the same names to their devices.
+// lockHost takes exclusive control of this host's networks. Several servers may share a host, and
+// their device names would collide.
 func (f *Fabric) begin() error {
 	if f.sole != nil {
 		return nil
@@ -259,24 +264,24 @@ func (f *Fabric) begin() error {
 	if os.Geteuid() != 0 {
 		return errNotRoot
 	}
-	// Such names are those of a network namespace, and end with who has them.
+	// An abstract socket is scoped to the network namespace, and is released when its owner exits.
 	sole, err := net.Listen("unix", "@argon-networks")
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return errors.New("this server can't make networks: another argon on the same host has them")
+		return errors.New("cannot create networks: another argon on the same host manages them")
 	}
 	if err != nil {
-		return fmt.Errorf("begin with networks: %w", err)
+		return fmt.Errorf("lock host networking: %w", err)
 	}
 	handle, err := netlink.NewHandle(syscall.NETLINK_ROUTE)
 	if err != nil {
-		return errors.Join(fmt.Errorf("begin with networks: %w", err), sole.Close())
+		return errors.Join(fmt.Errorf("open netlink handle: %w", err), sole.Close())
 	}
 	f.sole, f.kernel = sole, newKernel(handle, f.opts.Address, f.opts.ServerID)
 	return nil
 }
 
-// Tap makes the device of a machine's interface in a network, for its hypervisor: it goes
-// when the hypervisor has ended. The caller closes the file.
+// Tap creates the tap device of a machine's interface in a network, for its hypervisor. The device
+// disappears when the hypervisor exits. The caller must close the file.
 func (f *Fabric) Tap(networkID, machineID, mac string) (tap *os.File, err error) {
 	err = f.plug(networkID, func() error {
 		tap, err = openTap(layout.TapName(machineID, mac))
@@ -288,8 +293,8 @@ func (f *Fabric) Tap(networkID, machineID, mac string) (tap *os.File, err error)
 	return tap, err
 }
 
-// Cable makes the device of an interface of a copy of a program, and returns what its other end
-// is called on this host. The container takes that, and with it both go.
+// Veth creates the veth pair of an app instance's interface, and returns the host name of the peer
+// end. The container takes that end, and the pair is deleted with the container.
 func (f *Fabric) Cable(networkID, copyID, mac string) (end string, err error) {
 	end = layout.CableEnd(copyID, mac)
 	for deadline := time.Now().Add(cableTime); ; time.Sleep(cableTime / 100) {
@@ -300,46 +305,47 @@ func (f *Fabric) Cable(networkID, copyID, mac string) (end string, err error) {
 	}
 }
 
-// cableTime is how long the kernel may take to clear away what a container had that has ended: it
-// does that when it has time.
+// vethCleanupTimeout bounds the wait for the kernel to delete an exited container's devices, which
+// it does asynchronously.
 const cableTime = 2 * time.Second
 
-// DropCable removes a cable whose end no container has taken. One that was taken goes with that.
+// DeleteVeth removes a veth pair whose peer end no container has taken. A pair that was taken is
+// deleted with its container.
 func (f *Fabric) DropCable(end string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	_ = dropCable(end) // the copy's next cable removes it
+	_ = dropCable(end) // on failure, creating the instance's next pair removes it
 }
 
-// plug connects a device to a network that open makes.
+// attach calls open to create a device, and connects the device to a network.
 func (f *Fabric) plug(networkID string, open func() error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	networks, _ := f.opts.Networks()
 	i := slices.IndexFunc(networks, func(n layout.Network) bool { return n.ID == networkID })
 	if i < 0 {
-		return fmt.Errorf("network %s is not known here yet", networkID)
+		return fmt.Errorf("network %s is not known on this server yet", networkID)
 	}
 	f.stand(networks, false)
 	if err := f.troubles.of(networkID); err != nil {
 		return err
 	}
 	if err := open(); err != nil {
-		return fmt.Errorf("make the device of an interface in network %s: %w", networks[i].Name, err)
+		return fmt.Errorf("create interface device in network %s: %w", networks[i].Name, err)
 	}
-	// Now there is something to connect.
+	// Attach the new device.
 	if err := f.kernel.equal(networks).of(networkID); err != nil {
 		return err
 	}
-	f.served = false // it may be answered at this device
-	_ = f.serve()    // Run tries again, and tells
+	f.served = false // the device may need its own DHCP server
+	_ = f.serve()    // Run retries and logs any failure
 	if len(networks[i].Addresses) > 0 {
-		f.troubles.add(ofAddresses, f.answer(networks)) // it runs without them, and Run tries again
+		f.troubles.add(ofAddresses, f.answer(networks)) // the machine can run without them, and Run retries
 	}
 	return nil
 }
 
-// devices are the names of all that the networks are to have, but for taps.
+// devices returns the names of all devices that the networks need, except taps.
 func devices(networks []layout.Network, serverID string) map[string]bool {
 	names := map[string]bool{}
 	for _, n := range networks {
@@ -353,7 +359,7 @@ func devices(networks []layout.Network, serverID string) map[string]bool {
 	return names
 }
 
-// missing are the elements of a that are not in b.
+// missing returns the elements of a that are not in b.
 func missing[E comparable](a, b map[E]struct{}) []E {
 	return slices.Collect(func(yield func(E) bool) {
 		for e := range maps.Keys(a) {

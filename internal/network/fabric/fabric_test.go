@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// server is a host with a part of the networks.
+// server is a host with a Fabric.
 type server struct {
 	*networktest.Host
 	fabric *Fabric
@@ -51,7 +51,7 @@ func (s *server) apply(networks ...layout.Network) {
 
 var subnet = netip.MustParsePrefix("10.7.0.0/24")
 
-// guest is a machine's interface; its own end of the cable is called eth0.
+// guest is a simulated machine whose end of the veth pair is called eth0.
 type guest struct {
 	*networktest.Host
 	layout.Member
@@ -61,7 +61,7 @@ func newGuest(t testing.TB, name, mac, address string) *guest {
 	return &guest{networktest.NewHost(t), layout.Member{Machine: name, MAC: mac, Addresses: []netip.Addr{netip.MustParseAddr(address)}}}
 }
 
-// starts plugs the guest in on a server.
+// start connects the guest to a server.
 func (g *guest) starts(on *server) {
 	length := "/24"
 	if g.Addresses[0].Is6() {
@@ -71,7 +71,7 @@ func (g *guest) starts(on *server) {
 		networktest.End{Name: "eth0", MAC: g.MAC, Address: g.Addresses[0].String() + length, MTU: layout.MTU})
 }
 
-// stops pulls the cable.
+// stop deletes the guest's veth pair.
 func (g *guest) stops() {
 	g.Do(func() error {
 		l, err := netlink.LinkByName("eth0")
@@ -82,7 +82,8 @@ func (g *guest) stops() {
 	})
 }
 
-// seen is the network as one server knows it: where maps guests to the servers' addresses.
+// viewFrom returns the network as one server sees it. where maps each guest to its server's
+// address.
 func seen(from string, where map[*guest]string) layout.Network {
 	n := layout.Network{ID: "n", Name: "shop", Number: 70000, Subnets: []netip.Prefix{subnet}}
 	for g, at := range where {
@@ -98,7 +99,7 @@ func seen(from string, where map[*guest]string) layout.Network {
 	return n
 }
 
-// echo sends back what it gets, once.
+// echo runs an echo server for one connection.
 func echo(g *guest) {
 	var ln net.Listener
 	g.Do(func() (err error) {
@@ -115,7 +116,7 @@ func echo(g *guest) {
 	}()
 }
 
-// reaches sends more than one packet takes, and gets it back.
+// checkReachable sends several packets' worth of data and reads it back.
 func reaches(t *testing.T, from, to *guest) {
 	t.Helper()
 	echo(to)
@@ -131,12 +132,13 @@ func reaches(t *testing.T, from, to *guest) {
 	const size = 100_000
 	go func() { _, _ = conn.Write(make([]byte, size)) }()
 	if _, err := io.ReadFull(conn, make([]byte, size)); err != nil {
-		t.Fatalf("%s talks to %s: %v", from.Machine, to.Machine, err)
+		t.Fatalf("echo from %s to %s: %v", from.Machine, to.Machine, err)
 	}
 }
 
-// TestNetworkAcrossServers: machines reach each other wherever they are, also after one has
-// moved; their servers answer for the gateway, and keep nothing of a network that is gone.
+// TestNetworkAcrossServers checks that machines reach each other on any server, including after a
+// migration, that their servers act as the gateway, and that a deleted network leaves nothing
+// behind.
 func TestNetworkAcrossServers(t *testing.T) {
 	const at1, at2 = "192.0.2.1", "192.0.2.2"
 	s1, s2 := newServer(t, at1), newServer(t, at2)
@@ -163,7 +165,7 @@ func TestNetworkAcrossServers(t *testing.T) {
 	reaches(t, web, db)
 	reaches(t, far, db)
 
-	// The next daemon takes up what it finds, and makes good what others did.
+	// A restarted daemon adopts the existing devices and repairs external changes.
 	s1.fabric.close()
 	s1.Do(func() error {
 		l, err := netlink.LinkByName(seen(at1, where).Tunnel())
@@ -181,15 +183,15 @@ func TestNetworkAcrossServers(t *testing.T) {
 		list, err := netlink.LinkList()
 		for _, l := range list {
 			if name := l.Attrs().Name; name != "lo" && name != "eth0" && !layout.IsTap(name) {
-				t.Errorf("%s is left of a network that is gone", name)
+				t.Errorf("device %s remains after its network was deleted", name)
 			}
 		}
 		return err
 	})
 }
 
-// TestOneFabricOnAHost: a second server on the same host leaves the first one's devices
-// alone, and says why.
+// TestOneFabricOnAHost checks that a second server on the same host returns an error and leaves the
+// first server's devices alone.
 func TestOneFabricOnAHost(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	s.apply(layout.Network{Name: "shop", Number: 1, Subnets: []netip.Prefix{subnet}})
@@ -198,7 +200,7 @@ func TestOneFabricOnAHost(t *testing.T) {
 	other := New(opts)
 	s.Do(func() error { return other.apply(nil, true) })
 	if err := s.Try(func() error { return other.apply([]layout.Network{{Name: "lab", Number: 2}}, true) }); err == nil {
-		t.Error("two servers make networks on one host")
+		t.Error("two servers created networks on one host")
 	}
 	s.Do(func() error {
 		_, err := netlink.LinkByName("argonb1")
@@ -206,8 +208,8 @@ func TestOneFabricOnAHost(t *testing.T) {
 	})
 }
 
-// TestOthersDevices: what others have made stays, whatever it is called, and a server without
-// networks does nothing and leaves the host's networks to another.
+// TestForeignDevices checks that devices created by others are kept regardless of their names, and
+// that a server without networks changes nothing and does not take the host lock.
 func TestOthersDevices(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	foreign := []string{"argon0", "argonb1", "argonb2"}
@@ -227,19 +229,19 @@ func TestOthersDevices(t *testing.T) {
 	})
 	s.fabric.opts.Protected = func() bool { return false }
 	s.fabric.opts.Protect = func([]layout.Network) error {
-		t.Error("a server without networks changes the host's rules")
+		t.Error("a server without networks changed the host's rules")
 		return nil
 	}
 	s.Do(func() error { return s.fabric.apply(nil, true) })
 	if s.fabric.sole != nil {
-		t.Error("a server without networks keeps others on its host from having some")
+		t.Error("a server without networks holds the host lock")
 	}
 
 	s.fabric.opts.Protect = nothing
 	taken := layout.Network{ID: "taken", Name: "taken", Number: 1, Subnets: []netip.Prefix{subnet}}
 	good := layout.Network{ID: "good", Name: "good", Number: 3, Subnets: []netip.Prefix{netip.MustParsePrefix("10.8.0.0/24")}}
 	if err := s.Try(func() error { return s.fabric.apply([]layout.Network{taken, good}, true) }); err == nil {
-		t.Error("somebody else's device is taken")
+		t.Error("took over a foreign device")
 	}
 	s.networks = []layout.Network{taken, good}
 	for network, can := range map[string]bool{"taken": false, "good": true} {
@@ -251,24 +253,24 @@ func TestOthersDevices(t *testing.T) {
 			return err
 		})
 		if (err == nil) != can {
-			t.Errorf("one network can't be made; a machine in the network %s: %v", network, err)
+			t.Errorf("with one broken network, Tap in network %s returned %v", network, err)
 		}
 	}
 	s.apply()
 	s.Do(func() error {
 		for _, name := range foreign {
 			if _, err := netlink.LinkByName(name); err != nil {
-				t.Errorf("%s, which somebody else has made: %v", name, err)
+				t.Errorf("foreign device %s was removed: %v", name, err)
 			}
 		}
 		if _, err := netlink.LinkByName("argonb3"); err == nil {
-			t.Error("argonb3 is left of a network that is gone")
+			t.Error("argonb3 remains after its network was deleted")
 		}
 		return nil
 	})
 }
 
-// TestRate: a machine is sent no more than it may be, from when it is said.
+// TestRate checks that a machine's inbound traffic is limited as soon as a rate is set.
 func TestRate(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	web, db := newGuest(t, "web", "52:54:00:00:00:02", "10.7.0.2"), newGuest(t, "db", "52:54:00:00:00:03", "10.7.0.3")
@@ -283,7 +285,7 @@ func TestRate(t *testing.T) {
 		reaches(t, db, web) // 100,000 bytes
 	}
 	if took := time.Since(begun); took < time.Second {
-		t.Errorf("it is sent a million bytes in %v", took)
+		t.Errorf("received a million bytes in %v, want at least 1s", took)
 	}
 	web.Rate = 0
 	s.apply(seen("192.0.2.1", where))
@@ -294,7 +296,7 @@ func TestRate(t *testing.T) {
 		}
 		list, err := netlink.QdiscList(l)
 		if slices.ContainsFunc(list, func(q netlink.Qdisc) bool { return q.Type() == "tbf" }) {
-			t.Error("it is held to a rate that it has no more")
+			t.Error("the rate limit remains after it was removed")
 		}
 		return err
 	})

@@ -18,8 +18,8 @@ import (
 
 var subnet6 = netip.MustParsePrefix("fd07::/64")
 
-// TestIPv6AcrossServers: machines and servers that have nothing else reach each other, also
-// after one has moved. The gateway has the same addresses on both servers.
+// TestIPv6AcrossServers checks that IPv6-only machines on IPv6-only servers reach each other,
+// including after a migration. The gateway has the same addresses on both servers.
 func TestIPv6AcrossServers(t *testing.T) {
 	const at1, at2 = "2001:db8::1", "2001:db8::2"
 	s1, s2 := newServer(t, at1), newServer(t, at2)
@@ -36,7 +36,7 @@ func TestIPv6AcrossServers(t *testing.T) {
 		}
 	}
 	apply()
-	apply() // again: nothing is made anew
+	apply() // must be idempotent
 	reaches(t, web, db)
 	for _, s := range []*server{s1, s2} {
 		s.Do(func() error {
@@ -51,7 +51,7 @@ func TestIPv6AcrossServers(t *testing.T) {
 			}
 			slices.Sort(has)
 			if !slices.Equal(has, []string{"fd07::1/64", "fe80::1/64"}) {
-				t.Errorf("the gateway has the addresses %v", has)
+				t.Errorf("got gateway addresses %v", has)
 			}
 			return err
 		})
@@ -63,8 +63,8 @@ func TestIPv6AcrossServers(t *testing.T) {
 	reaches(t, web, db)
 }
 
-// TestStayHost: a server that has its way out from a router's advertisements keeps it when it
-// becomes the gateway of a network.
+// TestKeepsAdvertisedDefaultRoute checks that a server keeps a default route from router
+// advertisements when it becomes a network's gateway.
 func TestStayHost(t *testing.T) {
 	s, router := newServer(t, "2001:db8::1"), networktest.NewHost(t)
 	networktest.Connect(s.Host, networktest.End{Name: "eth0", Address: "2001:db8::1/64"}, router, networktest.End{Name: "eth0", Address: "fe80::9/64"})
@@ -72,7 +72,7 @@ func TestStayHost(t *testing.T) {
 	listens := func(device string) string { return filepath.Join(devices6, device, "accept_ra") }
 	s.Do(func() error { return os.WriteFile(listens("eth1"), []byte("0"), 0) })
 	advertise := func() {
-		_ = router.Try(func() error { // its cable may need a moment
+		_ = router.Try(func() error { // the link may take a moment to come up
 			eth0, err := net.InterfaceByName("eth0")
 			if err != nil {
 				return err
@@ -93,14 +93,14 @@ func TestStayHost(t *testing.T) {
 		})
 		return found
 	}
-	until(t, "the host knows its way out", func() bool { advertise(); return hasWayOut() })
+	until(t, "the host has a default route", func() bool { advertise(); return hasWayOut() })
 	s.apply(layout.Network{ID: "n", Name: "shop", Number: 1, Subnets: []netip.Prefix{subnet6}})
 	if !hasWayOut() {
-		t.Error("it has forgotten its way out")
+		t.Error("the host lost its default route")
 	}
 	s.Do(func() error {
 		if is(forward6) != "1" || is(listens("eth0")) != "2" || is(listens("eth1")) != "0" {
-			t.Errorf("forwarding is %s, who listened listens %s, who did not %s", is(forward6), is(listens("eth0")), is(listens("eth1")))
+			t.Errorf("forwarding = %s, accept_ra = %s on eth0 and %s on eth1; want 1, 2 and 0", is(forward6), is(listens("eth0")), is(listens("eth1")))
 		}
 		return nil
 	})

@@ -17,24 +17,24 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file makes this host's kernel equal to plan.go.
+// This file applies the desired state from plan.go to the kernel.
 
-// kernel is that of this host, as far as it is Argon's. Not safe for concurrent use.
+// kernel manages Argon's network state in this host's kernel. It is not safe for concurrent use.
 type kernel struct {
 	handle *netlink.Handle
 	local  net.IP
-	// serverID is this server's.
+	// serverID is this server's ID.
 	serverID string
-	// mark begins the alias of each device that this server has made.
+	// mark is the alias prefix of every device that this server has created.
 	mark string
-	// told is what each device is known to have, by its number: one that is made anew
-	// has another.
+	// installed caches each device's entries by interface index. A recreated device has a new
+	// index.
 	told map[int]map[entry]struct{}
-	// knows are the networks that it was told all of, by their ids.
+	// synced holds the networks whose entries are fully installed, by ID.
 	knows map[string]layout.Network
-	// rates are what guests' devices are held to, by their numbers.
+	// rates caches the rate limit of each tap, by interface index.
 	rates map[int]uint64
-	// announced are addresses that came here a moment ago; see answer.go.
+	// announced holds recently acquired floating IPs with pending announcements. See floatingip.go.
 	announced map[netip.Addr]announcement
 }
 
@@ -45,24 +45,25 @@ func newKernel(h *netlink.Handle, address, serverID string) *kernel {
 	}
 }
 
-// ownNames are those of the devices that are made here.
+// ownNames matches the names of the devices that this package creates.
 var ownNames = regexp.MustCompile(`^` + layout.Prefix + `([bv][0-9]+|w[a-z2-7]{9})$`)
 
-// ownKinds are what they are.
+// ownKinds lists the link types of those devices.
 var ownKinds = []string{"bridge", "vxlan", "vlan", "wireguard", "tuntap"}
 
-// isOwn reports whether a server has made a device: others may have names like ours.
+// isOwn reports whether a device was created by the server with the given mark. Other software may
+// use similar names.
 func isOwn(l netlink.Link, mark string) bool {
 	return ownNames.MatchString(l.Attrs().Name) && slices.Contains(ownKinds, l.Type()) && strings.HasPrefix(l.Attrs().Alias, mark)
 }
 
-// leftovers reports whether an earlier daemon of this server has left networks.
+// leftovers reports whether an earlier daemon of this server left devices behind.
 func leftovers(serverID string) bool {
 	list, err := whole(netlink.LinkList)
 	return err == nil && slices.ContainsFunc(list, func(l netlink.Link) bool { return isOwn(l, layout.Mark(serverID)) })
 }
 
-// whole asks again for a list that changed while it was read.
+// retryDump repeats a netlink dump that was interrupted by a concurrent change.
 func whole[T any](list func() ([]T, error)) (all []T, err error) {
 	for range 10 {
 		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
@@ -72,14 +73,14 @@ func whole[T any](list func() ([]T, error)) (all []T, err error) {
 	return all, err
 }
 
-// forget has everything looked at again.
+// clearCache forces the kernel's state to be read again.
 func (k *kernel) forget() {
 	clear(k.told)
 	clear(k.knows)
 	clear(k.rates)
 }
 
-// links are the devices that this server has made, and all taps.
+// links returns the devices that this server has created, and all taps, by name.
 func (k *kernel) links() (map[string]netlink.Link, error) {
 	list, err := whole(k.handle.LinkList)
 	if err != nil {
@@ -94,8 +95,8 @@ func (k *kernel) links() (map[string]netlink.Link, error) {
 	return links, nil
 }
 
-// equal makes the networks, and removes all others of this server. One that fails does not
-// keep the rest.
+// reconcile creates the networks and removes this server's other networks. A failure in one network
+// does not affect the others.
 func (k *kernel) equal(networks []layout.Network) troubles {
 	failed := troubles{}
 	links, err := k.links()
@@ -113,10 +114,10 @@ func (k *kernel) equal(networks []layout.Network) troubles {
 	})
 	wanted := devices(networks, k.serverID)
 	for name, l := range links {
-		if wanted[name] || layout.IsTap(name) { // those end with their guests
+		if wanted[name] || layout.IsTap(name) { // taps disappear with their guests
 			continue
 		}
-		if err := k.handle.LinkDel(l); err != nil && !errors.Is(err, unix.ENODEV) { // it went with another
+		if err := k.handle.LinkDel(l); err != nil && !errors.Is(err, unix.ENODEV) { // ENODEV: deleted along with its parent device
 			failed.add(name, fmt.Errorf("remove device %s: %w", name, err))
 		}
 	}
@@ -151,22 +152,22 @@ func (k *kernel) network(links map[string]netlink.Link, n layout.Network) error 
 	return k.learn(links, n)
 }
 
-// learn has the kernel know who is where. If it knows an earlier value of the network, that takes as
-// long as much has changed.
+// syncEntries installs a network's FDB and neighbour entries. If an earlier version of the network
+// is already synced, the cost is proportional to the change.
 func (k *kernel) learn(links map[string]netlink.Link, n layout.Network) error {
 	were, are, follows := n.Since(k.knows[n.ID])
-	delete(k.knows, n.ID) // unless all goes well
+	delete(k.knows, n.ID) // restored on success
 	for _, device := range []string{n.Bridge(), n.Tunnel()} {
-		follows = follows && k.told[links[device].Attrs().Index] != nil // it may be another one
+		follows = follows && k.told[links[device].Attrs().Index] != nil // the device may have been recreated
 	}
 	members := n.All()
 	if follows {
-		members = slices.Values(append(are, n.Here()...)) // of these a device may be new
+		members = slices.Values(append(are, n.Here()...)) // local members may have new devices
 	}
 	wanted, over := entries(n, members), entries(n, slices.Values(were))
-	// What is new comes first: a machine that has moved is found in its new place at once.
+	// Add before deleting, so that a migrated machine is immediately reachable at its new location.
 	for device, of := range wanted {
-		if l := links[device]; l != nil { // a guest that does not run has no device yet
+		if l := links[device]; l != nil { // a guest that is not running has no device yet
 			if err := k.tell(l, of); err != nil {
 				return err
 			}
@@ -188,7 +189,7 @@ func (k *kernel) learn(links map[string]netlink.Link, n layout.Network) error {
 	return nil
 }
 
-// bridge makes a network's bridge, if it is not there, and gives it the gateway's addresses.
+// bridge creates a network's bridge if it is missing, and assigns the gateway addresses to it.
 func (k *kernel) bridge(l netlink.Link, n layout.Network) (netlink.Link, error) {
 	if l == nil {
 		off := false
@@ -204,13 +205,13 @@ func (k *kernel) bridge(l netlink.Link, n layout.Network) (netlink.Link, error) 
 	}
 	has, err := whole(func() ([]netlink.Addr, error) { return k.handle.AddrList(l, netlink.FAMILY_ALL) })
 	if err != nil {
-		return nil, fmt.Errorf("list its addresses: %w", err)
+		return nil, fmt.Errorf("list addresses: %w", err)
 	}
 	wanted := gateways(n)
 	for _, a := range has {
 		if !slices.Contains(wanted, a.IPNet.String()) {
 			if err := k.handle.AddrDel(l, &a); err != nil {
-				return nil, fmt.Errorf("take address %s away: %w", a.IPNet, err)
+				return nil, fmt.Errorf("remove address %s: %w", a.IPNet, err)
 			}
 		}
 	}
@@ -218,26 +219,26 @@ func (k *kernel) bridge(l netlink.Link, n layout.Network) (netlink.Link, error) 
 		a, err := netlink.ParseAddr(text)
 		if err == nil {
 			if a.IP.To4() == nil {
-				a.Flags = unix.IFA_F_NODAD // every server has it
+				a.Flags = unix.IFA_F_NODAD // every server has this address
 			}
 			err = k.handle.AddrReplace(l, a)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("give it address %s: %w", text, err)
+			return nil, fmt.Errorf("add address %s: %w", text, err)
 		}
 	}
 	return l, nil
 }
 
-// tunnel makes the device that leads to other servers. It asks nobody there who has an
-// address: the bridge answers.
+// tunnel creates a network's VXLAN device. ARP and NDP requests are not sent through it, because
+// the bridge answers them.
 func (k *kernel) tunnel(links map[string]netlink.Link, bridge netlink.Link, n layout.Network) (netlink.Link, error) {
 	v, err := k.vxlan(links, n)
 	if err != nil {
 		return nil, err
 	}
 	l := links[n.Tunnel()]
-	// The server may have another address.
+	// The server's address may have changed.
 	if old, ok := l.(*netlink.Vxlan); ok && (!old.SrcAddr.Equal(v.SrcAddr) || old.VtepDevIndex != v.VtepDevIndex) {
 		if err := k.handle.LinkDel(l); err != nil {
 			return nil, err
@@ -256,8 +257,8 @@ func (k *kernel) tunnel(links map[string]netlink.Link, bridge netlink.Link, n la
 	return l, errors.Join(k.handle.LinkSetMaster(l, bridge), k.handle.LinkSetLearning(l, false), k.handle.LinkSetFlood(l, false), k.handle.LinkSetBrNeighSuppress(l, true))
 }
 
-// plugAll connects guests' devices with their network. set is done to each before packets
-// pass.
+// attachTaps attaches the guests' devices to their network's bridge. It calls set on each port
+// before the port forwards packets.
 func (k *kernel) plugAll(links map[string]netlink.Link, bridge netlink.Link, n layout.Network, mtu int, set func(port netlink.Link) error) error {
 	for _, m := range n.Here() {
 		tap := links[m.Tap]
@@ -281,11 +282,12 @@ func (k *kernel) plugAll(links map[string]netlink.Link, bridge netlink.Link, n l
 	return nil
 }
 
-// portMAC is the hardware address of the host's end of a machine's interface. A bridge that was
-// given none takes the lowest of its ports', and its MTU, too: a server's own bridge would have
-// another address with each machine that starts, and not be found for a while.
+// portMAC returns the MAC address for the host side of a machine's interface. A bridge without an
+// explicit address takes the lowest of its ports' addresses, as it does their MTU. A high value
+// keeps a host bridge from changing its address, and being briefly unreachable, whenever a machine
+// starts.
 func portMAC(m layout.Member) net.HardwareAddr {
-	mac, _ := net.ParseMAC(m.MAC) // the catalog has good ones only
+	mac, _ := net.ParseMAC(m.MAC) // the catalog holds only valid addresses
 	mac[0] = 0xfe
 	return mac
 }
@@ -299,18 +301,18 @@ func attributes(name string, n layout.Network) netlink.LinkAttrs {
 func (k *kernel) add(l netlink.Link, about string) error {
 	err := k.handle.LinkAdd(l)
 	if errors.Is(err, unix.EEXIST) {
-		return errors.New("somebody else has made a device of that name: remove it, if nobody needs it")
+		return errors.New("a device with this name exists and was not created by this server; remove it if it is unused")
 	}
 	if err != nil {
-		return fmt.Errorf("make it: %w", err)
+		return fmt.Errorf("create device: %w", err)
 	}
-	if err := k.handle.LinkSetAlias(l, k.mark+about); err != nil { // nobody would know whose it is
+	if err := k.handle.LinkSetAlias(l, k.mark+about); err != nil { // without the alias, the device would have no known owner
 		return errors.Join(err, k.handle.LinkDel(l))
 	}
 	return k.handle.LinkSetUp(l)
 }
 
-// tell has a device know what is wanted.
+// addEntries installs the wanted entries that a device lacks.
 func (k *kernel) tell(l netlink.Link, wanted map[entry]struct{}) error {
 	index := l.Attrs().Index
 	has := k.told[index]
@@ -323,20 +325,20 @@ func (k *kernel) tell(l netlink.Link, wanted map[entry]struct{}) error {
 	}
 	for _, e := range missing(wanted, has) {
 		if err := k.handle.NeighSet(e.neigh(index)); err != nil {
-			return fmt.Errorf("tell %s where %s is: %w", e.device, e.mac, err)
+			return fmt.Errorf("add FDB or neighbour entry for %s on %s: %w", e.mac, e.device, err)
 		}
 		has[e] = struct{}{}
 	}
 	return nil
 }
 
-// untell has a device forget what is over.
+// deleteEntries deletes a device's stale entries.
 func (k *kernel) untell(l netlink.Link, over []entry, wanted map[entry]struct{}) error {
 	if len(over) == 0 {
 		return nil
 	}
 	index := l.Attrs().Index
-	given := map[netip.Addr]bool{} // to others now, whom the kernel would forget with it
+	given := map[netip.Addr]bool{} // reassigned addresses, whose new entries a delete would remove
 	for e := range wanted {
 		given[e.ip] = given[e.ip] || e.kind == neighbour
 	}
@@ -346,8 +348,8 @@ func (k *kernel) untell(l netlink.Link, over []entry, wanted map[entry]struct{})
 		}
 		if e.kind != neighbour || !given[e.ip] {
 			err := k.handle.NeighDel(e.neigh(index))
-			if err != nil && !errors.Is(err, unix.ENOENT) { // what took its place has removed it
-				return fmt.Errorf("have %s forget where %s was: %w", e.device, e.mac, err)
+			if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT: already replaced by a newer entry
+				return fmt.Errorf("delete FDB or neighbour entry for %s on %s: %w", e.mac, e.device, err)
 			}
 		}
 		delete(k.told[index], e)
@@ -355,13 +357,13 @@ func (k *kernel) untell(l netlink.Link, over []entry, wanted map[entry]struct{})
 	return nil
 }
 
-// neigh is an entry in netlink's words (rtnetlink(7), bridge(8)).
+// neigh converts an entry to its netlink form (rtnetlink(7), bridge(8)).
 func (e entry) neigh(index int) *netlink.Neigh {
-	mac, _ := net.ParseMAC(e.mac) // the catalog has good ones only
+	mac, _ := net.ParseMAC(e.mac) // the catalog holds only valid addresses
 	n := &netlink.Neigh{LinkIndex: index, Family: unix.AF_BRIDGE, HardwareAddr: mac, IP: e.ip.AsSlice()}
 	switch e.kind {
 	case port:
-		n.Flags, n.State = netlink.NTF_MASTER, netlink.NUD_NOARP // PERMANENT would be the bridge's own
+		n.Flags, n.State = netlink.NTF_MASTER, netlink.NUD_NOARP // PERMANENT would make it a local address of the bridge
 	case tunnel:
 		n.Flags, n.State = netlink.NTF_SELF, netlink.NUD_PERMANENT
 	case neighbour:
@@ -373,13 +375,13 @@ func (e entry) neigh(index int) *netlink.Neigh {
 	return n
 }
 
-// read is what a device knows, as far as somebody has told it.
+// readEntries returns a device's statically configured entries.
 func (k *kernel) read(l netlink.Link) (map[entry]struct{}, error) {
 	has := map[entry]struct{}{}
 	for _, family := range []int{unix.AF_BRIDGE, unix.AF_INET, unix.AF_INET6} {
 		list, err := whole(func() ([]netlink.Neigh, error) { return k.handle.NeighList(l.Attrs().Index, family) })
 		if err != nil {
-			return nil, fmt.Errorf("list what %s knows: %w", l.Attrs().Name, err)
+			return nil, fmt.Errorf("list FDB and neighbour entries of %s: %w", l.Attrs().Name, err)
 		}
 		for _, n := range list {
 			e := entry{device: l.Attrs().Name, mac: n.HardwareAddr.String()}
@@ -400,7 +402,8 @@ func (k *kernel) read(l netlink.Link) (map[entry]struct{}, error) {
 	return has, nil
 }
 
-// makeCable makes a pair of devices. One of this name may be left of a daemon that has ended.
+// createVeth creates a veth pair. It first deletes any pair with the same name that an earlier
+// daemon left behind.
 func makeCable(name, end, mac string) error {
 	if err := dropCable(end); err != nil {
 		return err
@@ -418,9 +421,9 @@ func makeCable(name, end, mac string) error {
 	return err
 }
 
-var errCableTaken = errors.New("its last container has not ended yet")
+var errCableTaken = errors.New("device is in use: the previous container has not exited yet")
 
-// dropCable removes a pair of devices if no container has taken its end.
+// deleteVeth deletes a veth pair if no container has taken its peer end.
 func dropCable(end string) error {
 	old, err := netlink.LinkByName(end)
 	if err != nil {
@@ -432,8 +435,7 @@ func dropCable(end string) error {
 	return nil
 }
 
-// openTap makes a device whose other end is the file, and which is gone when nobody has
-// that open any more.
+// openTap creates a tap device, which exists until the last copy of the returned file is closed.
 func openTap(name string) (*os.File, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -446,7 +448,7 @@ func openTap(name string) (*os.File, error) {
 		err = unix.IoctlIfreq(fd, unix.TUNSETIFF, request)
 	}
 	if errors.Is(err, unix.EBUSY) {
-		err = errors.New("its last guest has not ended yet")
+		err = errors.New("device is in use: the previous guest has not exited yet")
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())

@@ -11,18 +11,17 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file connects machines with networks that are not Argon's: by a bridge of the host,
-// which learns where everybody is as any switch does.
+// This file implements bridged networks. Machines are attached to a host bridge, which learns MAC
+// addresses like any switch.
 
-// containers are the names of bridges that Docker makes and removes as it goes.
+// dockerBridges matches the bridges that Docker creates and deletes dynamically.
 var containers = regexp.MustCompile(`^(docker0|br-[0-9a-f]{12})$`)
 
-// Bridges are the bridges of this host that lead somewhere, by name: neither Argon's own, nor
-// those of containers.
+// Bridges returns the sorted names of this host's bridges, except those of Argon and Docker.
 func Bridges() ([]string, error) {
 	list, err := whole(netlink.LinkList)
 	if err != nil {
-		return nil, fmt.Errorf("list the bridges: %w", err)
+		return nil, fmt.Errorf("list bridges: %w", err)
 	}
 	var names []string
 	for _, l := range list {
@@ -34,8 +33,8 @@ func Bridges() ([]string, error) {
 	return names, nil
 }
 
-// HostAddresses are those of this host that others may reach, with their subnets: not those that
-// Argon gives to devices of its own.
+// HostAddresses returns this host's externally reachable addresses in CIDR form. It omits the
+// addresses on Argon's own devices.
 func HostAddresses() ([]string, error) {
 	links, err := whole(netlink.LinkList)
 	if err != nil {
@@ -48,11 +47,11 @@ func HostAddresses() ([]string, error) {
 	}
 	list, err := whole(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
-		return nil, fmt.Errorf("list this host's addresses: %w", err)
+		return nil, fmt.Errorf("list host addresses: %w", err)
 	}
 	var texts []string
 	for _, a := range list {
-		// Those that a host makes up for a day each are of no interest.
+		// Skip temporary privacy addresses.
 		if a.IP.IsGlobalUnicast() && !own[a.LinkIndex] && a.Flags&(unix.IFA_F_TEMPORARY|unix.IFA_F_DEPRECATED) == 0 {
 			texts = append(texts, a.IPNet.String())
 		}
@@ -61,14 +60,14 @@ func HostAddresses() ([]string, error) {
 	return slices.Compact(texts), nil
 }
 
-// lan connects the machines of a network with a bridge of the host.
+// bridged attaches a network's machines to a host bridge.
 func (k *kernel) lan(links map[string]netlink.Link, n layout.Network) error {
 	if n.VLAN != 0 {
 		return k.vlan(links, n)
 	}
 	bridge, err := k.handle.LinkByName(n.LAN)
 	if err != nil || bridge.Type() != "bridge" {
-		return fmt.Errorf("this host has no bridge called %s", n.LAN)
+		return fmt.Errorf("bridge %s not found on this host", n.LAN)
 	}
 	return k.plugAll(links, bridge, n, bridge.Attrs().MTU, func(netlink.Link) error { return nil })
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// TestLAN: machines are hosts in the network that a bridge of their server leads to, and
-// the bridge stays what it was.
+// TestBridgedNetwork checks that machines join the physical network behind a host bridge, and that
+// the bridge itself is unchanged.
 func TestLAN(t *testing.T) {
 	s, desk := newServer(t, "192.0.2.1"), &guest{networktest.NewHost(t), layout.Member{Machine: "desk", MAC: "52:54:00:00:00:09", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.9")}}}
 	networktest.Connect(s.Host, networktest.End{Name: "eth1", MAC: "fa:00:00:00:00:01", MTU: 9000}, desk.Host, networktest.End{Name: "eth0", Address: "10.7.0.9/24"})
@@ -44,7 +44,7 @@ func TestLAN(t *testing.T) {
 	before := bridgeOf(s)
 	s.apply(office)
 	if now := bridgeOf(s); now != before {
-		t.Errorf("with a machine the host's bridge has the address and MTU %s, and had %s", now, before)
+		t.Errorf("host bridge MAC address and MTU = %s after attaching a machine, want %s", now, before)
 	}
 	reaches(t, web, desk)
 	reaches(t, desk, web)
@@ -53,17 +53,17 @@ func TestLAN(t *testing.T) {
 	s.Do(func() error {
 		names, err := Bridges()
 		if !slices.Equal(names, []string{"br0"}) {
-			t.Errorf("the host's bridges are %v", names)
+			t.Errorf("Bridges() = %v, want [br0]", names)
 		}
 		return err
 	})
 	office.LAN = "br1"
 	if err := s.Try(func() error { return s.fabric.apply([]layout.Network{office}, false) }); err == nil {
-		t.Error("a bridge that is not there is no trouble")
+		t.Error("apply succeeded with a missing bridge")
 	}
 }
 
-// bridgeOf says what a host is known by.
+// bridgeOf returns the MAC address and MTU of a server's bridge.
 func bridgeOf(s *server) (is string) {
 	s.Do(func() error {
 		l, err := netlink.LinkByName("br0")

@@ -16,7 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// crowd is a network of so many machines, 20 on each server.
+// largeNetworkState returns a catalog with one network of the given number of machines, 20 per
+// server.
 func crowd(machines int) *catalog.State {
 	st := catalog.NewState()
 	st.Networks.Put("shop", &argonv1.Network{Meta: &argonv1.Meta{Id: "shop", Name: "shop"}, Vni: 1, Spec: &argonv1.NetworkSpec{
@@ -41,8 +42,8 @@ func crowd(machines int) *catalog.State {
 	return st
 }
 
-// BenchmarkMoved is what it takes a server to know that a machine of a large network has moved,
-// from one other server to another, or to itself and away.
+// BenchmarkMoved measures how long a server takes to apply one machine's migration in a large
+// network, either between two other servers or to and from itself.
 func BenchmarkMoved(b *testing.B) {
 	const machines = 100_000
 	for where, to := range map[string]string{"elsewhere": "s2", "here": "s0"} {
@@ -66,7 +67,8 @@ func BenchmarkMoved(b *testing.B) {
 	}
 }
 
-// TestMoved: a kernel that was told of changes only knows the same as one that was told all.
+// TestIncrementalUpdate checks that incremental updates produce the same kernel entries as a full
+// sync.
 func TestMoved(t *testing.T) {
 	st, s := crowd(100), newServer(t, "11.0.0.1")
 	list := layout.Of(st, "s0")
@@ -81,10 +83,10 @@ func TestMoved(t *testing.T) {
 		what     string
 		machines map[string]*argonv1.Machine
 	}{
-		{"one moves", map[string]*argonv1.Machine{"m30": moved}},
-		{"one gets the address of another that is gone", map[string]*argonv1.Machine{"m40": nil, "m50": new}},
-		{"one comes here", map[string]*argonv1.Machine{"m60": here}},
-		{"one leaves", map[string]*argonv1.Machine{"m60": now("m60"), "m30": nil}},
+		{"migration between other servers", map[string]*argonv1.Machine{"m30": moved}},
+		{"address of a deleted machine is reused", map[string]*argonv1.Machine{"m40": nil, "m50": new}},
+		{"migration to this server", map[string]*argonv1.Machine{"m60": here}},
+		{"migration away and deletion", map[string]*argonv1.Machine{"m60": now("m60"), "m30": nil}},
 	} {
 		st = st.Clone()
 		var changes []layout.Change
@@ -105,7 +107,7 @@ func TestMoved(t *testing.T) {
 				}
 				has, err := s.fabric.kernel.read(l)
 				if wanted := entries(anew, anew.All())[device]; !maps.Equal(has, wanted) {
-					t.Errorf("%s: device %s lacks %v, and has %v", step.what, device, missing(wanted, has), missing(has, wanted))
+					t.Errorf("%s: device %s lacks %v and has extra %v", step.what, device, missing(wanted, has), missing(has, wanted))
 				}
 				return err
 			})

@@ -13,30 +13,30 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file says what the kernel is to know of a network: functions on values.
+// This file computes a network's desired kernel state, as pure functions.
 
-// entry is something that the kernel is told of one hardware address. It can be compared.
+// entry is an FDB or neighbour entry for one MAC address. It is comparable.
 type entry struct {
 	kind   kind
 	device string
 	mac    string
-	// ip is the address that belongs to it, or the server that it is behind.
+	// ip is the MAC address's IP address, or the tunnel endpoint of its server.
 	ip netip.Addr
 }
 
 type kind uint8
 
 const (
-	// port: the bridge has it behind this device.
+	// portEntry is a bridge FDB entry: the MAC address is behind this port.
 	port kind = iota
-	// tunnel: it is on that other server.
+	// tunnelEntry is a VXLAN FDB entry: the MAC address is on the server at ip.
 	tunnel
-	// neighbour: it has that address. The bridge answers in its name where it is on
-	// another server, so that nobody has to be asked there.
+	// neighbourEntry maps ip to the MAC address. The bridge uses it to answer ARP and NDP for
+	// remote machines, so those requests never cross the tunnel.
 	neighbour
 )
 
-// entries are those of some of a network's members, by the device that each is of.
+// entries returns the entries for the given members of a network, by device name.
 func entries(n layout.Network, members iter.Seq[layout.Member]) map[string]map[entry]struct{} {
 	all := map[string]map[entry]struct{}{n.Bridge(): {}, n.Tunnel(): {}}
 	add := func(e entry) {
@@ -53,7 +53,7 @@ func entries(n layout.Network, members iter.Seq[layout.Member]) map[string]map[e
 			add(entry{kind: port, device: n.Tunnel(), mac: m.MAC})
 			add(entry{kind: tunnel, device: n.Tunnel(), mac: m.MAC, ip: m.At})
 		default:
-			continue // it runs nowhere
+			continue // not running
 		}
 		for _, a := range m.Addresses {
 			add(entry{kind: neighbour, device: n.Bridge(), mac: m.MAC, ip: a})
@@ -62,13 +62,14 @@ func entries(n layout.Network, members iter.Seq[layout.Member]) map[string]map[e
 	return all
 }
 
-// gatewayMAC is that of a network's gateway, the same on all servers: a machine that was
-// moved finds it where it was. It is a local one (IEEE 802, the second bit).
+// gatewayMAC returns the MAC address of a network's gateway. It is the same on all servers, so a
+// migrated machine's neighbour cache stays valid. The address is locally administered (IEEE 802,
+// the second bit).
 func gatewayMAC(n layout.Network) net.HardwareAddr {
 	return net.HardwareAddr{0x02, 'A', 'r', byte(n.Number >> 16), byte(n.Number >> 8), byte(n.Number)}
 }
 
-// gateways are the bridge's own addresses.
+// gateways returns the bridge's own addresses.
 func gateways(n layout.Network) []string {
 	var list []string
 	for _, p := range n.Subnets {
@@ -80,13 +81,13 @@ func gateways(n layout.Network) []string {
 	return list
 }
 
-// troubles are what went wrong, by the network that it is of: the others work.
+// networkErrors holds failures by network ID. Networks without an entry are working.
 type troubles map[string]error
 
 const (
-	// ofAll is for what concerns every network.
+	// allNetworksKey is the key for failures that affect every network.
 	ofAll = ""
-	// ofAddresses is for what concerns addresses outside. Machines can do without.
+	// floatingIPsKey is the key for floating IP failures, which do not keep machines from running.
 	ofAddresses = "addresses"
 )
 
@@ -96,10 +97,10 @@ func (t troubles) add(of string, err error) {
 	}
 }
 
-// of is what keeps a network from working.
+// forNetwork returns the errors that keep a network from working.
 func (t troubles) of(networkID string) error { return errors.Join(t[ofAll], t[networkID]) }
 
-// all is everything in one, always in the same order.
+// all joins all errors in a deterministic order.
 func (t troubles) all() error {
 	var list []error
 	for _, of := range slices.Sorted(maps.Keys(t)) {

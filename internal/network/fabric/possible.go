@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// Possible says why this host can't have networks; nil if it can. It makes one where nobody
-// sees it, in a network namespace that is gone at the end.
+// CheckSupport returns an error if this host cannot support networks. It creates a trial network in
+// a temporary network namespace.
 func Possible(protect func([]layout.Network) error) error {
 	if os.Geteuid() != 0 {
 		return errNotRoot
@@ -23,9 +23,9 @@ func Possible(protect func([]layout.Network) error) error {
 	return <-failed
 }
 
-// elsewhere runs f in a network namespace of its own. A thread that does not find back is
-// never used again: it ends with the caller's goroutine, and so would programs that were
-// started from it.
+// inNewNetns runs f in a new network namespace. If the thread cannot return to its original
+// namespace, it stays locked and exits with the calling goroutine, which would also kill any
+// process started from it.
 func elsewhere(f func() error) error {
 	runtime.LockOSThread()
 	home, err := os.Open("/proc/thread-self/ns/net")
@@ -36,7 +36,7 @@ func elsewhere(f func() error) error {
 	defer home.Close()
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		runtime.UnlockOSThread()
-		return fmt.Errorf("make a network namespace: %w", err)
+		return fmt.Errorf("create network namespace: %w", err)
 	}
 	err = f()
 	if back := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); back != nil {
@@ -52,7 +52,7 @@ func try(protect func([]layout.Network) error) error {
 	subnet := netip.MustParsePrefix("10.0.0.0/24")
 	trial := layout.Network{
 		ID: "n", Name: "trial", Number: 1, NAT: true, Subnets: []netip.Prefix{subnet},
-		// A host that can't hold machines to rules is to be known before there are some.
+		// Include a rule, to detect a host that cannot enforce firewall rules before any exist.
 		Rules: []layout.Rule{{Taps: []string{layout.TapName("trial", "")}, Peers: []netip.Prefix{subnet}, Protocols: []byte{unix.IPPROTO_UDP}, Ports: []layout.Ports{{First: 1, Last: 2}}}},
 	}
 	if HasIPv6() {

@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// TestRoute: a host with two links sends from the address of the one that leads there.
+// TestRoute checks that a host with two links uses the source address of the link on the route.
 func TestRoute(t *testing.T) {
 	h, others := networktest.NewHost(t), networktest.NewHost(t)
 	networktest.Connect(h, networktest.End{Name: "eth0", Address: "192.0.2.1/24"}, others, networktest.End{Name: "a"})
@@ -27,7 +27,7 @@ func TestRoute(t *testing.T) {
 		h.Do(func() error {
 			source, device, err := Route(netip.MustParseAddr(to))
 			if got := source.String() + " " + device; got != want {
-				t.Errorf("to %s it sends from %s, want %s", to, got, want)
+				t.Errorf("Route(%s) = %s, want %s", to, got, want)
 			}
 			return err
 		})

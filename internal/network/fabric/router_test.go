@@ -14,7 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// TestRoutedAddress: an address that routers lead to a server is of no subnet there.
+// TestRoutedAddress checks that a floating IP that routers forward to a server need not be in any
+// of its subnets.
 func TestRoutedAddress(t *testing.T) {
 	o := newOffice(t)
 	o.starts(0)
@@ -46,8 +47,8 @@ func TestRoutedAddress(t *testing.T) {
 	}
 }
 
-// TestHop: a router gets here by an address of the bridge that is near it, if there is one, and of
-// the same kind as what it leads to.
+// TestHop checks that the next hop is a bridge address of the floating IP's family, in the router's
+// subnet if possible.
 func TestHop(t *testing.T) {
 	h, others := networktest.NewHost(t), networktest.NewHost(t)
 	networktest.Connect(h, networktest.End{Name: "br0", Address: "198.51.100.1/24"}, others, networktest.End{Name: "a"})
@@ -63,14 +64,14 @@ func TestHop(t *testing.T) {
 		h.Do(func() error {
 			got := Hop(layout.Address{Bridge: "br0", IP: netip.MustParseAddr(tt.ip), Router: layout.Router{IP: netip.MustParseAddr(tt.router)}})
 			if got.String() != tt.want {
-				t.Errorf("router %s gets to %s by %s, want %s", tt.router, tt.ip, got, tt.want)
+				t.Errorf("router %s: next hop for %s = %s, want %s", tt.router, tt.ip, got, tt.want)
 			}
 			return nil
 		})
 	}
 	h.Do(func() error {
 		if got := Hop(layout.Address{Bridge: "none", IP: netip.MustParseAddr("203.0.113.7")}); got.IsValid() {
-			t.Errorf("by a bridge that is not there: %s", got)
+			t.Errorf("Hop with a missing bridge = %s, want none", got)
 		}
 		return nil
 	})

@@ -35,13 +35,13 @@ func until(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(30 * time.Second); !is(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("not within half a minute: %s", what)
+			t.Fatalf("timed out after 30s waiting until %s", what)
 		}
 	}
 }
 
-// TestRulesComeBack: who removes the rules of a whole host leaves machines without theirs for
-// a moment only.
+// TestRulesAreRestored checks that the firewall rules are restored shortly after the host's ruleset
+// is flushed.
 func TestRulesComeBack(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	s.fabric.opts.Protect, s.fabric.opts.Protected = filter.Apply, filter.Stands
@@ -51,7 +51,7 @@ func TestRulesComeBack(t *testing.T) {
 		return is
 	}
 	s.run(t)
-	until(t, "the rules are made", stand)
+	until(t, "the rules are installed", stand)
 	s.Do(func() error {
 		c, err := nftables.New()
 		if err != nil {
@@ -60,35 +60,35 @@ func TestRulesComeBack(t *testing.T) {
 		c.FlushRuleset()
 		return c.Flush()
 	})
-	until(t, "the rules are made again", stand)
+	until(t, "the rules are restored", stand)
 }
 
-// TestClear: a server that has left its cluster leaves its host as it was, whatever an earlier
-// daemon has made there.
+// TestClear checks that a server that has left its cluster restores its host, including the state
+// created by an earlier daemon.
 func TestClear(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	s.fabric.opts.Protect, s.fabric.opts.Protected = filter.Apply, filter.Stands
 	s.apply(lab)
-	s.fabric.close() // the earlier daemon has ended
+	s.fabric.close() // the earlier daemon exits
 	again := New(s.fabric.opts)
 	s.Do(again.Clear)
 	s.Do(func() error {
 		list, err := netlink.LinkList()
 		if len(list) != 1 || filter.Stands() {
-			t.Errorf("it leaves %v", list)
+			t.Errorf("devices or rules remain; devices: %v", list)
 		}
 		return err
 	})
-	s.Do(again.Clear) // there is nothing to remove
+	s.Do(again.Clear) // nothing is left to remove
 }
 
-// TestUnserved: where machines can't be answered, as another program has the port, nothing is
-// made anew for that; nor for changes of the catalog that concern no network.
+// TestServeFailure checks that the networks are not reconfigured when their gateway services fail
+// to start, for example because a port is in use, nor for catalog changes that affect no network.
 func TestUnserved(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	var made, served atomic.Int32
 	s.fabric.opts.Protect = func([]layout.Network) error { made.Add(1); return nil }
-	s.fabric.opts.Serve = func([]layout.Network) error { served.Add(1); return errors.New("the port is taken") }
+	s.fabric.opts.Serve = func([]layout.Network) error { served.Add(1); return errors.New("port is in use") }
 	s.networks = []layout.Network{lab}
 	networks, changes := s.fabric.opts.Networks, make(chan struct{})
 	s.fabric.opts.Networks = func() ([]layout.Network, <-chan struct{}) {
@@ -96,21 +96,21 @@ func TestUnserved(t *testing.T) {
 		return list, changes
 	}
 	s.run(t)
-	until(t, "it is served", func() bool { return served.Load() > 0 })
+	until(t, "Serve is called", func() bool { return served.Load() > 0 })
 	const many = 100
 	for range many {
 		changes <- struct{}{}
 	}
 	if n := served.Load(); n >= many {
-		t.Errorf("it is tried %d times at once", n)
+		t.Errorf("Serve was called %d times without backoff", n)
 	}
-	until(t, "it is tried again", func() bool { return served.Load() > 1 })
+	until(t, "Serve is retried", func() bool { return served.Load() > 1 })
 	if n := made.Load(); n != 1 {
-		t.Errorf("the networks are made %d times", n)
+		t.Errorf("networks were configured %d times, want 1", n)
 	}
 }
 
-// TestPossible: a host that can have networks says so, and is as it was.
+// TestCheckSupport checks that a capable host passes the check, and is left unchanged.
 func TestPossible(t *testing.T) {
 	if err := networktest.NewHost(t).Try(func() error { return Possible(filter.Apply) }); err != nil {
 		t.Error(err)
@@ -121,16 +121,16 @@ func TestPossible(t *testing.T) {
 		}
 		list, err := netlink.LinkList()
 		if len(list) != 1 || filter.Stands() {
-			t.Errorf("the trial has left something: %v", list)
+			t.Errorf("the check left devices or rules behind: %v", list)
 		}
 		return err
 	})
 	if err := Possible(func([]layout.Network) error { return errors.New("no rules") }); err == nil {
-		t.Error("networks without rules are possible")
+		t.Error("the check succeeded although the rules could not be installed")
 	}
 }
 
-// TestWhole: a list that changes while it is read is read again.
+// TestRetryDump checks that an interrupted dump is retried.
 func TestWhole(t *testing.T) {
 	tries := 0
 	got, err := whole(func() ([]int, error) {

@@ -15,10 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// BenchmarkThroughput sends by one TCP connection from machine to machine, without any guest in
-// between: on one server, from one to another, and the same encrypted. Beside them, in turns,
-// stands what the kernel does by itself between two hosts with the same cable: plainly, and with
-// a tunnel made by hand.
+// BenchmarkThroughput measures one TCP connection between simulated machines, without real guests:
+// on one server, across servers, and across servers with encryption. It interleaves two baselines
+// between plain hosts on the same kind of link: direct, and through a manually configured tunnel.
 func BenchmarkThroughput(b *testing.B) {
 	const at1, at2 = "192.0.2.1", "192.0.2.2"
 	web, db, far := threeMachines(b, at1, at2, false)
@@ -33,8 +32,8 @@ func BenchmarkThroughput(b *testing.B) {
 		from, to *networktest.Host
 		address  string
 	}{
-		{"two hosts, plainly", h1, h2, at2},
-		{"two hosts, a VXLAN tunnel made by hand", h1, h2, "10.8.0.2"},
+		{"two hosts, direct", h1, h2, at2},
+		{"two hosts, manual VXLAN tunnel", h1, h2, "10.8.0.2"},
 		{"two machines on one server", web.Host, db.Host, "10.7.0.3"},
 		{"two machines on two servers", web.Host, far.Host, "10.7.0.4"},
 		{"two machines on two servers, encrypted", secret.Host, farSecret.Host, "10.7.0.4"},
@@ -45,7 +44,7 @@ func BenchmarkThroughput(b *testing.B) {
 			all[i] = append(all[i], throughput(b, w.from, w.to, w.address))
 		}
 	}
-	b.Log("| from … to … | MiB/s, the median | : plainly |")
+	b.Log("| path | median MiB/s | relative to direct |")
 	for i, w := range ways {
 		slices.Sort(all[i])
 		b.Logf("| %s | %.0f | %.2f |", w.what, all[i][2], all[i][2]/all[0][2])
@@ -53,7 +52,8 @@ func BenchmarkThroughput(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// threeMachines are two on one server and one on another, with all rules that protect them.
+// threeMachines returns two machines on one server and one on another, with all firewall rules
+// installed.
 func threeMachines(b *testing.B, at1, at2 string, encrypted bool) (web, db, far *guest) {
 	s1, s2 := newServer(b, at1), newServer(b, at2)
 	networktest.Connect(s1.Host, networktest.End{Name: "eth0", Address: at1 + "/24"}, s2.Host, networktest.End{Name: "eth0", Address: at2 + "/24"})
@@ -89,7 +89,7 @@ func tunnelByHand(h *networktest.Host, from, to, address string) {
 	})
 }
 
-// throughput is how many MiB go from one host to another in a second.
+// throughput measures the transfer rate from one host to another, in MiB/s.
 func throughput(b *testing.B, from, to *networktest.Host, address string) float64 {
 	var ln net.Listener
 	var out net.Conn

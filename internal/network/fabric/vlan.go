@@ -10,14 +10,14 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file connects machines with one VLAN (IEEE 802.1Q) of a network outside: by a bridge of
-// Argon's own, whose tunnel is a device that sees this VLAN's packets only.
+// This file attaches machines to one VLAN (IEEE 802.1Q) of a physical network. Argon creates its
+// own bridge, whose uplink is a VLAN device in place of a tunnel.
 
-// vlan connects the machines of a network with a VLAN of what the host's device leads to.
+// vlan attaches a network's machines to a VLAN on a host device.
 func (k *kernel) vlan(links map[string]netlink.Link, n layout.Network) error {
 	parent, err := k.handle.LinkByName(n.LAN)
 	if err != nil {
-		return fmt.Errorf("this host has neither a bridge nor a network card called %s", n.LAN)
+		return fmt.Errorf("no bridge or NIC named %s on this host", n.LAN)
 	}
 	bridge, tagged := vlanDevices(n, parent.Attrs())
 	if links[n.Bridge()] == nil {
@@ -25,10 +25,11 @@ func (k *kernel) vlan(links map[string]netlink.Link, n layout.Network) error {
 			return fmt.Errorf("bridge %s: %w", n.Bridge(), err)
 		}
 		links[n.Bridge()] = bridge
-		// The host has no part in it. Without IPv6 it has no address there anyway.
+		// The host must have no address in the VLAN. The write fails harmlessly on a kernel without
+		// IPv6.
 		_ = os.WriteFile("/proc/sys/net/ipv6/conf/"+n.Bridge()+"/disable_ipv6", []byte("1"), 0)
 	}
-	if l := links[n.Tunnel()]; l != nil && !sameVLAN(l, tagged) { // the host has made its device anew
+	if l := links[n.Tunnel()]; l != nil && !sameVLAN(l, tagged) { // the parent device was recreated
 		if err := k.handle.LinkDel(l); err != nil {
 			return fmt.Errorf("device %s: %w", n.Tunnel(), err)
 		}
@@ -46,8 +47,7 @@ func (k *kernel) vlan(links map[string]netlink.Link, n layout.Network) error {
 	return k.plugAll(links, links[n.Bridge()], n, parent.Attrs().MTU, func(netlink.Link) error { return nil })
 }
 
-// vlanDevices are the bridge of a VLAN and the device that leads there, on a host whose own
-// device is the parent.
+// vlanDevices returns the bridge and the VLAN device for a network on the given parent device.
 func vlanDevices(n layout.Network, parent *netlink.LinkAttrs) (*netlink.Bridge, *netlink.Vlan) {
 	off := false
 	bridge := &netlink.Bridge{LinkAttrs: attributes(n.Bridge(), n), MulticastSnooping: &off}
@@ -57,16 +57,16 @@ func vlanDevices(n layout.Network, parent *netlink.LinkAttrs) (*netlink.Bridge, 
 	return bridge, tagged
 }
 
-// sameVLAN reports whether a device leads where another one is to lead.
+// sameVLAN reports whether l has the same VLAN ID and parent as wanted.
 func sameVLAN(l netlink.Link, wanted *netlink.Vlan) bool {
 	is, ok := l.(*netlink.Vlan)
 	return ok && is.VlanId == wanted.VlanId && is.ParentIndex == wanted.ParentIndex
 }
 
-// errNoVLANs: the kernel has no module 8021q.
-var errNoVLANs = errors.New("this host's kernel has no VLANs (module 8021q)")
+// errNoVLANs indicates that the 8021q kernel module is missing.
+var errNoVLANs = errors.New("this host's kernel does not support VLANs (module 8021q)")
 
-// VLANsPossible says why this host can't have VLANs; nil if it can.
+// CheckVLANSupport returns an error if this host cannot create VLAN devices.
 func VLANsPossible() error {
 	if os.Geteuid() != 0 {
 		return errNotRoot
@@ -79,7 +79,7 @@ func VLANsPossible() error {
 func tryVLAN() error {
 	parent := &netlink.Bridge{LinkAttrs: attributes("trial", layout.Network{})}
 	if err := netlink.LinkAdd(parent); err != nil {
-		return fmt.Errorf("make a bridge: %w", err)
+		return fmt.Errorf("create bridge: %w", err)
 	}
 	_, tagged := vlanDevices(layout.Network{Number: 1, VLAN: 1}, parent.Attrs())
 	if err := netlink.LinkAdd(tagged); err != nil {

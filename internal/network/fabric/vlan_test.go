@@ -10,25 +10,25 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// TestVLANDevices: what leads to a VLAN sees that one only, and packets as large as its host's.
+// TestVLANDevices checks that a VLAN's devices have the right VLAN ID and the parent's MTU.
 func TestVLANDevices(t *testing.T) {
 	parent := &netlink.LinkAttrs{Index: 7, Name: "enp129s0f0np0", MTU: 9000}
 	phones := layout.Network{Name: "phones", Number: 5, LAN: parent.Name, VLAN: 20}
 	bridge, tagged := vlanDevices(phones, parent)
 	if bridge.Name != "argonb5" || bridge.MTU != 9000 || tagged.Name != "argonv5" || tagged.MTU != 9000 || tagged.ParentIndex != 7 || tagged.VlanId != 20 {
-		t.Errorf("its devices are %+v and %+v", bridge, tagged)
+		t.Errorf("got devices %+v and %+v", bridge, tagged)
 	}
 	if names := devices([]layout.Network{phones, {LAN: "br0", Number: 6}}, "s"); len(names) != 2 || !names["argonb5"] || !names["argonv5"] {
-		t.Errorf("this server's own devices are %v", names)
+		t.Errorf("got device names %v", names)
 	}
 	other := *parent
 	other.Index = 8
 	if _, again := vlanDevices(phones, &other); !sameVLAN(tagged, tagged) || sameVLAN(tagged, again) || sameVLAN(bridge, tagged) {
-		t.Error("a device that leads elsewhere is kept, or one that does not is not")
+		t.Error("sameVLAN returned a wrong result")
 	}
 }
 
-// TestVLAN: a host whose kernel has no VLANs says so, and keeps nothing of one.
+// TestVLAN checks that a host without VLAN support returns an error and leaves no devices behind.
 func TestVLAN(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	s.Do(func() error {
@@ -40,13 +40,13 @@ func TestVLAN(t *testing.T) {
 	possible := networktest.NewHost(t).Try(tryVLAN)
 	err := s.Try(func() error { return s.fabric.apply([]layout.Network{phones}, false) })
 	if possible != nil && (!errors.Is(possible, errNoVLANs) || err == nil) || possible == nil && err != nil {
-		t.Errorf("VLANs: %v; a network that is one: %v", possible, err)
+		t.Errorf("VLAN support check returned %v, but apply returned %v", possible, err)
 	}
 	s.apply()
 	s.Do(func() error {
 		for _, name := range []string{phones.Bridge(), phones.Tunnel()} {
 			if _, err := netlink.LinkByName(name); err == nil {
-				t.Errorf("%s is left", name)
+				t.Errorf("device %s remains", name)
 			}
 		}
 		return nil

@@ -12,48 +12,48 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file keeps the rules for addresses of networks outside that lead to machines, and has them
-// end with the server's lease; lead.go has what they say.
+// This file manages the nftables tables for floating IPs, and fences them when the server's lease
+// expires. The NAT rules are in nat.go.
 
-// addressTable is the name of three tables: those of IPv4 and IPv6 lead, one of bridges keeps
-// silent.
+// floatingIPTable is the name of three tables. The IPv4 and IPv6 tables translate addresses, and
+// the bridge table fences them.
 const addressTable = "argon_addresses"
 
 var addressFamilies = []nftables.TableFamily{nftables.TableFamilyBridge, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6}
 
-// Addresses leads those that this server answers for, and lets it answer as long as it holds its
-// lease: the kernel knows when that ends, whatever has become of the daemon. Safe for concurrent
-// use.
+// FloatingIPs forwards this server's floating IPs, and lets the server answer for them only while
+// it holds its lease. The kernel enforces the expiry, even if the daemon has died. FloatingIPs is
+// safe for concurrent use.
 type Addresses struct {
 	now func() time.Duration
 
 	mu sync.Mutex
-	// until is when the lease ends, on the clock that now shows.
+	// until is the lease's expiry time on the now clock.
 	until time.Duration
-	// there: the tables are. It is known once somebody has looked, as an earlier daemon may
-	// have made them.
+	// exists is true if the tables exist. It is valid only once checked is true, because an earlier
+	// daemon may have created them.
 	there, looked bool
 }
 
-// NewAddresses makes one that leads what an earlier one did.
+// NewFloatingIPs returns a FloatingIPs that adopts any rules left by an earlier daemon.
 func NewAddresses(now func() time.Duration) *Addresses { return &Addresses{now: now} }
 
-// Apply has the rules be those for the addresses that lead to machines here.
+// Apply replaces the rules with those for the floating IPs of local machines.
 func (a *Addresses) Apply(networks []layout.Network) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	list := layout.Addresses(networks)
 	if len(list) == 0 && !a.stand() {
-		return nil // this host may have no nftables at all
+		return nil // this host may not support nftables
 	}
 	c, err := nftables.New()
 	if err != nil {
-		return fmt.Errorf("addresses: %w", err)
+		return fmt.Errorf("floating IPs: %w", err)
 	}
 	table := map[nftables.TableFamily]*nftables.Table{}
 	for _, family := range addressFamilies {
 		t := &nftables.Table{Family: family, Name: addressTable}
-		c.AddTable(t) // one that is not there can't be deleted
+		c.AddTable(t) // deleting a missing table would fail
 		c.DelTable(t)
 		if len(list) > 0 {
 			table[family] = c.AddTable(t)
@@ -65,24 +65,25 @@ func (a *Addresses) Apply(networks []layout.Network) error {
 			lead(c, table[nftables.TableFamilyIPv4], ipv4, networks),
 			lead(c, table[nftables.TableFamilyIPv6], ipv6, networks))
 		if err != nil {
-			return fmt.Errorf("addresses: %w", err)
+			return fmt.Errorf("floating IPs: %w", err)
 		}
 	}
 	if err := c.Flush(); err != nil {
-		return fmt.Errorf("addresses: replace the tables called %s: %w", addressTable, err)
+		return fmt.Errorf("floating IPs: replace nftables tables %s: %w", addressTable, err)
 	}
 	a.there, a.looked = len(list) > 0, true
 	return nil
 }
 
-// Stand reports whether the tables are there that should be: others may have removed them.
+// Installed reports whether the expected tables still exist. Other software may have removed them.
 func (a *Addresses) Stand() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return !a.there || tablesStand()
 }
 
-// stand reports whether there are tables. The caller holds mu.
+// hasTables reports whether the tables exist, using the cached result if there is one. The caller
+// holds mu.
 func (a *Addresses) stand() bool {
 	if !a.looked {
 		a.there, a.looked = tablesStand(), true
@@ -103,13 +104,13 @@ func tablesStand() bool {
 	return true
 }
 
-// Extend says until when the server holds its lease. It never moves back.
+// Extend sets the lease's expiry time. It never moves the expiry back.
 func (a *Addresses) Extend(until time.Duration) error {
 	return a.move(until, func(old time.Duration) bool { return until > old })
 }
 
-// Limit moves that back if it is later: the lease that follows a long one is shorter. What an
-// earlier daemon has said counts for later.
+// Limit moves the lease's expiry back to until if it is later, for when a shorter lease follows a
+// long one. An expiry set by an earlier daemon is assumed to be later.
 func (a *Addresses) Limit(until time.Duration) error {
 	return a.move(until, func(old time.Duration) bool { return old == 0 || until < old })
 }
@@ -127,37 +128,38 @@ func (a *Addresses) move(until time.Duration, moves func(old time.Duration) bool
 	return a.tell()
 }
 
-// tell has the kernel know how long the lease lasts. The caller holds mu.
+// syncLease writes the lease's remaining time to the kernel. The caller holds mu.
 func (a *Addresses) tell() error {
 	c, err := nftables.New()
 	if err != nil {
-		return fmt.Errorf("addresses: %w", err)
+		return fmt.Errorf("floating IPs: %w", err)
 	}
 	set := leaseSet(&nftables.Table{Family: nftables.TableFamilyBridge, Name: addressTable})
-	// Not every kernel changes the time of an element that is there, and one that is not can't
-	// be deleted.
+	// Not all kernels update the timeout of an existing element, and deleting a missing element
+	// fails. So add, delete, and add again.
 	err = errors.Join(c.SetAddElements(set, []nftables.SetElement{{Key: leaseKey, Timeout: time.Hour}}), c.SetDeleteElements(set, []nftables.SetElement{{Key: leaseKey}}))
 	left := a.left()
 	if left != nil {
 		err = errors.Join(err, c.SetAddElements(set, left))
 	}
 	if err = errors.Join(err, c.Flush()); err != nil {
-		return fmt.Errorf("addresses: tell the kernel how long this server answers for them: %w", err)
+		return fmt.Errorf("floating IPs: update lease timeout in nftables: %w", err)
 	}
-	if left != nil && a.left() == nil { // this process stood still in between
+	if left != nil && a.left() == nil { // the lease expired while this process was stalled
 		return a.tell()
 	}
 	return nil
 }
 
-// leaseKey is the only element that the set of the lease ever has.
+// leaseKey is the only element of the lease set.
 var leaseKey = []byte{0, 0, 0, 0}
 
 func leaseSet(t *nftables.Table) *nftables.Set {
 	return &nftables.Set{Table: t, Name: "lease", KeyType: nftables.TypeMark, HasTimeout: true}
 }
 
-// left is the element of a lease that lasts; nil: it has ended.
+// leaseElements returns the lease set's element with the remaining time as its timeout, or nil if
+// the lease has expired.
 func (a *Addresses) left() []nftables.SetElement {
 	if left := a.until - a.now(); left >= time.Millisecond {
 		return []nftables.SetElement{{Key: leaseKey, Timeout: left}}
@@ -165,8 +167,8 @@ func (a *Addresses) left() []nftables.SetElement {
 	return nil
 }
 
-// silent drops what is for the addresses, and what says that this server has them, when it has
-// no lease any more: then another server answers. The bridge sees all, ARP and IP.
+// addFenceRules drops traffic to the floating IPs, and any packet that claims them, once the lease
+// has expired and another server may answer. The bridge family sees both ARP and IP.
 func (a *Addresses) silent(c *nftables.Conn, t *nftables.Table, list []layout.Address) error {
 	lease := leaseSet(t)
 	ours4, err4 := setOf(c, t, ipv4, "addresses", list, outside)
@@ -182,8 +184,8 @@ func (a *Addresses) silent(c *nftables.Conn, t *nftables.Table, list []layout.Ad
 	for _, way := range []struct {
 		name          string
 		hook          *nftables.ChainHook
-		arp, ip4, ip6 uint32 // where the address is
-		discovery     byte   // the message that is about it
+		arp, ip4, ip6 uint32 // offsets of the address
+		discovery     byte   // the NDP message type that refers to it
 	}{
 		{"heard", nftables.ChainHookInput, 24, ipv4.destination, ipv6.destination, question},
 		{"said", nftables.ChainHookOutput, 14, ipv4.source, ipv6.source, reply},

@@ -24,7 +24,7 @@ const (
 	// conntrackBuckets splits an address's count by flow hash, because the kernel walks all of a
 	// count's connections when it adds one.
 	conntrackBuckets = 128
-	// conntrackSetSize has space for all buckets of 8,192 addresses.
+	// conntrackSetSize fits all buckets of 8,192 addresses.
 	conntrackSetSize = 8192 * conntrackBuckets
 )
 

@@ -10,12 +10,11 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// encrypters begins the names of the devices that encrypt (layout.WireGuard).
+// wireGuardPrefix is the name prefix of the WireGuard devices (layout.WireGuard).
 const encrypters = layout.Prefix + "w"
 
-// onlyEncrypted keeps what encrypted networks send to other servers from every way but the
-// device that encrypts, whatever becomes of that, and takes nothing else for theirs. Nobody but
-// the tunnels uses that device.
+// onlyEncrypted confines the tunnel traffic of encrypted networks to the WireGuard device, in both
+// directions and whatever the state of that device. It also keeps all other traffic off the device.
 func onlyEncrypted(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
 	chain := func(name string, at *nftables.ChainHook) rules {
 		return rules{c, t, c.AddChain(&nftables.Chain{
@@ -40,7 +39,7 @@ func onlyEncrypted(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 		input.add(join(inner, member, accept))
 	}
 	input.add(
-		join(protocol(icmp6), accept), // so that an operator can look whether it leads there
+		join(protocol(icmp6), accept), // lets an operator ping through the tunnel
 		drop,
 	)
 	chain("encrypted_through", nftables.ChainHookForward).add(join(from(encrypters), drop), join(to(encrypters), drop))
@@ -66,7 +65,7 @@ func fromPeerOf(c *nftables.Conn, t *nftables.Table, n layout.Network) (words, e
 	return join(inNetwork, family(nftables.TableFamilyIPv6), sender(peers, source6.at, source6.size)), nil
 }
 
-// tunnels: it is for a port where servers take what is for networks.
+// tunnelPorts matches packets addressed to the servers' VXLAN ports.
 func tunnels() words {
 	between := &expr.Range{Op: expr.CmpOpEq, Register: 1, FromData: []byte{layout.Port >> 8, layout.Port & 0xff}, ToData: []byte{layout.InnerPort >> 8, layout.InnerPort & 0xff}}
 	return append(port(layout.Port)[:1:1], between)

@@ -1,13 +1,12 @@
-// Package filter says which packets of machines go where.
+// Package filter controls where machines' packets may go, using nftables.
 //
-// What lives here: four tables of nftables that are Argon's own. One looks at what comes from
-// a machine: it may only speak with its own addresses. Two, for IPv4 and IPv6, have the same
-// rules: they lead machines out, and keep them from this host and from other networks. One
-// keeps strangers from the tunnels between servers. What must not: rules of others, which are
-// never read nor changed.
+// It maintains four tables of its own. The bridge table prevents machines from spoofing addresses.
+// The IPv4 and IPv6 tables have the same rules, which route machines' outbound traffic and isolate
+// machines from this host and from other networks. The inet table keeps other hosts out of the
+// tunnels between servers. Rules of other software are never read or changed.
 //
-// The tables are replaced as a whole, in one step: no packet finds them half made, and
-// what others did to them is gone. Connections that there are go on.
+// The tables are replaced atomically, so no packet sees a partial ruleset, and any external changes
+// to them are undone. Existing connections are unaffected.
 package filter
 
 import (
@@ -26,26 +25,26 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// tableName is that of all tables.
+// tableName is the name of all four tables.
 const tableName = "argon_networks"
 
-// families have a table each.
+// families lists the families that have a table.
 var families = []nftables.TableFamily{nftables.TableFamilyBridge, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6, nftables.TableFamilyINet}
 
-// The beginnings of devices' names.
+// Device name prefixes.
 const (
 	taps    = layout.Prefix + "t"
 	bridges = layout.Prefix + "b"
 )
 
-// Apply has the rules be those for the networks that stand here.
+// Apply replaces the rules with those for the networks on this server.
 func Apply(networks []layout.Network) error {
 	c, err := nftables.New(nftables.WithSockOptions(roomy))
 	if err != nil {
 		return fmt.Errorf("filter: %w", err)
 	}
 	if len(networks) == 0 && !hasTables(c) {
-		return nil // this host may have no nftables at all
+		return nil // this host may not support nftables
 	}
 	table := map[nftables.TableFamily]*nftables.Table{}
 	for _, f := range families {
@@ -60,7 +59,7 @@ func Apply(networks []layout.Network) error {
 	if len(networks) > 0 {
 		err := errors.Join(
 			ownAddresses(c, table[nftables.TableFamilyBridge], networks),
-			closeClusterPorts(c, table[nftables.TableFamilyBridge], networks[0].Underlay), // all have the same
+			closeClusterPorts(c, table[nftables.TableFamilyBridge], networks[0].Underlay), // identical in all networks
 			intoTunnels(c, table[nftables.TableFamilyINet], networks[0].Servers, networks[0].Underlay.Local),
 			onlyEncrypted(c, table[nftables.TableFamilyINet], networks),
 			ways(c, table[nftables.TableFamilyIPv4], networks))
@@ -69,7 +68,7 @@ func Apply(networks []layout.Network) error {
 		}
 		dropForgedFrames(c, table[nftables.TableFamilyBridge])
 		hostOnly(c, table[nftables.TableFamilyIPv4], networks)
-		if slices.ContainsFunc(networks, layout.Network.HasIPv6) { // this host may do without it
+		if slices.ContainsFunc(networks, layout.Network.HasIPv6) { // this host may have IPv6 disabled
 			hostOnly(c, table[nftables.TableFamilyIPv6], networks)
 			if err := ways(c, table[nftables.TableFamilyIPv6], networks); err != nil {
 				return fmt.Errorf("filter: %w", err)
@@ -77,7 +76,7 @@ func Apply(networks []layout.Network) error {
 		}
 	}
 	if err := c.Flush(); err != nil {
-		return fmt.Errorf("filter: replace the tables called %s: %w", tableName, err)
+		return fmt.Errorf("filter: replace nftables tables %s: %w", tableName, err)
 	}
 	if len(networks) > 0 {
 		if err := limitConntrack(); err != nil {
@@ -87,7 +86,7 @@ func Apply(networks []layout.Network) error {
 	return nil
 }
 
-// Stands reports whether the tables are there: others may have removed all that there was.
+// Installed reports whether the tables exist. Other software may have flushed the ruleset.
 func Stands() bool {
 	c, err := nftables.New()
 	if err != nil {
@@ -102,7 +101,8 @@ func Stands() bool {
 	return err == nil && t != nil
 }
 
-// roomy: the kernel takes all changes as one message, and confirms each rule.
+// largeBuffers enlarges the netlink socket's buffers, because the kernel takes all changes in one
+// batch and acknowledges each rule.
 func roomy(conn *netlink.Conn) error {
 	const size = 16 << 20
 	return errors.Join(conn.SetWriteBuffer(size), conn.SetReadBuffer(size))
@@ -113,8 +113,8 @@ func hasTables(c *nftables.Conn) bool {
 	return err == nil && slices.ContainsFunc(tables, func(t *nftables.Table) bool { return t.Name == tableName })
 }
 
-// afresh is an empty table, or none if it is not wanted. It is made first: one that is not
-// there can't be deleted.
+// resetTable replaces a table with an empty one, or deletes it if it is not wanted. It adds the
+// table first, because deleting a missing table fails.
 func afresh(c *nftables.Conn, family nftables.TableFamily, wanted bool) *nftables.Table {
 	t := &nftables.Table{Family: family, Name: tableName}
 	c.AddTable(t)
@@ -132,8 +132,8 @@ var (
 	rarpSenderIP  = place{linkHeader, 14 + 14, 4}
 )
 
-// ownAddresses lets machines speak with their own addresses only, in Ethernet, ARP and IP,
-// and be neither a router nor a DHCP server.
+// antiSpoof restricts machines to their own addresses in Ethernet, ARP and IP, and prevents them
+// from acting as routers or DHCP servers.
 func ownAddresses(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
 	own := &nftables.Set{
 		Table: t, Name: "own", Concatenation: true,
@@ -145,7 +145,7 @@ func ownAddresses(c *nftables.Conn, t *nftables.Table, networks []layout.Network
 			if !n.Managed() {
 				continue
 			}
-			// Who has no address yet says 0.0.0.0 (RFC 2131, RFC 5227).
+			// A host without an address uses 0.0.0.0 (RFC 2131, RFC 5227).
 			for _, a := range append([]netip.Addr{netip.IPv4Unspecified()}, m.Addresses...) {
 				if a.Is4() {
 					elements = append(elements, nftables.SetElement{Key: speaker(m.Tap, m.MAC, a)})
@@ -178,27 +178,28 @@ func ownAddresses(c *nftables.Conn, t *nftables.Table, networks []layout.Network
 	spoken.add(flood...)
 	for _, n := range networks {
 		for _, m := range n.Here() {
-			if m.Rate > 0 { // the other way is fabric's
+			if m.Rate > 0 { // package fabric limits the other direction
 				spoken.add(join(from(m.Tap+"\x00"), faster(m.Rate), drop))
 			}
 		}
 	}
 	spoken.add(
-		// In a LAN a machine is a host as others are, but for what servers take for each
-		// other's.
+		// On a bridged network a machine is an ordinary host, except that it may not send to the
+		// servers' tunnel ports.
 		join(host, protocol(udp), tunnels(), drop),
 		join(host, accept),
 		join(protocol(udp), port(68), drop),
 		join(protocol(udp), port(546), drop),
 		join(etherType(ip6), six),
-		// So QEMU tells a LAN's switches where a machine is that has moved.
+		// QEMU uses RARP to announce a migrated machine to the physical switches.
 		join(etherType(unix.ETH_P_RARP), together(own, sender6, rarpSenderIP), together(own, rarpSenderMAC, rarpSenderIP), accept),
 		join(etherType(ip4), speaks(own, linkHeader, 6, 12), accept),
 		join(etherType(0x0806), speaks(own, linkHeader, 6, 14), speaks(own, networkHeader, 8, 14), accept),
 		drop,
 	)
-	// What machines ask that Argon gives the addresses of a LAN is answered at their devices:
-	// nobody else is to hear it. The bridge is, to learn where they are.
+	// On a bridged network with managed addresses, DHCP requests are answered on the machine's tap
+	// and must reach no other server. They are dropped only after the bridge has learned the source
+	// MAC address.
 	for name, hook := range map[string]*nftables.ChainHook{"asked": nftables.ChainHookForward, "askedhere": nftables.ChainHookInput} {
 		rules{c, t, c.AddChain(&nftables.Chain{
 			Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: &priority,
@@ -207,18 +208,19 @@ func ownAddresses(c *nftables.Conn, t *nftables.Table, networks []layout.Network
 	return nil
 }
 
-// speaker is an element of the set: each part fills up whole registers of four bytes.
+// senderKey returns the set key for a tap, MAC address and IP address. Each field is padded to
+// whole 4-byte registers.
 func speaker(tap, mac string, a netip.Addr) []byte { return append(nic(tap, mac), a.AsSlice()...) }
 
 func nic(tap, mac string) []byte {
 	key := make([]byte, 16, 28)
 	copy(key, tap)
-	hardware, _ := net.ParseMAC(mac) // the catalog has good ones only
+	hardware, _ := net.ParseMAC(mac) // the catalog holds only valid addresses
 	return append(append(key, hardware...), 0, 0)
 }
 
-// inLANs are the machines' interfaces in networks outside: those whose addresses there are not
-// Argon's business, and those that it manages.
+// bridgedNICs returns the machines' interfaces on bridged networks, split into those with unmanaged
+// addresses and those whose addresses Argon manages.
 func inLANs(networks []layout.Network) (free, managed []nftables.SetElement) {
 	for _, n := range networks {
 		for _, m := range n.Here() {
@@ -234,7 +236,7 @@ func inLANs(networks []layout.Network) (free, managed []nftables.SetElement) {
 	return free, managed
 }
 
-// intoTunnels lets only the cluster's servers send what comes out of the tunnels here.
+// restrictTunnels accepts VXLAN packets only from the cluster's servers.
 func intoTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr, local netip.Addr) error {
 	of4, of6, err := addressSets(c, t, servers)
 	if err != nil {
@@ -257,7 +259,7 @@ func intoTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr, loca
 	return nil
 }
 
-// subnets are those of a network whose packets a table looks at.
+// subnets returns the network's subnets of the table's address family.
 func subnets(n layout.Network, t *nftables.Table) (list []netip.Prefix) {
 	for _, p := range n.Subnets {
 		if p.Addr().Is4() == (t.Family == nftables.TableFamilyIPv4) {
@@ -267,8 +269,8 @@ func subnets(n layout.Network, t *nftables.Table) (list []netip.Prefix) {
 	return list
 }
 
-// hostOnly keeps machines from what this host serves, but for addresses and names at their
-// own gateway.
+// protectHost blocks machines from this host's services, except for DHCP and DNS on their own
+// gateway.
 func hostOnly(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	host := rules{c, t, c.AddChain(&nftables.Chain{
 		Table: t, Name: "host", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookInput, Priority: nftables.ChainPriorityFilter,
@@ -281,13 +283,13 @@ func hostOnly(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	)
 	for _, n := range networks {
 		if n.LAN != "" {
-			continue // nobody answers there
+			continue // a bridged network has no gateway services
 		}
 		bridge := from(n.Bridge() + "\x00")
 		for _, p := range subnets(n, t) {
 			gateway := destination(ipam.Gateway(p))
 			host.add(join(bridge, protocol(udp), port(53), gateway, accept), join(bridge, protocol(tcp), port(53), gateway, accept))
-			if p.Addr().Is4() { // of IPv6, dhcp takes the questions before they come here
+			if p.Addr().Is4() { // DHCPv6 requests are read from a packet socket before this chain
 				everybody := destination(netip.AddrFrom4([4]byte{255, 255, 255, 255}))
 				host.add(join(bridge, protocol(udp), port(67), everybody, accept), join(bridge, protocol(udp), port(67), gateway, accept))
 			}
@@ -296,8 +298,8 @@ func hostOnly(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	host.add(drop)
 }
 
-// ways lead from the networks to outside, if there is one, and back for answers, for what
-// addresses outside lead there, and for what the firewall allows.
+// forwardingRules forwards outbound traffic from the networks that allow it. Inbound traffic is
+// forwarded only for replies, floating IPs, and what the firewall allows.
 func ways(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
 	forward := rules{c, t, c.AddChain(&nftables.Chain{
 		Table: t, Name: "ways", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter,
@@ -305,13 +307,13 @@ func ways(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error 
 	out := rules{c, t, c.AddChain(&nftables.Chain{
 		Table: t, Name: "out", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource,
 	})}
-	// What stays on a bridge passes here, too, where a host has its firewall look at that.
+	// Bridged traffic also passes through this chain on hosts with br_netfilter enabled.
 	for _, n := range networks {
 		forward.add(join(from(n.Bridge()+"\x00"), to(n.Bridge()+"\x00"), accept))
 	}
 	led, err := ledWays(c, t, networks)
 	forward.add(led...)
-	// What would come out of another server's tunnel is a machine's fabrication.
+	// A machine must not be able to forge packets for another server's tunnel.
 	forward.add(join(from(bridges), protocol(udp), tunnels(), drop), join(from(bridges), to(bridges), drop))
 	for _, n := range networks {
 		if n.Isolated {

@@ -24,7 +24,7 @@ const (
 	beyond = "192.0.2.9"
 )
 
-// world is a server with two machines, and somebody outside.
+// testbed is a server with two machines, and an external host.
 type world struct {
 	server, machine, db, outside *networktest.Host
 	network                      layout.Network
@@ -57,7 +57,7 @@ func newWorld(t *testing.T) *world {
 			}
 			err = errors.Join(err, failed)
 		}
-		// As hosts of containers have it; not every kernel can.
+		// Container hosts enable this. Not every kernel supports it.
 		_ = os.WriteFile("/proc/sys/net/bridge/bridge-nf-call-iptables", []byte("1"), 0)
 		a, _ := netlink.ParseAddr("10.7.0.1/24")
 		if err == nil {
@@ -77,7 +77,7 @@ func newWorld(t *testing.T) *world {
 
 func (w *world) apply() { w.server.Do(func() error { return Apply([]layout.Network{w.network}) }) }
 
-// listen accepts connections on a host, and sends who they are from.
+// listen accepts connections on a host, and returns a channel of their source addresses.
 func listen(t *testing.T, h *networktest.Host, at string) <-chan string {
 	var ln net.Listener
 	h.Do(func() (err error) {
@@ -100,19 +100,19 @@ func listen(t *testing.T, h *networktest.Host, at string) <-chan string {
 }
 
 const (
-	// timeout is for what is to get through, on a busy machine, too.
+	// timeout bounds the wait for traffic that should pass, even on a busy host.
 	timeout = 20 * time.Second
-	// soon is how long what is not to get through is waited for.
+	// blockedTimeout is how long to wait for traffic that should be blocked.
 	soon = 700 * time.Millisecond
 )
 
-// reaches reports whether a host can connect. source is the address that it says it has.
+// reaches reports whether a host can connect from the given source address.
 func reaches(t *testing.T, h *networktest.Host, source, to string) bool {
 	t.Helper()
 	return dial(t, h, source, to, timeout)
 }
 
-// barred reports whether a host can't connect.
+// blocked reports whether a host is unable to connect.
 func barred(t *testing.T, h *networktest.Host, source, to string) bool {
 	t.Helper()
 	return !dial(t, h, source, to, soon)
@@ -132,7 +132,8 @@ func dial(t *testing.T, h *networktest.Host, source, to string, within time.Dura
 	}) == nil
 }
 
-// receive reports whether anything comes to the port of tunnels within a time.
+// receive listens on the tunnel port. The returned function reports whether a packet arrives in
+// time.
 func receive(t *testing.T, h *networktest.Host, at string) func(within time.Duration) bool {
 	var conn net.PacketConn
 	h.Do(func() (err error) {
@@ -147,7 +148,7 @@ func receive(t *testing.T, h *networktest.Host, at string) func(within time.Dura
 	}
 }
 
-// send sends something to the port of tunnels.
+// send sends a packet to the tunnel port.
 func send(h *networktest.Host, to string) {
 	h.Do(func() error {
 		conn, err := net.Dial("udp", net.JoinHostPort(to, strconv.Itoa(layout.Port)))
@@ -166,63 +167,63 @@ func TestFilter(t *testing.T) {
 	listen(t, w.server, ":53")
 	listen(t, w.machine, ":80")
 	w.apply()
-	w.apply() // again: nothing is there twice
+	w.apply() // must be idempotent
 
 	if !reaches(t, w.machine, own, beyond+":80") {
-		t.Error("the machine does not get out")
+		t.Error("the machine has no outbound access")
 	} else if from := <-outside; from != "192.0.2.1" {
-		t.Errorf("outside it has the address %s", from)
+		t.Errorf("outbound source address = %s, want the server's", from)
 	}
 	if !reaches(t, w.db, "", own+":80") {
-		t.Error("machines in one network do not reach each other")
+		t.Error("machines in one network cannot reach each other")
 	}
 	if !reaches(t, w.machine, own, "10.7.0.1:53") {
-		t.Error("the machine can't ask for names")
+		t.Error("the machine cannot reach DNS on its gateway")
 	}
 	for _, to := range []string{"10.7.0.1:80", "192.0.2.1:80"} {
 		if !barred(t, w.machine, own, to) {
-			t.Errorf("the machine reaches its server's %s", to)
+			t.Errorf("the machine reached its server at %s", to)
 		}
 	}
 	w.server.Do(func() error {
 		if !Stands() {
-			t.Error("the rules are not found")
+			t.Error("the rules are not installed")
 		}
 		return nil
 	})
 	if !barred(t, w.machine, own, "192.0.2.1:53") {
-		t.Error("the machine asks for names elsewhere than at its gateway")
+		t.Error("the machine reached DNS on a server address other than its gateway")
 	}
 	elsewhere, here := receive(t, w.outside, beyond), receive(t, w.server, "192.0.2.1")
 	send(w.machine, beyond)
 	send(w.machine, "192.0.2.1")
 	if elsewhere(soon) || here(soon) {
-		t.Error("the machine sends into the servers' tunnels")
+		t.Error("the machine reached a server's tunnel port")
 	}
 	if !reaches(t, w.server, "", own+":80") {
-		t.Error("the server does not reach the machine, for its published ports")
+		t.Error("the server cannot reach the machine, which published ports require")
 	}
 	w.outside.Do(func() error {
 		_, subnet, _ := net.ParseCIDR("10.7.0.0/24")
 		return netlink.RouteAdd(&netlink.Route{Dst: subnet, Gw: net.ParseIP("192.0.2.1")})
 	})
 	if !barred(t, w.outside, "", own+":80") {
-		t.Error("the machine is reached from outside")
+		t.Error("the machine is reachable from outside")
 	}
 
 	w.network.Isolated, w.network.NAT = true, false
 	w.apply()
 	if !barred(t, w.machine, own, beyond+":80") {
-		t.Error("there is a way out of an isolated network")
+		t.Error("an isolated network has outbound access")
 	}
 	w.server.Do(func() error { return Apply(nil) })
 	if !reaches(t, w.machine, own, "10.7.0.1:80") {
-		t.Error("rules are left of networks that are gone")
+		t.Error("rules remain after the networks were removed")
 	}
 }
 
-// TestHostInLAN: there a machine has whatever address it takes, but no other hardware address,
-// and does not get into the servers' tunnels.
+// TestBridgedNetwork checks that a machine on a bridged network may use any IP address, but only
+// its own MAC address, and cannot reach the servers' tunnels.
 func TestHostInLAN(t *testing.T) {
 	w := newWorld(t)
 	w.network.LAN, w.network.Subnets = w.network.Bridge(), nil
@@ -233,23 +234,23 @@ func TestHostInLAN(t *testing.T) {
 	listen(t, w.db, ":80")
 	received := receive(t, w.db, db)
 	if send(w.machine, db); !received(timeout) {
-		t.Fatal("without rules it does not get there, either")
+		t.Fatal("the packet does not arrive even without rules")
 	}
 	w.apply()
 	w.machine.Do(func() error { return networktest.End{Name: "eth0", Address: another + "/24"}.Up() })
 	if !reaches(t, w.machine, another, db+":80") {
-		t.Error("it can't take an address of the LAN")
+		t.Error("the machine cannot use another address of the LAN")
 	}
 	if send(w.machine, db); received(soon) {
-		t.Error("it sends into the servers' tunnels")
+		t.Error("the machine reached a tunnel port")
 	}
 	w.machine.Do(func() error { return networktest.End{Name: "eth0", MAC: "52:54:00:00:00:07"}.Up() })
 	if !barred(t, w.machine, another, db+":80") {
-		t.Error("it speaks with another's hardware address")
+		t.Error("the machine spoofed a MAC address")
 	}
 }
 
-// TestTunnels: only servers of the cluster get into them.
+// TestTunnels checks that only the cluster's servers can send to the tunnel port.
 func TestTunnels(t *testing.T) {
 	for _, at := range [][2]string{{"192.0.2.1", "192.0.2.9"}, {"fd00::1", "fd00::9"}} {
 		server, other := networktest.NewHost(t), networktest.NewHost(t)
@@ -263,7 +264,7 @@ func TestTunnels(t *testing.T) {
 				ip := net.ParseIP(at[i])
 				a := &netlink.Addr{IPNet: &net.IPNet{IP: ip, Mask: net.CIDRMask(24, 32)}}
 				if ip.To4() == nil {
-					a.Mask, a.Flags = net.CIDRMask(64, 128), unix.IFA_F_NODAD // it could not be used at once
+					a.Mask, a.Flags = net.CIDRMask(64, 128), unix.IFA_F_NODAD // otherwise the address is not usable immediately
 				}
 				return netlink.AddrAdd(l, a)
 			})
@@ -273,39 +274,39 @@ func TestTunnels(t *testing.T) {
 		received := receive(t, server, at[0])
 		apply()
 		if send(other, at[0]); received(soon) {
-			t.Errorf("%s, which is no server, sends into the tunnels", at[1])
+			t.Errorf("%s reached the tunnel port although it is not a server", at[1])
 		}
 		network.Servers = []netip.Addr{netip.MustParseAddr(at[1])}
 		apply()
 		if send(other, at[0]); !received(timeout) {
-			t.Errorf("the server %s does not get into the tunnels", at[1])
+			t.Errorf("server %s cannot reach the tunnel port", at[1])
 		}
 	}
 }
 
-// TestSpoofing: a machine that takes another's IP or hardware address is not heard.
+// TestSpoofing checks that packets with a spoofed IP or MAC address are dropped.
 func TestSpoofing(t *testing.T) {
 	w := newWorld(t)
 	listen(t, w.server, ":53")
 	const other = "10.7.0.4"
 	w.machine.Do(func() error { return networktest.End{Name: "eth0", Address: other + "/24"}.Up() })
 	if !reaches(t, w.machine, other, "10.7.0.1:53") {
-		t.Fatal("without rules it is not heard, either")
+		t.Fatal("the connection fails even without rules")
 	}
 	w.apply()
 	if !barred(t, w.machine, other, "10.7.0.1:53") {
-		t.Error("it speaks with another's address")
+		t.Error("the machine spoofed an IP address")
 	}
 	if !reaches(t, w.machine, own, "10.7.0.1:53") {
-		t.Error("it does not speak with its own")
+		t.Error("the machine cannot use its own address")
 	}
 	w.machine.Do(func() error { return networktest.End{Name: "eth0", MAC: "52:54:00:00:00:03"}.Up() })
 	if !barred(t, w.machine, own, "10.7.0.1:53") {
-		t.Error("it speaks with another's hardware address")
+		t.Error("the machine spoofed a MAC address")
 	}
 }
 
-// TestRate: a machine sends no more than it may.
+// TestRate checks that a machine's outbound traffic is rate-limited.
 func TestRate(t *testing.T) {
 	w := newWorld(t)
 	var from, to net.Conn
@@ -326,13 +327,13 @@ func TestRate(t *testing.T) {
 	defer to.Close()
 	w.network.Members[0].Rate = 500_000
 	w.apply()
-	const size = 2_000_000 // of which a second's worth passes at once
+	const size = 2_000_000 // one second's worth passes as a burst
 	begun := time.Now()
 	go func() { _, _ = from.Write(make([]byte, size)) }()
 	if _, err := io.ReadFull(to, make([]byte, size)); err != nil {
 		t.Fatal(err)
 	}
 	if took := time.Since(begun); took < time.Second {
-		t.Errorf("it sends two million bytes in %v", took)
+		t.Errorf("sent two million bytes in %v, want at least 1s", took)
 	}
 }

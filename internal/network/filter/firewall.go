@@ -11,33 +11,33 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file holds machines to the firewall's rules (judge.go), where packets come from their
-// devices, and where they go there: by a bridge, out of a tunnel or from this host.
+// This file enforces the firewall's rules (compile.go) on packets that leave or enter a machine's
+// device, whether through a bridge, from a tunnel or from this host.
 //
-// Rules are about what begins something. The kernel's own memory of connections is of no use:
-// few kernels have it for bridges, and it does not move with a machine. A TCP segment says by
-// itself whether it opens a connection. Of UDP this remembers who talks to whom; a machine that
-// has moved is answered again as soon as it has sent something.
+// Rules apply to packets that start a flow. Kernel connection tracking is unsuitable, because few
+// kernels support it for bridges and its state does not migrate with a machine. A TCP segment shows
+// by its flags whether it opens a connection. UDP flows are tracked in a set; after a migration, a
+// machine receives replies again as soon as it has sent a packet.
 
-// firewallTable is apart from the others and stays when its rules are replaced, since that is
-// remembered in it.
+// firewallTable is separate from the other tables. It is kept when its rules are replaced, because
+// it holds the UDP flows.
 const firewallTable = "argon_firewall"
 
 const (
-	// remembered is how long a machine is answered by UDP after the last packet.
+	// udpFlowTimeout is how long replies are accepted after a UDP flow's last packet.
 	remembered = 3 * time.Minute
-	// talksHeld bounds who talks to whom on this server. Answers to more are judged as if
-	// nobody had asked.
+	// maxUDPFlows limits the flows tracked on this server. Replies in further flows are treated as
+	// unsolicited.
 	talksHeld = 1 << 18
 )
 
-// direction is one of the two ways by a machine's device.
+// direction is the inbound or outbound direction of a machine's device.
 type direction struct {
 	out bool
-	// name is that of its chain.
+	// name is the name of the direction's chain.
 	name string
 	hook *nftables.ChainHook
-	// device says what the machine's is called.
+	// device is the meta key that holds the name of the machine's device.
 	device expr.MetaKey
 }
 
@@ -46,13 +46,13 @@ var directions = []direction{
 	{false, "received", nftables.ChainHookPostrouting, expr.MetaKeyOIFNAME},
 }
 
-// version is one of IP's: where its header has the addresses, and of what size.
+// ipVersion describes an IP version: the offsets and size of the addresses in its header.
 type version struct {
 	etherType                 uint16
 	source, destination, size uint32
 	address                   nftables.SetDatatype
-	// talks is the set of who talks to whom by UDP. Another layout needs another name: the
-	// set outlives the daemon.
+	// flowSet is the name of the set of UDP flows. The set outlives the daemon, so a change to its
+	// layout needs a new name.
 	talks string
 }
 
@@ -62,7 +62,7 @@ var (
 	versions = []version{ipv4, ipv6}
 )
 
-// firewall has the table be what the rules for these networks say.
+// firewall replaces the firewall table's rules with those of the networks.
 func firewall(c *nftables.Conn, networks []layout.Network) error {
 	t := &nftables.Table{Family: nftables.TableFamilyBridge, Name: firewallTable}
 	c.AddTable(t)
@@ -70,7 +70,7 @@ func firewall(c *nftables.Conn, networks []layout.Network) error {
 	if len(taps) == 0 {
 		c.DelTable(t)
 		if len(networks) > 0 {
-			c.AddTable(t) // Stands looks for it
+			c.AddTable(t) // Installed checks for it
 		}
 		return nil
 	}
@@ -81,7 +81,7 @@ func firewall(c *nftables.Conn, networks []layout.Network) error {
 		talks[v.talks] = s.talks(v)
 	}
 	for _, d := range directions {
-		priority, later := nftables.ChainPriority(-200), nftables.ChainPriority(-100) // behind what says who speaks
+		priority, later := nftables.ChainPriority(-200), nftables.ChainPriority(-100) // after the anti-spoofing chain
 		judge := rules{c, t, c.AddChain(&nftables.Chain{
 			Table: t, Name: d.name, Type: nftables.ChainTypeFilter, Hooknum: d.hook, Priority: &priority,
 		})}
@@ -93,7 +93,7 @@ func firewall(c *nftables.Conn, networks []layout.Network) error {
 		for _, j := range judgements(networks, d.out) {
 			judge.add(join(d.of(s.names(j.taps), false), s.fits(j, d.out), verdict(j)))
 		}
-		// What has passed is remembered.
+		// Track the UDP flows that were accepted.
 		remember := rules{c, t, c.AddChain(&nftables.Chain{
 			Table: t, Name: d.name + "_udp", Type: nftables.ChainTypeFilter, Hooknum: d.hook, Priority: &later,
 		})}
@@ -105,7 +105,7 @@ func firewall(c *nftables.Conn, networks []layout.Network) error {
 	return s.err
 }
 
-// open lets in what the firewall's rules allow from outside; see ways.
+// allowInbound forwards the external traffic that the firewall's rules allow. See forwardingRules.
 func open(forward rules, networks []layout.Network) error {
 	v := ipv4
 	if forward.table.Family == nftables.TableFamilyIPv6 {
@@ -115,7 +115,7 @@ func open(forward rules, networks []layout.Network) error {
 	for _, n := range networks {
 		list := openings(n, int(v.size))
 		for _, p := range n.Subnets {
-			if len(list) > 0 && p.Addr().BitLen() == 8*int(v.size) { // nobody outside is in there
+			if len(list) > 0 && p.Addr().BitLen() == 8*int(v.size) { // an external packet with an internal source is spoofed
 				forward.add(join(to(n.Bridge()+"\x00"), source(p), drop))
 			}
 		}
@@ -133,19 +133,19 @@ func verdict(j judgement) words {
 	return drop
 }
 
-// beginNothing passes what begins nothing: what is not IP, answers that show it by themselves, and
-// addresses that are given.
+// acceptNonInitial returns rules that accept packets which start no flow: non-IP traffic,
+// recognizable replies, and DHCP.
 func beginNothing() []words {
 	const (
 		synAck, syn    = 0x12, 0x02
 		ping, ping6    = 8, 128
 		icmpv6         = unix.IPPROTO_ICMPV6
-		client, server = 68, 67 // of DHCP
+		client, server = 68, 67 // DHCP ports
 	)
 	list := []words{
 		join(not(etherType(ipv4.etherType)), not(etherType(ipv6.etherType)), accept),
-		// Who can't have the beginning of a packet has no use for the rest. But one that goes on
-		// within TCP's header could make another segment of it (RFC 1858).
+		// Later fragments are useless without the first, so they may pass. The exception is a
+		// fragment that overlaps the TCP header, which could rewrite its flags (RFC 1858).
 		join(etherType(ipv4.etherType), protocol(tcp), fragment4(), words{equals([]byte{0, 1})}, drop),
 		join(etherType(ipv6.etherType), protocol(tcp), fragment6(), words{equals([]byte{0, 8})}, drop),
 		join(etherType(ipv4.etherType), fragment4(), not(words{equals([]byte{0, 0})}), accept),
@@ -164,7 +164,7 @@ func icmpType(t byte) words {
 	return words{&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 0, Len: 1}, equals([]byte{t})}
 }
 
-// masked loads some bits of a header.
+// masked loads the bits of a header field that mask selects.
 func masked(in expr.PayloadBase, at uint32, mask []byte) words {
 	size := uint32(len(mask))
 	return words{
@@ -173,8 +173,8 @@ func masked(in expr.PayloadBase, at uint32, mask []byte) words {
 	}
 }
 
-// fragment4 and fragment6 load where in its packet a fragment begins: in units of eight bytes,
-// which IPv6 has three bits further up.
+// fragment4 and fragment6 load a fragment's offset in units of eight bytes. In IPv6 the value is
+// shifted left by three bits.
 func fragment4() words { return masked(networkHeader, 6, []byte{0x1f, 0xff}) }
 
 func fragment6() words {
@@ -184,7 +184,7 @@ func fragment6() words {
 	}
 }
 
-// of: the machine's device is one of these, or none of them.
+// deviceIn matches if the machine's device is in taps or, if none is true, is not.
 func (d direction) of(taps *nftables.Set, none bool) words {
 	return words{
 		&expr.Meta{Key: d.device, Register: 1},
@@ -192,12 +192,12 @@ func (d direction) of(taps *nftables.Set, none bool) words {
 	}
 }
 
-// firstOfTalk is the register where talk begins.
+// flowKeyRegister is the first register of a flow key.
 const firstOfTalk = unix.NFT_REG32_00
 
-// talk loads who talks to whom as the machine sees it, so that it is the same both ways: its
-// device, address and port, then the other's. Without the device, a machine in a LAN could
-// have others answered that never asked.
+// flowKey loads a UDP flow's key from the machine's point of view, so that it is the same in both
+// directions: the machine's device, address and port, and then the peer's address and port. Without
+// the device, a machine on a bridged network could open flows on behalf of other machines.
 func (d direction) talk(v version) words {
 	own, other := v.source, v.destination
 	ownPort, otherPort := uint32(0), uint32(2)
@@ -223,8 +223,8 @@ func note(talks *nftables.Set) words {
 	return words{&expr.Dynset{SrcRegKey: firstOfTalk, SetName: talks.Name, SetID: talks.ID, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: remembered}}
 }
 
-// sets makes those that rules look into, and keeps what went wrong. Without a name each is one
-// rule's, and goes with it.
+// setBuilder creates the sets that rules look up, and accumulates errors. An anonymous set belongs
+// to one rule and is deleted with it.
 type sets struct {
 	conn  *nftables.Conn
 	table *nftables.Table
@@ -237,7 +237,7 @@ func (s *sets) add(set *nftables.Set, elements []nftables.SetElement) *nftables.
 	return set
 }
 
-// talks is the set of who talks to whom. If it is there it stays as it is.
+// udpFlows returns the set of UDP flows. An existing set keeps its elements.
 func (s *sets) talks(v version) *nftables.Set {
 	return s.add(&nftables.Set{
 		Name: v.talks, Concatenation: true, Dynamic: true, HasTimeout: true, Timeout: remembered, Size: talksHeld,
@@ -265,13 +265,13 @@ func (s *sets) spans(kind nftables.SetDatatype, list []span) *nftables.Set {
 	return s.add(&nftables.Set{Anonymous: true, Constant: true, Interval: true, KeyType: kind}, elements)
 }
 
-// holds: the address at this place is one of these.
+// addressIn matches if the address at the given offset is in list.
 func (s *sets) holds(list []span, at uint32) words {
 	v := versionOf(list)
 	return join(etherType(v.etherType), sender(s.spans(v.address, list), at, v.size))
 }
 
-// fits are the conditions of a judgement, but for whose packets it is about.
+// conditions returns a rule's match conditions, except for the machines that it applies to.
 func (s *sets) fits(j judgement, out bool) (all words) {
 	if len(j.peers) > 0 {
 		at := versionOf(j.peers).source

@@ -16,7 +16,7 @@ import (
 
 const dbAddress = "10.7.0.3"
 
-// rule is one for machines of the world, by their places in its network.
+// rule adds a firewall rule for the machines with the given member indexes.
 func (w *world) rule(r layout.Rule, machines ...int) {
 	for _, i := range machines {
 		r.Taps = append(r.Taps, w.network.Members[i].Tap)
@@ -29,7 +29,8 @@ const web, db = 0, 1
 
 func only(port uint16) []layout.Ports { return []layout.Ports{{First: port, Last: port}} }
 
-// TestFirewall: each kind of rule lets through what it allows, and nothing that it denies.
+// TestFirewall checks that each kind of rule passes the traffic that it allows, and none that it
+// denies.
 func TestFirewall(t *testing.T) {
 	w := newWorld(t)
 	w.outside.Do(func() error {
@@ -48,21 +49,21 @@ func TestFirewall(t *testing.T) {
 		rules        func()
 		pass, barred []string
 	}{
-		{"a port for one machine", func() {
+		{"one port for one machine", func() {
 			w.rule(layout.Rule{Allow: true, Peers: prefixes(own + "/32"), Protocols: tcpOnly, Ports: only(80)}, db)
 			w.rule(layout.Rule{Anyone: true}, db)
 		}, []string{"web db:80", "server db:81", "db outside:80"}, []string{"web db:81", "outside db:80", "web ping db"}},
-		{"a port from outside", func() {
+		{"one port from outside", func() {
 			w.rule(layout.Rule{Allow: true, Peers: prefixes("192.0.2.0/24"), Protocols: tcpOnly, Ports: only(80)}, db)
 		}, []string{"outside db:80", "web db:81", "web ping db"}, []string{"outside db:81"}},
-		{"the first that fits decides", func() {
+		{"first match wins", func() {
 			w.rule(layout.Rule{Peers: prefixes(beyond + "/32"), Protocols: tcpOnly, Ports: only(80)}, db)
 			w.rule(layout.Rule{Allow: true, Anyone: true}, db)
 		}, []string{"outside db:81", "web db:80"}, []string{"outside db:80"}},
-		{"no mail to outside", func() {
+		{"no outbound SMTP", func() {
 			w.rule(layout.Rule{Out: true, Anyone: true, Protocols: tcpOnly, Ports: only(25)}, web)
 		}, []string{"web outside:80", "db outside:25"}, []string{"web outside:25", "web db:25"}},
-		{"one way out", func() {
+		{"one outbound destination", func() {
 			w.rule(layout.Rule{Out: true, Allow: true, Peers: prefixes("192.0.2.0/24")}, web)
 			w.rule(layout.Rule{Out: true, Anyone: true}, web)
 		}, []string{"web outside:80", "web gateway:53"}, []string{"web db:80"}},
@@ -75,23 +76,23 @@ func TestFirewall(t *testing.T) {
 		w.apply()
 		for _, try := range tt.pass {
 			if !w.try(t, try, timeout) {
-				t.Errorf("%s: %s does not pass", tt.what, try)
+				t.Errorf("%s: %s was blocked", tt.what, try)
 			}
 		}
 		for _, try := range tt.barred {
 			if w.try(t, try, soon) {
-				t.Errorf("%s: %s passes", tt.what, try)
+				t.Errorf("%s: %s was allowed", tt.what, try)
 			}
 		}
 	}
 	w.network.Rules = nil
 	w.apply()
 	if !w.try(t, "web db:81", timeout) || w.try(t, "outside db:80", soon) {
-		t.Error("without rules it is not as it was before")
+		t.Error("removing the rules did not restore the default policy")
 	}
 }
 
-// try has somebody reach another one: "web db:80" or "web ping db".
+// try attempts a connection or ping, given as "web db:80" or "web ping db".
 func (w *world) try(t *testing.T, what string, within time.Duration) bool {
 	t.Helper()
 	var from, to string
@@ -133,8 +134,8 @@ func ping(h *networktest.Host, to string, within time.Duration) bool {
 	}) == nil
 }
 
-// TestConnectionsGoOn: what was begun goes on while rules are made anew, and when others would
-// not let it begin.
+// TestEstablishedConnectionsSurvive checks that an established connection survives a rule update,
+// even if the new rules would not allow it.
 func TestConnectionsGoOn(t *testing.T) {
 	w := newWorld(t)
 	var ln net.Listener
@@ -165,15 +166,15 @@ func TestConnectionsGoOn(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := ends[1].Read(make([]byte, 1)); err != nil {
-			t.Errorf("it does not go on: %v", err)
+			t.Errorf("established connection was interrupted: %v", err)
 		}
 	}
 	if w.try(t, "web db:80", soon) {
-		t.Error("another one begins")
+		t.Error("a new connection was allowed")
 	}
 }
 
-// letters are UDP at one port of a host.
+// udpEndpoint is a UDP socket on a host.
 type letters struct {
 	net.PacketConn
 	t *testing.T
@@ -189,7 +190,7 @@ func post(t *testing.T, h *networktest.Host, at string) letters {
 	return letters{conn, t}
 }
 
-// reach reports whether something that one sends comes to the other within a time.
+// reach reports whether a datagram from l arrives at to in time.
 func (l letters) reach(to letters, within time.Duration) bool {
 	l.t.Helper()
 	if _, err := l.WriteTo([]byte("x"), to.LocalAddr()); err != nil {
@@ -200,36 +201,37 @@ func (l letters) reach(to letters, within time.Duration) bool {
 	return err == nil
 }
 
-// TestAnswersByUDP: who was asked may answer, also when rules were made anew in between.
+// TestUDPReplies checks that the recipient of a datagram may reply, even after a rule update.
 func TestAnswersByUDP(t *testing.T) {
 	w := newWorld(t)
 	for _, out := range []bool{false, true} {
 		port := map[bool]string{false: ":1000", true: ":2000"}[out]
 		asks, answers, other := post(t, w.db, dbAddress+port), post(t, w.machine, own+port), post(t, w.machine, own+port+"1")
 		w.network.Rules = nil
-		w.rule(layout.Rule{Anyone: true}, db) // it is sent nothing that it has not asked for
+		w.rule(layout.Rule{Anyone: true}, db) // db receives only replies
 		if out {
 			w.network.Rules = nil
-			w.rule(layout.Rule{Anyone: true, Out: true}, web) // it may answer only
+			w.rule(layout.Rule{Anyone: true, Out: true}, web) // web may send only replies
 		}
 		w.apply()
 		if answers.reach(asks, soon) {
-			t.Errorf("out=%v: an answer without a question", out)
+			t.Errorf("out=%v: an unsolicited datagram was delivered", out)
 		}
 		if !asks.reach(answers, timeout) {
-			t.Fatalf("out=%v: nobody is asked", out)
+			t.Fatalf("out=%v: the request was not delivered", out)
 		}
 		w.apply()
 		if !answers.reach(asks, timeout) {
-			t.Errorf("out=%v: who was asked can't answer", out)
+			t.Errorf("out=%v: the reply was not delivered", out)
 		}
 		if other.reach(asks, soon) {
-			t.Errorf("out=%v: somebody else answers", out)
+			t.Errorf("out=%v: a reply from another port was delivered", out)
 		}
 	}
 }
 
-// TestNobodyOutsideIsInside: who has a machine's address outside is not taken for it.
+// TestExternalSpoofing checks that an external host with a machine's address is not treated as that
+// machine.
 func TestNobodyOutsideIsInside(t *testing.T) {
 	w := newWorld(t)
 	w.outside.Do(func() error {
@@ -243,14 +245,15 @@ func TestNobodyOutsideIsInside(t *testing.T) {
 	w.rule(layout.Rule{Allow: true, Peers: prefixes(dbAddress+"/32", beyond+"/32")}, web)
 	w.apply()
 	if !from.reach(received, timeout) {
-		t.Fatal("who is allowed does not get there")
+		t.Fatal("an allowed peer was blocked")
 	}
 	if pretends.reach(received, soon) {
-		t.Error("somebody outside is taken for db")
+		t.Error("an external host was treated as db")
 	}
 }
 
-// TestFirewallInLAN: there rules hold as well, and IPv6 is spoken.
+// TestFirewallOnBridgedNetwork checks that rules also apply on a bridged network, including to
+// IPv6.
 func TestFirewallInLAN(t *testing.T) {
 	w := newWorld(t)
 	w.network.LAN, w.network.Subnets = w.network.Bridge(), nil
@@ -272,17 +275,17 @@ func TestFirewallInLAN(t *testing.T) {
 	w.rule(layout.Rule{Anyone: true}, db)
 	w.apply()
 	if !reaches(t, w.machine, "", "[fd00::3]:80") {
-		t.Error("a port that is allowed is not reached")
+		t.Error("an allowed port is unreachable")
 	}
 	if !barred(t, w.machine, "", "[fd00::3]:81") || !barred(t, w.machine, "", dbAddress+":80") {
-		t.Error("what is denied is reached")
+		t.Error("a denied port is reachable")
 	}
 	if answers.reach(asks, soon) || !asks.reach(answers, timeout) || !answers.reach(asks, timeout) {
-		t.Error("by UDP who was asked may answer, and nobody else")
+		t.Error("want UDP to pass only in reply to a request")
 	}
 }
 
-// TestManyRules: the kernel takes those of a large cluster at once.
+// TestManyRules checks that the kernel accepts a large cluster's rules in one batch.
 func TestManyRules(t *testing.T) {
 	w := newWorld(t)
 	var far []netip.Prefix
@@ -295,6 +298,6 @@ func TestManyRules(t *testing.T) {
 	}
 	w.apply()
 	if !w.try(t, "web db:80", timeout) {
-		t.Error("a machine that no rule is about is denied")
+		t.Error("a machine that matches no rule was denied")
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// Everybody in a network has work with who asks for an address. A machine may ask for so many in
-// a second, and for some more at once.
+// Every host on a network has to process ARP requests and neighbour solicitations. These are the
+// rate and burst allowed per machine, in packets.
 const (
 	questions       = 200
 	questionsAtOnce = 400

@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// TestFlood: a machine that asks for addresses all the time is heard by its neighbours now and
-// then only. They, and what else it says, are not concerned.
+// TestFlood checks that a machine's ARP flood is rate-limited, without affecting its neighbours or
+// its other traffic.
 func TestFlood(t *testing.T) {
 	w := newWorld(t)
 	w.apply()
@@ -55,14 +55,14 @@ func TestFlood(t *testing.T) {
 	allowed := questionsAtOnce + int64(time.Since(began).Seconds()+1)*questions
 	time.Sleep(soon)
 	if n := heard.Load(); n == 0 || n > allowed {
-		t.Errorf("of %d questions %d are heard, and %d are allowed", all, n, allowed)
+		t.Errorf("sent %d ARP requests, %d were delivered, want at most %d", all, n, allowed)
 	}
 	if !reaches(t, w.machine, own, listenAt(t, w)) {
-		t.Error("a machine that has asked too often can't speak any more")
+		t.Error("the machine cannot connect after an ARP flood")
 	}
 }
 
-// listenAt has the other machine take connections.
+// listenAt starts a listener on the other machine and returns its address.
 func listenAt(t *testing.T, w *world) string {
 	listen(t, w.db, "10.7.0.3:7")
 	return "10.7.0.3:7"

@@ -13,20 +13,20 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file is ownAddresses for IPv6. Who has which address is asked there by ICMP, not by ARP
-// (neighbour discovery, RFC 4861), and each machine has addresses of its own making beside the
-// one that it is given, which hold on its link only.
+// This file is the IPv6 part of antiSpoof. IPv6 resolves addresses with ICMPv6 neighbour discovery
+// (RFC 4861) instead of ARP, and each machine has self-assigned link-local addresses in addition to
+// its assigned one.
 
-// Where a packet has what is looked at.
+// The packet fields that the rules inspect.
 var (
 	source6  = place{networkHeader, 8, 16}
 	sender6  = place{linkHeader, 6, 6}
-	asked6   = place{transportHeader, 8, 16} // the address that a question or an answer is about
-	option6  = place{transportHeader, 24, 2} // the first option's kind and length
-	adapter6 = place{transportHeader, 26, 6} // the hardware address in it
+	asked6   = place{transportHeader, 8, 16} // the target address of a solicitation or advertisement
+	option6  = place{transportHeader, 24, 2} // the type and length of the first option
+	adapter6 = place{transportHeader, 26, 6} // the link-layer address in that option
 )
 
-// The messages of neighbour discovery.
+// Neighbour discovery message types.
 const (
 	routerSolicitation = 133
 	routerHere         = 134
@@ -35,8 +35,8 @@ const (
 	redirect           = 137
 )
 
-// ownAddresses6 makes a chain that lets through what machines may say in IPv6, and nothing
-// else. It returns the way there.
+// antiSpoof6 adds a chain that accepts only legitimate IPv6 traffic from machines, and returns a
+// jump to it.
 func ownAddresses6(c *nftables.Conn, t *nftables.Table, networks []layout.Network) (words, error) {
 	own := &nftables.Set{
 		Table: t, Name: "own6", Concatenation: true,
@@ -74,19 +74,20 @@ func ownAddresses6(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 	r.add(
 		join(discovery, together(own, sender6, source6), accept),
 		join(discovery, linkLocal(source6), accept),
-		join(discovery, is(netip.IPv6Unspecified(), source6), accept), // who has no address yet
+		join(discovery, is(netip.IPv6Unspecified(), source6), accept), // a host without an address yet
 		drop,
 	)
 	return words{&expr.Verdict{Kind: expr.VerdictJump, Chain: chain.Name}}, nil
 }
 
-// neighbours drop what would have others believe that an address is somebody else's.
+// ndpRules returns rules that drop spoofed neighbour discovery messages.
 func neighbours(own, nics *nftables.Set) (list []words) {
-	// What is said has to be all in one packet, where it is looked for (RFC 6980).
+	// The message must not be fragmented or follow extension headers (RFC 6980).
 	for _, kind := range []byte{question, reply} {
 		list = append(list, join(message(kind), not(directly(icmp6)), drop))
 	}
-	// Who asks without an address is about to take the one that it asks for (RFC 4862).
+	// A solicitation from the unspecified address is duplicate address detection, and claims its
+	// target (RFC 4862).
 	wants := join(message(question), is(netip.IPv6Unspecified(), source6))
 	for _, takes := range []words{message(reply), wants} {
 		list = append(list,
@@ -94,8 +95,8 @@ func neighbours(own, nics *nftables.Set) (list []words) {
 			join(takes, not(linkLocal(asked6)), not(together(own, sender6, asked6)), drop))
 	}
 	list = append(list, join(wants, accept))
-	// One option has room, the sender's hardware address: behind others there might be another
-	// one.
+	// Allow only one option, the sender's link-layer address. Further options could hide another
+	// address.
 	for _, one := range []struct{ kind, option byte }{{question, 1}, {reply, 2}} {
 		const bare, whole = 24, 32
 		kind := message(one.kind)
@@ -107,20 +108,20 @@ func neighbours(own, nics *nftables.Set) (list []words) {
 	return list
 }
 
-// message: it is such a message of ICMPv6. The caller knows that it is one.
+// icmp6Type matches an ICMPv6 message type. The caller must already have matched ICMPv6.
 func message(kind byte) words {
 	return words{place{transportHeader, 0, 1}.load(1), equals([]byte{kind})}
 }
 
 func is(a netip.Addr, at place) words { return within(netip.PrefixFrom(a, a.BitLen()), at) }
 
-// linkLocal: the address holds on its link only.
+// linkLocal matches a link-local address.
 func linkLocal(at place) words { return within(netip.MustParsePrefix("fe80::/10"), at) }
 
-// directly: nothing stands between IPv6's header and that of this protocol.
+// nextHeader matches if the protocol's header directly follows the IPv6 header.
 func directly(p byte) words { return words{place{networkHeader, 6, 1}.load(1), equals([]byte{p})} }
 
-// longer: there are more bytes than that behind IPv6's header.
+// payloadLonger matches if the IPv6 payload length exceeds the given number of bytes.
 func longer(than uint16) words {
 	return words{
 		place{networkHeader, 4, 2}.load(1),

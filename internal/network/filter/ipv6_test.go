@@ -22,7 +22,7 @@ const (
 	beyond6  = "2001:db8::9"
 )
 
-// newWorld6 is a world in which all have IPv6 addresses, too.
+// newTestbed6 returns a testbed in which all hosts also have IPv6 addresses.
 func newWorld6(t *testing.T) *world {
 	w := newWorld(t)
 	w.network.Subnets = append(w.network.Subnets, netip.MustParsePrefix("fd07::/64"))
@@ -43,7 +43,7 @@ func newWorld6(t *testing.T) *world {
 	return w
 }
 
-// TestFilterIPv6: what holds for IPv4 holds for IPv6.
+// TestFilterIPv6 is TestFilter for IPv6.
 func TestFilterIPv6(t *testing.T) {
 	w := newWorld6(t)
 	outside := listen(t, w.outside, "["+beyond6+"]:80")
@@ -54,46 +54,46 @@ func TestFilterIPv6(t *testing.T) {
 	w.apply()
 	w.apply()
 	if !reaches(t, w.machine, own6, "["+beyond6+"]:80") {
-		t.Error("the machine does not get out")
+		t.Error("the machine has no outbound access")
 	} else if from := <-outside; from != "2001:db8::1" {
-		t.Errorf("outside it has the address %s", from)
+		t.Errorf("outbound source address = %s, want the server's", from)
 	}
 	if !reaches(t, w.db, "", "["+own6+"]:80") {
-		t.Error("machines in one network do not reach each other")
+		t.Error("machines in one network cannot reach each other")
 	}
 	if !reaches(t, w.machine, own6, "["+gateway6+"]:53") {
-		t.Error("the machine can't ask for names")
+		t.Error("the machine cannot reach DNS on its gateway")
 	}
 	for _, to := range []string{"[" + gateway6 + "]:80", "[2001:db8::1]:80", "[2001:db8::1]:53", "[fe80::1%eth0]:80", "[fe80::1%eth0]:53"} {
 		if !barred(t, w.machine, "", to) {
-			t.Errorf("the machine reaches its server's %s", to)
+			t.Errorf("the machine reached its server at %s", to)
 		}
 	}
 	elsewhere, here := receive(t, w.outside, beyond6), receive(t, w.server, "2001:db8::1")
 	send(w.machine, beyond6)
 	send(w.machine, "2001:db8::1")
 	if elsewhere(soon) || here(soon) {
-		t.Error("the machine sends into the servers' tunnels")
+		t.Error("the machine reached a server's tunnel port")
 	}
 	if !reaches(t, w.server, "", "["+own6+"]:80") {
-		t.Error("the server does not reach the machine, for its published ports")
+		t.Error("the server cannot reach the machine, which published ports require")
 	}
 	w.outside.Do(func() error {
 		_, subnet, _ := net.ParseCIDR("fd07::/64")
 		return netlink.RouteAdd(&netlink.Route{Dst: subnet, Gw: net.ParseIP("2001:db8::1")})
 	})
 	if !barred(t, w.outside, "", "["+own6+"]:80") {
-		t.Error("the machine is reached from outside")
+		t.Error("the machine is reachable from outside")
 	}
 	w.machine.Do(func() error { return networktest.End{Name: "eth0", Address: "fd07::4/64"}.Up() })
 	if !barred(t, w.machine, "fd07::4", "["+gateway6+"]:53") {
-		t.Error("it speaks with another's address")
+		t.Error("the machine spoofed an IP address")
 	}
 
 	w.network.Isolated, w.network.NAT = true, false
 	w.apply()
 	if !barred(t, w.machine, own6, "["+beyond6+"]:80") {
-		t.Error("there is a way out of an isolated network")
+		t.Error("an isolated network has outbound access")
 	}
 	w.network.Subnets = w.network.Subnets[:1]
 	for i := range w.network.Members {
@@ -101,11 +101,12 @@ func TestFilterIPv6(t *testing.T) {
 	}
 	w.apply()
 	if !barred(t, w.db, db6, "["+own6+"]:80") {
-		t.Error("a network without IPv6 carries it")
+		t.Error("an IPv4-only network carries IPv6")
 	}
 }
 
-// TestNeighbours: a machine answers for itself only, and is no router.
+// TestNeighbours checks that a machine can advertise only its own addresses, and cannot act as a
+// router.
 func TestNeighbours(t *testing.T) {
 	w := newWorld6(t)
 	w.apply()
@@ -130,17 +131,17 @@ func TestNeighbours(t *testing.T) {
 		message ndp.Message
 		passes  bool
 	}{
-		{"its own address", answers(own6, mac), true},
-		{"one of its own making", answers("fe80::77", mac), true},
-		{"an address without its hardware address", &ndp.NeighborAdvertisement{Solicited: true, TargetAddress: netip.MustParseAddr(own6)}, true},
-		{"a question", asks(db6, mac), true},
-		{"another's address", answers("fd07::9", mac), false},
-		{"the gateway's", answers(gateway6, mac), false},
-		{"the gateway's on the link", answers("fe80::1", mac), false},
-		{"another's hardware address", answers(own6, dbMAC), false},
-		{"another's hardware address behind its own", hidden, false},
-		{"a question in another's name", asks(db6, "52:54:00:00:00:09"), false},
-		{"that it is a router", &ndp.RouterAdvertisement{RouterLifetime: time.Hour}, false},
+		{"advertisement of own address", answers(own6, mac), true},
+		{"advertisement of a link-local address", answers("fe80::77", mac), true},
+		{"advertisement without a MAC address", &ndp.NeighborAdvertisement{Solicited: true, TargetAddress: netip.MustParseAddr(own6)}, true},
+		{"solicitation", asks(db6, mac), true},
+		{"advertisement of a foreign address", answers("fd07::9", mac), false},
+		{"advertisement of the gateway's address", answers(gateway6, mac), false},
+		{"advertisement of the gateway's link-local address", answers("fe80::1", mac), false},
+		{"advertisement with a foreign MAC address", answers(own6, dbMAC), false},
+		{"advertisement with a foreign MAC address in a second option", hidden, false},
+		{"solicitation with a foreign MAC address", asks(db6, "52:54:00:00:00:09"), false},
+		{"router advertisement", &ndp.RouterAdvertisement{RouterLifetime: time.Hour}, false},
 	} {
 		within := soon
 		if tc.passes {
@@ -148,12 +149,12 @@ func TestNeighbours(t *testing.T) {
 		}
 		w.machine.Do(func() error { return from.WriteTo(tc.message, nil, netip.MustParseAddr("ff02::1")) })
 		if err := hears(to, tc.message.Type(), within); (err == nil) != tc.passes {
-			t.Errorf("a machine says %s: %v", tc.what, err)
+			t.Errorf("%s: unexpected result, receive error = %v", tc.what, err)
 		}
 	}
 }
 
-// hears waits for a message of a kind from the machine.
+// receiveNDP waits for a message of the given type from the machine.
 func hears(c *ndp.Conn, kind icmpv6.ICMPType, timeout time.Duration) error {
 	_ = c.SetReadDeadline(time.Now().Add(timeout))
 	for {
@@ -164,10 +165,10 @@ func hears(c *ndp.Conn, kind icmpv6.ICMPType, timeout time.Duration) error {
 	}
 }
 
-// speaksNDP is a socket on a host for messages of neighbour discovery.
+// listenNDP opens a neighbour discovery socket on a host.
 func (w *world) speaksNDP(t *testing.T, h *networktest.Host, address string) (conn *ndp.Conn) {
 	h.Do(func() error {
-		// Their kernels are to be silent, and only that.
+		// Keep the host's kernel from acting on router advertisements.
 		if err := os.WriteFile("/proc/sys/net/ipv6/conf/eth0/accept_ra", []byte("0"), 0); err != nil {
 			return err
 		}
@@ -184,7 +185,7 @@ func (w *world) speaksNDP(t *testing.T, h *networktest.Host, address string) (co
 	return conn
 }
 
-// TestNoAnswersToDHCP: nobody but the gateway gives addresses.
+// TestBlocksRogueDHCP checks that a machine cannot send DHCP replies.
 func TestNoAnswersToDHCP(t *testing.T) {
 	w := newWorld6(t)
 	for _, to := range []*net.UDPAddr{{IP: net.ParseIP("10.7.0.3"), Port: 68}, {IP: net.ParseIP(db6), Port: 546}} {
@@ -209,11 +210,11 @@ func TestNoAnswersToDHCP(t *testing.T) {
 		}
 		w.server.Do(func() error { return Apply(nil) })
 		if !heard(timeout) {
-			t.Fatalf("without rules nothing gets to %v, either", to)
+			t.Fatalf("%v is unreachable even without rules", to)
 		}
 		w.apply()
 		if heard(soon) {
-			t.Errorf("a machine sends to %v", to)
+			t.Errorf("a machine sent a DHCP reply to %v", to)
 		}
 	}
 }

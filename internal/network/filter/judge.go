@@ -10,38 +10,38 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file says what the firewall's rules come to on this server: functions on values.
+// This file compiles the firewall's rules for this server, as pure functions.
 
-// judgement is one rule of nftables, in words of Argon's: what becomes of packets that begin
-// something. All of what it says has to fit.
+// compiledRule corresponds to one nftables rule. It gives the verdict for packets that start a flow
+// and match all its conditions.
 type judgement struct {
-	// rule is the name of the one that it is from; empty: it is always so.
+	// rule is the name of the source rule, or empty for a built-in rule.
 	rule string
-	// taps are the devices of the machines that send these packets, or are sent them.
+	// taps lists the devices of the machines that send or receive the packets.
 	taps []string
-	// machines are their addresses, where packets have not come to their devices yet.
+	// machines holds those machines' addresses, for chains that run before a packet reaches a tap.
 	machines []span
-	// peers are the others' addresses, all of the same size; none: everybody.
+	// peers holds the remote addresses, all of one family. Empty means any address.
 	peers []span
-	// protocol is IP's number of it; 0: all.
+	// protocol is the IP protocol number, or 0 for any.
 	protocol byte
-	// ports are the receiver's; none: all.
+	// ports holds the destination ports. Empty means any port.
 	ports []span
 	allow bool
 }
 
-// span is values in a row, as packets have them.
+// span is an inclusive range of values in network byte order.
 type span struct{ first, last []byte }
 
-// atOnce is how many spans one set is given: a message to the kernel takes 64 KiB.
+// maxSpansPerSet keeps a set within the 64 KiB limit of a netlink message.
 const atOnce = 500
 
-// judgements are those on what machines here send, or on what they are sent. The first that
-// fits decides; where none does, the packet passes.
+// compileRules returns the rules for the outbound or inbound traffic of local machines. The first
+// match decides, and a packet that matches none is accepted.
 func judgements(networks []layout.Network, out bool) (list []judgement) {
 	for _, n := range networks {
-		// Machines always reach their gateway, and it them: it serves addresses and names, and
-		// published ports come from it.
+		// Traffic between machines and their gateway is always allowed. The gateway serves DHCP and
+		// DNS, and is the source of connections to published ports.
 		taps := judged([]layout.Network{n})
 		for _, gateway := range gateways(n) {
 			if len(taps) > 0 {
@@ -63,29 +63,30 @@ func judgements(networks []layout.Network, out bool) (list []judgement) {
 	return list
 }
 
-// onLink are IPv6 addresses that hold on their link only.
+// linkLocalPrefix contains the IPv6 link-local addresses.
 var onLink = netip.MustParsePrefix("fe80::/10")
 
-// unnamed reports whether machines could get past rules by addresses of their own making. In
-// networks of Argon's with IPv6 each has some, and rules that name machines do not know them.
+// canBypassByLinkLocal reports whether machines could evade rules by using link-local addresses.
+// Every machine in an IPv6 overlay network has some, and rules that name peers do not cover them.
 func unnamed(n layout.Network, out bool) bool {
 	return slices.ContainsFunc(n.Subnets, func(p netip.Prefix) bool { return p.Addr().Is6() }) &&
 		slices.ContainsFunc(n.Rules, func(r layout.Rule) bool { return r.Out == out && !r.Anyone })
 }
 
-// Packet is one that begins something, as the machine here sees it that sends it or is sent it.
+// Packet describes the first packet of a flow, from the point of view of the local machine that
+// sends or receives it.
 type Packet struct {
 	// Tap is the machine's device.
 	Tap string
-	// Peer is the address of whom it talks to.
+	// Peer is the remote address.
 	Peer netip.Addr
-	// Protocol is IP's number of it, and Port the receiver's; 0: there is none.
+	// Protocol is the IP protocol number. Port is the destination port, or 0 if there is none.
 	Protocol byte
 	Port     uint16
 }
 
-// Judge says whether a packet may pass here, and which rule decides; none: nothing is said of
-// it, or it always passes.
+// Evaluate reports whether a packet passes the firewall on this server, and returns the deciding
+// rule. The rule is empty if none matches or a built-in rule applies.
 func Judge(n layout.Network, out bool, p Packet) (rule string, passes bool) {
 	for _, j := range judgements([]layout.Network{n}, out) {
 		if j.fits(p) {
@@ -108,9 +109,9 @@ func among(list []span, value []byte) bool {
 	})
 }
 
-// openings are what rules let in from outside to the machines of a network, wherever those
-// are: packets may come by another server. Rules that deny some of it are asked where the
-// machine is.
+// inboundAllowRules returns the rules that admit external traffic to a network's machines on any
+// server, because packets may arrive through another server. Deny rules are evaluated on the
+// machine's own server.
 func openings(n layout.Network, size int) (list []judgement) {
 	for _, r := range n.Rules {
 		if r.Out || !r.Allow || n.Isolated || n.LAN != "" {
@@ -134,8 +135,8 @@ func openings(n layout.Network, size int) (list []judgement) {
 	return list
 }
 
-// divided is a rule in as many parts as nftables needs: it asks for one protocol at a time,
-// and for addresses of one size.
+// splitRule splits a rule into parts with one protocol and one address family each, as nftables
+// requires.
 func divided(r layout.Rule) (list []judgement) {
 	peers := [][]span{nil}
 	if !r.Anyone {
@@ -166,8 +167,8 @@ func divided(r layout.Rule) (list []judgement) {
 	return list
 }
 
-// judged are the devices of the machines here that rules are about. All others' packets pass
-// without a look at them.
+// filteredTaps returns the devices of the local machines that rules apply to. Other machines'
+// packets skip the firewall.
 func judged(networks []layout.Network) (taps []string) {
 	for _, n := range networks {
 		for _, r := range n.Rules {
@@ -195,8 +196,7 @@ func spanOf(p netip.Prefix) span {
 	return span{first, last}
 }
 
-// merged are spans in their order, without what they have in common, nor two that touch: the
-// kernel takes no others.
+// mergeSpans sorts spans and merges those that overlap or touch, as the kernel requires.
 func merged(list []span) (apart []span) {
 	list = slices.SortedFunc(slices.Values(list), func(a, b span) int { return bytes.Compare(a.first, b.first) })
 	for _, s := range list {
@@ -214,7 +214,7 @@ func merged(list []span) (apart []span) {
 	return apart
 }
 
-// after is the next value; nil: there is none.
+// nextValue returns value plus one, or nil on overflow.
 func after(value []byte) []byte {
 	next := slices.Clone(value)
 	for i := len(next) - 1; i >= 0; i-- {

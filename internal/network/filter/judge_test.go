@@ -18,7 +18,7 @@ func prefixes(list ...string) (all []netip.Prefix) {
 	return all
 }
 
-// said is a judgement in words.
+// formatRule formats a compiled rule for comparison.
 func said(j judgement) string {
 	text := "deny"
 	if j.allow {
@@ -58,12 +58,12 @@ func TestJudgements(t *testing.T) {
 		rule layout.Rule
 		want []string
 	}{
-		"everything":         {layout.Rule{Taps: []string{"t1"}, Anyone: true}, []string{gateway, "deny t1"}},
-		"nobody here":        {layout.Rule{Anyone: true}, nil},
-		"from nobody":        {layout.Rule{Taps: []string{"t1"}, Allow: true}, []string{gateway}},
-		"the other way":      {layout.Rule{Taps: []string{"t1"}, Out: true, Anyone: true}, []string{gateway}},
-		"ports of protocols": {layout.Rule{Taps: []string{"t1"}, Anyone: true, Allow: true, Protocols: []byte{6, 17}, Ports: []layout.Ports{{First: 80, Last: 80}, {First: 22, Last: 23}}}, []string{gateway, "allow t1 protocol 6 22-23 80-80", "allow t1 protocol 17 22-23 80-80"}},
-		"addresses of both sizes": {
+		"everything":          {layout.Rule{Taps: []string{"t1"}, Anyone: true}, []string{gateway, "deny t1"}},
+		"no local machine":    {layout.Rule{Anyone: true}, nil},
+		"no peers":            {layout.Rule{Taps: []string{"t1"}, Allow: true}, []string{gateway}},
+		"other direction":     {layout.Rule{Taps: []string{"t1"}, Out: true, Anyone: true}, []string{gateway}},
+		"protocols and ports": {layout.Rule{Taps: []string{"t1"}, Anyone: true, Allow: true, Protocols: []byte{6, 17}, Ports: []layout.Ports{{First: 80, Last: 80}, {First: 22, Last: 23}}}, []string{gateway, "allow t1 protocol 6 22-23 80-80", "allow t1 protocol 17 22-23 80-80"}},
+		"both address families": {
 			layout.Rule{Taps: []string{"t1"}, Peers: prefixes("10.7.0.9/32", "fd00::/64", "10.7.0.8/32", "192.0.2.0/24")},
 			[]string{gateway, "deny t1 with 10.7.0.8-10.7.0.9,192.0.2.0-192.0.2.255", "deny t1 with fd00::-fd00::ffff:ffff:ffff:ffff"},
 		},
@@ -79,8 +79,8 @@ func TestJudgements(t *testing.T) {
 	}
 }
 
-// TestAddressesOfTheirOwnMaking: where rules name somebody, nobody gets past them by addresses
-// that hold on the link only.
+// TestLinkLocalCannotBypassRules checks that link-local addresses cannot evade rules that name
+// peers.
 func TestAddressesOfTheirOwnMaking(t *testing.T) {
 	named, all := layout.Rule{Name: "named", Taps: []string{"t1"}, Peers: prefixes("fd00::9/128")}, layout.Rule{Taps: []string{"t1"}, Anyone: true, Allow: true}
 	sends := named
@@ -93,7 +93,7 @@ func TestAddressesOfTheirOwnMaking(t *testing.T) {
 		{"fd00::/64", []layout.Rule{named, all}, false},
 		{"fd00::/64", []layout.Rule{all}, true},
 		{"fd00::/64", []layout.Rule{sends, all}, true},
-		{"10.7.0.0/24", []layout.Rule{named, all}, true}, // IPv6 is not spoken there
+		{"10.7.0.0/24", []layout.Rule{named, all}, true}, // the network carries no IPv6
 	} {
 		n := layout.Network{Subnets: prefixes(tt.subnet), Rules: tt.rules}
 		if _, passes := Judge(n, false, Packet{Tap: "t1", Peer: netip.MustParseAddr("fe80::9"), Protocol: 6, Port: 80}); passes != tt.passes {
@@ -102,7 +102,7 @@ func TestAddressesOfTheirOwnMaking(t *testing.T) {
 	}
 }
 
-// TestJudge: the first rule that fits is named.
+// TestEvaluate checks that the first matching rule is returned.
 func TestJudge(t *testing.T) {
 	n := layout.Network{Subnets: prefixes("10.7.0.0/24"), Rules: []layout.Rule{
 		{Name: "http", Allow: true, Taps: []string{"t1"}, Peers: prefixes("10.7.0.8/30"), Protocols: []byte{6}, Ports: []layout.Ports{{First: 80, Last: 89}}},
@@ -133,7 +133,8 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// TestOpenings: what is allowed is let in for machines on other servers, too, and nothing else.
+// TestInboundAllowRules checks that exactly the allowed traffic is admitted, including for machines
+// on other servers.
 func TestOpenings(t *testing.T) {
 	own := []netip.Addr{netip.MustParseAddr("10.7.0.2"), netip.MustParseAddr("fd00::2")}
 	rules := []layout.Rule{

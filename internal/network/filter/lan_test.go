@@ -8,8 +8,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// TestManagedLAN: where Argon gives the addresses of a LAN, a machine has its own only, and
-// nobody else there hears it ask for one.
+// TestManagedLAN checks that on a bridged network with managed addresses, a machine can use only
+// its own address, and its DHCP requests reach no other host.
 func TestManagedLAN(t *testing.T) {
 	w := newWorld(t)
 	w.network.LAN = w.network.Bridge()
@@ -36,17 +36,17 @@ func TestManagedLAN(t *testing.T) {
 		return err == nil
 	}
 	if !heard(timeout) {
-		t.Fatal("without rules nobody hears it, either")
+		t.Fatal("the request does not arrive even without rules")
 	}
 	w.apply()
 	if heard(soon) {
-		t.Error("another one in the LAN hears it ask for an address")
+		t.Error("another host on the LAN received the DHCP request")
 	}
 	if !reaches(t, w.machine, own, db+":80") {
-		t.Error("it does not speak with its own address")
+		t.Error("the machine cannot use its own address")
 	}
 	w.machine.Do(func() error { return networktest.End{Name: "eth0", Address: another + "/24"}.Up() })
 	if !barred(t, w.machine, another, db+":80") {
-		t.Error("it takes another address of the LAN")
+		t.Error("the machine used another address of the LAN")
 	}
 }

@@ -14,21 +14,21 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file says how addresses of networks outside lead to machines.
+// This file translates floating IPs to machine addresses.
 //
-// What comes for such an address gets the machine's own as its destination, and what the machine
-// sends back the address as its sender, packet by packet. Nothing is remembered of connections:
-// so they go on when the machine, and the address with it, comes to another server.
+// The translation is stateless: each inbound packet's destination is rewritten to the machine's
+// address, and each reply's source to the floating IP. Connections therefore survive when the
+// machine and its floating IP move to another server.
 //
-// That is so on the way through the bridge that leads to the address's network. Others find it,
-// too: machines in networks of Argon's, and the server itself. They get there by the kernel's
-// NAT, which remembers them; it leads the answers back on whatever way they came.
+// That applies to traffic through the bridge to the floating IP's network. Machines in Argon's
+// networks and the server itself can reach the address too. They use the kernel's stateful NAT,
+// which returns replies along the path that the requests took.
 
-// lead adds the chains that do so for one version of IP.
+// addNATChains adds the floating IP chains for one IP version.
 func lead(c *nftables.Conn, t *nftables.Table, v version, networks []layout.Network) error {
 	list := v.of(layout.Addresses(networks))
 	if len(list) == 0 {
-		return nil // this host may do without IPv6
+		return nil // this host may have IPv6 disabled
 	}
 	m, err := newMaps(c, t, v, list)
 	if err != nil {
@@ -42,7 +42,7 @@ func lead(c *nftables.Conn, t *nftables.Table, v version, networks []layout.Netw
 	receiver, speaks := v.key(v.destination), v.key(v.source)
 	arrives := chain("arrives", filter, nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
 	if v == ipv6 {
-		arrives.add(join(protocol(icmp6), message(question), accept)) // who has the address: this server
+		arrives.add(join(protocol(icmp6), message(question), accept)) // this server answers solicitations for the address
 		chain("tells", filter, nftables.ChainHookOutput, nftables.ChainPriorityFilter).add(goneWithGuest(m.ours))
 	}
 	arrives.add(
@@ -62,7 +62,8 @@ func lead(c *nftables.Conn, t *nftables.Table, v version, networks []layout.Netw
 			join(receiver, v.transport(2), find(m.inPort, keyAddress, keyAddress), redirect),
 		)
 	}
-	// Machines of one network would answer each other directly, and nobody lead that back.
+	// Hairpin NAT: machines on the same network would otherwise reply directly, bypassing the
+	// translation.
 	back := chain("back_inside", nat, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
 	for _, n := range networks {
 		for _, p := range subnets(n, t) {
@@ -71,7 +72,7 @@ func lead(c *nftables.Conn, t *nftables.Table, v version, networks []layout.Netw
 			}
 		}
 	}
-	// The server has the addresses, but serves nothing there itself.
+	// The server has the addresses, but must expose none of its own services on them.
 	chain("host", filter, nftables.ChainHookInput, nftables.ChainPriorityFilter).add(
 		join(answers(), accept),
 		join(protocol(icmp), accept),
@@ -81,9 +82,10 @@ func lead(c *nftables.Conn, t *nftables.Table, v version, networks []layout.Netw
 	return nil
 }
 
-// goneWithGuest drops what says that this server has an address if no device of a guest's has it
-// any more. The kernel answers for one of IPv6 because it was told to, and not for what its other
-// devices have. Only what a packet is for can be looked up: so that is the address for a moment.
+// dropStaleAdvertisements drops a neighbour advertisement for a floating IP that no tap device has
+// any more. The kernel answers for an IPv6 floating IP because of its proxy entry, not because of
+// the addresses on its other devices. A FIB lookup works only on a packet's destination, so the
+// rule temporarily writes the target address there.
 func goneWithGuest(ours *nftables.Set) words {
 	const receiver, address, kind = unix.NFT_REG32_00, unix.NFT_REG32_04, unix.NFT_REG32_08
 	have := func(from uint32) *expr.Payload {
@@ -96,13 +98,13 @@ func goneWithGuest(ours *nftables.Set) words {
 	}, drop)
 }
 
-// about: a question or an answer of neighbour discovery is about one of these addresses.
+// ndpTargetIn matches a neighbour solicitation or advertisement whose target is in the set.
 func about(these *nftables.Set) words {
 	return words{asked6.load(1), &expr.Lookup{SourceRegister: 1, SetName: these.Name, SetID: these.ID}}
 }
 
-// ledWays let in what has been led to machines, from outside and from other networks, and lead
-// back the answers to those.
+// floatingIPForwardRules returns rules that forward translated traffic to machines, from outside
+// and from other networks, and the replies to it.
 func ledWays(c *nftables.Conn, t *nftables.Table, networks []layout.Network) (ways []words, err error) {
 	v := ipv4
 	if t.Family == nftables.TableFamilyIPv6 {
@@ -123,7 +125,7 @@ func ledWays(c *nftables.Conn, t *nftables.Table, networks []layout.Network) (wa
 func outside(a layout.Address) netip.Addr { return a.IP }
 func inside(a layout.Address) netip.Addr  { return a.To }
 
-// of are the addresses of this version.
+// floatingIPs returns the floating IPs of this IP version.
 func (v version) of(list []layout.Address) (own []layout.Address) {
 	for _, a := range list {
 		if a.IP.Is4() == (v == ipv4) {
@@ -133,7 +135,7 @@ func (v version) of(list []layout.Address) (own []layout.Address) {
 	return own
 }
 
-// setOf makes a set of one of each address's ends.
+// setOf adds a set with the address that end selects from each floating IP.
 func setOf(c *nftables.Conn, t *nftables.Table, v version, name string, list []layout.Address, end func(layout.Address) netip.Addr) (*nftables.Set, error) {
 	set := &nftables.Set{Table: t, Name: name, KeyType: v.address}
 	var all []nftables.SetElement
@@ -143,9 +145,9 @@ func setOf(c *nftables.Conn, t *nftables.Table, v version, name string, list []l
 	return set, c.AddSet(set, all)
 }
 
-// maps say what an address leads to, and what a machine's own address is called outside, by the
-// bridge that leads there. Of both there is one for all ports, and one for those that are named.
-// Ours are all the addresses.
+// natMaps translate floating IPs to machine addresses, and machine addresses back to floating IPs
+// by outgoing bridge. Each direction has one map for all ports and one for listed ports. ours is
+// the set of all floating IPs.
 //
 // arriving and arrivingPort are in and inPort with the bridge in the key. Feeding the result of one
 // lookup into another would do the same, but nft 1.0.6 aborts when it lists such a rule.
@@ -190,7 +192,7 @@ func newMaps(c *nftables.Conn, t *nftables.Table, v version, list []layout.Addre
 	return m, errors.Join(failed...)
 }
 
-// portKey is a protocol and a port: each fills up a register of four bytes.
+// portKey encodes a protocol and a port, each padded to a 4-byte register.
 func portKey(p layout.AddressPort) []byte {
 	key := []byte{tcp, 0, 0, 0, 0, 0, 0, 0}
 	if p.UDP {
@@ -200,8 +202,8 @@ func portKey(p layout.AddressPort) []byte {
 	return key
 }
 
-// The registers in which keys are put together, in the order that keys have: the protocol and the
-// port follow the address. What a map says of a whole key comes into told.
+// The registers in which lookup keys are assembled, in key order: the protocol and port follow the
+// address. The result of a map lookup goes to resultRegister.
 const (
 	keyDevice  = unix.NFT_REG32_00
 	keyAddress = keyDevice + 4
@@ -213,16 +215,17 @@ func (v version) told() uint32        { return v.keyProtocol() + 2 }
 var (
 	comesBy  = words{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: keyDevice}}
 	leavesBy = words{&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: keyDevice}}
-	// willLeaveBy asks for the way before it is taken: what is tracked by then stays so.
+	// loadRouteDevice looks up the output device before routing, because a packet cannot be
+	// untracked once it is tracked.
 	willLeaveBy = words{&expr.Fib{Register: keyDevice, ResultOIFNAME: true, FlagDADDR: true}}
 )
 
-// key is the address that is found there.
+// key loads the address at the given header offset into the key.
 func (v version) key(at uint32) words {
 	return words{place{networkHeader, at, v.size}.load(keyAddress)}
 }
 
-// transport is the protocol, and the port that is found there.
+// transport loads the protocol, and the port at the given offset, into the key.
 func (v version) transport(at uint32) words {
 	return words{
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: v.keyProtocol()},
@@ -230,17 +233,18 @@ func (v version) transport(at uint32) words {
 	}
 }
 
-// find has a map answer; without an answer the rule ends.
+// mapLookup looks up a key in a map. The rule ends if there is no match.
 func find(in *nftables.Set, key, answer uint32) words {
 	return words{&expr.Lookup{SourceRegister: key, DestRegister: answer, IsDestRegSet: true, SetName: in.Name, SetID: in.ID}}
 }
 
-// write puts an address into the header, and makes the check sums right.
+// write writes an address into the header and updates the checksums.
 func (v version) write(from, at uint32) words {
 	sum := uint32(10)
 	if v == ipv6 {
-		// Its header has none, but the library makes the inner one right only together with one.
-		// The kernel writes it first: so the address takes its place.
+		// The IPv6 header has no checksum, but the library updates the transport checksum only
+		// together with one. The kernel writes the header checksum first, so point it at the
+		// address, which then overwrites it.
 		sum = at
 	}
 	return words{&expr.Payload{
@@ -251,5 +255,5 @@ func (v version) write(from, at uint32) words {
 
 func untracked() words { return tracking(expr.CtKeySTATE, expr.CtStateBitUNTRACKED) }
 
-// redirected: it belongs to a connection that the kernel's NAT leads elsewhere (IPS_DST_NAT).
+// redirected matches a connection with destination NAT (IPS_DST_NAT).
 func redirected() words { return tracking(expr.CtKeySTATUS, 1<<5) }

@@ -10,7 +10,7 @@ import (
 
 func TestClusterPortsAreClosed(t *testing.T) {
 	const server4, server6, stranger = "10.7.0.3", "fd07::3", "10.7.0.33"
-	// A large cluster, so that the floating-ip set needs several netlink messages.
+	// Use a large cluster, so that the address set needs several netlink messages.
 	underlay := layout.Underlay{Ports: []uint16{7440}}
 	for i := range 5000 {
 		underlay.Addresses = append(underlay.Addresses, netip.AddrFrom4([4]byte{10, 99, byte(i >> 8), byte(i)}))
@@ -42,7 +42,7 @@ func TestClusterPortsAreClosed(t *testing.T) {
 		check(t, w, []string{beyond + ":80", "192.0.2.33:7440"}, []string{beyond + ":7440"})
 	})
 	t.Run("bridged", func(t *testing.T) {
-		w := newWorld(t) // db plays a server on the same LAN
+		w := newWorld(t) // db acts as a server on the same LAN
 		w.network.LAN, w.network.Subnets = w.network.Bridge(), nil
 		addAddress(w.db, stranger+"/24")
 		addAddress(w.db, server6+"/64")

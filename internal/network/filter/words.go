@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file has the words that rules are made of, each as nft(8) would translate it. A rule
-// is some conditions, and what happens if all hold.
+// exprs is a sequence of nftables expressions. This file builds them as nft(8) would. A rule is a
+// list of conditions, followed by the action to take if all of them match.
 
 type words = []expr.Any
 
@@ -59,7 +59,7 @@ const (
 
 func equals(value []byte) *expr.Cmp { return &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: value} }
 
-// not turns the last condition round.
+// not negates the last condition.
 func not(w words) words {
 	rest := w[: len(w)-1 : len(w)-1]
 	if l, ok := w[len(w)-1].(*expr.Lookup); ok {
@@ -72,7 +72,8 @@ func not(w words) words {
 	return append(rest, &c)
 }
 
-// from and to: the device's name begins so. A zero byte at its end says that this is all.
+// from and to match a prefix of the input or output device's name. A trailing zero byte makes the
+// match exact.
 func from(name string) words {
 	return words{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, equals([]byte(name))}
 }
@@ -93,7 +94,7 @@ func family(f nftables.TableFamily) words {
 	return words{&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1}, equals([]byte{byte(f)})}
 }
 
-// sender: its address, which is found at this place, is one of these.
+// addressInSet matches if the address at the given network header offset is in the set.
 func sender(of *nftables.Set, at, size uint32) words {
 	return words{
 		&expr.Payload{DestRegister: 1, Base: networkHeader, Offset: at, Len: size},
@@ -109,7 +110,7 @@ func port(p uint16) words {
 	return words{&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}, equals(binary.BigEndian.AppendUint16(nil, p))}
 }
 
-// source: the sender is in a subnet.
+// source matches a source address in a subnet.
 func source(p netip.Prefix) words {
 	if p.Addr().Is4() {
 		return join(etherType(ip4), within(p, place{networkHeader, 12, 4}))
@@ -117,7 +118,7 @@ func source(p netip.Prefix) words {
 	return join(etherType(ip6), within(p, source6))
 }
 
-// destination: it is for this address.
+// destination matches a destination address.
 func destination(a netip.Addr) words {
 	this := netip.PrefixFrom(a, a.BitLen())
 	if a.Is4() {
@@ -126,7 +127,7 @@ func destination(a netip.Addr) words {
 	return join(etherType(ip6), within(this, place{networkHeader, 24, 16}))
 }
 
-// place is where something is in a packet.
+// packetField is the location of a field in a packet.
 type place struct {
 	in       expr.PayloadBase
 	at, size uint32
@@ -136,7 +137,7 @@ func (p place) load(register uint32) *expr.Payload {
 	return &expr.Payload{DestRegister: register, Base: p.in, Offset: p.at, Len: p.size}
 }
 
-// within: the address at this place is in a subnet.
+// inPrefix matches if the address in the given field is in a subnet.
 func within(p netip.Prefix, at place) words {
 	size := at.size
 	return words{
@@ -146,12 +147,12 @@ func within(p netip.Prefix, at place) words {
 	}
 }
 
-// answers: it belongs to a connection that was allowed.
+// established matches packets of established and related connections.
 func answers() words {
 	return tracking(expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED)
 }
 
-// tracking: one of these bits is set in what the kernel knows of its connection.
+// conntrackBits matches if any of the bits is set in the given conntrack field.
 func tracking(what expr.CtKey, bits uint32) words {
 	return words{
 		&expr.Ct{Register: 1, Key: what},
@@ -160,29 +161,30 @@ func tracking(what expr.CtKey, bits uint32) words {
 	}
 }
 
-// faster: more bytes came than that in a second. What was not used of the last second may come
-// at once. Kernels refuse a rate with which they can't reckon.
+// overByteRate matches traffic above rate bytes per second. The unused part of the last second may
+// be sent as a burst. The rate is capped, because kernels reject values that overflow their
+// arithmetic.
 func faster(rate uint64) words {
 	rate = min(rate, 16<<30)
 	return words{&expr.Limit{Type: expr.LimitTypePktBytes, Rate: rate, Over: true, Unit: expr.LimitTimeSecond, Burst: layout.Burst(rate)}}
 }
 
-// device: the device and the hardware address belong together.
+// nicIn matches if the pair of input device and source MAC address is in the set.
 func device(of *nftables.Set) words { return together(of, place{linkHeader, 6, 6}) }
 
-// speaks: the device, and the hardware and IP addresses that are found at these places,
-// belong together.
+// ownsAddress matches if the input device, with the MAC and IP addresses at the given offsets, is
+// in the set.
 func speaks(own *nftables.Set, macIn expr.PayloadBase, macAt, ipAt uint32) words {
 	return together(own, place{macIn, macAt, 6}, place{networkHeader, ipAt, 4})
 }
 
-// together: the device and what is found at these places belong together.
+// tupleIn matches if the concatenation of the input device and the given fields is in the set.
 func together(in *nftables.Set, places ...place) words {
 	const first = unix.NFT_REG32_00
 	all, next := words{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: first}}, uint32(first+4)
 	for _, p := range places {
 		all = append(all, p.load(next))
-		next += (p.size + 3) / 4 // each begins in a register of its own
+		next += (p.size + 3) / 4 // each field starts in a new register
 	}
 	return append(all, &expr.Lookup{SourceRegister: first, SetName: in.Name, SetID: in.ID})
 }

@@ -1,6 +1,6 @@
-// Package gateway keeps what answers at the gateway of each network of a server.
+// Package gateway starts and stops the gateway services of each network on a server.
 //
-// What lives here: when one begins and ends. What must not: what it answers (dhcp, dns).
+// The services themselves are in packages dhcp and dns.
 package gateway
 
 import (
@@ -14,14 +14,14 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// Begin begins a service on a network's bridge. now is the network as it is when it is
-// called. The service ends when it is closed.
+// StartFunc starts a service on a network's bridge. now returns the network's current state. The
+// service runs until it is closed.
 type Begin func(now func() layout.Network) (io.Closer, error)
 
-// BeginAt is Begin for a device of the network.
+// DeviceStartFunc is like StartFunc, but starts a service on one of the network's devices.
 type BeginAt func(device string, now func() layout.Network) (io.Closer, error)
 
-// Set has a service for each network. Safe for concurrent use.
+// Set runs one kind of service for each network. It is safe for concurrent use.
 type Set struct {
 	devices func(layout.Network) []string
 	begin   BeginAt
@@ -30,7 +30,7 @@ type Set struct {
 	runs map[place]*running
 }
 
-// place is a device that a service listens on: one that is made anew has another index.
+// serviceKey identifies the device that a service listens on. A recreated device has a new index.
 type place struct {
 	network string
 	index   int
@@ -41,18 +41,19 @@ type running struct {
 	now atomic.Pointer[layout.Network]
 }
 
-// New makes a Set without networks. Its services are those of the overlays.
+// New returns an empty Set that runs a service on the gateway of each overlay network.
 func New(begin Begin) *Set {
 	return NewAt(layout.Network.Gateways, func(_ string, now func() layout.Network) (io.Closer, error) { return begin(now) })
 }
 
-// NewAt makes a Set with a service for each of a network's devices.
+// NewPerDevice returns an empty Set that runs a service on each device that devices returns for a
+// network.
 func NewAt(devices func(layout.Network) []string, begin BeginAt) *Set {
 	return &Set{devices: devices, begin: begin, runs: map[place]*running{}}
 }
 
-// Update begins services for new networks, ends those of others, and lets all know what has
-// changed.
+// Update starts services for new networks, stops those of removed networks, and passes the current
+// state to the rest.
 func (s *Set) Update(networks []layout.Network) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,7 +64,7 @@ func (s *Set) Update(networks []layout.Network) error {
 		for _, device := range s.devices(n) {
 			at := place{n.ID, there[device]}
 			if at.index == 0 && layout.IsTap(device) {
-				continue // a guest that does not run has none
+				continue // a guest that is not running has no device
 			}
 			if err := s.update(at, device, n); err != nil {
 				failed = append(failed, fmt.Errorf("network %s: %w", n.Name, err))
@@ -81,14 +82,14 @@ func (s *Set) Update(networks []layout.Network) error {
 	return errors.Join(failed...)
 }
 
-// update lets the service at a place know what has changed, or begins it.
+// update passes the network's current state to a device's service, starting it if necessary.
 func (s *Set) update(at place, device string, n layout.Network) (err error) {
 	if r := s.runs[at]; r != nil {
 		r.now.Store(&n)
 		return nil
 	}
 	if at.index == 0 {
-		return fmt.Errorf("this host has no device called %s", device)
+		return fmt.Errorf("device %s not found on this host", device)
 	}
 	r := &running{}
 	r.now.Store(&n)
@@ -99,7 +100,7 @@ func (s *Set) update(at place, device string, n layout.Network) (err error) {
 	return nil
 }
 
-// indexes are the numbers of this host's devices, by their names.
+// indexes returns the interface indexes of this host's devices, by name.
 func indexes(networks []layout.Network) (map[string]int, error) {
 	all := map[string]int{}
 	if len(networks) == 0 {

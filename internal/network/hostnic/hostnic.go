@@ -1,14 +1,12 @@
-// Package hostnic makes bridges of network cards, so that machines can be in the network that a
-// server is in itself.
+// Package hostnic puts a host's NICs into bridges, so that machines can join the network that the
+// server itself is on.
 //
-// What lives here: the moves of a card's addresses and routes to a bridge and back, and what
-// keeps a server from being cut off by them. What must not: machines, and bridges that others
-// have made (fabric).
+// It moves a NIC's addresses and routes to a bridge and back, and rolls back if that cuts the
+// server off. Machines, and bridges created by others, are handled by package fabric.
 //
-// plan.go has the steps, kernel.go makes them, witness.go finds out whether others still
-// answer, and this file knows when. What the host has is the only record of the addresses;
-// notes on the disk say which cards are to have a bridge, as a host forgets it when it
-// restarts.
+// plan.go computes the steps, kernel.go executes them, probe.go checks connectivity, and this file
+// decides when. The kernel holds the only record of the addresses. A state file lists the NICs that
+// should have a bridge, because bridges do not survive a reboot.
 package hostnic
 
 import (
@@ -30,45 +28,46 @@ import (
 )
 
 const (
-	// checkEvery is how often it is looked whether a card has got addresses again: what sets
-	// up the host's network may give them to it.
+	// checkInterval is how often a bridged NIC is checked for addresses, which the host's network
+	// manager may assign to it again.
 	checkEvery = 10 * time.Second
-	// tryAgain is how long a card is left alone that could not be moved: each attempt may cut
-	// the server off for a moment.
+	// retryDelay is the delay before another attempt to bridge a NIC. Each attempt may briefly cut
+	// the server off.
 	tryAgain = time.Hour
 )
 
-// Wanted are the cards that are to have a bridge, and how these are called. Others are the
-// addresses, with ports, at which the other servers answer.
+// DesiredState maps each NIC that should be bridged to its bridge's name. Peers holds the host:port
+// addresses of the other servers.
 type Wanted struct {
 	Bridges map[string]string
 	Others  []string
 }
 
-// Options are what Cards work with. All are required.
+// Options configures NICs. All fields are required.
 type Options struct {
 	// ServerID marks the bridges as this server's.
 	ServerID func() string
-	// Notes is the file for them.
+	// StateFile is the path of the file that records the bridged NICs.
 	Notes string
 	Log   *slog.Logger
 }
 
-// NICs are those of one server. Safe for concurrent use.
+// NICs manages the bridged NICs of one server. It is safe for concurrent use.
 type NICs struct {
 	opts Options
 
 	mu sync.Mutex
-	// notes are what was made, by the cards.
+	// records holds the contents of the state file, by NIC.
 	notes map[string]note
-	// problems say why a card has no bridge.
+	// problems holds the reason why each failed NIC has no bridge.
 	problems map[string]problem
 }
 
-// note is kept of a card that has a bridge, or is about to.
+// nicRecord is the persistent state of a NIC that has a bridge, or is about to get one.
 type note struct {
 	Bridge string `json:"bridge"`
-	// Trial: nobody has answered yet since it was made. Who finds that takes it back.
+	// Trial is true until connectivity through the new bridge is confirmed. A daemon that finds it
+	// set rolls the change back.
 	Trial  bool     `json:"trial,omitempty"`
 	Others []string `json:"others,omitempty"`
 }
@@ -78,13 +77,13 @@ type problem struct {
 	since time.Time
 }
 
-// New makes Cards, which do nothing yet.
+// New returns a NICs that is not running yet.
 func New(o Options) *NICs {
 	return &NICs{opts: o, notes: map[string]note{}, problems: map[string]problem{}}
 }
 
-// Restore makes the bridges again that the host has lost when it restarted, and takes those
-// back that were never seen to work. It is for the time before the server needs its network.
+// Restore recreates the bridges that were lost in a reboot, and rolls back those that were never
+// confirmed. Call it before the server needs its network.
 func (c *NICs) Restore(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -96,7 +95,7 @@ func (c *NICs) Restore(ctx context.Context) error {
 		err = json.Unmarshal(data, &c.notes)
 	}
 	if err != nil {
-		return fmt.Errorf("which network cards have bridges: %w", err)
+		return fmt.Errorf("read NIC bridge state: %w", err)
 	}
 	for _, nic := range slices.Sorted(maps.Keys(c.notes)) {
 		if n := c.notes[nic]; n.Trial {
@@ -108,7 +107,7 @@ func (c *NICs) Restore(ctx context.Context) error {
 	return err
 }
 
-// Run makes the bridges that are wanted, and removes others, until ctx ends. They stay then,
+// Run creates the desired bridges and removes all others until ctx is done. The bridges then remain
 // for the next daemon.
 func (c *NICs) Run(ctx context.Context, wanted func() (Wanted, <-chan struct{})) error {
 	tick := time.NewTicker(checkEvery)
@@ -125,7 +124,7 @@ func (c *NICs) Run(ctx context.Context, wanted func() (Wanted, <-chan struct{}))
 			case <-changed:
 				var next Wanted
 				next, changed = wanted()
-				waits = maps.Equal(next.Bridges, now.Bridges) // most of what changes is something else
+				waits = maps.Equal(next.Bridges, now.Bridges) // most changes do not affect the bridges
 			case <-checks:
 				waits = false
 			case <-ctx.Done():
@@ -141,7 +140,7 @@ func (c *NICs) equal(ctx context.Context, w Wanted) {
 	for _, nic := range slices.Sorted(maps.Keys(c.notes)) {
 		if w.Bridges[nic] != c.notes[nic].Bridge {
 			if err := c.back(nic); err != nil {
-				c.opts.Log.Error("a network card did not get its addresses back from its bridge", "card", nic, "err", err)
+				c.opts.Log.Error("failed to move addresses from bridge back to NIC", "nic", nic, "err", err)
 			}
 		}
 	}
@@ -151,7 +150,7 @@ func (c *NICs) equal(ctx context.Context, w Wanted) {
 	}
 }
 
-// Release gives all cards their addresses back: the server has left its cluster.
+// Release moves all addresses back to their NICs, after the server has left its cluster.
 func (c *NICs) Release() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -162,7 +161,7 @@ func (c *NICs) Release() error {
 	return errors.Join(failed...)
 }
 
-// Made are the cards that have their bridge, and Problem says why one that is to has none.
+// Bridged returns the NICs that have a working bridge.
 func (c *NICs) Made() (nics []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -175,15 +174,15 @@ func (c *NICs) Made() (nics []string) {
 	return nics
 }
 
-// Problem: see Made.
+// Problem returns the reason why a NIC that should have a bridge has none, or "".
 func (c *NICs) Problem(nic string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.problems[nic].text
 }
 
-// make moves a card to its bridge, if it is not there, and notes how that went. The caller
-// holds mu.
+// ensureBridge moves a NIC into its bridge if necessary, and records the outcome. The caller holds
+// mu.
 func (c *NICs) make(ctx context.Context, nic, bridge string, others []string) {
 	if p, failed := c.problems[nic]; failed && time.Since(p.since) < tryAgain {
 		return
@@ -196,11 +195,11 @@ func (c *NICs) make(ctx context.Context, nic, bridge string, others []string) {
 		delete(c.problems, nic)
 		return
 	}
-	c.opts.Log.Error("a network card stays as it was; it is tried again in an hour, or when argon starts", "card", nic, "err", err)
+	c.opts.Log.Error("failed to bridge NIC; retrying in an hour or when argon restarts", "nic", nic, "err", err)
 	c.problems[nic] = problem{err.Error(), time.Now()}
 }
 
-var errCutOff = errors.New("nobody answered any more when its addresses were on a bridge, so they were taken back: do firewall rules of the host name the card?")
+var errCutOff = errors.New("lost connectivity after moving the NIC's addresses to a bridge, so the change was rolled back; check whether host firewall rules refer to the NIC")
 
 func (c *NICs) try(ctx context.Context, nic, bridge string, others []string) error {
 	k, err := c.kernel(nic, bridge)
@@ -214,7 +213,7 @@ func (c *NICs) try(ctx context.Context, nic, bridge string, others []string) err
 	}
 	steps, known := Into(h), c.notes[nic]
 	if known.Bridge == bridge && !known.Trial && (len(steps) == 0 || h.Joined) {
-		return k.all(steps) // what the card was given since
+		return k.all(steps) // moves any addresses that the NIC has received since
 	}
 	witnesses := k.witnesses(ctx, others, h)
 	if err := c.note(nic, &note{Bridge: bridge, Trial: true}); err != nil {
@@ -226,11 +225,11 @@ func (c *NICs) try(ctx context.Context, nic, bridge string, others []string) err
 	if !answered(ctx, witnesses) {
 		return errors.Join(errCutOff, c.back(nic))
 	}
-	c.opts.Log.Info("a network card is in a bridge now, which has its addresses", "card", nic, "bridge", bridge)
+	c.opts.Log.Info("moved NIC and its addresses into a bridge", "nic", nic, "bridge", bridge)
 	return c.note(nic, &note{Bridge: bridge, Others: others[:min(len(others), atMost)]})
 }
 
-// back gives a card its addresses back, and removes its bridge. The caller holds mu.
+// unbridge moves a NIC's addresses back to it and removes its bridge. The caller holds mu.
 func (c *NICs) back(nic string) error {
 	k, err := c.kernel(nic, c.notes[nic].Bridge)
 	if err != nil {
@@ -250,12 +249,12 @@ func (c *NICs) back(nic string) error {
 func (c *NICs) kernel(nic, bridge string) (kernel, error) {
 	handle, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
-		return kernel{}, fmt.Errorf("ask the kernel for network cards: %w", err)
+		return kernel{}, fmt.Errorf("open netlink handle: %w", err)
 	}
 	return kernel{handle: handle, nic: nic, bridge: bridge, mark: "argon server " + c.opts.ServerID() + ": " + nic}, nil
 }
 
-// all makes changes until one fails.
+// applyAll executes steps in order, and stops at the first failure.
 func (k kernel) all(steps []Step) error {
 	for _, s := range steps {
 		if err := k.do(s); err != nil {
@@ -265,7 +264,7 @@ func (k kernel) all(steps []Step) error {
 	return nil
 }
 
-// note writes down what becomes of a card; nil: nothing. The caller holds mu.
+// saveRecord persists a NIC's record, or deletes it if n is nil. The caller holds mu.
 func (c *NICs) note(nic string, n *note) error {
 	next := maps.Clone(c.notes)
 	if n == nil {
@@ -278,7 +277,7 @@ func (c *NICs) note(nic string, n *note) error {
 		err = renameio.WriteFile(c.opts.Notes, data, 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("note which network cards have bridges: %w", err)
+		return fmt.Errorf("write NIC bridge state: %w", err)
 	}
 	c.notes = next
 	return nil

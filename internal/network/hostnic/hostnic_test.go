@@ -24,7 +24,7 @@ const (
 	bridge             = "argonl5"
 )
 
-// world is a server, whose only card leads to another one, which leads on to somebody beyond.
+// testbed is a server whose only NIC connects to another server, which routes to a remote address.
 type world struct {
 	server, other *networktest.Host
 	notes         string
@@ -47,12 +47,12 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-// again is another daemon.
+// restart simulates a daemon restart.
 func (w *world) again() {
 	w.nics = New(Options{ServerID: func() string { return "A" }, Notes: w.notes, Log: slog.New(slog.DiscardHandler)})
 }
 
-// has is where the server's address is, and which way leads out.
+// state describes which device has the server's address, and the default route.
 func (w *world) has() (text string) {
 	w.server.Do(func() error {
 		list, err := netlink.AddrList(nil, netlink.FAMILY_V4)
@@ -87,7 +87,7 @@ func (w *world) want(others ...string) {
 	})
 }
 
-// listen accepts connections, and sends back what comes.
+// listen runs an echo server on a host.
 func listen(t *testing.T, h *networktest.Host, at string) {
 	var ln net.Listener
 	h.Do(func() (err error) {
@@ -98,7 +98,7 @@ func listen(t *testing.T, h *networktest.Host, at string) {
 	go networktest.ServeEcho(ln)
 }
 
-// TestCard: a server's only card gets a bridge and is free again, and connections go on.
+// TestNIC checks that connections survive while a server's only NIC is bridged and unbridged.
 func TestNIC(t *testing.T) {
 	w := newWorld(t)
 	listen(t, w.other, ":7440")
@@ -118,14 +118,14 @@ func TestNIC(t *testing.T) {
 			t.Fatalf("%s: %v", when, err)
 		}
 	}
-	flows("at first")
+	flows("initially")
 	w.want("192.0.2.99:7440", other+":7440")
 	if is := w.has(); is != moved || !slices.Equal(w.nics.Made(), []string{"eth0"}) {
-		t.Fatalf("the server has %s, want %s; made: %v, %s", is, moved, w.nics.Made(), w.nics.Problem("eth0"))
+		t.Fatalf("got state %s, want %s; bridged NICs %v, problem %s", is, moved, w.nics.Made(), w.nics.Problem("eth0"))
 	}
 	flows("on the bridge")
 
-	// What sets up the host's network gives the card its address again.
+	// The host's network manager assigns the address to the NIC again.
 	w.server.Do(func() error {
 		l, err := netlink.LinkByName("eth0")
 		if err != nil {
@@ -136,31 +136,31 @@ func TestNIC(t *testing.T) {
 	})
 	w.want()
 	if is := w.has(); is != moved {
-		t.Errorf("given its address again, the server has %s", is)
+		t.Errorf("after the NIC got its address again: got state %s", is)
 	}
 
-	// The host restarts: only the card is left, as its own configuration has it.
+	// Simulate a reboot, which leaves only the NIC with its own configuration.
 	w.server.Do(func() error { return w.nics.Release() })
 	if is := w.has(); is != before {
-		t.Fatalf("released, the server has %s, want %s", is, before)
+		t.Fatalf("after Release: got state %s, want %s", is, before)
 	}
-	flows("on the card again")
+	flows("back on the NIC")
 	if err := w.nics.note("eth0", &note{Bridge: bridge, Others: []string{other + ":7440"}}); err != nil {
 		t.Fatal(err)
 	}
 	w.again()
 	w.server.Do(func() error { return w.nics.Restore(t.Context()) })
 	if is := w.has(); is != moved {
-		t.Errorf("after a restart the server has %s", is)
+		t.Errorf("after a reboot: got state %s", is)
 	}
 	w.server.Do(func() error { w.nics.equal(t.Context(), Wanted{}); return nil })
 	if is := w.has(); is != before || len(w.nics.Made()) > 0 {
-		t.Errorf("without its network the server has %s", is)
+		t.Errorf("after removing the network: got state %s", is)
 	}
-	flows("at last")
+	flows("finally")
 }
 
-// TestCutOff: where nobody answers any more on the bridge, all is as it was.
+// TestCutOff checks that the change is rolled back if no peer is reachable through the bridge.
 func TestCutOff(t *testing.T) {
 	for what, others := range map[string][]string{"another server": {other + ":7440"}, "the router": nil} {
 		w := newWorld(t)
@@ -168,19 +168,19 @@ func TestCutOff(t *testing.T) {
 		w.server.Do(func() error { return ignore(bridge) })
 		w.want(others...)
 		if is := w.has(); is != before || len(w.nics.Made()) > 0 || w.nics.Problem("eth0") == "" {
-			t.Errorf("%s does not answer: the server has %s, made %v, problem %q", what, is, w.nics.Made(), w.nics.Problem("eth0"))
+			t.Errorf("%s is unreachable: got state %s, bridged NICs %v, problem %q", what, is, w.nics.Made(), w.nics.Problem("eth0"))
 		}
 	}
 }
 
-// ignore has a host drop all that comes in at a device, also what ARP has to say.
+// dropInput makes a host drop all input on a device, including ARP.
 func ignore(device string) error {
 	c, err := nftables.New()
 	if err != nil {
 		return err
 	}
 	for family, hook := range map[nftables.TableFamily]*nftables.ChainHook{
-		nftables.TableFamilyIPv4: nftables.ChainHookInput, nftables.TableFamilyARP: nftables.ChainHookPrerouting, // its input has that number
+		nftables.TableFamilyIPv4: nftables.ChainHookInput, nftables.TableFamilyARP: nftables.ChainHookPrerouting, // the ARP input hook has this number
 	} {
 		t := c.AddTable(&nftables.Table{Name: "test", Family: family})
 		in := c.AddChain(&nftables.Chain{Name: "in", Table: t, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: nftables.ChainPriorityFilter})
@@ -192,8 +192,8 @@ func ignore(device string) error {
 	return c.Flush()
 }
 
-// TestHalfWay: a daemon that ends before it knows whether others still answer leaves all of it
-// to the next one, which takes it back.
+// TestInterruptedMove checks that if a daemon exits before it has confirmed connectivity, the next
+// daemon rolls back.
 func TestHalfWay(t *testing.T) {
 	for n := range len(Into(nic())) {
 		w := newWorld(t)
@@ -212,13 +212,13 @@ func TestHalfWay(t *testing.T) {
 		w.again()
 		w.server.Do(func() error { return w.nics.Restore(t.Context()) })
 		if is := w.has(); is != before {
-			t.Errorf("after %d steps the next daemon leaves %s", n, is)
+			t.Errorf("interrupted after %d steps: got state %s after Restore", n, is)
 		}
 	}
 }
 
-// TestForeign: a device that somebody else has made is left alone, and a card that is not there
-// is no problem.
+// TestForeign checks that a device created by others is left alone, and that a missing NIC is not
+// an error.
 func TestForeign(t *testing.T) {
 	w := newWorld(t)
 	w.server.Do(func() error {
@@ -228,13 +228,13 @@ func TestForeign(t *testing.T) {
 	})
 	w.want()
 	if is := w.has(); is != before || w.nics.Problem("eth0") == "" {
-		t.Errorf("with another's bridge the server has %s, problem %q", is, w.nics.Problem("eth0"))
+		t.Errorf("with a foreign bridge: got state %s, problem %q", is, w.nics.Problem("eth0"))
 	}
 	w.server.Do(func() error {
 		w.nics.equal(t.Context(), Wanted{Bridges: map[string]string{"eth7": "argonl7"}})
 		return nil
 	})
 	if p := w.nics.Problem("eth7"); p != "" || len(w.nics.Made()) > 0 {
-		t.Errorf("a card that is not there: made %v, problem %q", w.nics.Made(), p)
+		t.Errorf("missing NIC: bridged NICs %v, problem %q", w.nics.Made(), p)
 	}
 }

@@ -10,44 +10,44 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file has the effects of plan.go.
+// This file executes the steps from plan.go.
 
-// errNoCard: the host has no card of that name.
-var errNoNIC = errors.New("there is no such card")
+// errNoNIC indicates that the host has no NIC with the given name.
+var errNoNIC = errors.New("no such NIC")
 
-// kernel is that of this host, for one card.
+// kernel performs the netlink operations for one NIC.
 type kernel struct {
 	handle *netlink.Handle
 	nic    string
 	bridge string
-	// mark is the alias of the bridge: another one of that name is somebody else's.
+	// mark is the bridge's alias. A bridge with the same name and another alias is not ours.
 	mark string
 }
 
 func (k kernel) names() [2]string { return [...]string{OnNIC: k.nic, OnBridge: k.bridge} }
 
-// read is what the host has now.
+// read returns the current state of the NIC and its bridge.
 func (k kernel) read() (h Host, err error) {
 	nic, err := k.handle.LinkByName(k.nic)
 	if isGone(err) {
 		return h, errNoNIC
 	}
 	if err != nil {
-		return h, fmt.Errorf("look at %s: %w", k.nic, err)
+		return h, fmt.Errorf("look up device %s: %w", k.nic, err)
 	}
 	links := []netlink.Link{nic}
 	switch bridge, err := k.handle.LinkByName(k.bridge); {
 	case isGone(err):
 	case err != nil:
-		return h, fmt.Errorf("look at %s: %w", k.bridge, err)
+		return h, fmt.Errorf("look up device %s: %w", k.bridge, err)
 	case bridge.Type() != "bridge" || bridge.Attrs().Alias != k.mark:
-		return h, fmt.Errorf("somebody else has made the device %s: remove it, if nobody needs it", k.bridge)
+		return h, fmt.Errorf("device %s exists and was not created by this server; remove it if it is unused", k.bridge)
 	default:
 		links = append(links, bridge)
 		h.Made, h.Joined = true, nic.Attrs().MasterIndex == bridge.Attrs().Index
 	}
 	if master := nic.Attrs().MasterIndex; master != 0 && !h.Joined {
-		return h, errors.New("it is a part of another device: name that")
+		return h, errors.New("NIC is a port of another device; specify that device instead")
 	}
 	for place, l := range links {
 		if h.Has[place], err = k.config(l); err != nil {
@@ -69,7 +69,7 @@ func (k kernel) config(l netlink.Link) (c Config, err error) {
 			return c, fmt.Errorf("list the addresses of %s: %w", l.Attrs().Name, err)
 		}
 		for _, a := range addresses {
-			if a.Scope != unix.RT_SCOPE_LINK && a.Flags&unix.IFA_F_TEMPORARY == 0 || family == netlink.FAMILY_V4 { // each device has its own of these
+			if a.Scope != unix.RT_SCOPE_LINK && a.Flags&unix.IFA_F_TEMPORARY == 0 || family == netlink.FAMILY_V4 { // each device has its own link-local and temporary addresses
 				c.Addresses = append(c.Addresses, a)
 			}
 		}
@@ -77,11 +77,11 @@ func (k kernel) config(l netlink.Link) (c Config, err error) {
 			return k.handle.RouteListFiltered(family, &netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
 		})
 		if err != nil {
-			return c, fmt.Errorf("list the routes: %w", err)
+			return c, fmt.Errorf("list routes: %w", err)
 		}
 		for _, r := range routes {
 			if slices.ContainsFunc(r.MultiPath, func(n *netlink.NexthopInfo) bool { return n.LinkIndex == l.Attrs().Index }) {
-				return c, fmt.Errorf("the way to %s leads through several cards: that can't be moved", r.Dst)
+				return c, fmt.Errorf("cannot move multipath route to %s", r.Dst)
 			}
 			if r.LinkIndex == l.Attrs().Index && r.Table != unix.RT_TABLE_LOCAL && r.Protocol != unix.RTPROT_KERNEL {
 				c.Routes = append(c.Routes, r)
@@ -91,7 +91,7 @@ func (k kernel) config(l netlink.Link) (c Config, err error) {
 	return c, nil
 }
 
-// whole asks again for a list that changed while it was read.
+// retryDump repeats a netlink dump that was interrupted by a concurrent change.
 func whole[T any](list func() ([]T, error)) (all []T, err error) {
 	for range 10 {
 		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
@@ -101,18 +101,18 @@ func whole[T any](list func() ([]T, error)) (all []T, err error) {
 	return all, err
 }
 
-// do makes one change. What is so already is no error.
+// do executes one step. A step that is already in effect is not an error.
 func (k kernel) do(s Step) error {
 	nic, err := k.handle.LinkByName(k.nic)
 	if err != nil {
-		return fmt.Errorf("look at %s: %w", k.nic, err)
+		return fmt.Errorf("look up device %s: %w", k.nic, err)
 	}
 	if s.Verb == Make {
 		return k.make(nic)
 	}
 	bridge, err := k.handle.LinkByName(k.bridge)
 	if err != nil {
-		return fmt.Errorf("look at %s: %w", k.bridge, err)
+		return fmt.Errorf("look up device %s: %w", k.bridge, err)
 	}
 	at := [...]netlink.Link{OnNIC: nic, OnBridge: bridge}[s.At]
 	switch s.Verb {
@@ -126,7 +126,7 @@ func (k kernel) do(s Step) error {
 		err = k.handle.AddrReplace(at, given(s.Address))
 	case Take:
 		if err = k.handle.AddrDel(at, &s.Address); errors.Is(err, syscall.EADDRNOTAVAIL) {
-			err = nil // it went with the first of its subnet
+			err = nil // removed along with the subnet's primary address
 		}
 	case Lead:
 		r := s.Route
@@ -139,51 +139,51 @@ func (k kernel) do(s Step) error {
 	return nil
 }
 
-// given is an address as another device is to have it: for good, as whoever gave it for a time
-// does not know of that device.
+// permanentAddr returns a copy of an address for another device, without a lifetime. Whatever
+// leased the address does not know about that device, and would not renew it.
 func given(a netlink.Addr) *netlink.Addr {
 	b := &netlink.Addr{IPNet: a.IPNet, Peer: a.Peer, Broadcast: a.Broadcast, Scope: a.Scope}
 	if a.IP.To4() == nil {
-		b.Flags = unix.IFA_F_NODAD // it is in use
+		b.Flags = unix.IFA_F_NODAD // the address is already in use
 	}
 	return b
 }
 
 func (k kernel) make(nic netlink.Link) error {
 	a, off := netlink.NewLinkAttrs(), false
-	// Its own hardware address and MTU: a bridge that was given none takes those of its ports.
+	// Set the MAC address and MTU explicitly, or the bridge would take them from its ports.
 	a.Name, a.MTU, a.HardwareAddr = k.bridge, nic.Attrs().MTU, nic.Attrs().HardwareAddr
 	b := &netlink.Bridge{LinkAttrs: a, MulticastSnooping: &off}
 	if err := k.handle.LinkAdd(b); err != nil {
-		return fmt.Errorf("make the bridge %s: %w", k.bridge, err)
+		return fmt.Errorf("create bridge %s: %w", k.bridge, err)
 	}
 	err := k.handle.LinkSetAlias(b, k.mark)
 	if err == nil {
 		err = errors.Join(k.handle.LinkSetMTU(b, a.MTU), k.handle.LinkSetUp(b))
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("make the bridge %s: %w", k.bridge, err), k.handle.LinkDel(b))
+		return errors.Join(fmt.Errorf("create bridge %s: %w", k.bridge, err), k.handle.LinkDel(b))
 	}
 	return nil
 }
 
-// tell says what a step does, for who looks for what went wrong.
+// describe describes a step for error messages.
 func (k kernel) tell(s Step) string {
 	at := k.names()[s.At]
 	switch s.Verb {
 	case Make:
-		return "make the bridge " + k.bridge
+		return "create bridge " + k.bridge
 	case Join:
-		return fmt.Sprintf("have %s join the bridge %s", k.nic, k.bridge)
+		return fmt.Sprintf("add %s to bridge %s", k.nic, k.bridge)
 	case Leave:
-		return fmt.Sprintf("have %s leave the bridge %s", k.nic, k.bridge)
+		return fmt.Sprintf("remove %s from bridge %s", k.nic, k.bridge)
 	case Remove:
-		return "remove the bridge " + k.bridge
+		return "delete bridge " + k.bridge
 	case Give:
-		return fmt.Sprintf("give %s the address %s", at, s.Address.IPNet)
+		return fmt.Sprintf("add address %s to %s", s.Address.IPNet, at)
 	case Take:
-		return fmt.Sprintf("take the address %s from %s", s.Address.IPNet, at)
+		return fmt.Sprintf("remove address %s from %s", s.Address.IPNet, at)
 	default:
-		return fmt.Sprintf("lead the way to %s through %s", s.Route.Dst, at)
+		return fmt.Sprintf("move route to %s to device %s", s.Route.Dst, at)
 	}
 }

@@ -12,23 +12,22 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// NIC is one that can get a bridge.
+// NIC is a network interface that can be bridged.
 type NIC struct {
 	Name string
-	// Own: an address that was asked about is on it, or on its bridge.
+	// Own is true if the server's address is on the NIC or its bridge.
 	Own bool
 }
 
-// List are the cards of this host that can get a bridge, or have it. own is the server's
-// address.
+// List returns this host's NICs that can be bridged or already are. own is the server's address.
 func List(own netip.Addr) ([]NIC, error) {
 	links, err := whole(netlink.LinkList)
 	if err != nil {
-		return nil, fmt.Errorf("list the network cards: %w", err)
+		return nil, fmt.Errorf("list NICs: %w", err)
 	}
 	addresses, err := whole(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
-		return nil, fmt.Errorf("list the addresses of network cards: %w", err)
+		return nil, fmt.Errorf("list NIC addresses: %w", err)
 	}
 	on := map[int][]netip.Addr{}
 	for _, a := range addresses {
@@ -39,7 +38,7 @@ func List(own netip.Addr) ([]NIC, error) {
 	return nics(links, on, own), nil
 }
 
-// nics chooses them among all devices. on are the addresses of each.
+// selectNICs picks the NICs from all devices. on holds each device's addresses, by index.
 func nics(links []netlink.Link, on map[int][]netip.Addr, own netip.Addr) (list []NIC) {
 	bridges := map[int]bool{}
 	for _, l := range links {
@@ -53,9 +52,9 @@ func nics(links []netlink.Link, on map[int][]netip.Addr, own netip.Addr) (list [
 		switch l.Type() {
 		case "device", "bond", "team":
 			if isRadio(a.Name) {
-				continue // an access point lets one hardware address in
+				continue // an access point accepts only one MAC address per station
 			}
-		case "veth": // a container's card, or the host's end of one
+		case "veth": // a container's NIC, or the host end of one
 			if len(on[a.Index]) == 0 && a.MasterIndex == 0 {
 				continue
 			}

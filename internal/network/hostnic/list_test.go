@@ -8,7 +8,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// TestCards: what leads out of a host by a cable is a card, and nothing else.
+// TestNICs checks that only wired uplinks count as NICs.
 func TestNICs(t *testing.T) {
 	device := func(index int, name string, master int) netlink.LinkAttrs {
 		return netlink.LinkAttrs{Index: index, Name: name, MasterIndex: master, EncapType: "ether"}
@@ -27,6 +27,6 @@ func TestNICs(t *testing.T) {
 		&netlink.Bond{LinkAttrs: device(10, "bond0", 0)},
 	}, map[int][]netip.Addr{3: {own}, 8: {netip.MustParseAddr("192.0.2.9")}}, own)
 	if text := fmt.Sprint(got); text != "[{eth0 true} {eth2 false} {eth3 false} {bond0 false}]" {
-		t.Errorf("the cards are %s", text)
+		t.Errorf("got NICs %s", text)
 	}
 }

@@ -6,30 +6,30 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// This file says in which steps a card's addresses get to its bridge, and back: functions on
-// values. Addresses are in the new place before they leave the old one, and a route is led
-// another way in one step. So the server can be reached after each step, and what has ended
-// half-way can go on from there in either direction.
+// This file plans, as pure functions, the steps that move a NIC's addresses to its bridge and back.
+// An address is added to the new device before it is removed from the old one, and a route is
+// replaced atomically. The server is therefore reachable after every step, and an interrupted move
+// can continue in either direction.
 
-// Place is one of the two that may have addresses.
+// Location is the device that holds an address or route: the NIC or its bridge.
 type Place uint8
 
-// The places.
+// The locations.
 const (
 	OnNIC Place = iota
 	OnBridge
 )
 
-// Host is what a host has of a card and its bridge.
+// Host is the state of a NIC and its bridge.
 type Host struct {
-	// Made: the bridge is there. Joined: the card is a port of it.
+	// BridgeExists is true if the bridge exists, and Joined if the NIC is one of its ports.
 	Made, Joined bool
-	// Has is what is in each place.
+	// Configs holds the configuration of each Location.
 	Has [2]Config
 }
 
-// Config is what a device has: none of that comes and goes with something else, as the route
-// to a subnet does with an address in it.
+// Config is a device's addresses and routes. It omits what the kernel derives from them, such as
+// the route to an address's subnet.
 type Config struct {
 	Addresses []netlink.Addr
 	Routes    []netlink.Route
@@ -38,16 +38,16 @@ type Config struct {
 // Step is one change.
 type Step struct {
 	Verb Verb
-	// At is where an address is given or taken, and the device that a route is led through.
+	// At is the device on which an address is added or removed, or to which a route is moved.
 	At      Place
 	Address netlink.Addr
 	Route   netlink.Route
 }
 
-// Verb is what a step does.
+// Verb is the operation of a step.
 type Verb uint8
 
-// The verbs.
+// The operations.
 const (
 	Make Verb = iota
 	Join
@@ -58,7 +58,8 @@ const (
 	Remove
 )
 
-// Into are the steps to a bridge that has all that the card has, and the card as its port.
+// PlanBridge returns the steps that make the NIC a port of the bridge, and move its configuration
+// there.
 func Into(h Host) (steps []Step) {
 	if !h.Made {
 		steps = append(steps, Step{Verb: Make})
@@ -69,7 +70,8 @@ func Into(h Host) (steps []Step) {
 	return append(steps, move(h, OnNIC, OnBridge)...)
 }
 
-// Back are the steps to a card that has all again, and no bridge.
+// PlanUnbridge returns the steps that move the configuration back to the NIC, and delete the
+// bridge.
 func Back(h Host) []Step {
 	if !h.Made {
 		return nil
@@ -87,7 +89,7 @@ func move(h Host, from, to Place) (steps []Step) {
 			steps = append(steps, Step{Verb: Give, At: to, Address: a})
 		}
 	}
-	// A router has to be reached before there can be a way through it.
+	// A gateway must be reachable before a route can use it.
 	for _, direct := range []bool{true, false} {
 		for _, r := range h.Has[from].Routes {
 			if (r.Gw == nil) == direct {

@@ -24,7 +24,7 @@ func route(to, through string) netlink.Route {
 	return r
 }
 
-// nic is a host before anything is done to it.
+// initialHost returns a host with an unbridged NIC.
 func nic() (h Host) {
 	h.Has[OnNIC] = Config{
 		Addresses: []netlink.Addr{address("192.0.2.11/24"), address("198.51.100.7/32"), address("fd00::11/64")},
@@ -33,7 +33,7 @@ func nic() (h Host) {
 	return h
 }
 
-// after is the host once a step was made.
+// applyStep returns the host's state after a step.
 func after(h Host, s Step) Host {
 	for i := range h.Has {
 		h.Has[i] = Config{slices.Clone(h.Has[i].Addresses), slices.Clone(h.Has[i].Routes)}
@@ -48,7 +48,7 @@ func after(h Host, s Step) Host {
 		h.Has[s.At].Addresses = append(h.Has[s.At].Addresses, s.Address)
 	case Take:
 		h.Has[s.At].Addresses = slices.DeleteFunc(h.Has[s.At].Addresses, same)
-	case Lead: // there is one way to a place
+	case Lead: // there is one route per destination
 		for i := range h.Has {
 			h.Has[i].Routes = slices.DeleteFunc(h.Has[i].Routes, func(r netlink.Route) bool { return r.Dst.String() == s.Route.Dst.String() })
 		}
@@ -59,7 +59,7 @@ func after(h Host, s Step) Host {
 	return h
 }
 
-// in are the addresses and ways of a place, in order.
+// text formats the addresses and routes in sorted order.
 func (c Config) text() string {
 	var all []string
 	for _, a := range c.Addresses {
@@ -72,8 +72,8 @@ func (c Config) text() string {
 	return fmt.Sprint(all)
 }
 
-// TestPlan: after whichever step it ends, the host has all its addresses and ways, and both the
-// way on and the way back lead there.
+// TestPlan checks that the host keeps all its addresses and routes after every step, and that both
+// completing and rolling back from there reach the right state.
 func TestPlan(t *testing.T) {
 	all, none := nic().Has[OnNIC].text(), Config{}.text()
 	rapid.Check(t, func(t *rapid.T) {
@@ -87,11 +87,11 @@ func TestPlan(t *testing.T) {
 				h = after(h, s)
 				for _, a := range nic().Has[OnNIC].Addresses {
 					if !slices.ContainsFunc(append(slices.Clone(h.Has[OnNIC].Addresses), h.Has[OnBridge].Addresses...), func(b netlink.Addr) bool { return a.IPNet.String() == b.IPNet.String() }) {
-						t.Fatalf("nobody has %s after %+v", a.IPNet, s)
+						t.Fatalf("address %s was lost after %+v", a.IPNet, s)
 					}
 				}
 				if n := len(h.Has[OnNIC].Routes) + len(h.Has[OnBridge].Routes); n != 2 {
-					t.Fatalf("%d ways after %+v", n, s)
+					t.Fatalf("%d routes after %+v, want 2", n, s)
 				}
 			}
 		}
@@ -100,13 +100,13 @@ func TestPlan(t *testing.T) {
 			on = after(on, s)
 		}
 		if !on.Made || !on.Joined || on.Has[OnNIC].text() != none || on.Has[OnBridge].text() != all || len(Into(on)) > 0 {
-			t.Fatalf("from %+v it leads to %+v", h, on)
+			t.Fatalf("bridging from %+v gives %+v", h, on)
 		}
 		for _, s := range Back(h) {
 			back = after(back, s)
 		}
 		if back.Made || back.Joined || back.Has[OnNIC].text() != all || len(Back(back)) > 0 {
-			t.Fatalf("from %+v it leads back to %+v", h, back)
+			t.Fatalf("unbridging from %+v gives %+v", h, back)
 		}
 	})
 }

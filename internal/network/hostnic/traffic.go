@@ -9,11 +9,12 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// Carried is how many bytes each network device of this host has sent and received, by its name.
+// TrafficBytes returns the total bytes sent and received by each network device of this host, by
+// name.
 func Carried() (map[string]uint64, error) {
 	links, err := whole(netlink.LinkList)
 	if err != nil {
-		return nil, fmt.Errorf("list the network devices: %w", err)
+		return nil, fmt.Errorf("list network devices: %w", err)
 	}
 	bytes := map[string]uint64{}
 	for _, l := range links {
@@ -24,8 +25,8 @@ func Carried() (map[string]uint64, error) {
 	return bytes, nil
 }
 
-// Speed is how many bytes a card carries in a second, each way; 0 if it does not say, as virtual
-// ones and those without a cable do.
+// Speed returns a NIC's link speed in bytes per second in each direction. It returns 0 if the speed
+// is unknown, as for virtual or disconnected NICs.
 func Speed(name string) uint64 {
 	text, err := os.ReadFile("/sys/class/net/" + name + "/speed")
 	if err != nil {

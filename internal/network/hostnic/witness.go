@@ -8,20 +8,22 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// This file finds out whether a server is still reached by others: those who answered before.
+// This file checks that a server still has connectivity after a change, by probing peers that
+// responded before it.
 
 const (
-	// enough is how many are asked later, and atMost how many are tried to find them.
+	// maxProbes is the number of peers probed after a change, and maxCandidates the number tried to
+	// find them.
 	enough, atMost = 3, 10
-	// oneTry is how long one has for an answer.
+	// probeTimeout bounds a single probe.
 	oneTry = 300 * time.Millisecond
-	// timeout is how long none may answer. It is less than the time after which machines
-	// of a server that is cut off are ended.
+	// timeout bounds the wait for any peer to respond. It is shorter than the time after which a
+	// disconnected server's machines are fenced.
 	timeout = 2 * time.Second
 )
 
-// witnesses are other servers that answer at these addresses; without any, the routers that
-// do. There may be none: then there is nothing to be cut off from.
+// findProbes returns probes for the servers that respond at the given addresses or, if none does,
+// for the routers that respond. If the result is empty, there is no connectivity to lose.
 func (k kernel) witnesses(ctx context.Context, servers []string, h Host) (list []func(context.Context) bool) {
 	for _, at := range servers[:min(len(servers), atMost)] {
 		answers := func(ctx context.Context) bool { return connects(ctx, at) }
@@ -41,7 +43,7 @@ func (k kernel) witnesses(ctx context.Context, servers []string, h Host) (list [
 	return list
 }
 
-// answered reports whether one of them answers in time.
+// anyProbeSucceeds reports whether a probe succeeds in time, or the list is empty.
 func answered(ctx context.Context, list []func(context.Context) bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -52,7 +54,7 @@ func answered(ctx context.Context, list []func(context.Context) bool) bool {
 			}
 		}
 		select {
-		case <-time.After(oneTry / 10): // who refuses does so at once
+		case <-time.After(oneTry / 10): // a refused connection fails immediately
 		case <-ctx.Done():
 			return false
 		}
@@ -60,7 +62,7 @@ func answered(ctx context.Context, list []func(context.Context) bool) bool {
 	return true
 }
 
-// connects reports whether somebody accepts a connection.
+// connects reports whether a TCP connection to at succeeds.
 func connects(ctx context.Context, at string) bool {
 	ctx, cancel := context.WithTimeout(ctx, oneTry)
 	defer cancel()
@@ -71,8 +73,7 @@ func connects(ctx context.Context, at string) bool {
 	return err == nil
 }
 
-// resolves reports whether a router says that it has its address, where this host looks for it
-// now.
+// resolves reports whether a router answers ARP on the device that currently routes to it.
 func (k kernel) resolves(ctx context.Context, router net.IP) bool {
 	ctx, cancel := context.WithTimeout(ctx, oneTry)
 	defer cancel()
@@ -82,7 +83,7 @@ func (k kernel) resolves(ctx context.Context, router net.IP) bool {
 	}
 	defer conn.Close()
 	for {
-		_, _ = conn.Write([]byte{0}) // has the kernel ask who has it
+		_, _ = conn.Write([]byte{0}) // triggers ARP resolution
 		if k.knows(router) {
 			return true
 		}
@@ -94,8 +95,8 @@ func (k kernel) resolves(ctx context.Context, router net.IP) bool {
 	}
 }
 
-// knows reports whether the kernel knows the hardware address of a router on the device that
-// leads to it.
+// hasNeighbour reports whether the kernel has a router's MAC address on the device that routes to
+// it.
 func (k kernel) knows(router net.IP) bool {
 	routes, err := k.handle.RouteGet(router)
 	if err != nil || len(routes) == 0 {

@@ -8,37 +8,38 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Address is one of a network outside that leads to a machine on this server, which answers for
-// it there, or will as soon as the machine has come.
+// FloatingIP is an address in an external network that is forwarded to a machine on this server.
+// The server answers for it, or will once the machine has migrated here.
 type Address struct {
 	Name string
 	IP   netip.Addr
-	// Bridge is the host's own, which leads to the network that the address is of.
+	// Bridge is the host bridge that connects to the address's network.
 	Bridge string
-	// Machine is the id of the machine, To its own address, and Tap its device on this server.
+	// Machine is the machine's ID, To is its own address, and Tap is its device on this server.
 	Machine string
 	To      netip.Addr
 	Tap     string
-	// Router is told which server answers; without an IP there is none.
+	// Router is the BGP peer to which the address is announced. Its IP is zero if there is none.
 	Router Router
-	// Ports are those that lead there; none: all.
+	// Ports lists the forwarded ports. Empty means all ports.
 	Ports []AddressPort
-	// Comes: the machine is on its way here, and another server still answers. But from the moment
-	// that it goes on, what it sends must be from the address, or its connections break.
+	// Incoming is true while the machine is migrating here and another server still answers. The
+	// translation is needed already, because the machine's packets must have the floating IP as
+	// their source from the moment it resumes, or its connections break.
 	Comes bool
-	// Leaves is the migration by which the machine is about to leave this server; empty: it
-	// stays.
+	// OutgoingMigration is the ID of the migration that is moving the machine off this server, or
+	// empty.
 	Leaves string
 }
 
-// FloatingIPPort is one of TCP, or of UDP.
+// FloatingIPPort is a TCP or UDP port.
 type AddressPort struct {
 	UDP    bool
 	Number uint16
 }
 
-// lead finds the addresses that lead to machines on this server, by the networks that those have
-// their own addresses in.
+// addFloatingIPs adds the floating IPs of this server's machines to the networks that hold the
+// machines' own addresses.
 func lead(st *catalog.State, serverID string, list []Network) {
 	for m := range st.MachinesOn(serverID) {
 		comes, leaves := m.GetAssignment().GetServerId() != serverID, m.GetAssignment().GetMigration().GetId()
@@ -47,7 +48,7 @@ func lead(st *catalog.State, serverID string, list []Network) {
 		}
 		for a := range st.AddressesTo(m.GetMeta().GetId()) {
 			for _, text := range a.GetSpec().GetIps() {
-				ip, _ := netip.ParseAddr(text) // the catalog has good ones only
+				ip, _ := netip.ParseAddr(text) // the catalog holds only valid addresses
 				i, own := record.Behind(ip, m)
 				at := slices.IndexFunc(list, func(n Network) bool { return n.ID == i.GetNetworkId() })
 				bridge := lanDevice(st.Networks.Get(a.GetSpec().GetNetworkId()))
@@ -71,12 +72,12 @@ func lead(st *catalog.State, serverID string, list []Network) {
 	}
 }
 
-// Answered are those of all networks that this server answers for.
+// ActiveFloatingIPs returns the floating IPs of all networks that this server answers for.
 func Answered(networks []Network) []Address {
 	return slices.DeleteFunc(Addresses(networks), func(a Address) bool { return a.Comes })
 }
 
-// Addresses are those of all networks.
+// FloatingIPs returns the floating IPs of all networks.
 func Addresses(networks []Network) (all []Address) {
 	for _, n := range networks {
 		all = append(all, n.Addresses...)

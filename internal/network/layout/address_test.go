@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// A server answers for the addresses that lead to its own machines: not yet for one on its way
-// there, and not where nothing leads on to it.
+// A server answers for the floating IPs of its own machines, but not for one that is still
+// migrating to it, nor for one that cannot be reached.
 func TestAddresses(t *testing.T) {
 	st := catalog.NewState()
 	network := func(id string, number uint32, spec *argonv1.NetworkSpec) {
@@ -62,19 +62,20 @@ func TestAddresses(t *testing.T) {
 			}
 			got = append(got, fmt.Sprintf("%s by %s to %s %v %s", a.IP, a.Bridge, a.To, a.Ports, way))
 			if a.Tap != TapName(a.Machine, "of "+a.Machine) {
-				t.Errorf("%s is to be answered for by device %s", a.IP, a.Tap)
+				t.Errorf("%s has the wrong device %s", a.IP, a.Tap)
 			}
 		}
 		if text := fmt.Sprint(got); text != want {
-			t.Errorf("server %s answers for\n%s\nwant\n%s", server, text, want)
+			t.Errorf("server %s has floating IPs\n%s\nwant\n%s", server, text, want)
 		}
 		if server == "b" && len(Answered(Of(st, server))) > 0 {
-			t.Error("server b answers for a machine that has not come yet")
+			t.Error("server b answers for a machine that is still migrating to it")
 		}
 	}
 }
 
-// A server has sessions with the routers of the networks that it has a way to, whoever runs there.
+// A server peers with the routers of the networks that it is connected to, regardless of which
+// machines it runs.
 func TestRouters(t *testing.T) {
 	st := catalog.NewState()
 	for bridge, peer := range map[string]*argonv1.BgpPeer{"br0": {Address: "192.0.2.1", As: 64513, OwnAs: 64512, Password: "secret"}, "br1": nil, "br2": {Address: "198.51.100.1", As: 1, OwnAs: 1}} {

@@ -11,12 +11,11 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// Change is a machine's record as it was and as it is, nil if there is none.
+// Change holds a machine's old and new records. A record is nil if the machine did not exist.
 type Change struct{ Was, Is *argonv1.Machine }
 
-// ChangedBy reports whether a server's networks may be others since a machine changed: was and
-// is are its records, nil if there is none. Most of what changes about machines is nothing to
-// those that talk to them.
+// ChangedBy reports whether a change to a machine may affect a server's networks. was and is are
+// the old and new records, or nil. Most changes to a machine are irrelevant to networking.
 func ChangedBy(list []Network, serverID string, was, is *argonv1.Machine) bool {
 	near := func(m *argonv1.Machine) bool {
 		return onServer(m, serverID) || slices.ContainsFunc(m.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool {
@@ -26,18 +25,19 @@ func ChangedBy(list []Network, serverID string, was, is *argonv1.Machine) bool {
 	return (near(was) || near(is)) && !proto.Equal(seen(was), seen(is))
 }
 
-// ChangedByServer is ChangedBy for the record of a server: others know where it is, and its key.
+// ChangedByServer is like ChangedBy for a server's record, whose addresses, ports and key other
+// servers use.
 func ChangedByServer(was, is *argonv1.Server) bool {
 	return was.GetAddress() != is.GetAddress() || was.GetDataAddress() != is.GetDataAddress() ||
 		configuredPorts(was) != configuredPorts(is) || was.GetEncryption().GetPublicKey() != is.GetEncryption().GetPublicKey()
 }
 
-// onServer reports whether a machine is on a server, or on its way there.
+// onServer reports whether a machine is on a server or migrating to it.
 func onServer(m *argonv1.Machine, serverID string) bool {
 	return m.GetAssignment().GetServerId() == serverID || m.GetAssignment().GetMigration().GetToServerId() == serverID
 }
 
-// seen is what of a machine's record counts here.
+// networkFields returns the parts of a machine's record that affect networks.
 func seen(m *argonv1.Machine) *argonv1.Machine {
 	if len(m.GetSpec().GetNetworks()) == 0 {
 		return nil
@@ -50,9 +50,9 @@ func seen(m *argonv1.Machine) *argonv1.Machine {
 	}
 }
 
-// After is what Of says once these machines, and addresses outside, have changed since it said
-// list. It takes as long as there are changes: all servers in a network hear of each machine there
-// that moves.
+// Update returns what Of would return after the given machines and any floating IPs have changed,
+// starting from its earlier result list. The cost is proportional to the changes, because every
+// server in a network processes each migration in it.
 func After(list []Network, st *catalog.State, serverID string, changes []Change) []Network {
 	var next []Network
 	for _, n := range joined(st, serverID) {
@@ -69,10 +69,10 @@ func After(list []Network, st *catalog.State, serverID string, changes []Change)
 	return complete(st, serverID, next)
 }
 
-// follow has a network be as it is after changes.
+// applyChanges updates a network for the given machine changes.
 func (n *Network) follow(st *catalog.State, serverID string, changes []Change) {
 	news := map[string]Member{}
-	for _, c := range changes { // first, as another machine may have that interface's addresses now
+	for _, c := range changes { // removals first, because another machine may now have the interface's addresses
 		for _, i := range interfaces(c.Was, n.ID) {
 			news[i.GetMac()] = Member{MAC: i.GetMac()}
 		}
@@ -89,7 +89,7 @@ func (n *Network) follow(st *catalog.State, serverID string, changes []Change) {
 	n.followPeers(st, serverID, changes)
 }
 
-// followRules makes those anew that name a machine which has changed.
+// updateRules rebuilds the rules that refer to a changed machine.
 func (n *Network) followRules(st *catalog.State, serverID string, changes []Change) {
 	if len(n.Rules) == 0 {
 		return
@@ -107,7 +107,7 @@ func (n *Network) followRules(st *catalog.State, serverID string, changes []Chan
 	}
 }
 
-// followPeers looks whether the servers concerned still have a part in an encrypted network.
+// updatePeers rechecks whether the affected servers still take part in an encrypted network.
 func (n *Network) followPeers(st *catalog.State, serverID string, changes []Change) {
 	if !n.Encrypted {
 		return

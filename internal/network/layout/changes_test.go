@@ -26,17 +26,17 @@ func TestChangedBy(t *testing.T) {
 		was, is *argonv1.Machine
 		want    bool
 	}{
-		{"it has another state", far, with(far, func(m *argonv1.Machine) { m.Status, m.Meta.Revision = &argonv1.MachineStatus{Reason: "x"}, 2 }), false},
-		{"it moves", far, machine("shop", "c"), true},
-		{"it is new", nil, far, true},
-		{"it is gone", far, nil, true},
-		{"it leaves for another network", far, machine("lab", "b"), true},
-		{"it moves in another network", machine("lab", "b"), machine("lab", "c"), false},
-		{"it comes here", machine("lab", "b"), machine("lab", "a"), true},
-		{"it is on its way here", machine("lab", "b"), with(machine("lab", "b"), func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{ToServerId: "a"} }), true},
-		{"it has another name", far, with(far, func(m *argonv1.Machine) { m.Meta.Name = "n" }), true},
-		{"it may send less", far, with(far, func(m *argonv1.Machine) { m.Spec.Limits = &argonv1.Limits{NetworkBytesPerSecond: 1} }), true},
-		{"it is in no network", with(far, func(m *argonv1.Machine) { m.Spec.Networks = nil }), with(machine("", "a"), func(m *argonv1.Machine) { m.Spec.Networks = nil }), false},
+		{"status change", far, with(far, func(m *argonv1.Machine) { m.Status, m.Meta.Revision = &argonv1.MachineStatus{Reason: "x"}, 2 }), false},
+		{"migration", far, machine("shop", "c"), true},
+		{"creation", nil, far, true},
+		{"deletion", far, nil, true},
+		{"move to another network", far, machine("lab", "b"), true},
+		{"migration in another network", machine("lab", "b"), machine("lab", "c"), false},
+		{"arrival on this server", machine("lab", "b"), machine("lab", "a"), true},
+		{"incoming migration", machine("lab", "b"), with(machine("lab", "b"), func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{ToServerId: "a"} }), true},
+		{"rename", far, with(far, func(m *argonv1.Machine) { m.Meta.Name = "n" }), true},
+		{"new bandwidth limit", far, with(far, func(m *argonv1.Machine) { m.Spec.Limits = &argonv1.Limits{NetworkBytesPerSecond: 1} }), true},
+		{"no networks", with(far, func(m *argonv1.Machine) { m.Spec.Networks = nil }), with(machine("", "a"), func(m *argonv1.Machine) { m.Spec.Networks = nil }), false},
 	} {
 		if got := ChangedBy([]Network{{ID: "shop"}}, "a", tt.was, tt.is); got != tt.want {
 			t.Errorf("%s: %v", tt.what, got)

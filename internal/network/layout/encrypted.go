@@ -12,37 +12,37 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// This file has what sets encrypted networks apart: what a server sends for them to another
-// goes through one device, which encrypts it (WireGuard), with addresses that only exist there.
+// This file holds the specifics of encrypted networks. Their traffic between servers passes through
+// one WireGuard device, using addresses that exist only inside that tunnel.
 
 const (
-	// WireGuardPort is the UDP port where servers take what is encrypted.
+	// WireGuardPort is the UDP port for WireGuard traffic between servers.
 	WireGuardPort = 7445
-	// InnerPort is that of the tunnels of encrypted networks. Nothing comes there but from the
-	// device that decrypts.
+	// InnerPort is the VXLAN port of encrypted networks. It accepts packets only from the WireGuard
+	// device.
 	InnerPort = 7446
 )
 
-// EncryptedMTU leaves so much room for the encryption that the links between servers need not
-// carry more than for other networks.
+// EncryptedMTU subtracts WireGuard's overhead, so that links between servers need no larger MTU
+// than for other networks.
 const EncryptedMTU = MTU - 80
 
-// InnerMTU is that of the device that encrypts: the packets of an encrypted network, in a
-// tunnel of IPv6.
+// InnerMTU is the MTU of the WireGuard device. It fits an encrypted network's packets in VXLAN over
+// IPv6.
 const InnerMTU = EncryptedMTU + 70
 
-// Inner has the addresses of all servers' ends of encrypted tunnels.
+// Inner contains the servers' addresses inside the WireGuard tunnel.
 var Inner = netip.MustParsePrefix("fd61:7267:6f6e::/48")
 
-// Peer is another server that has a part in an encrypted network of this one.
+// Peer is another server that shares an encrypted network with this one.
 type Peer struct {
-	// Key is its public key, in base64.
+	// Key is the server's public key, in base64.
 	Key string
-	// Address is where it is reached, Inner its address behind the encryption.
+	// Address is the server's endpoint, and Inner its address inside the tunnel.
 	Address, Inner netip.Addr
 }
 
-// MTU is how large a packet of its machines may be.
+// MTU returns the MTU of the network's machines.
 func (n Network) MTU() int {
 	if n.Encrypted {
 		return EncryptedMTU
@@ -50,7 +50,7 @@ func (n Network) MTU() int {
 	return MTU
 }
 
-// InnerAddress is a server's own in Inner: it follows from the server's id.
+// InnerAddress returns a server's address in Inner, which is derived from its ID.
 func InnerAddress(serverID string) netip.Addr {
 	sum := sha256.Sum256([]byte(serverID))
 	a := Inner.Addr().As16()
@@ -58,19 +58,19 @@ func InnerAddress(serverID string) netip.Addr {
 	return netip.AddrFrom16(a)
 }
 
-// WireGuard is what a server's device is called that encrypts. Each has another name: those of
-// one host's network namespaces have the same directory of sockets.
+// WireGuard returns the name of a server's WireGuard device. The name differs per server, because
+// all network namespaces of a host share one directory of control sockets.
 func WireGuard(serverID string) string {
 	sum := sha256.Sum256([]byte(serverID))
 	return Prefix + "w" + strings.ToLower(base32.StdEncoding.EncodeToString(sum[:])[:9])
 }
 
-// Mark begins the alias of each device that a server has made.
+// Mark returns the alias prefix of every device that a server has created.
 func Mark(serverID string) string { return "argon server " + serverID + ", " }
 
-// way returns the tunnel endpoint at which one server reaches another in a network, or the zero
-// address if there is none. A server of the other address family has none: the kernel would refuse
-// its FDB entries, and that would stop the network for all workloads.
+// tunnelEndpoint returns the tunnel endpoint at which one server reaches another in a network, or
+// the zero address if there is none. A server of the other address family has none: the kernel
+// would refuse its FDB entries, and that would stop the network for all workloads.
 func way(st *catalog.State, networkID, fromID, toID string) netip.Addr {
 	s := st.Servers.Get(toID)
 	if s != nil && st.Networks.Get(networkID).GetSpec().GetOverlay().GetEncrypted() {
@@ -84,8 +84,8 @@ func way(st *catalog.State, networkID, fromID, toID string) netip.Addr {
 	return remote.Unmap()
 }
 
-// peers are the servers that have machines in a network, or are about to, but for one. Who has
-// no key yet is none: nothing is sent to it.
+// peers returns the other servers that have machines in an encrypted network, or are about to. A
+// server without a key is omitted, so nothing is sent to it.
 func peers(st *catalog.State, serverID string, n *argonv1.Network) []Peer {
 	if !n.GetSpec().GetOverlay().GetEncrypted() {
 		return nil
@@ -104,7 +104,7 @@ func peers(st *catalog.State, serverID string, n *argonv1.Network) []Peer {
 	return list
 }
 
-// serversOf are those that a machine is on, or on its way to.
+// serversOf returns the servers that a machine is on or migrating to.
 func serversOf(m *argonv1.Machine) []string {
 	list := []string{m.GetAssignment().GetServerId(), m.GetAssignment().GetMigration().GetToServerId()}
 	return slices.DeleteFunc(list, func(id string) bool { return id == "" })

@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestEncrypted: of encrypted networks a server knows the keys of those that have a part in
-// them, or are about to, and reaches machines there by addresses behind the encryption.
+// TestEncrypted checks that a server knows the keys of an encrypted network's current and incoming
+// peers, and reaches their machines through inner addresses.
 func TestEncrypted(t *testing.T) {
 	st := catalog.NewState()
 	for i, id := range []string{"a", "b", "c", "d", "new"} {
@@ -43,23 +43,23 @@ func TestEncrypted(t *testing.T) {
 	list := Of(st, "a")
 	plain, secret := list[0], list[1]
 	if plain.Encrypted || plain.Peers != nil || plain.MTU() != MTU || plain.Members[1].At.String() != "192.0.2.4" {
-		t.Errorf("a network that is not encrypted is %+v", plain)
+		t.Errorf("unexpected unencrypted network %+v", plain)
 	}
 	if !secret.Encrypted || secret.MTU() != EncryptedMTU || secret.Members[1].At != InnerAddress("b") || secret.Members[3].At != InnerAddress("new") {
-		t.Errorf("an encrypted network is %+v", secret)
+		t.Errorf("unexpected encrypted network %+v", secret)
 	}
 	got := map[string]string{}
 	for _, p := range secret.Peers {
 		if !Inner.Contains(p.Inner) {
-			t.Errorf("%s is not among the addresses behind the encryption", p.Inner)
+			t.Errorf("%s is not an inner address", p.Inner)
 		}
 		got[p.Key] = p.Address.String()
 	}
 	if want := "map[key of b:192.0.2.2 key of c:192.0.2.3]"; fmt.Sprint(got) != want {
-		t.Errorf("its peers are %v, want %s", got, want)
+		t.Errorf("got peers %v, want %s", got, want)
 	}
 	if InnerAddress("a") == InnerAddress("b") || len(WireGuard("a")) > 15 {
-		t.Errorf("the device of a is called %s and has address %s", WireGuard("a"), InnerAddress("a"))
+		t.Errorf("server a has device name %s and inner address %s", WireGuard("a"), InnerAddress("a"))
 	}
 }
 

@@ -10,29 +10,28 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Rule is one of the firewall's rules for the machines in a network, with those whom it names
-// now.
+// Rule is a firewall rule for a network, with its selectors resolved to the current machines.
 type Rule struct {
 	Name string
-	// Out: it is about what they send, and otherwise about what they are sent.
+	// Out is true for an egress rule, and false for an ingress rule.
 	Out, Allow bool
-	// Taps are the devices here of the machines that it is about. Addresses are those of all
-	// of them, on whichever server they are.
+	// Taps holds the devices of the local machines that the rule applies to. Addresses holds the
+	// addresses of all such machines, on any server.
 	Taps      []string
 	Addresses []netip.Addr
-	// Peers are whom they talk to; Anyone: it does not matter whom.
+	// Peers holds the remote addresses. If Anyone is true, the rule matches any peer.
 	Anyone bool
 	Peers  []netip.Prefix
-	// Protocols are IP's numbers of them; none: all.
+	// Protocols holds IP protocol numbers. Empty means any protocol.
 	Protocols []byte
-	// Ports are the receiver's; none: all.
+	// Ports holds the destination ports. Empty means any port.
 	Ports []Ports
 }
 
-// Ports are some in a row.
+// Ports is an inclusive port range.
 type Ports struct{ First, Last uint16 }
 
-// IP's numbers of protocols.
+// IP protocol numbers.
 const (
 	icmp   = 1
 	tcp    = 6
@@ -40,7 +39,7 @@ const (
 	icmpv6 = 58
 )
 
-// rules are those for a network, in the order in which they are asked.
+// rules returns a network's rules in evaluation order.
 func rules(st *catalog.State, serverID, networkID string) (list []Rule) {
 	for _, r := range inOrder(st, networkID) {
 		list = append(list, rule(st, serverID, r))
@@ -59,7 +58,7 @@ func rule(st *catalog.State, serverID string, r *argonv1.FirewallRule) Rule {
 	_, others := record.Sides(s)
 	is := Rule{
 		Name: r.GetMeta().GetName(),
-		// What a newer argon may say beside allow and deny does not open anything.
+		// An unknown action from a newer version is treated as deny.
 		Out: s.GetEgress(), Allow: s.GetAction() == argonv1.FirewallAction_FIREWALL_ACTION_ALLOW,
 		Anyone: len(others) == 0, Peers: record.Outside(others), Protocols: protocols(s),
 	}
@@ -72,7 +71,7 @@ func rule(st *catalog.State, serverID string, r *argonv1.FirewallRule) Rule {
 	return is
 }
 
-// count adds a machine to those whom a rule names, if it is one of them.
+// addMachine adds a machine to a rule's targets or peers if the rule selects it.
 func (r *Rule) count(s *argonv1.FirewallRuleSpec, serverID string, m *argonv1.Machine) {
 	machines, others := record.Sides(s)
 	about, peer := record.Among(machines, m), len(others) > 0 && record.Among(others, m)

@@ -8,15 +8,16 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// This file has what sets networks outside apart, which are there without Argon.
+// This file holds the specifics of bridged networks, which exist independently of Argon.
 
-// nicBridges are the names of the bridges that are made for network cards.
+// nicBridges matches the names of the bridges that are created for NICs.
 var nicBridges = regexp.MustCompile(`^` + Prefix + `l[0-9]+$`)
 
-// IsNICBridge reports whether a device is called as the bridges of network cards are.
+// IsNICBridge reports whether name is that of a bridge created for a NIC.
 func IsNICBridge(name string) bool { return nicBridges.MatchString(name) }
 
-// lanDevice is what leads a server's machines to a network outside; empty: it is an overlay.
+// lanDevice returns the host device that connects machines to a bridged network, or "" for an
+// overlay.
 func lanDevice(n *argonv1.Network) string {
 	if lan := n.GetSpec().GetBridged(); !lan.GetNic() {
 		return lan.GetBridge()
@@ -24,8 +25,8 @@ func lanDevice(n *argonv1.Network) string {
 	return fmt.Sprintf("%sl%d", Prefix, n.GetVni())
 }
 
-// NICBridges are the bridges that are to be made for network cards, by the cards: the same on
-// every server that has such a card.
+// NICBridges returns the bridges to create, by NIC name. They are the same on every server that has
+// such a NIC.
 func NICBridges(st *catalog.State) map[string]string {
 	all := map[string]string{}
 	for n := range st.Networks.Values() {
@@ -36,11 +37,11 @@ func NICBridges(st *catalog.State) map[string]string {
 	return all
 }
 
-// Managed reports whether Argon gives a network's machines their addresses, and holds them to
-// these. In a LAN it may leave that to who does it there.
+// Managed reports whether Argon assigns and enforces the addresses of a network's machines. On a
+// bridged network, it may leave that to the LAN.
 func (n Network) Managed() bool { return n.LAN == "" || len(n.Subnets) > 0 }
 
-// Gateways are the devices at which this host has a network's gateway.
+// Gateways returns the devices on which this host acts as the network's gateway.
 func (n Network) Gateways() []string {
 	if n.LAN != "" {
 		return nil
@@ -48,7 +49,7 @@ func (n Network) Gateways() []string {
 	return []string{n.Bridge()}
 }
 
-// Switch is the bridge that a network's machines on this host are connected by.
+// Switch returns the bridge that connects the network's machines on this host.
 func (n Network) Switch() string {
 	if n.LAN != "" && n.VLAN == 0 {
 		return n.LAN
@@ -56,8 +57,8 @@ func (n Network) Switch() string {
 	return n.Bridge()
 }
 
-// Asking are the devices of machines here whose questions must not get any further: others
-// in the LAN would answer them, too.
+// DHCPTaps returns the devices of the local machines whose DHCP requests must not reach the LAN,
+// where other servers would also answer them.
 func (n Network) Asking() (taps []string) {
 	if n.LAN == "" || !n.Managed() {
 		return nil

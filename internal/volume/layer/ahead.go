@@ -2,21 +2,24 @@ package layer
 
 import "sync"
 
-// This file finds streams of reads and writes, and says what to do ahead of them.
+// This file detects sequential streams of reads and writes, for read-ahead and for stamping regions
+// in advance.
 
 const (
-	// aheadMost bounds how far is read ahead, and aheadStep is how much the kernel is asked for at once: it
-	// may leave out what is beyond its own read_ahead_kb. In bytes.
+	// maxReadAhead bounds the read-ahead window. readAheadStep is the size of each request to the
+	// kernel, which may ignore anything beyond its own read_ahead_kb. Both are in bytes.
 	aheadMost, aheadStep = 8 << 20, 128 << 10
-	// stampsAfter is how many regions a stream has written before stampsAhead more are stamped with each.
+	// Once a stream has written stampsAfter regions, each stamp also covers the next stampsAhead
+	// regions.
 	stampsAfter, stampsAhead = 64, 32
 )
 
-// stream is a run of requests, each near the end of the one before: several are under way at once, and pass each
-// other.
+// stream is a sequence of requests, each of which starts near the end of the previous one. The
+// match is inexact because concurrent requests get reordered.
 type stream struct{ end, length int64 }
 
-// after is the stream with one more request, or a new one.
+// after returns the stream extended by a request, or a new stream if the request does not continue
+// it.
 func (s stream) after(off, n int64) stream {
 	if near := 16 * n; off < s.end-near || off > s.end+near {
 		return stream{off + n, 0}
@@ -24,15 +27,17 @@ func (s stream) after(off, n int64) stream {
 	return stream{max(s.end, off+n), s.length + min(n, max(0, off+n-s.end))}
 }
 
-// readAhead takes the place of the kernel's. That one fills the page cache with large folios, and on ext4 each
-// small write to one of those then costs several times as much. Safe for concurrent use.
+// readAhead replaces the kernel's read-ahead, which fills the page cache with large folios. On
+// ext4, a small write to a large folio is several times as expensive. readAhead is safe for
+// concurrent use.
 type readAhead struct {
 	mu     sync.Mutex
 	stream stream
-	asked  int64 // up to where
+	asked  int64 // end offset of the data requested so far
 }
 
-// plan is the stream after a read, and what to ask for then: as much as it has read, once half of that is used up.
+// plan returns the stream after a read, and the range to prefetch. The window is as large as the
+// stream so far, and is refilled once half of it has been consumed.
 func (r *readAhead) plan(off, n int64) (stream, span) {
 	s := r.stream.after(off, n)
 	window := min(s.length, aheadMost)
@@ -48,7 +53,7 @@ func (r *readAhead) note(s stream, ask span) {
 	}
 }
 
-// next notes a read, and returns what to ask for.
+// next records a read and returns the range to prefetch.
 func (r *readAhead) next(off, n int64) span {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -57,7 +62,7 @@ func (r *readAhead) next(off, n int64) span {
 	return ask
 }
 
-// passes notes a read after which there is nothing to ask for, and reports whether it is one.
+// recordIfNoPrefetch records a read only if it needs no prefetch, and reports whether it did.
 func (r *readAhead) passes(off, n int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -68,16 +73,16 @@ func (r *readAhead) passes(off, n int64) bool {
 	return ask.len() == 0
 }
 
-// stampEnd is up to where regions are stamped for a request. A long stream of writes has some stamped that it is
-// about to reach, and so waits for one sync in place of one for each region. A stamp too many only makes a later
-// copy longer. The turn is held.
+// stampEnd returns the offset up to which regions are stamped for a request. A long write stream
+// stamps the regions that it is about to reach, so it waits for one sync instead of one per region.
+// An extra stamp only lengthens a later resync. The caller must hold the commit turn.
 func (b *batch) stampEnd(r *request) int64 {
 	s, end := &b.f.commit.stream, r.off+r.n
-	if r.p == nil || b.c.where != nil { // there, stamps may wait for the next flush
+	if r.p == nil || b.c.where != nil { // with layers, stamps can wait for the next flush
 		return end
 	}
 	if b.marks[int((end-1)/b.g.region)].stamp >= r.stamp || b.f.stamped(b.c, b.g, r.off, r.n, r.stamp) {
-		return end // by one that it has waited with
+		return end // already stamped by another request in the batch
 	}
 	if *s = s.after(r.off, max(r.n, b.g.region)); s.length < stampsAfter*b.g.region {
 		return end

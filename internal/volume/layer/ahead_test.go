@@ -7,32 +7,32 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// A stream is read ahead of, each byte once and never far; other reads are not.
+// Sequential reads prefetch each byte once and within the window. Random reads prefetch nothing.
 func TestReadAhead(t *testing.T) {
 	var r readAhead
 	for i := range int64(100) {
 		if s := r.next(i*7919%100<<20, 4096); s.len() > 0 {
-			t.Fatalf("a random read asks for %v", s)
+			t.Fatalf("random read prefetched %v", s)
 		}
 	}
 	const n = 64 << 10
 	asked := int64(0)
 	for off := int64(0); off < 64<<20; off += n {
 		if off > 1<<20 && asked < off+n {
-			t.Fatalf("%d was not asked for", off)
+			t.Fatalf("offset %d was not prefetched", off)
 		}
 		if r.passes(off, n) {
 			continue
 		}
 		s := r.next(off, n)
 		if s.from < asked || s.to > off+n+aheadMost {
-			t.Fatalf("at %d, after %d, it asks for %v", off, asked, s)
+			t.Fatalf("at offset %d with %d already prefetched: unexpected range %v", off, asked, s)
 		}
 		asked = s.to
 	}
 }
 
-// withRegions is a new replica of so many regions of a size, in generation 1.
+// withRegions creates a replica in generation 1 with the given region size and count.
 func withRegions(t *testing.T, size uint32, regions uint64) *Files {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "replica")
@@ -47,7 +47,8 @@ func withRegions(t *testing.T, size uint32, regions uint64) *Files {
 	return f
 }
 
-// A long stream seldom waits for a stamp, and no more than a little beyond it counts as changed.
+// A long stream rarely waits for a stamp, and only a few regions beyond its end are marked as
+// changed.
 func TestStampsAhead(t *testing.T) {
 	const region, written = 64 << 10, 256
 	f := withRegions(t, region, 512)
@@ -61,12 +62,13 @@ func TestStampsAhead(t *testing.T) {
 		}
 	}
 	if waits > stampsAfter+written/stampsAhead || !f.Ready(0, written*region, 2) || f.Ready((written+stampsAhead)*region, region, 2) {
-		t.Errorf("it has waited %d times, or the wrong regions have stamps", waits)
+		t.Errorf("too many waits (%d), or the wrong regions are stamped", waits)
 	}
 }
 
-// Who writes to the same regions in each generation waits for few syncs. What is no longer written is stamped in
-// one more generation, and a stray write takes nothing along.
+// A workload that writes the same regions in every generation waits for few syncs. A region that is
+// no longer written is stamped for one more generation, and an isolated write stamps no other
+// regions.
 func TestStampsOfRecentWrites(t *testing.T) {
 	const region = 64 << 10
 	f := withRegions(t, region, 512)

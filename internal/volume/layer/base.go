@@ -6,18 +6,17 @@ import (
 	"sync"
 )
 
-// ErrBase: what a replica begins with cannot be read. Nothing of its own is
-// lost.
-var ErrBase = errors.New("the base cannot be read")
+// ErrBase indicates that a replica's base is unreadable. The replica's own data is intact.
+var ErrBase = errors.New("base is unreadable")
 
-// Base is what a replica begins with. It never changes. Safe for concurrent use.
+// Base is the immutable initial content of a replica. It is safe for concurrent use.
 type Base interface {
-	// ReadAt fills p; there are zeros beyond the base's end.
+	// ReadAt fills p. Offsets beyond the end of the base read as zeros.
 	ReadAt(p []byte, off int64) error
-	// ReadCached does so if that needs no disk, and reports whether it did.
+	// ReadCached fills p if that requires no disk I/O, and reports whether it did.
 	ReadCached(p []byte, off int64) bool
-	// Extents calls found for each stretch of the range, hole or data, until
-	// that returns false. Holes read as zeros.
+	// Extents calls found for each hole or data extent in the range, until found returns false.
+	// Holes read as zeros.
 	Extents(off, n int64, found func(n int64, hole bool) bool) error
 	Close() error
 }
@@ -60,12 +59,12 @@ func (i image) Extents(off, n int64, found func(n int64, hole bool) bool) error 
 
 func (i image) Close() error { return i.file.Close() }
 
-// fileExtents calls found for each stretch of the range.
+// fileExtents calls found for each hole or data extent of a file in the range.
 func fileExtents(file File, off, n int64, found func(n int64, hole bool) bool) error {
 	for at := off; at < off+n; {
 		start, end, ok, err := file.NextData(at)
 		if err != nil {
-			return fmt.Errorf("look for data: %w", err)
+			return fmt.Errorf("seek to data: %w", err)
 		}
 		if !ok {
 			start, end = off+n, off+n
@@ -79,9 +78,8 @@ func fileExtents(file File, off, n int64, found func(n int64, hole bool) bool) e
 	return nil
 }
 
-// lowest is what is below all layers: the base up to its size, and zeros. The
-// base is opened when it is first read: it may be of a replica that is opened
-// later.
+// lazyBase is the content below all layers: the base up to its size, and zeros after that. The base
+// is opened on first read, because it may belong to a replica that is opened later.
 type lowest struct {
 	ref  BaseRef
 	size int64 // 0 if there is no base
@@ -119,7 +117,7 @@ func (l *lowest) close() error {
 	return base.Close()
 }
 
-// inside is how much of a range the base may have something for.
+// overlap returns how many bytes of a range fall within the base.
 func (l *lowest) inside(off, n int64) int64 {
 	return max(0, min(n, l.size-off))
 }
@@ -174,7 +172,7 @@ func (l *lowest) extents(off, n int64, found func(n int64, hole bool) bool) erro
 	return nil
 }
 
-// BaseReadable reports whether there is no base, or one that can be opened.
+// BaseReadable reports whether the base, if there is one, can be opened.
 func (f *Files) BaseReadable() bool {
 	c := f.chain.Load()
 	if !c.based() {

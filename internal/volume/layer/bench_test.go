@@ -14,9 +14,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// BenchmarkFirstWrite writes 4 KiB to each block, 32 at a time and in random order, after a snapshot of a volume that
-// was filled and is not in memory. A region has 16 blocks: smaller ones show what smaller blocks would bring. TMPDIR
-// chooses the file system.
+// BenchmarkFirstWrite measures the first write to each block after a snapshot of a full, uncached
+// volume. It issues 4 KiB writes in random order, 32 at a time. A region has 16 blocks, so smaller
+// regions show the effect of smaller blocks. TMPDIR selects the file system.
 func BenchmarkFirstWrite(b *testing.B) {
 	for _, block := range []int64{64 << 10, 16 << 10} {
 		b.Run(fmt.Sprintf("%dKiB", block>>10), func(b *testing.B) { firstWrites(b, block) })

@@ -8,37 +8,37 @@ import (
 	"sync/atomic"
 )
 
-// layerFiles are the files of one layer.
+// layerFiles holds the open files of one layer.
 type layerFiles struct {
 	data  File
 	table *table
-	// dirty: it was written when it was the top, and not synced since.
+	// dirty is set if the layer was written while it was the top and has not been synced since.
 	dirty atomic.Bool
-	// shared and copied say how it has got blocks from other layers so far.
+	// shared and copied record whether blocks from other layers have been reflinked or copied into
+	// this one.
 	shared, copied atomic.Bool
 }
 
 func (s *layerFiles) close() error { return errors.Join(s.data.Close(), s.table.file.Close()) }
 
-// chain is the layers of a replica, and where each block is. Only the content of
-// stamps and where changes; everything else is replaced by a new chain.
+// chain holds a replica's layers and the location of each block. Only the contents of stamps and
+// where are mutable; any other change creates a new chain.
 //
-// Layers between which there is no snapshot are a group: nobody needs to tell
-// them apart, and compacting makes one of them. A block that the newest group holds
-// is written in place, in whichever of its layers holds it; any other is copied
-// first to the lowest of the group.
+// Layers with no snapshot between them form a group. They need not be distinguished, and compaction
+// merges them. A block held by the newest group is written in place, in whichever layer holds it.
+// Any other block is first copied up to the lowest layer of that group.
 type chain struct {
 	entries []Entry       // oldest first
-	layers  []*layerFiles // of the entries
-	slots   []uint8       // of the entries: what where says of their blocks
-	lowest  *lowest       // what is below them
+	layers  []*layerFiles // parallel to entries
+	slots   []uint8       // parallel to entries; the values stored in where
+	lowest  *lowest       // the content below all layers
 
-	// stamps are the newest of all layers', 8 bytes for each region: 8 MiB for
-	// each TiB.
+	// stamps holds each region's newest stamp across all layers. At 8 bytes per region, it takes 8
+	// MiB per TiB.
 	stamps []atomic.Uint64
-	// where has the slot of the newest layer that holds a block, a byte for each
-	// block: 16 MiB for each TiB. Nil while there is one layer and no base. 0 is
-	// the oldest layer if there is no base, else what no layer holds.
+	// where holds, for each block, the slot of the newest layer that has it. At one byte per block,
+	// it takes 16 MiB per TiB. It is nil while there is one layer and no base. Slot 0 is the oldest
+	// layer if there is no base, and otherwise means that no layer has the block.
 	where []atomic.Uint64
 
 	bySlot   [MaxLayers + 1]*layerFiles
@@ -46,7 +46,7 @@ type chain struct {
 	target   int // index of the layer that blocks are copied to
 }
 
-// newChain derives what follows from the layers.
+// newChain builds a chain and computes its derived fields.
 func newChain(entries []Entry, layers []*layerFiles, slots []uint8, low *lowest, stamps, where []atomic.Uint64) *chain {
 	c := &chain{entries: entries, layers: layers, slots: slots, lowest: low, stamps: stamps, where: where}
 	c.target = c.group(len(layers) - 1)
@@ -60,7 +60,7 @@ func newChain(entries []Entry, layers []*layerFiles, slots []uint8, low *lowest,
 	return c
 }
 
-// group is the index of the lowest layer of the group that layer i is in.
+// group returns the index of the lowest layer in layer i's group.
 func (c *chain) group(i int) int {
 	for i > 0 && c.entries[i-1].Snapshot == 0 {
 		i--
@@ -72,7 +72,7 @@ func (c *chain) based() bool { return c.lowest.ref != BaseRef{} }
 
 func (c *chain) top() *layerFiles { return c.layers[len(c.layers)-1] }
 
-// snapshot is the index of the layer that is a snapshot's newest; -1: none.
+// snapshot returns the index of a snapshot's newest layer, or -1.
 func (c *chain) snapshot(id uint32) int {
 	if id == 0 {
 		return -1
@@ -80,26 +80,25 @@ func (c *chain) snapshot(id uint32) int {
 	return slices.IndexFunc(c.entries, func(e Entry) bool { return e.Snapshot == id })
 }
 
-// holdsAll reports whether layer i has every block that it is asked for: below it
-// there is nothing.
+// holdsAll reports whether layer i has nothing below it and therefore serves every block.
 func (c *chain) holdsAll(i int) bool { return i == 0 && !c.based() }
 
-// freeSlot is a slot that no layer has.
+// freeSlot returns an unused slot.
 func (c *chain) freeSlot() (uint8, error) {
 	for s := 1; s <= MaxLayers; s++ {
 		if !slices.Contains(c.slots, uint8(s)) {
 			return uint8(s), nil
 		}
 	}
-	return 0, fmt.Errorf("%d layers, no more can be", len(c.slots))
+	return 0, fmt.Errorf("layer limit reached (%d layers)", len(c.slots))
 }
 
 func (c *chain) slot(block int64) uint8 {
 	return uint8(c.where[block/8].Load() >> (block % 8 * 8))
 }
 
-// move notes that a block is now in another layer, if it is where it was
-// thought to be.
+// move changes a block's slot from one value to another. It does nothing if the current slot is not
+// from.
 func (c *chain) move(block int64, from, to uint8) {
 	word, shift := &c.where[block/8], block%8*8
 	for {
@@ -113,7 +112,7 @@ func (c *chain) move(block int64, from, to uint8) {
 	}
 }
 
-// set notes where a block is, wherever it was.
+// set sets a block's slot unconditionally.
 func (c *chain) set(block int64, to uint8) {
 	for {
 		from := c.slot(block)
@@ -133,7 +132,7 @@ func (c *chain) stamp(region int, stamp uint64) {
 	}
 }
 
-// stamped reports whether the regions have the stamp, or a later one.
+// stamped reports whether all regions from first to last have this stamp or a later one.
 func (c *chain) stamped(first, last int, stamp uint64) bool {
 	for r := first; r <= last; r++ {
 		if c.stamps[r].Load() < stamp {
@@ -143,16 +142,15 @@ func (c *chain) stamped(first, last int, stamp uint64) bool {
 	return true
 }
 
-// geometry is how a volume is cut into regions, and those into blocks.
+// geometry describes how a volume is divided into regions and blocks.
 type geometry struct {
 	size   int64
 	region int64
 	block  int64
 }
 
-// blocksPerRegion is how many blocks a region has, at most. No block is smaller
-// than two sectors: so even where regions are tiny, a block can be written in
-// part.
+// blocksPerRegion is the maximum number of blocks in a region. A block has at least two sectors, so
+// partial block writes are possible even with tiny regions.
 const blocksPerRegion = 16
 
 func newGeometry(size uint64, regionSize uint32) geometry {
@@ -161,13 +159,13 @@ func newGeometry(size uint64, regionSize uint32) geometry {
 
 func (g geometry) regions() int { return regions(uint64(g.size), uint32(g.region)) }
 
-// perRegion is how many blocks a region has.
+// perRegion returns the number of blocks in a region.
 func (g geometry) perRegion() int64 { return g.region / g.block }
 
-// words is how long where is.
+// words returns the length of chain.where.
 func (g geometry) words() int { return int((int64(g.regions())*g.perRegion() + 7) / 8) }
 
-// blocks are those of a region, as far as the volume goes.
+// blocks iterates over a region's blocks, up to the end of the volume.
 func (g geometry) blocks(region int) iter.Seq[int64] {
 	return func(yield func(int64) bool) {
 		first := int64(region) * g.perRegion()
@@ -179,22 +177,23 @@ func (g geometry) blocks(region int) iter.Seq[int64] {
 	}
 }
 
-// span is a block's place, cut off at the volume's end.
+// span returns a block's byte range, clipped to the end of the volume.
 func (g geometry) span(block int64) span {
 	return span{block * g.block, min((block+1)*g.block, g.size)}
 }
 
-// mask is a block's bit in its region's mask.
+// mask returns a block's bit in its region's mask.
 func (g geometry) mask(block int64) uint16 { return 1 << (block % g.perRegion()) }
 
 func (g geometry) regionOf(block int64) int { return int(block / g.perRegion()) }
 
-// span is from the first byte to the one after the last.
+// span is the half-open byte range [from, to).
 type span struct{ from, to int64 }
 
 func (s span) len() int64 { return s.to - s.from }
 
-// appendSpan adds a span that comes after the others.
+// appendSpan appends s, which must follow all of spans, and merges it with the last span if they
+// are adjacent.
 func appendSpan(spans []span, s span) []span {
 	if n := len(spans); n > 0 && spans[n-1].to == s.from {
 		spans[n-1].to = s.to

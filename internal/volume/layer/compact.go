@@ -8,40 +8,39 @@ import (
 )
 
 const (
-	// moveRegions bounds what one step of compacting moves, and of flattening copies.
+	// moveRegions bounds the regions that one compaction step moves or one flatten step copies.
 	moveRegions = 4
-	// stampRegions bounds a step of compacting where there is little but stamps.
+	// stampRegions bounds a compaction step that moves mostly stamps.
 	stampRegions = 512
 )
 
-// cursor is how far a pass over a layer's regions has come. Losing it costs no
-// more than a pass.
+// cursor is the position of a pass over a layer's regions. Losing it costs at most one extra pass.
 type cursor struct {
 	layer  uint32
 	region int
-	// drained: the pass has found nothing any more.
+	// drained is set when the pass has found nothing left to move.
 	drained bool
 }
 
-// Compactable reports whether there are layers that no snapshot keeps apart.
+// Compactable reports whether any adjacent layers have no snapshot between them.
 func (f *Files) Compactable() bool {
 	c := f.chain.Load()
 	return c.pair() >= 0
 }
 
-// pair is the index of the lowest layer that can be made one with the layer
-// above it; -1: there is none.
+// mergeableLayer returns the index of the lowest layer that can be merged with the layer above it,
+// or -1.
 func (c *chain) pair() int {
 	return slices.IndexFunc(c.entries[:len(c.entries)-1], func(e Entry) bool { return e.Snapshot == 0 })
 }
 
-// MoveDown moves some of the blocks of a layer into the one below, from which no
-// snapshot keeps it apart. Nothing that can be read changes. When drained is
-// true, the layer holds nothing any more, and DropLayer should follow. Nobody
-// else may move blocks, or take names off, at the same time.
+// MoveDown moves some of a layer's blocks into the layer below, from which no snapshot separates
+// it. Readable content does not change. If drained is true, the layer is empty and the caller
+// should call DropLayer. MoveDown must not run concurrently with anything else that moves blocks or
+// deletes snapshots.
 //
-// The order is: the content, durable; the lower layer's rows; the upper layer's
-// rows; only then the upper layer's space. At every instant the newest layer
+// It first makes the copied data durable, then updates the lower layer's rows, then the upper
+// layer's rows, and only then frees the upper layer's space. At every instant, the newest layer
 // that holds a block has its content.
 func (f *Files) MoveDown() (drained bool, err error) {
 	c := f.current()
@@ -53,7 +52,8 @@ func (f *Files) MoveDown() (drained bool, err error) {
 	if f.compacting.layer != upper {
 		f.compacting = cursor{layer: upper}
 	}
-	// Blocks are dropped for being in a newer layer: they must stay there.
+	// A block is dropped if a newer layer also holds it, so that layer's rows must be durable
+	// first.
 	var p *pick
 	err = c.settle()
 	if err == nil {
@@ -73,28 +73,28 @@ func (f *Files) MoveDown() (drained bool, err error) {
 	return false, nil
 }
 
-// current is the chain for those who do not exclude its being replaced.
+// current returns the chain for callers that do not otherwise prevent its replacement.
 func (f *Files) current() *chain {
 	f.maps.RLock()
 	defer f.maps.RUnlock()
 	return f.chain.Load()
 }
 
-// pick is what a step moves.
+// movePlan describes the work of one compaction step.
 type pick struct {
-	blocks []int64 // that the upper layer holds
+	blocks []int64 // blocks held by the upper layer
 	unused map[int64]bool
-	down   []mark // for the lower layer
-	clear  []mark // for the upper one
-	next   int    // region to go on with
+	down   []mark // marks for the lower layer
+	clear  []mark // marks for the upper layer
+	next   int    // region at which to continue
 }
 
 func (p *pick) empty() bool { return len(p.down) == 0 }
 
-// full reports whether that is enough for one step.
+// full reports whether the plan has enough work for one step.
 func (p *pick) full() bool { return len(p.clear) == moveRegions || len(p.down) == stampRegions }
 
-// add notes what the upper layer says of a region.
+// add adds the upper layer's row for a region to the plan.
 func (p *pick) add(g geometry, region int, r row) {
 	p.next = region + 1
 	p.down = append(p.down, mark{region: region, stamp: r.stamp, set: r.held})
@@ -109,9 +109,9 @@ func (p *pick) add(g geometry, region int, r row) {
 	}
 }
 
-// pickUp finds the next regions of which layer i+1 holds blocks, or has a stamp
-// that the layer below does not have: while it was the lowest of its group, it was
-// given the stamps of what was written in place in the layers above it.
+// planMove finds the next regions in which layer i+1 holds blocks or has a newer stamp than the
+// layer below. A layer can have stamps without blocks: while it was the lowest of its group, it
+// received the stamps of in-place writes to the layers above it.
 func (f *Files) pickUp(c *chain, i int) (*pick, error) {
 	g := f.geometry()
 	p := &pick{unused: map[int64]bool{}}
@@ -135,8 +135,8 @@ func (f *Files) pickUp(c *chain, i int) (*pick, error) {
 	return p, err
 }
 
-// findUnused finds blocks of a layer that a newer layer of its group holds as
-// well, so that nobody reads them.
+// findUnused finds the blocks of layer i that are shadowed by a newer layer of its group and are
+// therefore never read.
 func (c *chain) findUnused(g geometry, i int, p *pick) error {
 	if len(p.clear) == 0 {
 		return nil
@@ -161,8 +161,8 @@ func (c *chain) findUnused(g geometry, i int, p *pick) error {
 	return nil
 }
 
-// hold makes those who write blocks in place wait until release is called, and
-// returns when none of them is under way.
+// blockWrites blocks in-place writes to the given blocks until release is called. It returns once
+// no such write is in flight.
 func (f *Files) hold(blocks []int64) (release func()) {
 	m := &moving{blocks: map[int64]bool{}, done: make(chan struct{})}
 	for _, b := range blocks {
@@ -191,7 +191,7 @@ func (f *Files) moveDown(c *chain, i int, p *pick) error {
 		}
 	}
 	if !f.hooks.MoveUnsynced {
-		if err := syncFile(lower.data, "what was moved"); err != nil {
+		if err := syncFile(lower.data, "moved blocks"); err != nil {
 			return err
 		}
 	}
@@ -210,8 +210,7 @@ func (f *Files) moveDown(c *chain, i int, p *pick) error {
 	return nil
 }
 
-// withoutUnused are the lower layer's marks; blocks that were not copied it does
-// not hold.
+// withoutUnused returns the lower layer's marks without the shadowed blocks, which were not copied.
 func (p *pick) withoutUnused(g geometry) []mark {
 	marks := slices.Clone(p.down)
 	for i := range marks {
@@ -224,8 +223,8 @@ func (p *pick) withoutUnused(g geometry) []mark {
 	return marks
 }
 
-// moved takes the blocks of layer i+1 for being in layer i. When it returns
-// nobody uses them where they were.
+// moved records that the blocks of layer i+1 are now in layer i. After it returns, nothing accesses
+// them at their old location.
 func (f *Files) moved(c *chain, i int, blocks []int64) {
 	f.maps.Lock()
 	defer f.maps.Unlock()
@@ -235,7 +234,7 @@ func (f *Files) moved(c *chain, i int, blocks []int64) {
 	f.version++
 }
 
-// spans are the places of blocks, which are sorted.
+// spans returns the merged byte ranges of a sorted list of blocks.
 func (g geometry) spans(blocks []int64) []span {
 	var list []span
 	for _, b := range blocks {
@@ -244,11 +243,11 @@ func (g geometry) spans(blocks []int64) []span {
 	return list
 }
 
-// Settle puts on disk what is provisional. Forget and DropBase do so, too, while
-// nobody may write: called before, this makes that short.
+// Settle persists provisional table entries. Deleting a snapshot and DropBase also do so, but with
+// writes blocked; calling Settle first shortens that pause.
 func (f *Files) Settle() error { return f.current().settle() }
 
-// settle puts on disk what the tables' pages say provisionally.
+// settle persists the provisional entries of all tables.
 func (c *chain) settle() error {
 	for _, l := range c.layers {
 		if err := l.table.settle(); err != nil {
@@ -258,8 +257,7 @@ func (c *chain) settle() error {
 	return nil
 }
 
-// DropLayer takes a layer that MoveDown has drained out of the chain, and deletes
-// its files.
+// DropLayer removes a layer that MoveDown has drained from the chain, and deletes its files.
 func (f *Files) DropLayer() error {
 	c := f.chain.Load()
 	i := c.pair()
@@ -278,13 +276,13 @@ func (f *Files) DropLayer() error {
 	f.replace(next.simplest())
 	f.compacting = cursor{}
 	_ = upper.close()
-	// What stays of them the next opening deletes.
+	// The next Open deletes any leftover files.
 	_ = f.fs.RemoveAll(path.Join(f.dir, dataName(gone.Number)))
 	_ = f.fs.RemoveAll(path.Join(f.dir, tableName(gone.Number)))
 	return nil
 }
 
-// simplest needs no map of blocks if there is one layer and no base.
+// simplest returns the chain without its block map if there is only one layer and no base.
 func (c *chain) simplest() *chain {
 	if len(c.layers) > 1 || c.based() {
 		return c

@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
 )
 
-// A layer that was the lowest of the newest group has stamps of regions of which it
-// holds nothing: they are of what was written in place above it. They outlive it.
+// A layer that was the lowest of the newest group has stamps for regions in which it holds no
+// blocks, from in-place writes to the layers above. Those stamps must survive its compaction.
 func TestTidyingKeepsStamps(t *testing.T) {
 	m, err := newModel(simfs.New(rand.New(rand.NewPCG(1, 1))), 0, layer.Hooks{})
 	must := orFatal(t)
@@ -32,18 +32,18 @@ func TestTidyingKeepsStamps(t *testing.T) {
 		must(m.compact())
 	}
 	if n := len(m.files.Superblock().Layers); n != 1 {
-		t.Fatalf("%d layers are left", n)
+		t.Fatalf("%d layers remain, want 1", n)
 	}
 	must(m.files.Close())
 	must(m.reopen())
 	must(m.check())
 }
 
-// watched tells what is done to data files.
+// hookFS calls hooks for operations on data files.
 type watched struct {
 	layer.OS
-	// before is told of each read and each look for data, and may hold it up;
-	// after of each range that was given back.
+	// before is called ahead of each read and each NextData, and may block it. after is called
+	// after each hole punch.
 	before, after func(file string, off int64)
 }
 
@@ -77,7 +77,7 @@ func (f watchedFile) Punch(off, n int64) error {
 	return err
 }
 
-// awaitStack returns when a goroutine is in both functions.
+// awaitStack waits until some goroutine's stack contains both functions.
 func awaitStack(inner, outer string) {
 	buf := make([]byte, 1<<20)
 	for {
@@ -90,17 +90,18 @@ func awaitStack(inner, outer string) {
 	}
 }
 
-// A block that is about to be copied up may be compacted away from where it was found:
-// then it is copied from where it is.
+// If compaction moves a block that is about to be copied up, the block is copied from its new
+// location.
 func TestTidyingBeforeACopyUp(t *testing.T) {
-	t.Run("a layer's first", func(t *testing.T) { tidyBeforeCopyUp(t, 0, "(*batch).copyUp(") })
-	t.Run("a later one", func(t *testing.T) { tidyBeforeCopyUp(t, 512, "(*Files).fetch(") })
+	t.Run("first copy-up in a layer", func(t *testing.T) { tidyBeforeCopyUp(t, 0, "(*batch).copyUp(") })
+	t.Run("later copy-up", func(t *testing.T) { tidyBeforeCopyUp(t, 512, "(*Files).fetch(") })
 }
 
-// tidyBeforeCopyUp writes so many bytes to another block before; reader is what then reads the block.
+// compactBeforeCopyUp first writes before bytes to another block. reader is the function that then
+// reads the block being copied up.
 func tidyBeforeCopyUp(t *testing.T, before int, reader string) {
 	const elsewhere = 4 << 20
-	var held, release, punched chan struct{} // nil: nothing waits
+	var held, release, punched chan struct{} // the hooks do not block while these are nil
 	w := watched{
 		before: func(file string, off int64) {
 			switch {
@@ -138,7 +139,7 @@ func tidyBeforeCopyUp(t *testing.T, before int, reader string) {
 		_, err := f.MoveDown()
 		compacted <- err
 	}()
-	awaitStack("sync.(*RWMutex).Lock(", "(*Files).moved(") // it has copied, and waits for the reader
+	awaitStack("sync.(*RWMutex).Lock(", "(*Files).moved(") // it has copied the block and waits for the reader
 	go func() { wrote <- f.Write(block[:512], 512, 9) }()
 	awaitStack("sync.(*RWMutex).RLock(", reader)
 	close(release)
@@ -148,7 +149,7 @@ func tidyBeforeCopyUp(t *testing.T, before int, reader string) {
 	got := make([]byte, len(block))
 	must(f.ReadAt(got, 0))
 	if !bytes.Equal(got, block) {
-		t.Error("a part of the block was lost")
+		t.Error("part of the block was lost")
 	}
 }
 
@@ -161,7 +162,7 @@ func isClosed(c chan struct{}) bool {
 	}
 }
 
-// Whoever looks for holes in a large volume gives a snapshot its turn.
+// A hole scan of a large volume does not block a snapshot for its whole duration.
 func TestExtentsHoldNobodyUp(t *testing.T) {
 	var held, release chan struct{}
 	var f *layer.Files
@@ -210,8 +211,7 @@ func TestExtentsHoldNobodyUp(t *testing.T) {
 	}
 }
 
-// Who adds up what the layers take holds nobody up: a snapshot, for which all
-// writes wait, would wait for that.
+// Usage must not block a snapshot, because all writes wait for the snapshot.
 func TestUsageHoldsNobodyUp(t *testing.T) {
 	var held, release chan struct{}
 	w := watched{
@@ -246,6 +246,6 @@ func TestUsageHoldsNobodyUp(t *testing.T) {
 	must(f.Snapshot(2, 4))
 	close(release)
 	if got := <-usage; got != uint64(len(block)) {
-		t.Errorf("the snapshot takes %d bytes", got)
+		t.Errorf("unexpected snapshot usage of %d bytes", got)
 	}
 }

@@ -9,17 +9,18 @@ import (
 
 // This file copies blocks between layers.
 
-// fetched is what a block is below the newest group.
+// fetched is a block's content from below the newest group.
 type fetched struct {
 	span
 	buffer *[copyStep]byte
-	// wanted: nobody else has brought the block up meanwhile.
+	// wanted is set if no other request has copied the block up in the meantime.
 	wanted bool
 }
 
-// fetch reads the blocks at a request's ends that it has to bring up, before it waits for the turn: so all who wait
-// have the disk read at once. What it has read stays true, as nobody writes below the newest group. It does not ask
-// where the holes are: SEEK_HOLE walks a file up to the next one, and a full volume has none.
+// fetch reads the partial blocks at a request's ends that need a copy-up. It runs before the
+// request waits for the commit turn, so that all waiting requests read from disk concurrently. The
+// data stays valid because layers below the newest group are never written. fetch does not look for
+// holes, because SEEK_HOLE scans a file up to the next hole and a full volume has none.
 func (f *Files) fetch(r *request) error {
 	c, g := f.chain.Load(), f.geometry()
 	if c.where == nil || g.block > copyStep {
@@ -32,15 +33,15 @@ func (f *Files) fetch(r *request) error {
 		}
 		buffer := copyBuffers.Get().(*[copyStep]byte)
 		r.below = append(r.below, fetched{span: s, buffer: buffer})
-		if err := f.ReadAt(buffer[:s.len()], s.from); err != nil { // which finds it if it has been moved since
+		if err := f.ReadAt(buffer[:s.len()], s.from); err != nil { // ReadAt finds the block even if it has moved
 			return fmt.Errorf("read %d bytes at %d from the layer below: %w", s.len(), s.from, err)
 		}
 	}
 	return nil
 }
 
-// mayShare reports whether its file system has shared a block, or was not asked yet. One that can may still fail now
-// and then, as when it is full.
+// mayShare reports whether a reflink into this layer has succeeded or none has been attempted. A
+// file system that supports reflinks can still fail one, for example when it is full.
 func (l *layerFiles) mayShare() bool { return l.shared.Load() || !l.copied.Load() }
 
 func (r *request) release() {
@@ -50,8 +51,8 @@ func (r *request) release() {
 	r.below = nil
 }
 
-// copyUp copies what is wanted from where it is now: compacting may move it until the
-// lock is held, and then gives its old place back. Nobody writes it.
+// copyUp copies the wanted blocks from their current location. Until the lock is held, compaction
+// may move a block and free its old space. The source blocks are never written.
 func (b *batch) copyUp(r *request) error {
 	wants := b.wants
 	b.wants = nil
@@ -78,7 +79,7 @@ func (b *batch) copyUp(r *request) error {
 	return nil
 }
 
-// copy makes a range of a layer what it is in a slot.
+// copy copies a range from the given slot to the layer into, by reflink if possible.
 func (c *chain) copy(into *layerFiles, slot uint8, s span) error {
 	l, to := c.bySlot[slot], into.data
 	if l != nil {
@@ -92,7 +93,7 @@ func (c *chain) copy(into *layerFiles, slot uint8, s span) error {
 	var failed error
 	err := c.slotExtents(slot, s, func(n int64, hole bool) bool {
 		if hole {
-			failed = to.Punch(at, n) // an attempt that failed may have left something
+			failed = to.Punch(at, n) // a failed attempt may have left data here
 		} else {
 			failed = c.copyData(to, slot, span{at, at + n})
 		}
@@ -105,7 +106,7 @@ func (c *chain) copy(into *layerFiles, slot uint8, s span) error {
 	return nil
 }
 
-// copyStep is how much is copied at once, in bytes.
+// copyStep is the size of a copy buffer in bytes.
 const copyStep = 256 << 10
 
 var copyBuffers = sync.Pool{New: func() any { return new([copyStep]byte) }}

@@ -11,13 +11,13 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
 )
 
-var errStopped = errors.New("the process has ended")
+var errStopped = errors.New("simulated process crash")
 
-// stopper is a file system whose process ends at one of its calls: of that, a
-// write is carried out by half, and nothing after it.
+// crashFS is a file system that simulates a process crash at a given call. If that call is a write,
+// half of it is applied. All later calls fail.
 type stopper struct {
 	layer.FS
-	left    int // calls until then; negative: never
+	left    int // calls until the crash; negative means never
 	stopped bool
 }
 
@@ -103,8 +103,8 @@ func (f stopFile) Share(from layer.File, off, n int64) bool {
 	return f.s.pass() == nil && f.File.Share(from, off, n)
 }
 
-// used is a volume with a past: two snapshots, one whose layer is to be compacted,
-// some content that was flushed and some that was not.
+// populatedModel returns a volume with two snapshots, a layer to compact, and both flushed and
+// unflushed data.
 func used(seed uint64, base int, reflinks bool) (*model, *stopper, error) {
 	fs := simfs.New(rand.New(rand.NewPCG(seed, 7)))
 	fs.Reflinks = reflinks
@@ -124,12 +124,12 @@ func used(seed uint64, base int, reflinks bool) (*model, *stopper, error) {
 	return m, s, err
 }
 
-// ending is what an operation may come to.
+// crashCase is an operation together with its permitted outcomes.
 type ending struct {
 	do func(*model) error
-	// appears and vanishes are the snapshots that may be there afterwards, or not.
+	// appears and vanishes are snapshots that may or may not exist afterwards.
 	appears, vanishes uint32
-	// emptied: all may be gone.
+	// emptied means that all content may be gone.
 	emptied bool
 }
 
@@ -144,16 +144,16 @@ func endings() map[string]ending {
 	}
 	compact := func(m *model) error { return untilDone(m.compact, m.files.Compactable) }
 	return map[string]ending{
-		"write a part of blocks": {do: func(m *model) error { return m.change(1, 6, false) }},
-		"write whole blocks":     {do: func(m *model) error { return m.change(32, 64, false) }},
-		"zero":                   {do: func(m *model) error { return m.change(5, 70, true) }},
-		"flush":                  {do: func(m *model) error { return m.files.SyncData() }},
-		"snapshot":               {do: func(m *model) error { return m.snapshot() }, appears: 4},
-		"snapshot, prepared":     {do: func(m *model) error { return errors.Join(m.files.Prepare(), m.snapshot()) }, appears: 4},
-		"snapshot made anew":     {do: func(m *model) error { return m.files.Snapshot(1, m.generation) }, appears: 1, vanishes: 1},
-		"forget":                 {do: func(m *model) error { return m.files.Forget(3) }, vanishes: 3},
-		"compact":                {do: compact},
-		"compact below what is written": {do: func(m *model) error {
+		"write partial blocks": {do: func(m *model) error { return m.change(1, 6, false) }},
+		"write whole blocks":   {do: func(m *model) error { return m.change(32, 64, false) }},
+		"zero":                 {do: func(m *model) error { return m.change(5, 70, true) }},
+		"flush":                {do: func(m *model) error { return m.files.SyncData() }},
+		"snapshot":             {do: func(m *model) error { return m.snapshot() }, appears: 4},
+		"snapshot, prepared":   {do: func(m *model) error { return errors.Join(m.files.Prepare(), m.snapshot()) }, appears: 4},
+		"snapshot retaken":     {do: func(m *model) error { return m.files.Snapshot(1, m.generation) }, appears: 1, vanishes: 1},
+		"forget":               {do: func(m *model) error { return m.files.Forget(3) }, vanishes: 3},
+		"compact":              {do: compact},
+		"compact the writable group": {do: func(m *model) error {
 			if err := m.files.Forget(3); err != nil {
 				return err
 			}
@@ -168,10 +168,9 @@ func endings() map[string]ending {
 	}
 }
 
-// TestEveryCrashPoint ends the process at each call of the file system in each
-// operation, with and without the power. What is there afterwards is the old
-// content or the new, of each sector; nothing that was flushed is lost; snapshots
-// are what they were; and all goes on.
+// TestEveryCrashPoint crashes each operation at each file system call, with and without power loss.
+// Afterwards every sector must have its old or new content, flushed data and snapshots must be
+// intact, and the volume must remain usable.
 func TestEveryCrashPoint(t *testing.T) {
 	for name, e := range endings() {
 		t.Run(name, func(t *testing.T) {
@@ -183,7 +182,7 @@ func TestEveryCrashPoint(t *testing.T) {
 					for _, power := range []bool{false, true} {
 						hit, err := crashAt(e, points, uint64(points), base, power)
 						if err != nil {
-							t.Fatalf("at call %d, a base of %d, the power fails: %v: %v", points, base, power, err)
+							t.Fatalf("crash at call %d, base size %d, power loss %v: %v", points, base, power, err)
 						}
 						stopped = stopped || hit
 					}
@@ -199,7 +198,7 @@ func crashAt(e ending, point int, seed uint64, base int, power bool) (stopped bo
 	if err != nil {
 		return false, err
 	}
-	if !power { // what was handed to the kernel stays
+	if !power { // data passed to the kernel survives
 		m.settled()
 	}
 	before := m.volume.clone()
@@ -229,7 +228,7 @@ func (m *model) settled() {
 	}
 }
 
-// resume takes over what is there, if it may be.
+// resume checks that the state after a crash is permitted and adopts it into the model.
 func (m *model) resume(e ending, before content) error {
 	if e.emptied && m.files.Superblock().Generation == 99 {
 		size := m.sectors()
@@ -244,7 +243,7 @@ func (m *model) resume(e ending, before content) error {
 			m.snapshots[id] = &snapshot{before.clone(), entry.Generation}
 		}
 		if m.snapshots[id] == nil {
-			return fmt.Errorf("snapshot %d is there", id)
+			return fmt.Errorf("unexpected snapshot %d", id)
 		}
 		read, err := m.readSnapshot(id)
 		if err == nil {
@@ -256,7 +255,7 @@ func (m *model) resume(e ending, before content) error {
 	}
 	for id := range m.snapshots {
 		if !there[id] && id != e.vanishes && id != e.appears {
-			return fmt.Errorf("snapshot %d is gone", id)
+			return fmt.Errorf("snapshot %d is missing", id)
 		}
 		if !there[id] {
 			delete(m.snapshots, id)
@@ -275,7 +274,7 @@ func (m *model) resume(e ending, before content) error {
 	return m.check()
 }
 
-// goOn uses what is left of everything.
+// exercise runs every kind of operation on the recovered volume.
 func (m *model) goOn() error {
 	m.nextID = 10
 	m.generation++
@@ -285,7 +284,7 @@ func (m *model) goOn() error {
 		m.compact, m.compact, m.flatten, m.flush, m.powerCut, m.check,
 	} {
 		if err := do(); err != nil {
-			return fmt.Errorf("going on: %w", err)
+			return fmt.Errorf("after recovery: %w", err)
 		}
 	}
 	return nil

@@ -16,41 +16,41 @@ const superblockName = "superblock"
 func dataName(layer uint32) string  { return fmt.Sprintf("layer-%08d.data", layer) }
 func tableName(layer uint32) string { return fmt.Sprintf("layer-%08d.table", layer) }
 
-// Files is one replica's directory, open.
+// Files is an open replica directory.
 //
-// Snapshot, Forget, Resize, DropLayer, DropBase, Reset and Close exclude
-// everything else but views, which the caller sees to; Snapshot does not exclude
-// MoveDown. The rest may be called concurrently; Write, Zero and Revert on ranges
-// that do not overlap.
+// The caller must ensure that Snapshot, DeleteSnapshot, Resize, DropLayer, DropBase, Reset and
+// Close run exclusively, except that views may still be used and Snapshot may overlap MoveDown. All
+// other methods may be called concurrently, provided that the ranges passed to Write, Zero and
+// Revert do not overlap.
 type Files struct {
 	fs    FS
 	dir   string
-	boot  string // its id
+	boot  string // kernel boot ID
 	block File
 	hooks Hooks
 
-	mu sync.Mutex                 // who changes sb
-	sb atomic.Pointer[Superblock] // what it points to never changes
+	mu sync.Mutex                 // serializes superblock updates
+	sb atomic.Pointer[Superblock] // the pointed-to value is immutable
 
-	// chain changes only while maps is locked. Who looks up where a block is
-	// and then uses that, holds maps shared.
+	// chain is replaced only while maps is locked. Code that looks up a block's location holds maps
+	// shared until it has finished using the location.
 	maps    sync.RWMutex
 	chain   atomic.Pointer[chain]
-	version uint64 // grows when blocks move or the chain changes; guarded by maps
+	version uint64 // incremented when blocks move or the chain changes; guarded by maps
 	moving  atomic.Pointer[moving]
-	// damaged is how many sectors of tables could not be read, lost whether
-	// blocks can therefore not be found any more.
+	// damaged is the number of unreadable table sectors. lost is set if block locations were lost
+	// with them.
 	damaged int
 	lost    bool
 
 	commit committer
 	recent atomic.Pointer[recent]
-	// compacting and flattening are how far MoveDown and CopyDown have come.
+	// compacting and flattening track the progress of MoveDown and CopyDown.
 	compacting, flattening cursor
 
 	summing sync.Mutex
-	// sums is nil until it is needed; zerosSum is of so many zeros. Guarded by
-	// summing.
+	// sums is the checksum file, opened on first use. zerosSum caches the checksum of a run of zero
+	// bytes whose length is zeros. All are guarded by summing.
 	sums     File
 	zeros    int64
 	zerosSum [32]byte
@@ -59,22 +59,22 @@ type Files struct {
 	preparing sync.Mutex
 	prepared  *prepared // guarded by preparing
 	views     sync.Mutex
-	view      *View // the one that ReadSnapshot used last; guarded by views
+	view      *View // the view that ReadSnapshot last used; guarded by views
 }
 
-// Hooks break what durability depends on. For tests only.
+// Hooks disable individual durability rules. They are for tests only.
 type Hooks struct {
-	LazyStamps     bool // stamps are not durable before their data
-	HoldBeforeData bool // a block counts as held before its content is durable
-	ForgetSettle   bool // a flush leaves pages of tables provisional
-	StampLater     bool // a stamp may be provisional where blocks are written in place
-	ForgetCopyUp   bool // a block counts as held without the rest of its content
-	ForgetFrozen   bool // what was written before a snapshot is not flushed after it
-	MoveUnsynced   bool // a block leaves its layer before it is durable in the one below
-	StaleSums      bool // a record counts when what it is of was written since
+	LazyStamps     bool // do not make stamps durable before their data
+	HoldBeforeData bool // mark a block as held before its content is durable
+	ForgetSettle   bool // leave table pages provisional after a flush
+	StampLater     bool // allow provisional stamps for in-place writes
+	ForgetCopyUp   bool // mark a block as held without copying up the rest of it
+	ForgetFrozen   bool // do not flush writes that preceded a snapshot
+	MoveUnsynced   bool // remove a block from its layer before it is durable in the one below
+	StaleSums      bool // trust a checksum record after its data has been overwritten
 }
 
-// Break switches rules off. For tests only.
+// SetHooks installs hooks. It is for tests only.
 func (f *Files) Break(h Hooks) {
 	f.hooks = h
 	for _, l := range f.chain.Load().layers {
@@ -82,24 +82,24 @@ func (f *Files) Break(h Hooks) {
 	}
 }
 
-// Create makes a replica's directory: whole or not at all, under its final
-// name. It has one layer, of number 0, in which nothing was written.
+// Create atomically creates a replica directory with a single empty layer, number 0.
 func Create(fs FS, dir string, sb Superblock) error {
 	tmp := path.Join(path.Dir(dir), ".new-"+path.Base(dir))
 	if err := fs.RemoveAll(tmp); err != nil {
-		return fmt.Errorf("remove what was left of %s: %w", tmp, err)
+		return fmt.Errorf("remove leftover %s: %w", tmp, err)
 	}
 	sb.Layers = []Entry{{}}
 	if err := create(fs, tmp, sb); err != nil {
 		return errors.Join(err, fs.RemoveAll(tmp))
 	}
 	if err := fs.Rename(tmp, dir); err != nil {
-		return errors.Join(fmt.Errorf("name %s: %w", dir, err), fs.RemoveAll(tmp))
+		return errors.Join(fmt.Errorf("rename to %s: %w", dir, err), fs.RemoveAll(tmp))
 	}
 	return SyncAbove(fs, dir)
 }
 
-// SyncAbove makes a file or directory survive a power cut. Those above may be as new.
+// SyncParents makes the name of a file or directory durable. It syncs three levels of parent
+// directories, which may be new as well.
 func SyncAbove(fs FS, dir string) error {
 	for range 3 {
 		dir = path.Dir(dir)
@@ -112,14 +112,14 @@ func SyncAbove(fs FS, dir string) error {
 
 func create(fs FS, dir string, sb Superblock) error {
 	if err := fs.MkdirAll(dir); err != nil {
-		return fmt.Errorf("make %s: %w", dir, err)
+		return fmt.Errorf("create %s: %w", dir, err)
 	}
 	l, err := emptyLayer(fs, dir, 0, sb, nil)
 	if err != nil {
 		return err
 	}
 	if err := l.close(); err != nil {
-		return fmt.Errorf("make %s: %w", dir, err)
+		return fmt.Errorf("create %s: %w", dir, err)
 	}
 	block, err := fs.Open(path.Join(dir, superblockName), true)
 	if err != nil {
@@ -127,16 +127,15 @@ func create(fs FS, dir string, sb Superblock) error {
 	}
 	f := &Files{fs: fs, dir: dir, block: block}
 	f.sb.Store(&sb)
-	// Twice: then both copies have their room on the disk, however full it
-	// gets later.
+	// Write twice to allocate both copies, so that later updates succeed on a full disk.
 	err = errors.Join(f.write(sb), f.Update(func(*Superblock) {}))
 	if err = errors.Join(err, block.Close()); err != nil {
-		return fmt.Errorf("make %s: %w", dir, err)
+		return fmt.Errorf("create %s: %w", dir, err)
 	}
 	return fs.SyncDir(dir)
 }
 
-// emptyLayer makes a layer's files, durably, in which nothing was written.
+// emptyLayer durably creates the files of an empty layer.
 func emptyLayer(fs FS, dir string, number uint32, sb Superblock, boot func() uint64) (*layerFiles, error) {
 	data, err := emptyFile(fs, path.Join(dir, dataName(number)), int64(sb.Size))
 	if err != nil {
@@ -153,23 +152,22 @@ func emptyLayer(fs FS, dir string, number uint32, sb Superblock, boot func() uin
 	return l, nil
 }
 
-// emptyFile makes a file of zeros.
+// emptyFile creates a zero-filled sparse file.
 func emptyFile(fs FS, name string, size int64) (File, error) {
 	f, err := fs.Open(name, true)
 	if err != nil {
-		return nil, fmt.Errorf("make %s: %w", name, err)
+		return nil, fmt.Errorf("create %s: %w", name, err)
 	}
 	if err := errors.Join(f.Truncate(0), f.Truncate(size), f.Sync()); err != nil {
-		return nil, errors.Join(fmt.Errorf("make %s: %w", name, err), f.Close())
+		return nil, errors.Join(fmt.Errorf("create %s: %w", name, err), f.Close())
 	}
 	return f, nil
 }
 
-// Open opens a replica's directory. A data file that is shorter than it should
-// be is an error: something else cut it. bases finds a base when it is first
-// read; nil if there can be none. bootID names the kernel's boot: what an earlier
-// process wrote in it, and the kernel still has, counts; the caller should have
-// the superblock Enter it.
+// Open opens a replica directory. It fails if a data file has been truncated. bases opens a base on
+// first read, and may be nil if the replica cannot have one. bootID identifies the current kernel
+// boot: data that an earlier process wrote during the same boot is still valid in the page cache.
+// The caller should record bootID with Superblock.RecordBoot.
 func Open(fs FS, dir, bootID string, bases func(BaseRef) (Base, error)) (*Files, error) {
 	block, err := fs.Open(path.Join(dir, superblockName), false)
 	if err != nil {
@@ -178,7 +176,7 @@ func Open(fs FS, dir, bootID string, bases func(BaseRef) (Base, error)) (*Files,
 	f := &Files{fs: fs, dir: dir, boot: bootID, block: block}
 	sb, err := readSuperblock(block)
 	if err == nil && (sb.RegionSize == 0 || sb.RegionSize%sectorSize != 0) {
-		err = fmt.Errorf("a region size of %d: %w", sb.RegionSize, ErrNoSuperblock)
+		err = fmt.Errorf("invalid region size %d: %w", sb.RegionSize, ErrNoSuperblock)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open replica %s: %w", dir, err), block.Close())
@@ -194,7 +192,7 @@ func Open(fs FS, dir, bootID string, bases func(BaseRef) (Base, error)) (*Files,
 	return f, nil
 }
 
-// openLayers reads the layers' tables, and puts together what they say.
+// openLayers opens the layers and builds the chain from their tables.
 func (f *Files) openLayers(sb Superblock, low *lowest) error {
 	var layers []*layerFiles
 	var slots []uint8
@@ -222,9 +220,9 @@ func (f *Files) openLayers(sb Superblock, low *lowest) error {
 	return err
 }
 
-// newChainOf is a chain that says nothing of its blocks yet.
+// newChainOf returns a chain whose stamps and block map are still empty.
 func newChainOf(layers []*layerFiles, slots []uint8, low *lowest, sb Superblock, g geometry) *chain {
-	if len(layers) == 0 { // none could be opened
+	if len(layers) == 0 { // no layer could be opened
 		return &chain{lowest: low}
 	}
 	var where []atomic.Uint64
@@ -246,20 +244,20 @@ func (f *Files) openLayer(sb Superblock, e Entry) (*layerFiles, error) {
 	l := &layerFiles{data: data, table: newTable(file, data, regions(sb.Size, sb.RegionSize), e.OldTable, f.bootNumber)}
 	last := make([]byte, 1)
 	if _, err := data.ReadAt(last, int64(sb.Size)-1); err != nil {
-		return nil, errors.Join(fmt.Errorf("the data file of layer %d is not %d bytes long: %w", e.Number, sb.Size, err), l.close())
+		return nil, errors.Join(fmt.Errorf("data file of layer %d is shorter than %d bytes: %w", e.Number, sb.Size, err), l.close())
 	}
 	if _, err := file.ReadAt(last, l.table.fileSize()-1); err != nil {
-		return nil, errors.Join(fmt.Errorf("the table of layer %d is not %d bytes long: %w", e.Number, l.table.fileSize(), err), l.close())
+		return nil, errors.Join(fmt.Errorf("table of layer %d is shorter than %d bytes: %w", e.Number, l.table.fileSize(), err), l.close())
 	}
-	// What an earlier process wrote may be in the kernel's memory only.
+	// An earlier process's writes may exist only in the page cache.
 	l.dirty.Store(true)
 	return l, nil
 }
 
-// loadLayer adds what a layer's table says. What an earlier process wrote of it
-// may be in the kernel's memory only, and counts from now on.
+// loadLayer adds a layer's table to the chain. It syncs the table first, because an earlier
+// process's updates may exist only in the page cache and are relied on from now on.
 func (f *Files) loadLayer(c *chain, i int, g geometry) error {
-	if err := syncFile(c.layers[i].table.file, "a table"); err != nil {
+	if err := syncFile(c.layers[i].table.file, "table"); err != nil {
 		return err
 	}
 	damaged, err := c.layers[i].table.load(func(region int, r row) {
@@ -279,8 +277,8 @@ func (f *Files) loadLayer(c *chain, i int, g geometry) error {
 	return err
 }
 
-// bootNumber is the number of this boot; 0 as long as the superblock does not say
-// that the replica was opened in it.
+// bootNumber returns the number of the current boot, or 0 until the superblock records that the
+// replica was opened in it.
 func (f *Files) bootNumber() uint64 {
 	sb := f.sb.Load()
 	if sb.BootID != f.boot {
@@ -289,15 +287,15 @@ func (f *Files) bootNumber() uint64 {
 	return uint64(sb.Boots) & maxBoot
 }
 
-// DamagedSectors is how many sectors of tables were damaged when they were
-// opened. Their regions count as changed at any time.
+// DamagedSectors returns the number of table sectors that were damaged at open. Their regions count
+// as changed in every generation.
 func (f *Files) DamagedSectors() int { return f.damaged }
 
-// Lost reports whether such a sector said which blocks a layer holds: what this
-// replica has then is not the volume's content.
+// Lost reports whether a damaged sector recorded which blocks a layer holds. If so, the replica no
+// longer has the volume's content.
 func (f *Files) Lost() bool { return f.lost }
 
-// removeOld deletes the files of layers that are none, or no more.
+// removeOld deletes the files that belong to no current layer or snapshot.
 func (f *Files) removeOld() error {
 	names, err := f.fs.ReadDir(f.dir)
 	if err != nil {
@@ -335,7 +333,7 @@ func readSuperblock(block io.ReaderAt) (Superblock, error) {
 	for i := range int64(2) {
 		b := make([]byte, BlockSize)
 		if _, err := block.ReadAt(b, i*BlockSize); err != nil {
-			continue // the second copy is not there before the first change
+			continue // the second copy does not exist before the first update
 		}
 		sb, err := Parse(b)
 		switch {
@@ -354,10 +352,10 @@ func readSuperblock(block io.ReaderAt) (Superblock, error) {
 	return best, nil
 }
 
-// Superblock is what is on disk.
+// Superblock returns the current on-disk superblock.
 func (f *Files) Superblock() Superblock { return *f.sb.Load() }
 
-// Size is the volume's, in bytes.
+// Size returns the volume's size in bytes.
 func (f *Files) Size() int64 { return int64(f.sb.Load().Size) }
 
 func (f *Files) geometry() geometry {
@@ -365,8 +363,8 @@ func (f *Files) geometry() geometry {
 	return newGeometry(sb.Size, sb.RegionSize)
 }
 
-// Update changes the superblock; when it returns the change survives a power
-// cut. When it fails either state may be found later.
+// Update durably changes the superblock. After an error, a later Open may find either the old or
+// the new state.
 func (f *Files) Update(change func(*Superblock)) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -375,13 +373,13 @@ func (f *Files) Update(change func(*Superblock)) error {
 	change(&sb)
 	sb.Sequence++
 	if err := f.write(sb); err != nil {
-		return fmt.Errorf("replica %s: write the superblock: %w", f.dir, err)
+		return fmt.Errorf("replica %s: write superblock: %w", f.dir, err)
 	}
 	f.sb.Store(&sb)
 	return nil
 }
 
-// write writes the copy that is not the newest, so that one is always whole.
+// write overwrites the older superblock copy, so that one copy is always intact.
 func (f *Files) write(sb Superblock) error {
 	b, err := sb.Marshal()
 	if err != nil {
@@ -393,7 +391,7 @@ func (f *Files) write(sb Superblock) error {
 	return f.block.Sync()
 }
 
-// replace makes a new chain the one that counts.
+// replace installs a new chain.
 func (f *Files) replace(c *chain) {
 	f.maps.Lock()
 	defer f.maps.Unlock()
@@ -401,9 +399,9 @@ func (f *Files) replace(c *chain) {
 	f.chain.Store(c)
 }
 
-// Reset begins a new, empty layer without a base, and changes the superblock with
-// it; the old files are not touched any more: after a failed fsync nothing says
-// what of them is on disk.
+// Reset replaces all layers and the base with a new, empty layer, and applies change to the
+// superblock in the same update. It does not reuse the old files, whose on-disk state is unknown
+// after a failed fsync.
 func (f *Files) Reset(change func(*Superblock)) error {
 	f.unprepare()
 	next := f.Superblock()
@@ -411,7 +409,7 @@ func (f *Files) Reset(change func(*Superblock)) error {
 	number := f.nextNumber()
 	l, err := emptyLayer(f.fs, f.dir, number, next, f.bootNumber)
 	if err != nil {
-		return fmt.Errorf("replica %s: begin a new layer: %w", f.dir, err)
+		return fmt.Errorf("replica %s: create new layer: %w", f.dir, err)
 	}
 	entries := []Entry{{Number: number}}
 	err = f.Update(func(sb *Superblock) {
@@ -419,22 +417,22 @@ func (f *Files) Reset(change func(*Superblock)) error {
 		sb.Layers, sb.Base, sb.BaseSize = entries, BaseRef{}, 0
 	})
 	if err != nil {
-		return errors.Join(fmt.Errorf("replica %s: begin a new layer: %w", f.dir, err), l.close())
+		return errors.Join(fmt.Errorf("replica %s: create new layer: %w", f.dir, err), l.close())
 	}
 	old := f.chain.Load()
 	g := newGeometry(next.Size, next.RegionSize)
 	l.table.hooks = f.hooks
 	f.replace(newChain(entries, []*layerFiles{l}, []uint8{0}, &lowest{}, make([]atomic.Uint64, g.regions()), nil))
 	for _, l := range old.layers {
-		_ = l.close() // nobody reads it any more
+		_ = l.close() // no longer in use
 	}
 	f.damaged, f.lost, f.compacting, f.flattening = 0, false, cursor{}, cursor{}
-	// The sums are of what was before.
+	// The checksums describe the old content.
 	err = errors.Join(f.closeSums(), f.closeSnapshotSums(), f.fs.RemoveAll(path.Join(f.dir, sumsName)))
 	return errors.Join(err, old.lowest.close(), f.removeOld())
 }
 
-// nextNumber is one that no layer has.
+// nextNumber returns an unused layer number.
 func (f *Files) nextNumber() uint32 {
 	var highest uint32
 	for _, e := range f.sb.Load().Layers {
@@ -443,9 +441,8 @@ func (f *Files) nextNumber() uint32 {
 	return highest + 1
 }
 
-// Changed sets a bit for each grain of the range, both in bytes, that was
-// written in the generation since or later; the lowest bit of the first byte is
-// the first grain.
+// Changed sets a bit for each grain in the range that was written in generation since or later. The
+// range and grain are in bytes. The first grain is the lowest bit of the first byte.
 func (f *Files) Changed(since uint64, off, n, grain int64, bits []byte) {
 	stamps := f.chain.Load().stamps
 	changed(f.geometry(), f.sb.Load().Generation, since, off, n, grain, bits, func(r int) uint64 { return stamps[r].Load() })
@@ -465,7 +462,7 @@ func changed(g geometry, generation, since uint64, off, n, grain int64, bits []b
 	}
 }
 
-// SyncData makes everything that was written survive a power cut.
+// SyncData makes all writes durable.
 func (f *Files) SyncData() error {
 	c := f.chain.Load()
 	for i, l := range c.layers {
@@ -476,21 +473,21 @@ func (f *Files) SyncData() error {
 		if err := l.data.Sync(); err != nil {
 			return err
 		}
-		// What came meanwhile is little, but whoever brings blocks up waits for it.
+		// This syncs only the little data written since, but copy-ups wait for it.
 		if err := l.table.settle(); err != nil {
 			return err
 		}
-		if frozen { // nobody writes it any more
+		if frozen { // a frozen layer gets no more writes
 			l.dirty.Store(false)
 		}
 	}
 	return nil
 }
 
-// Free is how much room the file system has.
+// Free returns the file system's free space in bytes.
 func (f *Files) Free() (uint64, error) { return f.fs.Free(f.dir) }
 
-// Close closes the files; it writes nothing.
+// Close closes the files without writing anything.
 func (f *Files) Close() error {
 	f.unprepare()
 	err := f.block.Close()

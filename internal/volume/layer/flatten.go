@@ -5,11 +5,11 @@ import (
 	"slices"
 )
 
-// Based reports whether there is a base.
+// Based reports whether the replica has a base.
 func (f *Files) Based() bool { return f.sb.Load().Base != BaseRef{} }
 
-// Flattened is how far CopyDown has come since the replica was opened, in bytes.
-// Not while it runs.
+// Flattened returns CopyDown's progress since the replica was opened, in bytes. It must not be
+// called concurrently with CopyDown.
 func (f *Files) Flattened() uint64 {
 	if !f.Based() {
 		return 0
@@ -17,16 +17,16 @@ func (f *Files) Flattened() uint64 {
 	return uint64(min(int64(f.flattening.region)*f.geometry().region, f.Size()))
 }
 
-// flattenRegions bounds a step where the base has holes, which cost little.
+// flattenRegions bounds a step over holes in the base, which are cheap.
 const flattenRegions = 512
 
-// FlattenRoom is how much a step of CopyDown writes at most, in bytes.
+// FlattenStepBytes returns the maximum number of bytes that one CopyDown call writes.
 func (f *Files) FlattenRoom() int64 { return (moveRegions + 1) * f.geometry().region }
 
-// CopyDown copies some of what only the base holds into the oldest layer; nothing
-// that can be read changes. When whole is true the base is not needed any more,
-// and DropBase should follow. While it runs no snapshot may be made, and nobody
-// else may copy or move blocks down, or take names off.
+// CopyDown copies some of the data that only the base holds into the oldest layer. Readable content
+// does not change. If done is true, the base is no longer needed and the caller should call
+// DropBase. CopyDown must not run concurrently with anything that takes or deletes snapshots, or
+// copies or moves blocks down.
 func (f *Files) CopyDown() (whole bool, err error) {
 	c := f.chain.Load()
 	if !c.based() {
@@ -37,15 +37,15 @@ func (f *Files) CopyDown() (whole bool, err error) {
 		err = f.copyDown(c, f.geometry().spans(missing))
 	}
 	if err != nil {
-		return false, fmt.Errorf("replica %s: copy from the base: %w", f.dir, err)
+		return false, fmt.Errorf("replica %s: copy from base: %w", f.dir, err)
 	}
 	f.flattening.region = next
 	f.flattening.drained = next == f.geometry().regions()
 	return f.flattening.drained, nil
 }
 
-// onlyInBase finds the next blocks that the oldest group does not hold, up to a
-// bounded amount of data.
+// onlyInBase returns the next blocks that the oldest group does not hold, up to a bounded amount of
+// data.
 func (f *Files) onlyInBase(c *chain) (blocks []int64, next int, err error) {
 	g := f.geometry()
 	region := f.flattening.region
@@ -78,7 +78,7 @@ func (f *Files) onlyInBase(c *chain) (blocks []int64, next int, err error) {
 	return blocks, region, nil
 }
 
-// heldByOldest is which blocks of some regions the oldest group holds.
+// heldByOldest returns the masks of the blocks that the oldest group holds in regions [from, to).
 func (c *chain) heldByOldest(from, to int) ([]uint16, error) {
 	group := len(c.layers)
 	if named := slices.IndexFunc(c.entries, func(e Entry) bool { return e.Snapshot != 0 }); named >= 0 {
@@ -99,9 +99,9 @@ func (c *chain) heldByOldest(from, to int) ([]uint16, error) {
 	return held, nil
 }
 
-// copyDown copies ranges from the base into the oldest layer, which does not hold
-// anything of them. If that layer is written, those who write bring blocks up
-// into it, too: then they take turns.
+// copyDown copies ranges from the base into the oldest layer, which must not hold any of their
+// blocks. If that layer is writable, writers also copy blocks up into it, so copyDown takes the
+// commit turn.
 func (f *Files) copyDown(c *chain, spans []span) error {
 	if len(spans) == 0 {
 		return nil
@@ -124,7 +124,7 @@ func (f *Files) copyDown(c *chain, spans []span) error {
 			b.hold(block)
 		}
 	}
-	if err := syncFile(b.into.data, "what was copied"); err != nil {
+	if err := syncFile(b.into.data, "copied blocks"); err != nil {
 		return err
 	}
 	if err := b.into.table.apply(sorted(b.marks)); err != nil {
@@ -139,7 +139,7 @@ func (f *Files) copyDown(c *chain, spans []span) error {
 	return nil
 }
 
-// DropBase takes the base away after CopyDown has copied what is needed of it.
+// DropBase detaches the base after CopyDown has finished.
 func (f *Files) DropBase() error {
 	c := f.chain.Load()
 	if !c.based() || !f.flattening.drained {
@@ -154,6 +154,6 @@ func (f *Files) DropBase() error {
 	next := newChain(c.entries, c.layers, c.slots, &lowest{}, c.stamps, c.where)
 	f.replace(next.simplest())
 	f.flattening = cursor{}
-	_ = c.lowest.close() // nobody reads it any more
+	_ = c.lowest.close() // no longer in use
 	return nil
 }

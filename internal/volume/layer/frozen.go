@@ -13,23 +13,22 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file knows what snapshots hold, by checksums, and repairs them. A
-// snapshot's content never changes, so a record of it counts for as long as the
-// snapshot is there.
+// This file verifies snapshots against checksums and repairs them. A snapshot is immutable, so its
+// checksum records stay valid for its lifetime.
 
 func snapshotSumsName(id uint32) string { return fmt.Sprintf("snapshot-%08d.sums", id) }
 
-// snapshotSums is the file of one snapshot's checksums, which is kept open for
-// whoever goes through the snapshot's regions. Its records are those of the file
-// of sums; the stamp is the generation that the snapshot was made in.
+// snapshotSums keeps one snapshot's checksum file open for a scan over its regions. The records
+// have the same format as the volume's, and their stamp is the generation in which the snapshot was
+// taken.
 type snapshotSums struct {
 	mu   sync.Mutex
-	id   uint32 // 0: none is open
+	id   uint32 // 0 if no file is open
 	file File
 }
 
-// open opens the file of an entry's snapshot. Without create it is nil if there is
-// none. Needs mu.
+// open opens the checksum file of an entry's snapshot. It returns nil if the file does not exist
+// and create is false. The caller must hold s.mu.
 func (s *snapshotSums) open(f *Files, e Entry, create bool) (File, error) {
 	if s.id == e.Snapshot {
 		return s.file, nil
@@ -64,12 +63,12 @@ func (f *Files) closeSnapshotSums() error {
 	return f.frozen.close()
 }
 
-// removeSnapshotSums deletes what was recorded of a snapshot that is gone.
+// removeSnapshotSums deletes the checksums of a deleted snapshot.
 func (f *Files) removeSnapshotSums(id uint32) error {
 	return errors.Join(f.closeSnapshotSums(), f.fs.RemoveAll(path.Join(f.dir, snapshotSumsName(id))))
 }
 
-// snapshotRecord is what is recorded of a region of a snapshot.
+// snapshotRecord returns the checksum record of a snapshot's region.
 func (f *Files) snapshotRecord(e Entry, region int) (s sumRecord, ok bool, err error) {
 	f.frozen.mu.Lock()
 	defer f.frozen.mu.Unlock()
@@ -81,7 +80,7 @@ func (f *Files) snapshotRecord(e Entry, region int) (s sumRecord, ok bool, err e
 	return s, ok && (s.stamp == e.Generation || f.hooks.StaleSums), nil
 }
 
-// recordSnapshot records what a region of a snapshot is.
+// recordSnapshot stores the checksum record of a snapshot's region.
 func (f *Files) recordSnapshot(e Entry, region int, s sumRecord) error {
 	f.frozen.mu.Lock()
 	defer f.frozen.mu.Unlock()
@@ -91,14 +90,14 @@ func (f *Files) recordSnapshot(e Entry, region int, s sumRecord) error {
 		err = writeSum(file, region, s)
 	}
 	if err != nil && !IsFull(err) {
-		return fmt.Errorf("replica %s: record a checksum of snapshot %d: %w", f.dir, e.Snapshot, err)
+		return fmt.Errorf("replica %s: record checksum of snapshot %d: %w", f.dir, e.Snapshot, err)
 	}
 	return nil
 }
 
-// SnapshotSum is Sum, of the first n bytes of a snapshot's region: all, or what
-// there is of the last. What nothing is known of is recorded; the snapshot must be
-// on disk.
+// SnapshotSum is like Sum for the first n bytes of a snapshot's region. n is the region size, or
+// less for the last region. If no checksum is known yet, SnapshotSum records one. The snapshot must
+// be durable.
 func (f *Files) SnapshotSum(v *View, region int, n int64) (wire.Sum, error) {
 	is, err := f.sumWith(v, int64(region)*f.geometry().region, n)
 	if err != nil {
@@ -111,8 +110,8 @@ func (f *Files) SnapshotSum(v *View, region int, n int64) (wire.Sum, error) {
 	return out, err
 }
 
-// ReadVerified is ReadAt of whole regions, of the last as far as p goes. One that
-// is not what is known of it is volume.ErrDamaged.
+// ReadVerified is like ReadAt for whole regions, except that the last may be short. It returns
+// volume.ErrDamaged if a region does not match its known checksum.
 func (v *View) ReadVerified(p []byte, off int64) error {
 	if err := v.ReadAt(p, off); err != nil {
 		return err
@@ -139,9 +138,9 @@ func (v *View) verify(p []byte, off int64, mustBeRecorded bool) error {
 	return nil
 }
 
-// judgeSnapshot compares what a snapshot's region is with what is known of it: by
-// a record of its own, or by one of a later snapshot, or of the volume, that has
-// the same blocks there.
+// compareSnapshotSum compares the checksum of a snapshot's region with the recorded one. It uses
+// the snapshot's own record, or that of a later snapshot or of the volume if they have the same
+// blocks in the region.
 func (f *Files) judgeSnapshot(v *View, region int, is sumRecord) (out wire.Sum, e Entry, err error) {
 	out = wire.Sum{State: wire.SumNew, Sum: is.sum}
 	f.maps.RLock()
@@ -151,8 +150,8 @@ func (f *Files) judgeSnapshot(v *View, region int, is sumRecord) (out wire.Sum, 
 		return out, e, err
 	}
 	e = c.entries[index]
-	// Before it is known that nothing was written since: a record with a later
-	// stamp would be of something else.
+	// Read the stamp before checking that the region is unmodified. A record with a later stamp
+	// would describe different content.
 	stamp := f.stampOf(c, region)
 	for i := index; i < len(c.layers); i++ {
 		if i > index {
@@ -183,8 +182,8 @@ func compared(was, is sumRecord) uint8 {
 	return wire.SumDiffers
 }
 
-// handDown records of the newest snapshot what is recorded of the volume, where
-// both have the same blocks: the volume's record ends with the next write.
+// inheritSum copies the volume's checksum record to the newest snapshot if both have the same
+// blocks in the region. The next write invalidates the volume's record.
 func (f *Files) handDown(region int, is sumRecord) error {
 	f.maps.RLock()
 	defer f.maps.RUnlock()
@@ -194,7 +193,7 @@ func (f *Files) handDown(region int, is sumRecord) error {
 	}
 	e := c.entries[c.target-1]
 	if end := int64(region)*f.geometry().region + int64(is.length); end > int64(e.Size) {
-		return nil // it has less of the region
+		return nil // the snapshot covers less of the region
 	}
 	if _, ok, err := f.snapshotRecord(e, region); ok || err != nil {
 		return err
@@ -202,7 +201,7 @@ func (f *Files) handDown(region int, is sumRecord) error {
 	return f.recordSnapshot(e, region, is)
 }
 
-// place is the chain, and which of its layers is the view's newest. Needs f.maps
+// position returns the chain and the index of the view's newest layer. The caller must hold f.maps
 // shared.
 func (v *View) place() (*chain, int, error) {
 	v.mu.Lock()
@@ -211,10 +210,9 @@ func (v *View) place() (*chain, int, error) {
 	return c, v.index, err
 }
 
-// Repair makes a range of a snapshot p, which is what it once was: blocks that
-// differ from that are damaged, and written anew where they lie. What nobody can
-// write, as it is the base's, is volume.ErrDamaged. Nobody else may move blocks
-// meanwhile.
+// Repair restores a range of a snapshot to p, its original content. Blocks that differ are
+// rewritten in place. It returns volume.ErrDamaged if a damaged block belongs to the base, which is
+// not writable. Repair must not run concurrently with anything that moves blocks.
 func (f *Files) Repair(v *View, off int64, p []byte) error {
 	g := f.geometry()
 	written := map[*layerFiles]bool{}
@@ -228,7 +226,7 @@ func (f *Files) Repair(v *View, off int64, p []byte) error {
 			case err != nil:
 				return err
 			case differs && l == nil:
-				return fmt.Errorf("what lies at %d is the base's, which has to be repaired: %w", s.from, volume.ErrDamaged)
+				return fmt.Errorf("data at offset %d belongs to the base, which must be repaired: %w", s.from, volume.ErrDamaged)
 			case differs:
 				written[l] = true
 				if err := putThin(l.data, s.from, p[s.from-off:s.to-off]); err != nil {
@@ -240,7 +238,7 @@ func (f *Files) Repair(v *View, off int64, p []byte) error {
 		return nil
 	})
 	for l := range written {
-		err = errors.Join(err, syncFile(l.data, "what was repaired"))
+		err = errors.Join(err, syncFile(l.data, "repaired blocks"))
 	}
 	if err != nil {
 		return fmt.Errorf("replica %s: repair %d bytes at %d of snapshot %d: %w", f.dir, len(p), off, v.id, err)
@@ -248,7 +246,7 @@ func (f *Files) Repair(v *View, off int64, p []byte) error {
 	return nil
 }
 
-// differs reports whether a range is something else in a slot.
+// differs reports whether a range in a slot differs from p.
 func (c *chain) differs(slot uint8, s span, p []byte) (bool, error) {
 	is := make([]byte, s.len())
 	err := c.readSlot(slot, is, s.from)

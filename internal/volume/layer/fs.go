@@ -1,11 +1,9 @@
-// Package layer is one replica's files: their format, and the little that is
-// done with them.
+// Package layer implements the on-disk format of a replica and the operations on its files.
 //
-// What lives here: the superblock, layers with their tables, where each block is,
-// what is copied and moved between layers and in which order, checksums, and the
-// file systems all that lies on: the real one here, a simulated one that loses
-// power in simfs/. What must not: the rules who may write, and when a replica may
-// be trusted (replica/).
+// It contains the superblock, the layers and their tables, the block map, the ordering of copies
+// and moves between layers, checksums, and the file system interface. The real file system is here,
+// and simfs simulates one with power failures. Package replica decides who may write and when a
+// replica can be trusted.
 //
 // The format is described in docs/volumes.md, "On disk".
 package layer
@@ -20,49 +18,47 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FS is a file system. Names are slash-separated paths. Safe for concurrent
-// use.
+// FS is a file system. Names are slash-separated paths. It is safe for concurrent use.
 type FS interface {
 	MkdirAll(dir string) error
-	// Open opens a file to read and write; create makes it if it is not there.
+	// Open opens a file for reading and writing. If create is set, it creates a missing file.
 	Open(name string, create bool) (File, error)
 	Rename(from, to string) error
 	RemoveAll(name string) error
-	// ReadDir lists the names in a directory, sorted.
+	// ReadDir returns the sorted names in a directory.
 	ReadDir(dir string) ([]string, error)
-	// SyncDir makes the names in a directory survive a power cut.
+	// SyncDir makes a directory's entries durable.
 	SyncDir(dir string) error
-	// Free is how many bytes may still be written below dir.
+	// Free returns the number of bytes that can still be written under dir.
 	Free(dir string) (uint64, error)
 }
 
-// File is an open file. Safe for concurrent use.
+// File is an open file. It is safe for concurrent use.
 type File interface {
 	io.ReaderAt
 	io.WriterAt
 	io.Closer
-	// ReadCached fills p if that needs no disk, and reports whether it did.
+	// ReadCached fills p if that requires no disk I/O, and reports whether it did.
 	ReadCached(p []byte, off int64) bool
 	Truncate(size int64) error
-	// Sync is fdatasync: content and size survive a power cut.
+	// Sync makes the content and size durable, like fdatasync.
 	Sync() error
-	// Punch gives the range's space back; it reads as zeros.
+	// Punch deallocates a range, which then reads as zeros.
 	Punch(off, n int64) error
-	// NextData finds the first stretch at or after off that has data; what is
-	// before it reads as zeros. ok is false if there is none.
+	// NextData returns the first data extent at or after off. The bytes before it read as zeros. ok
+	// is false if there is none.
 	NextData(off int64) (start, end int64, ok bool, err error)
-	// Share makes the range what it is in another file of the same file system,
-	// by sharing its blocks, and reports whether it could. If not, the range has
-	// any content.
+	// Share reflinks a range from another file in the same file system, and reports whether it
+	// succeeded. After a failure the range's content is undefined.
 	Share(from File, off, n int64) bool
-	// Size is in bytes.
+	// Size returns the file's size in bytes.
 	Size() (int64, error)
-	// Used is how many bytes the file takes on the disk.
+	// Used returns the number of bytes allocated to the file.
 	Used() (int64, error)
 }
 
-// IsFull reports whether an error means that the disk has no room, or the file system
-// none for so large a file.
+// IsFull reports whether err means that the disk is full or the file is too large for the file
+// system.
 func IsFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
@@ -75,10 +71,10 @@ type osFile struct {
 	ahead *readAhead
 }
 
-// MkdirAll makes a directory and its parents, for this user only.
+// MkdirAll creates a directory and its parents, accessible only to this user.
 func (OS) MkdirAll(dir string) error { return os.MkdirAll(dir, 0o700) }
 
-// Open opens a file to read and write.
+// Open opens a file for reading and writing.
 func (OS) Open(name string, create bool) (File, error) {
 	flags := os.O_RDWR
 	if create {
@@ -95,7 +91,7 @@ func (OS) Open(name string, create bool) (File, error) {
 // Rename renames a file or directory.
 func (OS) Rename(from, to string) error { return os.Rename(from, to) }
 
-// RemoveAll deletes a file, or a directory and all in it.
+// RemoveAll deletes a file, or a directory and its contents.
 func (OS) RemoveAll(name string) error { return os.RemoveAll(name) }
 
 // ReadDir lists the names in a directory.
@@ -111,7 +107,7 @@ func (OS) ReadDir(dir string) ([]string, error) {
 	return names, nil
 }
 
-// SyncDir makes the names in a directory survive a power cut.
+// SyncDir makes a directory's entries durable.
 func (OS) SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -121,7 +117,7 @@ func (OS) SyncDir(dir string) error {
 	return d.Sync()
 }
 
-// Free is how many bytes an ordinary user may still write below dir.
+// Free returns the number of bytes that an unprivileged user can still write under dir.
 func (OS) Free(dir string) (uint64, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
@@ -130,11 +126,11 @@ func (OS) Free(dir string) (uint64, error) {
 	return st.Bavail * uint64(st.Bsize), nil
 }
 
-// ReadCached reads with RWF_NOWAIT; a file system that does not know that, or a
-// page that is not there, leaves it to ReadAt.
+// ReadCached reads with RWF_NOWAIT. It returns false, leaving the read to ReadAt, if the file
+// system does not support the flag or a page is not cached.
 func (f osFile) ReadCached(p []byte, off int64) bool {
 	n, err := unix.Preadv2(int(f.Fd()), [][]byte{p}, off, unix.RWF_NOWAIT)
-	// To read ahead may wait for the disk, which is ReadAt's to do.
+	// Read-ahead may block on the disk, so leave reads that need it to ReadAt.
 	return err == nil && n == len(p) && f.ahead.passes(off, int64(n))
 }
 
@@ -145,14 +141,14 @@ func (f osFile) ReadAt(p []byte, off int64) (int, error) {
 	return f.File.ReadAt(p, off)
 }
 
-// writeSoon is from which size on a write starts for the disk at once, in bytes. Else a stream piles up in memory
-// while the disk idles, and the next flush, whoever's it is, waits for all of it.
+// writebackThreshold is the write size in bytes from which writeback starts immediately. Otherwise
+// a stream would accumulate in memory while the disk is idle, and the next flush by any client
+// would wait for all of it.
 const writeSoon = 256 << 10
 
-// writeStep bounds one write to the kernel, in bytes. A large one makes the page
-// cache keep large folios, and ext4 then looks at every block of a folio for
-// each small write to it: half of all processor time of random writes was spent
-// there (Linux 6.18).
+// writeStep bounds the size of one write system call, in bytes. Larger writes make the page cache
+// use large folios, and ext4 then visits every block of a folio on each small write to it. That
+// accounted for half of the CPU time of random writes on Linux 6.18.
 const writeStep = 64 << 10
 
 func (f osFile) WriteAt(p []byte, off int64) (int, error) {
@@ -164,7 +160,7 @@ func (f osFile) WriteAt(p []byte, off int64) (int, error) {
 			return done, err
 		}
 	}
-	if done >= writeSoon { // what fails of it, the next sync reports
+	if done >= writeSoon { // the next sync reports any error
 		_ = unix.SyncFileRange(int(f.Fd()), off, int64(done), unix.SYNC_FILE_RANGE_WRITE)
 	}
 	return done, nil
@@ -173,7 +169,7 @@ func (f osFile) WriteAt(p []byte, off int64) (int, error) {
 func (f osFile) Sync() error { return unix.Fdatasync(int(f.Fd())) }
 
 func (f osFile) NextData(off int64) (start, end int64, ok bool, err error) {
-	// The file's own position, which lseek moves, is used by nobody.
+	// lseek moves the file offset, which nothing else uses.
 	start, err = unix.Seek(int(f.Fd()), off, unix.SEEK_DATA)
 	if errors.Is(err, unix.ENXIO) {
 		return 0, 0, false, nil
@@ -188,7 +184,7 @@ func (f osFile) Punch(off, n int64) error {
 	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, n)
 }
 
-// Share asks for a reflink, which XFS and Btrfs can make.
+// Share requests a reflink, which XFS and Btrfs support.
 func (f osFile) Share(from File, off, n int64) bool {
 	src, ok := from.(osFile)
 	return ok && unix.IoctlFileCloneRange(int(f.Fd()), &unix.FileCloneRange{

@@ -21,7 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// orFatal returns what ends a test on an error.
+// orFatal returns a function that fails the test on an error.
 func orFatal(t testing.TB) func(error) {
 	return func(err error) {
 		t.Helper()
@@ -31,7 +31,7 @@ func orFatal(t testing.TB) func(error) {
 	}
 }
 
-// openNew makes a replica's files of a size in bytes, and opens them through fs.
+// openNew creates a replica of the given size in bytes and opens it through fs.
 func openNew(t *testing.T, fs layer.FS, size uint64) *layer.Files {
 	t.Helper()
 	must := orFatal(t)
@@ -70,11 +70,11 @@ func TestSuperblockRoundTrip(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := layer.Parse(b); err != nil || !reflect.DeepEqual(got, s) {
-			t.Fatalf("%+v came back as %+v, %v", s, got, err)
+			t.Fatalf("%+v round-tripped as %+v, %v", s, got, err)
 		}
 		b[rapid.IntRange(0, layer.BlockSize-1).Draw(t, "byte")] ^= 1 << rapid.IntRange(0, 7).Draw(t, "bit")
 		if _, err := layer.Parse(b); !errors.Is(err, layer.ErrNoSuperblock) {
-			t.Fatalf("a flipped bit went unnoticed: %v", err)
+			t.Fatalf("bit flip was not detected: %v", err)
 		}
 	})
 }
@@ -82,7 +82,7 @@ func TestSuperblockRoundTrip(t *testing.T) {
 func drawLayers(t *rapid.T) []layer.Entry {
 	list := make([]layer.Entry, rapid.IntRange(1, layer.MaxLayers).Draw(t, "layers"))
 	for i := range list {
-		list[i] = layer.Entry{Number: uint32(i) * 3, Generation: rapid.Uint64().Draw(t, "made"), Size: rapid.Uint64().Draw(t, "size then")}
+		list[i] = layer.Entry{Number: uint32(i) * 3, Generation: rapid.Uint64().Draw(t, "made"), Size: rapid.Uint64().Draw(t, "layer size")}
 		if i < len(list)-1 && rapid.Bool().Draw(t, "is a snapshot") {
 			list[i].Snapshot = uint32(i) + 1
 		}
@@ -90,7 +90,7 @@ func drawLayers(t *rapid.T) []layer.Entry {
 	return list
 }
 
-// docs/volumes.md says where each field is; so does this.
+// The field offsets must match docs/volumes.md.
 func TestSuperblockOffsets(t *testing.T) {
 	s := someBlock()
 	s.Sequence, s.Size, s.SealedEpoch, s.Incarnation, s.Generation = 0x11, 0x22, 0x33, 0x44, 0x55
@@ -106,7 +106,7 @@ func TestSuperblockOffsets(t *testing.T) {
 		}
 	}
 	if string(b[:8]) != "ARGONSB1" || b[8] != 2 || b[24] != 'c' || b[56] != 'v' || b[88] != 2 || b[92] != 1 || b[93] != 1 || b[128] != 'b' || b[176] != 'i' || b[208] != 'w' {
-		t.Errorf("a field is not where it was: %x", b[:320])
+		t.Errorf("a field has moved: %x", b[:320])
 	}
 }
 
@@ -131,7 +131,7 @@ func TestNewerFormatIsLeftAlone(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	if now, err := os.ReadFile(file); err != nil || !bytes.Equal(now, b) {
-		t.Error("it was changed")
+		t.Error("superblock was modified")
 	}
 }
 
@@ -146,8 +146,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// Whatever a power cut leaves of a change of the superblock, the one before it
-// or the new one is found, and never anything else.
+// After a power cut during a superblock update, Open finds either the old or the new superblock.
 func TestSuperblockSurvivesPowerCuts(t *testing.T) {
 	small := someBlock()
 	small.Size = 4096 // a crash copies the whole file
@@ -166,7 +165,7 @@ func TestSuperblockSurvivesPowerCuts(t *testing.T) {
 				t.Fatalf("seed %d: epoch %d after %d", seed, got, epoch)
 			}
 			epoch = f.Superblock().SealedEpoch + 1
-			// A sync that fails leaves the change to chance.
+			// After a failed sync, the update may or may not persist.
 			fs.FailSync = seed%2 == 0
 			if err := f.Update(func(s *layer.Superblock) { s.SealedEpoch = epoch }); err != nil {
 				epoch--
@@ -202,7 +201,7 @@ func TestDataOnARealDisk(t *testing.T) {
 		return b
 	}
 	if !bytes.Equal(read(0, len(content)), content) || !bytes.Equal(read(4096, 4096), make([]byte, 4096)) {
-		t.Error("it does not begin with its base and then zeros")
+		t.Error("initial content is not the base followed by zeros")
 	}
 	if err := f.Write(bytes.Repeat([]byte("x"), 512<<10), 0, 2); err != nil {
 		t.Fatal(err)
@@ -212,15 +211,15 @@ func TestDataOnARealDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(read(0, 8192), make([]byte, 8192)) {
-		t.Error("a hole reads as something")
+		t.Error("hole does not read as zeros")
 	}
 	if err := f.SyncData(); err != nil {
 		t.Fatal(err)
 	}
 	if now := blocks(t, dir); now >= used {
-		t.Errorf("%d blocks are used, %d were", now, used)
+		t.Errorf("%d blocks are allocated, want fewer than %d", now, used)
 	}
-	// A new file for a new copy; the old one is gone.
+	// Reset starts a new file for the resync and deletes the old one.
 	if err := f.Write([]byte("old"), 0, 2); err != nil {
 		t.Fatal(err)
 	}
@@ -228,7 +227,7 @@ func TestDataOnARealDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(read(0, 512), make([]byte, 512)) || f.Superblock().Health != wire.Syncing {
-		t.Error("after Reset it is not empty, or does not say so")
+		t.Error("after Reset the replica is not empty or not marked as syncing")
 	}
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
@@ -237,12 +236,12 @@ func TestDataOnARealDisk(t *testing.T) {
 	if err != nil || len(names) != 3 {
 		t.Errorf("%v, %v", names, err)
 	}
-	// A data file that something else cut is not trusted.
+	// An externally truncated data file is rejected.
 	if err := os.Truncate(filepath.Join(dir, fmt.Sprintf("layer-%08d.data", 1)), 1000); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := layer.Open(layer.OS{}, dir, "b", nil); err == nil {
-		t.Error("a data file that is too short was opened")
+		t.Error("opened a truncated data file")
 	}
 }
 

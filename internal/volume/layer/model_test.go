@@ -17,22 +17,22 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
 )
 
-// The model's volume: blocks of two sectors, the last one and the last region
-// cut short.
+// The model's volume has two-sector blocks, and its last block and last region are partial.
 const (
 	modelRegion = 16 * 1024
 	modelSize   = 5*modelRegion + 3*volume.SectorSize
 	modelGrain  = 8 * 1024
 )
 
-// content is what sectors hold, and what else they may hold after a power cut.
+// content models the current value of each sector and the values that it may have after a power
+// cut.
 type content struct {
 	now   []uint64
 	maybe []map[uint64]bool
-	// stamps are what each region was stamped with, at least; sure are those that
-	// a power cut leaves, whatever it leaves of the content.
+	// stamps holds a lower bound for each region's stamp. durable holds the stamps that must
+	// survive a power cut, whatever happens to the content.
 	stamps, sure []uint64
-	born         map[uint64]uint64 // the generations that values were written in
+	born         map[uint64]uint64 // generation in which each value was written
 }
 
 func newContent(sectors int) content {
@@ -49,7 +49,7 @@ func regionsFor(sectors int) int { return (sectors*volume.SectorSize + modelRegi
 
 func regionOf(sector int) int { return sector * volume.SectorSize / modelRegion }
 
-// grow adds zeros.
+// grow appends zero sectors.
 func (c *content) grow(sectors int) {
 	more := newContent(sectors)
 	c.now, c.maybe = append(c.now, more.now...), append(c.maybe, more.maybe...)
@@ -66,7 +66,7 @@ func (c content) clone() content {
 	return d
 }
 
-// put notes a write; flush that everything is durable.
+// put records a write. flush records that everything is durable.
 func (c content) put(sector int, value uint64) {
 	c.now[sector] = value
 	c.maybe[sector][value] = true
@@ -91,8 +91,8 @@ func sectorOf(v uint64) []byte {
 	return bytes.Repeat(binary.LittleEndian.AppendUint64(nil, v), volume.SectorSize/8)
 }
 
-// adopt takes over what was read, if it may be; afterwards that is certain. What
-// is there of a write has its stamp; what is not there needs none.
+// adopt checks that read is a permitted state and makes it the durable content. A write that
+// survived must have its stamp; a lost write needs none.
 func (c content) adopt(read []byte) error {
 	copy(c.stamps, c.sure)
 	for i := range c.now {
@@ -108,23 +108,23 @@ func (c content) adopt(read []byte) error {
 	return nil
 }
 
-// snapshot is one that the model knows of.
+// snapshot is the model of a snapshot.
 type snapshot struct {
 	content
 	generation uint64
 }
 
-// model is a plain volume beside the real files.
+// model is a reference volume that is compared with the real files.
 type model struct {
 	fs    *simfs.FS
 	files *layer.Files
 	hooks layer.Hooks
-	// oneBoot: no power cut is taken for one.
+	// oneBoot keeps the boot ID unchanged across power cuts.
 	oneBoot    bool
 	open       func() layer.FS
 	volume     content
 	snapshots  map[uint32]*snapshot
-	views      map[uint32]*layer.View // that stay open
+	views      map[uint32]*layer.View // views that are kept open
 	generation uint64
 	nextID     uint32
 	nextValue  uint64
@@ -147,7 +147,7 @@ func newModel(fs *simfs.FS, baseSize int, hooks layer.Hooks) (*model, error) {
 	return m, m.reopen()
 }
 
-// makeBase makes an image with holes.
+// makeBase creates a base image with holes.
 func (m *model) makeBase(size int) error {
 	file, err := m.fs.Open("/image", true)
 	if err != nil {
@@ -187,7 +187,7 @@ func (m *model) reopen() (err error) {
 
 func (m *model) sectors() int { return len(m.volume.now) }
 
-// change writes, or zeros, and notes what it came to.
+// change writes or zeroes sectors and records the result in the model.
 func (m *model) change(first, n int, zero bool) error {
 	values := make([]uint64, n)
 	var p []byte
@@ -228,7 +228,7 @@ func (m *model) stamp(first, n int) {
 	}
 }
 
-// afterFull finds out what a change that found no room has done.
+// afterFull updates the model with the partial effect of a change that failed on a full disk.
 func (m *model) afterFull(err error) error {
 	if !layer.IsFull(err) {
 		return err
@@ -239,7 +239,7 @@ func (m *model) afterFull(err error) error {
 	}
 	may := m.volume.clone()
 	if err := may.adopt(read); err != nil {
-		return fmt.Errorf("after a change that found no room: %w", err)
+		return fmt.Errorf("after a change on a full disk: %w", err)
 	}
 	copy(m.volume.now, may.now)
 	return nil
@@ -271,7 +271,7 @@ func (m *model) forget(id uint32) error {
 	return m.files.Forget(id)
 }
 
-// revert puts a range back, for each sector with the value of before.
+// revert restores a range from a snapshot.
 func (m *model) revert(id uint32, first, n int) error {
 	v, err := m.files.View(id)
 	if err != nil {
@@ -283,7 +283,7 @@ func (m *model) revert(id uint32, first, n int) error {
 		var value uint64
 		if i < len(s.now) {
 			value = s.now[i]
-			for may := range s.maybe[i] { // what was not flushed may be lost on both
+			for may := range s.maybe[i] { // unflushed data may be lost from both
 				m.volume.maybe[i][may] = true
 			}
 		}
@@ -304,7 +304,7 @@ func (m *model) resize(more int) error {
 	return nil
 }
 
-// compact and flatten do one step.
+// compact and flatten each perform one step.
 func (m *model) compact() error {
 	drained, err := m.files.MoveDown()
 	if err == nil && drained {
@@ -321,7 +321,7 @@ func (m *model) flatten() error {
 	return err
 }
 
-// powerCut loses what was not synced; what is left must be something that may be.
+// powerCut drops unsynced data and checks that the remaining state is permitted.
 func (m *model) powerCut() error {
 	m.fs.Crash()
 	if err := m.reopen(); err != nil {
@@ -359,14 +359,14 @@ func (m *model) readSnapshot(id uint32) ([]byte, error) {
 	return read, v.ReadAt(read, 0)
 }
 
-// check compares everything that can be read.
+// check compares all readable state with the model.
 func (m *model) check() error {
 	read := make([]byte, m.sectors()*volume.SectorSize)
 	if err := m.files.ReadAt(read, 0); err != nil {
 		return err
 	}
 	if want := m.volume.bytes(); !bytes.Equal(read, want) {
-		return fmt.Errorf("the volume differs: %s", firstDifference(read, want))
+		return fmt.Errorf("volume differs: %s", firstDifference(read, want))
 	}
 	bits := make([]byte, 1+len(read)/modelGrain/8)
 	if err := m.files.HasData(0, int64(len(read)), modelGrain, bits); err != nil {
@@ -427,7 +427,7 @@ func (m *model) checkChanged(stamps []uint64, changed func(since uint64, off, n,
 		changed(since, 0, int64(len(stamps))*modelRegion, modelRegion, bits)
 		for r, stamp := range stamps {
 			if max(stamp, 1) >= since && bits[r/8]&(1<<(r%8)) == 0 {
-				return fmt.Errorf("region %d was written in generation %d, and counts as unchanged since %d", r, stamp, since)
+				return fmt.Errorf("region %d was written in generation %d but is reported unchanged since %d", r, stamp, since)
 			}
 		}
 	}
@@ -438,7 +438,7 @@ func coversData(bits, content []byte) error {
 	for g := 0; g*modelGrain < len(content); g++ {
 		part := content[g*modelGrain : min((g+1)*modelGrain, len(content))]
 		if bits[g/8]&(1<<(g%8)) == 0 && slices.ContainsFunc(part, func(b byte) bool { return b != 0 }) {
-			return fmt.Errorf("grain %d has data and counts as zeros", g)
+			return fmt.Errorf("grain %d has data but is reported as zeros", g)
 		}
 	}
 	return nil
@@ -450,10 +450,10 @@ func firstDifference(got, want []byte) string {
 			return fmt.Sprintf("sector %d (byte %d): %x, want %x", i/volume.SectorSize, i, got[i&^7:i&^7+8], want[i&^7:i&^7+8])
 		}
 	}
-	return "the length"
+	return "lengths differ"
 }
 
-// step does one random thing.
+// step performs one random operation.
 func (m *model) step(t *rapid.T) error {
 	first := rapid.IntRange(0, m.sectors()-1).Draw(t, "first")
 	n := min(rapid.SampledFrom([]int{1, 2, 3, 8, 50}).Draw(t, "n"), m.sectors()-first)
@@ -505,8 +505,8 @@ func (m *model) step(t *rapid.T) error {
 	return nil
 }
 
-// TestModel does random things to a replica's files and to a plain volume with
-// plain copies for snapshots; nobody must be able to tell them apart.
+// TestModel applies random operations to a replica's files and to a reference volume whose
+// snapshots are plain copies. The two must be indistinguishable.
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		if err := runModel(t, layer.Hooks{}, false); err != nil {
@@ -531,20 +531,20 @@ func runModel(t *rapid.T, hooks layer.Hooks, oneBoot bool) error {
 	return err
 }
 
-// Each rule that is broken must show.
+// The model must detect the violation of each rule.
 func TestModelFindsBrokenRules(t *testing.T) {
 	for _, tt := range []struct {
 		rule    string
 		hooks   layer.Hooks
 		oneBoot bool
 	}{
-		{rule: "what is copied is durable before it counts", hooks: layer.Hooks{HoldBeforeData: true}},
-		{rule: "a flush makes durable what is provisional", hooks: layer.Hooks{ForgetSettle: true}},
+		{rule: "copied data is durable before it is marked held", hooks: layer.Hooks{HoldBeforeData: true}},
+		{rule: "a flush persists provisional pages", hooks: layer.Hooks{ForgetSettle: true}},
 		{rule: "a stamp is durable before blocks are written in place", hooks: layer.Hooks{StampLater: true}},
-		{rule: "what is provisional ends with its boot", oneBoot: true},
+		{rule: "provisional pages expire with their boot", oneBoot: true},
 		{rule: "the rest of a block is copied", hooks: layer.Hooks{ForgetCopyUp: true}},
-		{rule: "what moves down is durable there before it goes", hooks: layer.Hooks{MoveUnsynced: true}},
-		{rule: "a flush covers what is from before a snapshot", hooks: layer.Hooks{ForgetFrozen: true}},
+		{rule: "moved blocks are durable before they are freed", hooks: layer.Hooks{MoveUnsynced: true}},
+		{rule: "a flush covers writes from before a snapshot", hooks: layer.Hooks{ForgetFrozen: true}},
 	} {
 		t.Run(tt.rule, func(t *testing.T) {
 			run := rapid.Custom(func(t *rapid.T) error { return runModel(t, tt.hooks, tt.oneBoot) })
@@ -554,7 +554,7 @@ func TestModelFindsBrokenRules(t *testing.T) {
 					return
 				}
 			}
-			t.Error("nothing was found")
+			t.Error("the violation was not detected")
 		})
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// oldReplica writes a replica of the first format, byte by byte: 600 regions, of
-// which 5 and 550 were written in generation 4.
+// oldReplica writes a version 1 replica byte by byte. It has 600 regions, and regions 5 and 550
+// were written in generation 4.
 func oldReplica(t *testing.T) (dir string, size int64) {
 	t.Helper()
 	dir, size = t.TempDir(), 600*4096
@@ -49,7 +49,7 @@ func oldReplica(t *testing.T) (dir string, size int64) {
 	return dir, size
 }
 
-// A replica that was made before there were layers goes on, and gets them.
+// A replica created before layers existed keeps working and gains layers.
 func TestOldReplica(t *testing.T) {
 	dir, size := oldReplica(t)
 	reopen := func() *layer.Files {
@@ -95,7 +95,7 @@ func TestOldReplica(t *testing.T) {
 	v, err := f.View(1)
 	must(err)
 	if at(f.ReadAt, 5) != "yyyy" || at(v.ReadAt, 5) != "five" || at(f.ReadAt, 6) != "xxxx" {
-		t.Error("the snapshot or the volume is not what it was")
+		t.Error("unexpected snapshot or volume content")
 	}
 	must(f.Forget(1))
 	for f.Compactable() {

@@ -7,11 +7,10 @@ import (
 	"slices"
 )
 
-// The format of a table's pages. A page is written over the older copy of its
-// pair, with the next sequence, so that what it said before is there until what
-// it says now is. Each of its sectors has the sequence and a checksum: a disk
-// writes a sector whole or not at all, so one that is neither blank nor valid
-// was damaged, and not cut short by a power cut.
+// Layout of table pages. An update overwrites the older copy of a pair with the next sequence
+// number, so the previous state survives until the new one is written. Each sector carries the
+// sequence number and a checksum. Disks write sectors atomically, so a sector that is neither blank
+// nor valid has been corrupted rather than torn by a power cut.
 const (
 	tableMagic     = "ARGONTB2"
 	sectorSize     = 512
@@ -19,38 +18,38 @@ const (
 	pairSize       = 2 * BlockSize
 	rowsPerSector  = 50
 	rowsPerPage    = sectorsPerPage * rowsPerSector
-	// Offsets in a sector, after the stamps.
+	// Offsets within a sector, after the stamps.
 	offHeld, offSeq, offSectorSum = rowsPerSector * 8, rowsPerSector * 10, sectorSize - 4
 
-	// Of version 1.
+	// Layout of version 1.
 	oldTableMagic                       = "ARGONTB1"
 	offOldPage, offOldSeq, offOldStamps = 8, 16, 32
 	oldRowsPerPage                      = (offSum - offOldStamps) / 8
 
-	// The sequence of a provisional copy has the highest bit set, and the
-	// number of the boot that it counts in between that and the sequence proper.
+	// A provisional copy's sequence field has the highest bit set, followed by the number of the
+	// boot in which it is valid and then the sequence number.
 	provisionalBit = 1 << 63
 	bootShift      = 40
 	maxSequence    = 1<<bootShift - 1
 	maxBoot        = provisionalBit>>bootShift - 1
 
-	// allHeld is a mask of all blocks of a region.
+	// allHeld is the mask of all blocks in a region.
 	allHeld = math.MaxUint16
 )
 
-// Unknown is the stamp of a region whose page was damaged: it may have been
-// written at any time.
+// Unknown is the stamp of a region whose page was damaged. Such a region may have been written in
+// any generation.
 const Unknown = math.MaxUint64
 
-// row is what a table says of a region: the generation of the newest write to
-// it, and which of its blocks the layer holds.
+// row is a table's entry for a region: the generation of the newest write and the mask of the
+// blocks that the layer holds.
 type row struct {
 	stamp uint64
 	held  uint16
 }
 
-// sequence is what the sector of a page says of itself: how new it is, and in
-// which boot it counts; 0: in any.
+// sequence is a page sector's sequence number and the boot in which the sector is valid. Boot 0
+// means any boot.
 type sequence struct {
 	number uint64
 	boot   uint64
@@ -70,16 +69,16 @@ func parseSequence(n uint64) sequence {
 	return sequence{n & maxSequence, n &^ provisionalBit >> bootShift}
 }
 
-// pairState is what a pair of pages was found to be.
+// pairState is the result of parsing a pair of pages.
 type pairState struct {
 	seq         uint64
-	provisional bool // some of it counts in this boot only
-	damaged     int  // sectors
+	provisional bool // some sectors are valid only in this boot
+	damaged     int  // number of damaged sectors
 }
 
-// parsePair reads what a pair of pages says, of copies with a sequence up to
-// upTo that count in the boot; 0: that count in any. Rows that are damaged are
-// Unknown.
+// parsePair decodes a pair of pages into rows. It considers only copies with a sequence number up
+// to upTo that are valid in the given boot; boot 0 excludes all provisional copies. Damaged rows
+// get the stamp Unknown.
 func parsePair(pair []byte, page int, upTo, boot uint64, rows []row) (is pairState) {
 	for s := range sectorsPerPage {
 		into := rows[s*rowsPerSector : (s+1)*rowsPerSector]
@@ -93,7 +92,7 @@ func parsePair(pair []byte, page int, upTo, boot uint64, rows []row) (is pairSta
 			case blank(b):
 			case binary.LittleEndian.Uint32(b[offSectorSum:]) != sectorSum(b, page, s):
 				bad = true
-			case n.boot != 0 && n.boot != boot: // what it said is not certain any more
+			case n.boot != 0 && n.boot != boot: // provisional in another boot, so no longer reliable
 			case n.number > newest.number && n.number <= upTo:
 				newest = n
 				parseRows(b, into)
@@ -137,9 +136,8 @@ func marshalPage(b []byte, page int, seq sequence, rows []row) {
 	}
 }
 
-// parseOldPair does what parsePair does for a table of version 1, which has
-// stamps only, and one checksum for each page. A page of which neither copy is
-// whole counts as one sector.
+// parseOldPair is like parsePair for a version 1 table, which has only stamps and one checksum per
+// page. A page with no intact copy counts as one damaged sector.
 func parseOldPair(pair []byte, page int, upTo uint64, rows []row) (is pairState) {
 	clear(rows)
 	for i := range rows {

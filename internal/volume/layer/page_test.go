@@ -19,8 +19,8 @@ func drawRows(t *rapid.T, n int) []row {
 	return rows
 }
 
-// A page is written over the older copy sector by sector; after any of them what
-// is read is, for each sector, the old or the new. A flipped bit is noticed.
+// A page overwrites the older copy sector by sector. After any subset of those writes, each sector
+// reads as old or new. A flipped bit is detected.
 func TestPageOfATable(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		pair := make([]byte, pairSize)
@@ -32,16 +32,16 @@ func TestPageOfATable(t *testing.T) {
 		marshalPage(written, page, sequence{number: seq + 1}, newer)
 		want := append([]row(nil), older...)
 		for s := range sectorsPerPage {
-			if rapid.Bool().Draw(t, "this sector got there") {
+			if rapid.Bool().Draw(t, "sector was written") {
 				copy(at(seq + 1)[s*sectorSize:], written[s*sectorSize:(s+1)*sectorSize])
 				copy(want[s*rowsPerSector:], newer[s*rowsPerSector:(s+1)*rowsPerSector])
 			}
 		}
 		if is := parsePair(pair, page, math.MaxUint64, 0, got); is.damaged != 0 || !equalRows(got, want) {
-			t.Fatalf("%d sectors are damaged, or the rows are not the old or the new", is.damaged)
+			t.Fatalf("%d sectors are damaged, or the rows are neither old nor new", is.damaged)
 		}
 		if is := parsePair(pair, page, seq, 0, got); is.damaged != 0 || !equalRows(got, older) {
-			t.Fatal("what is not certain was read")
+			t.Fatal("read rows beyond the sequence limit")
 		}
 		off := int(seq%2)*BlockSize + rapid.IntRange(0, BlockSize-1).Draw(t, "byte")
 		pair[off] ^= 1 << rapid.IntRange(0, 7).Draw(t, "bit")
@@ -51,7 +51,7 @@ func TestPageOfATable(t *testing.T) {
 	})
 }
 
-// A page that is provisional counts in its boot, and in no other.
+// A provisional page is valid only in its own boot.
 func TestProvisionalPage(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		pair := make([]byte, pairSize)
@@ -79,7 +79,7 @@ func equalRows(a, b []row) bool {
 	return true
 }
 
-// Where a page that lies in another's place is read, it counts as damaged.
+// A page read from another page's position counts as damaged.
 func TestMisplacedPage(t *testing.T) {
 	pair := make([]byte, pairSize)
 	marshalPage(pair, 3, sequence{number: 2}, make([]row, rowsPerPage))
@@ -102,11 +102,11 @@ func FuzzParsePair(f *testing.F) {
 		if old {
 			rows := make([]row, oldRowsPerPage)
 			if is := parseOldPair(pair, 0, math.MaxUint64, rows); is.seq > 0 && is.damaged > 0 {
-				t.Error("a page that is whole is damaged")
+				t.Error("an intact page is reported as damaged")
 			} else if is.seq > 0 {
 				marshalOldPage(again, 0, is.seq, rows)
 				if is := parseOldPair(append(again, make([]byte, BlockSize)...), 0, is.seq, rows); is.damaged > 0 {
-					t.Error("what was read cannot be written")
+					t.Error("parsed rows do not round-trip")
 				}
 			}
 			return
@@ -116,7 +116,7 @@ func FuzzParsePair(f *testing.F) {
 			marshalPage(again, 0, sequence{number: 1}, rows)
 			got := make([]row, rowsPerPage)
 			if is := parsePair(append(again, make([]byte, BlockSize)...), 0, 1, 0, got); is.damaged > 0 || !equalRows(got, rows) {
-				t.Error("what was read cannot be written")
+				t.Error("parsed rows do not round-trip")
 			}
 		}
 	})
@@ -130,13 +130,13 @@ func FuzzParseSum(f *testing.F) {
 		}
 		if _, ok := parseSum(b, 4); ok {
 			if _, too := parseSum(b, 3); too {
-				t.Error("a record is of two regions")
+				t.Error("record is valid for two regions")
 			}
 		}
 	})
 }
 
-// A volume of 1 TiB takes at most 32 MiB of memory, with snapshots that are read.
+// A 1 TiB volume uses at most 32 MiB of memory, even while a snapshot is being read.
 func TestMemory(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "v", "1")
 	err := Create(OS{}, dir, Superblock{RegionSize: RegionSize, Size: 1 << 40, Generation: 1, Health: wire.Good, Layers: []Entry{{}}})
@@ -170,9 +170,9 @@ func TestMemory(t *testing.T) {
 	}
 	all := heap() - before
 	runtime.KeepAlive(v)
-	t.Logf("%d KiB alone, %d KiB with 20 snapshots of which one is read", single>>10, all>>10)
+	t.Logf("%d KiB without snapshots, %d KiB with 20 snapshots and one view", single>>10, all>>10)
 	if single > 9<<20 || all > 32<<20 || all < 24<<20 {
-		t.Error("that is too much, or not what it should be made of")
+		t.Error("memory use is outside the expected range")
 	}
 }
 

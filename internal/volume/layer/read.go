@@ -1,7 +1,7 @@
 package layer
 
-// runs calls found for each stretch of a range that is in one place, until that
-// says that it is enough.
+// runs calls found for each run of consecutive blocks in the range that share a slot, until found
+// returns false.
 func (c *chain) runs(g geometry, off, n int64, slot func(block int64) uint8, found func(s span, slot uint8) (bool, error)) error {
 	for at, end := off, off+n; at < end; {
 		block := at / g.block
@@ -19,7 +19,7 @@ func (c *chain) runs(g geometry, off, n int64, slot func(block int64) uint8, fou
 	return nil
 }
 
-// ReadAt fills p.
+// ReadAt fills p with the volume's content at off.
 func (f *Files) ReadAt(p []byte, off int64) error {
 	if c := f.chain.Load(); c.where == nil {
 		_, err := c.top().data.ReadAt(p, off)
@@ -42,8 +42,8 @@ func (c *chain) readSlot(slot uint8, p []byte, off int64) error {
 	return err
 }
 
-// ReadCached fills p if all of it is in memory, and reports whether it did. It waits
-// for nobody, as who changes the maps may wait for the disk.
+// ReadCached fills p if all of the data is in the page cache, and reports whether it did. It does
+// not wait for the maps lock, whose holder may be waiting for the disk.
 func (f *Files) ReadCached(p []byte, off int64) bool {
 	if c := f.chain.Load(); c.where == nil {
 		return c.top().data.ReadCached(p, off)
@@ -66,12 +66,12 @@ func (f *Files) ReadCached(p []byte, off int64) bool {
 	return all
 }
 
-// extentsStep is how much Extents looks at while it holds the lock, in bytes: who
-// moves blocks waits for that, and a snapshot.
+// extentsStep is how many bytes Extents scans per acquisition of the lock, for which block moves
+// and snapshots wait.
 const extentsStep = 256 << 20
 
-// Extents calls found for each stretch of the range, hole or data, until that
-// returns false; it must not use f. Holes read as zeros.
+// Extents calls found for each hole or data extent in the range, until found returns false. found
+// must not use f. Holes read as zeros.
 func (f *Files) Extents(off, n int64, found func(n int64, hole bool) bool) error {
 	if c := f.chain.Load(); c.where == nil {
 		return fileExtents(c.top().data, off, n, found)
@@ -96,12 +96,12 @@ func (f *Files) someExtents(off, n int64, m *merger) error {
 	return f.extents(c, c.slot, off, n, m.add)
 }
 
-// merger makes one stretch of those of a kind that follow each other.
+// merger coalesces adjacent extents of the same kind.
 type merger struct {
 	found func(n int64, hole bool) bool
 	n     int64
 	hole  bool
-	over  bool // found said that it is enough
+	over  bool // found has returned false
 }
 
 func (m *merger) add(n int64, hole bool) bool {
@@ -119,7 +119,7 @@ func (m *merger) end() {
 	m.n = 0
 }
 
-// extents finds stretches by where their blocks are.
+// extents reports the extents of a range, looking up each block's layer with slot.
 func (f *Files) extents(c *chain, slot func(block int64) uint8, off, n int64, found func(n int64, hole bool) bool) error {
 	return c.runs(f.geometry(), off, n, slot, func(s span, slot uint8) (bool, error) {
 		more := true
@@ -139,8 +139,8 @@ func (c *chain) slotExtents(slot uint8, s span, found func(n int64, hole bool) b
 	return c.lowest.extents(s.from, s.len(), found)
 }
 
-// HasData sets a bit for each grain of the range, as Changed does, that may hold
-// anything but zeros.
+// HasData sets a bit for each grain in the range that may hold non-zero data. The bit layout is
+// that of Changed.
 func (f *Files) HasData(off, n, grain int64, bits []byte) error {
 	return hasData(f.Extents, off, n, grain, bits)
 }

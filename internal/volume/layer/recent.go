@@ -2,21 +2,24 @@ package layer
 
 import "sync/atomic"
 
-// This file stamps ahead of scattered writes. A database writes to much the same regions in each generation, and
-// the first write to each would wait for a sync of the table. So where that shows, the regions that were written in
-// the generation before get their stamps together. A copy after a failure is longer by those at most.
+// This file stamps regions ahead of scattered writes. A database writes to much the same regions in
+// every generation, and the first write to each would wait for a table sync. When that pattern is
+// detected, the regions written in the previous generation are stamped together. At worst, a resync
+// after a failure copies those regions unnecessarily.
 
-// writtenAgain is how many regions on a page of the table have to be written again until the others are stamped.
+// rewriteThreshold is how many regions on a table page must be written again before the others are
+// stamped.
 const writtenAgain = 4
 
-// recent says which regions were written in a generation, and in the last one before it that had a write. Stamps
-// can't: some are ahead of writes that never came. Safe for concurrent use.
+// recentWrites records the regions written in a generation and in the last earlier generation that
+// had writes. Stamps cannot provide this, because some were set ahead of writes that never came. It
+// is safe for concurrent use.
 type recent struct {
 	generation  uint64
 	now, before regionSet
 }
 
-// regionSet has a bit for each region that the volume had when it was made.
+// regionSet is a bitmap of the regions that the volume had when the set was created.
 type regionSet []atomic.Uint64
 
 func (s regionSet) has(region int) bool {
@@ -29,7 +32,8 @@ func (s regionSet) add(region int) {
 	}
 }
 
-// wrote notes a write, and returns what is recent in its generation; nil if that is over.
+// recordWrite records a write and returns the recent writes of its generation, or nil if that
+// generation has passed.
 func (f *Files) wrote(r *request) *recent {
 	g, was := f.geometry(), f.recent.Load()
 	is := was
@@ -51,10 +55,12 @@ func (f *Files) wrote(r *request) *recent {
 	return is
 }
 
-// stampRecent stamps what is likely to be written soon on the page of the table that a request changes anyway.
+// stampRecent stamps the regions that are likely to be written soon, on the table page that the
+// request changes anyway.
 func (b *batch) stampRecent(r *request) {
 	own, perPage := int(r.off/b.g.region), b.into.table.perPage()
-	// Others need no sync. And these have changed since the last snapshot, so no export gets longer.
+	// Only in-place writes need a sync. Those regions have also changed since the last snapshot, so
+	// no export grows.
 	inPlace := func(region int) bool { return b.c.where == nil || b.c.begun(b.g, region) }
 	if r.recent == nil || b.marks[own].stamp != r.stamp || !inPlace(own) {
 		return

@@ -14,11 +14,11 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// mounted is a directory on a file system of its own.
+// mounted returns the root of a freshly created and mounted file system.
 func mounted(t *testing.T, mkfs string) string {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("needs root, to mount a file system")
+		t.Skip("needs root to mount a file system")
 	}
 	if _, err := exec.LookPath(mkfs); err != nil {
 		t.Skipf("needs %s", mkfs)
@@ -38,7 +38,7 @@ func mounted(t *testing.T, mkfs string) string {
 		t.Fatal(err)
 	}
 	if out, err := exec.Command("mount", "-o", "loop", image, at).CombinedOutput(); err != nil {
-		t.Skipf("this kernel does not mount it: %v: %s", err, out)
+		t.Skipf("the kernel cannot mount this file system: %v: %s", err, out)
 	}
 	t.Cleanup(func() {
 		if err := unix.Unmount(at, 0); err != nil {
@@ -48,9 +48,8 @@ func mounted(t *testing.T, mkfs string) string {
 	return at
 }
 
-// Where the file system can share blocks, copy-up copies none: what is brought up
-// reads right, in the volume and in the snapshot, also when the rest of a shared
-// block is written later, and takes no space of its own.
+// On a file system with reflinks, copy-up uses no extra space. The volume and the snapshot both
+// read correctly, even after later writes to a shared block.
 func TestReflinkCopyUp(t *testing.T) {
 	for _, mkfs := range []string{"mkfs.xfs", "mkfs.btrfs"} {
 		t.Run(mkfs, func(t *testing.T) {
@@ -62,14 +61,14 @@ func TestReflinkCopyUp(t *testing.T) {
 			must(err)
 			defer func() { must(f.Close()) }()
 			before := make([]byte, size)
-			_, _ = rand.Read(before[:size-5*region]) // and a hole
+			_, _ = rand.Read(before[:size-5*region]) // the rest is a hole
 			must(f.Write(before[:size-5*region], 0, 1))
 			must(f.SyncData())
 			must(f.Snapshot(1, 2))
 			room, err := f.Free()
 			must(err)
 
-			// The second write to a region brings up the rest of it.
+			// The second write to a region copies up the rest of the region.
 			after := bytes.Clone(before)
 			for off := int64(512); off < size; off += region {
 				for _, at := range []int64{off, off + 300<<10, off + 300<<10 + 4096} {
@@ -84,18 +83,18 @@ func TestReflinkCopyUp(t *testing.T) {
 			left, err := f.Free()
 			must(err)
 			if took := int64(room) - int64(left); took > size/4 {
-				t.Errorf("%d KiB were taken for %d KiB that were written: blocks were copied", took>>10, size/region*3/2)
+				t.Errorf("used %d KiB for %d KiB of writes: blocks were copied", took>>10, size/region*3/2)
 			}
 			got := make([]byte, size)
 			must(f.ReadAt(got, 0))
 			if !bytes.Equal(got, after) {
-				t.Error("the volume is not what was written")
+				t.Error("volume content differs from what was written")
 			}
 			v, err := f.View(1)
 			must(err)
 			must(v.ReadAt(got, 0))
 			if !bytes.Equal(got, before) {
-				t.Error("the snapshot is not what it was")
+				t.Error("snapshot content changed")
 			}
 		})
 	}

@@ -7,20 +7,20 @@ import (
 	"sync/atomic"
 )
 
-// MaxSnapshots is how many a replica keeps.
+// MaxSnapshots is the maximum number of snapshots per replica.
 const MaxSnapshots = 100
 
-// ErrTooMany: there are as many snapshots, or layers, as can be.
-var ErrTooMany = errors.New("no more layers can be begun before others were deleted")
+// ErrTooMany indicates that the limit on snapshots or layers has been reached.
+var ErrTooMany = errors.New("layer limit reached: delete snapshots first")
 
-// prepared is a layer whose files were made before it is needed.
+// prepared is a layer whose files were created in advance.
 type prepared struct {
 	number uint32
 	layer  *layerFiles
 }
 
-// Prepare makes the next layer's files, durably, so that Snapshot has to write
-// the superblock only. ErrTooMany as Snapshot would say it.
+// Prepare durably creates the next layer's files, so that Snapshot only has to write the
+// superblock. It returns ErrTooMany if Snapshot would.
 func (f *Files) Prepare() error {
 	f.preparing.Lock()
 	defer f.preparing.Unlock()
@@ -31,7 +31,7 @@ func (f *Files) Prepare() error {
 	return f.prepare1()
 }
 
-// nextSlot is the slot of another layer, if there may be one.
+// nextSlot returns the slot for a new layer, or ErrTooMany.
 func (f *Files) nextSlot(c *chain, entries []Entry) (uint8, error) {
 	named := 0
 	for _, e := range entries {
@@ -53,14 +53,14 @@ func (f *Files) prepare1() error {
 	sb, number := f.Superblock(), f.nextNumber()
 	l, err := emptyLayer(f.fs, f.dir, number, sb, f.bootNumber)
 	if err != nil {
-		return fmt.Errorf("replica %s: prepare a new layer: %w", f.dir, err)
+		return fmt.Errorf("replica %s: prepare new layer: %w", f.dir, err)
 	}
 	l.table.hooks = f.hooks
 	f.prepared = &prepared{number: number, layer: l}
 	return nil
 }
 
-// unprepare forgets the files; the next Prepare makes them anew.
+// unprepare closes the prepared files. The next Prepare recreates them.
 func (f *Files) unprepare() {
 	f.preparing.Lock()
 	defer f.preparing.Unlock()
@@ -70,9 +70,9 @@ func (f *Files) unprepare() {
 	}
 }
 
-// Snapshot keeps the content as it is under an id, and begins a new layer. If
-// that was done and nothing was written since, it does nothing; an older
-// snapshot of the id loses its name.
+// Snapshot freezes the current content under id and starts a new layer. It does nothing if the
+// newest snapshot has that ID and nothing was written since. Otherwise an older snapshot with the
+// same ID is deleted.
 func (f *Files) Snapshot(id uint32, generation uint64) error {
 	f.preparing.Lock()
 	defer f.preparing.Unlock()
@@ -112,8 +112,8 @@ func (f *Files) Snapshot(id uint32, generation uint64) error {
 	return nil
 }
 
-// justMade reports whether the newest snapshot has the id, and nothing was written
-// since.
+// isCurrentSnapshot reports whether the newest snapshot has the given ID and nothing has been
+// written since.
 func (c *chain) justMade(id uint32) (bool, error) {
 	n := len(c.entries)
 	if n < 2 || c.entries[n-2].Snapshot != id {
@@ -122,20 +122,19 @@ func (c *chain) justMade(id uint32) (bool, error) {
 	return c.top().table.holdsNothing()
 }
 
-// Snapshots are the layers that are snapshots' newest, oldest first.
+// Snapshots returns the entry of each snapshot's newest layer, oldest first.
 func (f *Files) Snapshots() []Entry {
 	return slices.DeleteFunc(slices.Clone(f.sb.Load().Layers), func(e Entry) bool { return e.Snapshot == 0 })
 }
 
-// Forget takes a snapshot's name off. Compact then makes one layer of the two that
-// it kept apart.
+// DeleteSnapshot deletes a snapshot. Compaction later merges the two layers that it separated.
 func (f *Files) Forget(id uint32) error {
 	c := f.chain.Load()
 	i := c.snapshot(id)
 	if i < 0 {
 		return nil
 	}
-	// From now on blocks are written in place of which only the stamps may be
+	// The older layers are about to be written in place, which allows only stamps to be
 	// provisional.
 	if err := c.settle(); err != nil {
 		return fmt.Errorf("replica %s: %w", f.dir, err)
@@ -146,26 +145,26 @@ func (f *Files) Forget(id uint32) error {
 		return err
 	}
 	f.replace(newChain(entries, c.layers, c.slots, c.lowest, c.stamps, c.where))
-	// What stays of it the next opening deletes.
+	// The next Open deletes any leftover file.
 	_ = f.removeSnapshotSums(id)
 	return nil
 }
 
-// Resize makes the volume larger; the new space reads as zeros.
+// Resize grows the volume. The new space reads as zeros.
 func (f *Files) Resize(size int64) error {
 	g := newGeometry(uint64(size), f.sb.Load().RegionSize)
 	if size <= f.Size() {
 		return nil
 	}
 	f.unprepare()
-	if err := f.closeSums(); err != nil { // it is to be longer
+	if err := f.closeSums(); err != nil { // it is extended when reopened
 		return fmt.Errorf("replica %s: %w", f.dir, err)
 	}
 	c := f.chain.Load()
 	for _, l := range c.layers {
 		err := l.data.Truncate(size)
 		if err == nil {
-			err = syncFile(l.data, "the longer data file")
+			err = syncFile(l.data, "extended data file")
 		}
 		if err == nil {
 			err = l.table.resize(g.regions())
@@ -181,7 +180,7 @@ func (f *Files) Resize(size int64) error {
 	if c.where != nil {
 		where = grown(c.where, g.words())
 	}
-	f.flattening = cursor{} // the new space is to be held, too
+	f.flattening = cursor{} // flattening must cover the new space too
 	f.replace(newChain(c.entries, c.layers, c.slots, c.lowest, grown(c.stamps, g.regions()), where))
 	return nil
 }

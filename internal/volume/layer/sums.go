@@ -13,19 +13,19 @@ import (
 
 const sumsName = "sums"
 
-// A record of a region's checksum, in the file of sums. One that is torn or
-// lost is none, so the file is never synced.
+// Layout of a region's record in the checksum file. A torn or lost record counts as absent, so the
+// file is never synced.
 const (
 	sumSize                          = 32
 	offSumStamp, offSumOf, offSumLen = 0, 8, 24
 	offSumCheck                      = 28
 )
 
-// sumRecord is what a region's content was when it had a stamp.
+// sumRecord is the checksum of a region's content at a given stamp.
 type sumRecord struct {
 	stamp  uint64
 	sum    [16]byte
-	length uint32 // of the content: the last region may grow
+	length uint32 // content length; the last region may grow
 }
 
 func (s sumRecord) marshal(region int) []byte {
@@ -37,7 +37,7 @@ func (s sumRecord) marshal(region int) []byte {
 	return b
 }
 
-// parseSum reads a record; ok is false if it is none of the region.
+// parseSum decodes a record. ok is false if it is not a valid record for the region.
 func parseSum(b []byte, region int) (s sumRecord, ok bool) {
 	if len(b) != sumSize || binary.LittleEndian.Uint32(b[offSumCheck:]) != checkOfSum(b, region) {
 		return s, false
@@ -53,9 +53,8 @@ func checkOfSum(b []byte, region int) uint32 {
 	return crc32.Update(crc32.Checksum(place, castagnoli), castagnoli, b[:offSumCheck])
 }
 
-// Sum says of a region what its content's checksum is, and whether that is what
-// was recorded. If nothing that counts was, and the region was not written in
-// the generation or later, it is recorded.
+// Sum returns a region's checksum and whether it matches the recorded one. If there is no valid
+// record and the region was last written before generation, Sum records the checksum.
 func (f *Files) Sum(region int, generation uint64) (wire.Sum, error) {
 	g := f.geometry()
 	off := int64(region) * g.region
@@ -75,7 +74,7 @@ func (f *Files) Sum(region int, generation uint64) (wire.Sum, error) {
 	return out, err
 }
 
-// judgeSum compares what a region is with the record that counts.
+// compareSum compares a region's checksum with its record, if that is still valid.
 func (f *Files) judgeSum(region int, is sumRecord) (wire.Sum, error) {
 	out := wire.Sum{State: wire.SumNew, Sum: is.sum}
 	was, ok, err := f.volumeRecord(region)
@@ -85,7 +84,7 @@ func (f *Files) judgeSum(region int, is sumRecord) (wire.Sum, error) {
 	return out, err
 }
 
-// volumeRecord is what is recorded of a region of the volume.
+// volumeRecord returns the checksum record of a volume region.
 func (f *Files) volumeRecord(region int) (s sumRecord, ok bool, err error) {
 	file, err := f.sumsFile()
 	if err != nil {
@@ -95,10 +94,10 @@ func (f *Files) volumeRecord(region int) (s sumRecord, ok bool, err error) {
 	return s, ok, nil
 }
 
-// readSum reads a region's record; ok is false if there is none.
+// readSum reads a region's record. ok is false if there is none.
 func readSum(file File, region int) (s sumRecord, ok bool) {
 	b := make([]byte, sumSize)
-	// A file that is too short has no record.
+	// A short read means that there is no record.
 	n, _ := file.ReadAt(b, int64(region)*sumSize)
 	return parseSum(b[:n], region)
 }
@@ -114,19 +113,19 @@ func (f *Files) recordSum(region int, is sumRecord) error {
 		err = writeSum(file, region, is)
 	}
 	if err != nil && !IsFull(err) {
-		return fmt.Errorf("replica %s: record a checksum: %w", f.dir, err)
+		return fmt.Errorf("replica %s: record checksum: %w", f.dir, err)
 	}
 	return nil
 }
 
-// content is what checksums are of: the volume's, or a snapshot's.
+// content is the data that is checksummed: the volume's or a snapshot's.
 type content interface {
 	ReadAt(p []byte, off int64) error
 	Extents(off, n int64, found func(n int64, hole bool) bool) error
 }
 
-// sumWith is what would be recorded of a range, but for the stamp. Of holes
-// nothing is read.
+// computeSum returns the checksum record of a range, without the stamp. A range that is entirely a
+// hole is not read.
 func (f *Files) sumWith(c content, off, n int64) (sumRecord, error) {
 	hole := true
 	err := c.Extents(off, n, func(_ int64, h bool) bool {
@@ -152,12 +151,12 @@ func sumOf(sum [sha256.Size]byte, n int64) sumRecord {
 	return s
 }
 
-// stampOf is the stamp that a region counts as having.
+// stampOf returns a region's effective stamp.
 func (f *Files) stampOf(c *chain, region int) uint64 {
 	return max(c.stamps[region].Load(), f.sb.Load().Generation)
 }
 
-// zeroSum is the checksum of zeros.
+// zeroSum returns the checksum of n zero bytes.
 func (f *Files) zeroSum(n int64) [sha256.Size]byte {
 	f.summing.Lock()
 	defer f.summing.Unlock()
@@ -167,8 +166,8 @@ func (f *Files) zeroSum(n int64) [sha256.Size]byte {
 	return f.zerosSum
 }
 
-// Verify reports whether a region's content may be what was written: it does not
-// contradict a record that counts.
+// Verify reports whether p is consistent with the region's checksum record. It returns true if
+// there is no valid record.
 func (f *Files) Verify(region int, p []byte) (bool, error) {
 	is := sumOf(sha256.Sum256(p), int64(len(p)))
 	is.stamp = f.stampOf(f.chain.Load(), region)
@@ -176,7 +175,7 @@ func (f *Files) Verify(region int, p []byte) (bool, error) {
 	return s.State != wire.SumDiffers, err
 }
 
-// sumsFile opens the file of sums; it is made when it is first needed.
+// sumsFile returns the checksum file, creating it on first use.
 func (f *Files) sumsFile() (File, error) {
 	f.summing.Lock()
 	defer f.summing.Unlock()
@@ -191,7 +190,7 @@ func (f *Files) sumsFile() (File, error) {
 	return file, nil
 }
 
-// openSums opens a file with records of so many regions, or makes it longer.
+// openSums opens a checksum file and extends it to hold the given number of regions.
 func openSums(fs FS, name string, create bool, regions int) (File, error) {
 	file, err := fs.Open(name, create)
 	if err != nil {
@@ -206,7 +205,7 @@ func openSums(fs FS, name string, create bool, regions int) (File, error) {
 	return file, nil
 }
 
-// closeSums closes the file of sums; what needs it next opens it anew.
+// closeSums closes the checksum file. It is reopened on next use.
 func (f *Files) closeSums() error {
 	f.summing.Lock()
 	defer f.summing.Unlock()

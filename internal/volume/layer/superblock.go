@@ -9,52 +9,50 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// FormatVersion is the layout that this program writes. It reads version 1, too.
+// FormatVersion is the on-disk format that this package writes. It can also read version 1.
 const FormatVersion = 2
 
-// RegionSize is the unit in which the table notes what changed, in bytes. It
-// is in the superblock so that it can differ.
+// RegionSize is the granularity of change tracking in bytes. Each superblock stores its own value,
+// which may differ.
 const RegionSize = 1 << 20
 
-// BlockSize is the size of one copy of the superblock: what a disk writes
-// whole or not at all is at most this, and a copy that was torn is known by
-// its checksum.
+// BlockSize is the size of one superblock copy. A disk's atomic write unit is no larger than this,
+// and the checksum detects a torn copy.
 const BlockSize = 4096
 
 const magic = "ARGONSB1"
 
-// Superblock is what a replica knows of itself.
+// Superblock is a replica's metadata.
 type Superblock struct {
-	// Sequence grows with each write; the higher valid copy counts.
+	// Sequence increases with each write. The valid copy with the higher value wins.
 	Sequence    uint64
-	ClusterID   string // at most 32 bytes, as VolumeID
+	ClusterID   string // at most 32 bytes, like VolumeID
 	VolumeID    string
 	ReplicaID   uint32
 	RegionSize  uint32
 	Size        uint64
 	SealedEpoch uint64
 	Incarnation uint64
-	// Generation is when the replica was made or emptied: every region counts
-	// as written then at least.
+	// Generation is the generation in which the replica was created or reset. It is the lower bound
+	// for every region's stamp.
 	Generation uint64
 	Health     wire.Health
-	// Clean: everything was flushed, and nothing was written since.
+	// Clean is set if all writes were flushed and there have been none since.
 	Clean bool
-	// BootID names the kernel's boot in which the replica was last opened. At
-	// most 40 bytes.
+	// BootID identifies the kernel boot in which the replica was last opened. It is at most 40
+	// bytes long.
 	BootID string
-	// Boots counts them, from 1. At most maxBoot count.
+	// Boots counts those boots, starting at 1. Only the bits in maxBoot are significant.
 	Boots uint32
-	// Layers are oldest first, at least one; the newest is written.
+	// Layers lists the layers, oldest first. There is at least one, and the newest receives writes.
 	Layers []Entry
-	// Base is what is read where no layer holds anything, in its first BaseSize
-	// bytes.
+	// Base provides the blocks that no layer holds, within the first BaseSize bytes.
 	Base     BaseRef
 	BaseSize uint64
 }
 
-// Enter notes the boot that the replica is opened in, and reports whether that is
-// the one it was opened in last: then nothing was lost that the kernel had.
+// RecordBoot records the boot in which the replica is being opened, and reports whether it was last
+// opened in the same boot. If so, no writes in the page cache were lost.
 func (s *Superblock) Enter(bootID string) (same bool) {
 	same = s.BootID == bootID
 	if !same || s.Boots == 0 {
@@ -63,41 +61,39 @@ func (s *Superblock) Enter(bootID string) (same bool) {
 	return same
 }
 
-// Entry is a layer, and what became of it when the next was begun.
+// Entry describes a layer and the snapshot, if any, that ends with it.
 type Entry struct {
-	// Number is in the names of its files.
+	// Number appears in the names of the layer's files.
 	Number uint32
-	// Snapshot is the id of the snapshot that the layer is the newest of; 0:
-	// none.
+	// Snapshot is the ID of the snapshot whose newest layer this is, or 0.
 	Snapshot uint32
-	// Generation and Size are the volume's when the snapshot was made.
+	// Generation and Size are those of the volume when the snapshot was taken.
 	Generation, Size uint64
-	// OldTable: its table has the format of version 1.
+	// OldTable is set if the layer's table has the version 1 format.
 	OldTable bool
 }
 
-// BaseRef names what a replica begins with: an image, a snapshot of another
-// volume, or nothing.
+// BaseRef identifies a replica's base: an image, another volume's snapshot, or nothing.
 type BaseRef struct {
-	Image    string // at most 32 bytes, as Volume
+	Image    string // at most 32 bytes, like Volume
 	Volume   string
 	Snapshot uint32
 }
 
-// MaxLayers is how many a superblock has room for.
+// MaxLayers is the number of layers that fit in a superblock.
 const MaxLayers = 128
 
-// Errors of Parse.
+// Errors returned by Parse.
 var (
-	// ErrNoSuperblock: the block is damaged, or none.
+	// ErrNoSuperblock indicates that a block is damaged or is not a superblock.
 	ErrNoSuperblock = errors.New("no valid superblock")
-	// ErrNewerFormat: a newer argon wrote it.
+	// ErrNewerFormat indicates that a newer version of argon wrote the superblock.
 	ErrNewerFormat = errors.New("written by a newer version")
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Offsets in a block; all numbers are little endian.
+// Offsets within a superblock. All integers are little-endian.
 const (
 	offMagic, offVersion, offRegion        = 0, 8, 12
 	offSequence, offCluster, offVol        = 16, 24, 56
@@ -115,18 +111,18 @@ const (
 	flagOldTable                    uint32 = 1
 )
 
-// Marshal makes the block.
+// Marshal encodes the superblock.
 func (s Superblock) Marshal() ([]byte, error) {
 	for _, id := range []string{s.ClusterID, s.VolumeID, s.Base.Image, s.Base.Volume} {
 		if len(id) > idLen {
-			return nil, fmt.Errorf("superblock: an id is too long: %q", id)
+			return nil, fmt.Errorf("superblock: ID %q is too long", id)
 		}
 	}
 	if len(s.BootID) > bootLen {
-		return nil, fmt.Errorf("superblock: the boot's id is too long: %q", s.BootID)
+		return nil, fmt.Errorf("superblock: boot ID %q is too long", s.BootID)
 	}
 	if len(s.Layers) == 0 || len(s.Layers) > MaxLayers {
-		return nil, fmt.Errorf("superblock: %d layers, 1 to %d can be", len(s.Layers), MaxLayers)
+		return nil, fmt.Errorf("superblock: invalid layer count %d (want 1-%d)", len(s.Layers), MaxLayers)
 	}
 	b := make([]byte, BlockSize)
 	copy(b[offMagic:], magic)
@@ -178,7 +174,7 @@ func parseEntry(b []byte) Entry {
 	}
 }
 
-// Parse reads a block.
+// Parse decodes and validates a superblock.
 func Parse(b []byte) (Superblock, error) {
 	var s Superblock
 	if len(b) != BlockSize || string(b[offMagic:offMagic+len(magic)]) != magic ||
@@ -187,7 +183,7 @@ func Parse(b []byte) (Superblock, error) {
 	}
 	version := binary.LittleEndian.Uint32(b[offVersion:])
 	if version == 0 || version > FormatVersion {
-		return s, fmt.Errorf("format %d, this program knows %d: install a newer argon: %w", version, FormatVersion, ErrNewerFormat)
+		return s, fmt.Errorf("unsupported format %d (want at most %d): install a newer argon: %w", version, FormatVersion, ErrNewerFormat)
 	}
 	s = Superblock{
 		Sequence:    binary.LittleEndian.Uint64(b[offSequence:]),
@@ -224,7 +220,7 @@ func Parse(b []byte) (Superblock, error) {
 	return s, s.check()
 }
 
-// check refuses layers that nobody writes.
+// check rejects layer lists that this package never writes.
 func (s Superblock) check() error {
 	numbers, snapshots := map[uint32]bool{}, map[uint32]bool{}
 	for i, e := range s.Layers {
@@ -237,7 +233,7 @@ func (s Superblock) check() error {
 	return nil
 }
 
-// text is the bytes up to the first zero.
+// cString returns the bytes before the first NUL.
 func text(b []byte) string {
 	for i, c := range b {
 		if c == 0 {

@@ -9,47 +9,45 @@ import (
 	"sync"
 )
 
-// A table says for each region of a layer when it was last written, and which
-// of its blocks the layer holds. What it says is on disk before it is true: a
-// region without a stamp nobody can have written, and of a block that is held
-// the layer has the whole content, durably.
+// A table records, for each region of a layer, when the region was last written and which of its
+// blocks the layer holds. Entries are durable before they take effect: an unstamped region cannot
+// have been written, and the whole content of a held block is durable in the layer.
 //
-// A page may also be provisional: then it is with the kernel, as the content is
-// of the blocks that it says are held, and counts until the kernel is gone. After
-// a power cut the page before it counts, and so the blocks are where they were.
+// A page can also be provisional. The page and the content of the blocks that it marks as held are
+// then only in the page cache, and the page is valid until the next boot. After a power cut the
+// previous page applies, so the blocks are read from their old locations.
 //
-// Nothing of it is kept in memory but the sequences of its pages; Files keeps
-// the sum of all tables.
+// Only the pages' sequence numbers are kept in memory. Files keeps the merged state of all tables.
 type table struct {
 	file    File
-	data    File          // of its layer
-	boot    func() uint64 // the number of this boot; 0: nothing can be provisional
-	old     bool          // the format of version 1: everything is held
+	data    File          // the layer's data file
+	boot    func() uint64 // current boot number; 0 disables provisional pages
+	old     bool          // version 1 format, in which every block is held
 	hooks   Hooks
 	regions int
 
-	commit sync.Mutex // one changes the table at a time
-	err    error      // a write or a sync failed: nothing is certain any more
+	commit sync.Mutex // serializes changes
+	err    error      // sticky write or sync error; the on-disk state is unknown
 
-	// provisional lists the pages that are; guarded by commit.
+	// provisional is the set of provisional pages. It is guarded by commit.
 	provisional map[int]bool
 
-	pages sync.RWMutex // a page is being written; guards seqs, and growth
-	seqs  []uint64     // of the pages' newest copies that are certain
+	pages sync.RWMutex // locked while a page is written; guards seqs and resizing
+	seqs  []uint64     // sequence number of each page's newest valid copy
 }
 
-// mark is a change of a row.
+// mark is a change to a row.
 type mark struct {
 	region     int
-	stamp      uint64 // at least this
-	set, clear uint16 // blocks that are held from now on, or not any more
+	stamp      uint64 // new lower bound
+	set, clear uint16 // blocks to mark as held, and as no longer held
 }
 
 func regions(size uint64, regionSize uint32) int {
 	return int((size + uint64(regionSize) - 1) / uint64(regionSize))
 }
 
-// newTable uses a file of zeros, or one whose pages load will read.
+// newTable returns a table for a zero-filled file, or for an existing file that load will read.
 func newTable(file, data File, regions int, old bool, boot func() uint64) *table {
 	t := &table{file: file, data: data, boot: boot, old: old, regions: regions, provisional: map[int]bool{}}
 	t.seqs = make([]uint64, t.pageCount(regions))
@@ -65,11 +63,11 @@ func (t *table) perPage() int {
 
 func (t *table) pageCount(regions int) int { return (regions + t.perPage() - 1) / t.perPage() }
 
-// fileSize is how long the file is, in bytes.
+// fileSize returns the size of the table file in bytes.
 func (t *table) fileSize() int64 { return int64(t.pageCount(t.regions)) * pairSize }
 
-// load reads the table when it is opened, and calls found for each row of a
-// page that was written. How many sectors are damaged is returned.
+// load reads the table at open and calls found for each row of each written page. It returns the
+// number of damaged sectors.
 func (t *table) load(found func(region int, r row)) (damaged int, err error) {
 	t.commit.Lock()
 	defer t.commit.Unlock()
@@ -83,8 +81,8 @@ func (t *table) load(found func(region int, r row)) (damaged int, err error) {
 	})
 }
 
-// rows calls found for each region from first on that the table knows of, until
-// that returns false.
+// rows calls found for each region in a written page, starting at region first, until found returns
+// false.
 func (t *table) rows(first int, found func(region int, r row) bool) error {
 	_, err := t.scan(first/t.perPage(), 0, func(page int, _ pairState, rows []row) bool {
 		return t.each(page, rows, func(region int, r row) bool { return region < first || found(region, r) })
@@ -101,15 +99,15 @@ func (t *table) each(page int, rows []row, found func(region int, r row) bool) b
 	return true
 }
 
-// scan reads the pages from first on that were ever written. upTo 0: only what
-// is certain.
+// scan reads each written page, starting at page first. If upTo is 0, it reads each page only up to
+// its known sequence number.
 func (t *table) scan(first int, upTo uint64, found func(page int, is pairState, rows []row) bool) (damaged int, err error) {
 	t.pages.RLock()
 	defer t.pages.RUnlock()
 	for page := first; page < len(t.seqs); page++ {
 		at, _, ok, err := t.file.NextData(int64(page) * pairSize)
 		if err != nil {
-			return 0, fmt.Errorf("look for pages of the table: %w", err)
+			return 0, fmt.Errorf("seek to table page: %w", err)
 		}
 		if page = int(at / pairSize); !ok || page >= len(t.seqs) {
 			break
@@ -130,7 +128,7 @@ func (t *table) scan(first int, upTo uint64, found func(page int, is pairState, 
 func (t *table) page(page int, upTo uint64) (rows []row, is pairState, err error) {
 	pair := make([]byte, pairSize)
 	if _, err := t.file.ReadAt(pair, int64(page)*pairSize); err != nil {
-		return nil, is, fmt.Errorf("read page %d of the table: %w", page, err)
+		return nil, is, fmt.Errorf("read table page %d: %w", page, err)
 	}
 	rows = make([]row, t.perPage())
 	if t.old {
@@ -139,7 +137,7 @@ func (t *table) page(page int, upTo uint64) (rows []row, is pairState, err error
 	return rows, parsePair(pair, page, upTo, t.boot(), rows), nil
 }
 
-// holdsNothing reports whether no block is held.
+// holdsNothing reports whether the layer holds no blocks.
 func (t *table) holdsNothing() (bool, error) {
 	nothing := true
 	err := t.rows(0, func(_ int, r row) bool {
@@ -149,7 +147,7 @@ func (t *table) holdsNothing() (bool, error) {
 	return nothing, err
 }
 
-// holds reports whether any block of a region is held.
+// holds reports whether the layer holds any block of a region.
 func (t *table) holds(region int) (bool, error) {
 	held := false
 	err := t.rows(region, func(r int, row row) bool {
@@ -159,8 +157,8 @@ func (t *table) holds(region int) (bool, error) {
 	return held, err
 }
 
-// stamps returns what reads the stamps of regions, quickly for those that come one
-// after the other. One that was changed meanwhile may be missed.
+// stamps returns a function that reads region stamps, caching one page to speed up sequential
+// access. It may miss concurrent changes.
 func (t *table) stamps() func(region int) (uint64, error) {
 	at := -1
 	var rows []row
@@ -179,15 +177,15 @@ func (t *table) stamps() func(region int) (uint64, error) {
 	}
 }
 
-// apply puts changes on disk; the marks are sorted by region. If the disk is
-// full nothing has changed; after any other failure nothing is certain.
+// apply durably applies marks, which must be sorted by region. If the disk is full, nothing
+// changes. After any other error the table's state is unknown.
 func (t *table) apply(marks []mark) error {
 	t.commit.Lock()
 	defer t.commit.Unlock()
 	if t.err != nil || len(marks) == 0 {
 		return t.err
 	}
-	// What is provisional on their pages becomes durable with them.
+	// Provisional entries on the same pages become durable too, so sync their data first.
 	for _, m := range marks {
 		if t.provisional[m.region/t.perPage()] {
 			if t.err = t.syncContent(); t.err != nil {
@@ -200,14 +198,13 @@ func (t *table) apply(marks []mark) error {
 		return err
 	}
 	if !t.hooks.LazyStamps {
-		t.err = syncFile(t.file, "the table")
+		t.err = syncFile(t.file, "table")
 	}
 	return t.err
 }
 
-// applyProvisional makes changes that settle puts on disk later; the content of
-// the blocks that are held from now on has been written. Failures are as with
-// apply.
+// applyProvisional applies marks that settle makes durable later. The content of newly held blocks
+// must already be written. Errors are as for apply.
 func (t *table) applyProvisional(marks []mark) error {
 	t.commit.Lock()
 	defer t.commit.Unlock()
@@ -217,7 +214,7 @@ func (t *table) applyProvisional(marks []mark) error {
 	return t.write(marks, t.boot())
 }
 
-// settle puts on disk what was provisional when it was called.
+// settle makes durable all pages that were provisional when it was called.
 func (t *table) settle() error {
 	t.commit.Lock()
 	defer t.commit.Unlock()
@@ -241,35 +238,35 @@ func (t *table) settlePages() error {
 			return err
 		}
 	}
-	return syncFile(t.file, "the table")
+	return syncFile(t.file, "table")
 }
 
 func (t *table) syncContent() error {
 	if t.hooks.HoldBeforeData {
 		return nil
 	}
-	return syncFile(t.data, "what the table says is held")
+	return syncFile(t.data, "held blocks")
 }
 
-// before is what a page said before it was changed.
+// pageUndo is the content of a page before a change.
 type before struct {
 	page int
 	rows []row
 }
 
-// write changes pages, or, if the disk is full, none.
+// write applies marks to their pages. If the disk is full, it rolls all of them back.
 func (t *table) write(marks []mark, boot uint64) error {
 	done, err := t.writePages(marks, boot)
 	if err != nil && IsFull(err) {
-		// In their place, where they have their room: they may have reached the
-		// disk.
+		// The new copies may have reached the disk. Overwrite them in place, where space is already
+		// allocated.
 		for _, b := range done {
 			if t.err = final(t.writePage(b.page, b.rows, sequence{t.seqs[b.page] + 2, boot})); t.err != nil {
 				return t.err
 			}
 		}
 		if boot == 0 {
-			t.err = syncFile(t.file, "the table")
+			t.err = syncFile(t.file, "table")
 		}
 		return cmp.Or(t.err, err)
 	}
@@ -277,7 +274,8 @@ func (t *table) write(marks []mark, boot uint64) error {
 	return err
 }
 
-// writePages returns the pages that were written, or partly so, as they were.
+// writePages applies marks and returns the previous content of each page that was fully or partly
+// written.
 func (t *table) writePages(marks []mark, boot uint64) (done []before, err error) {
 	for len(marks) > 0 {
 		page := marks[0].region / t.perPage()
@@ -304,7 +302,8 @@ func (t *table) writePages(marks []mark, boot uint64) (done []before, err error)
 	return done, nil
 }
 
-// next is the sequence for the copy of a pair that is not durable.
+// next returns the sequence that selects the copy of a pair that is safe to overwrite, leaving the
+// durable one intact.
 func (t *table) next(page int, boot uint64) sequence {
 	if t.provisional[page] {
 		return sequence{t.seqs[page] + 2, boot}
@@ -331,29 +330,30 @@ func (t *table) writePage(page int, rows []row, seq sequence) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("write page %d of the table: %w", page, err)
+		return fmt.Errorf("write table page %d: %w", page, err)
 	}
 	return nil
 }
 
-// resize makes room for more regions.
+// resize extends the table to the given number of regions.
 func (t *table) resize(regions int) error {
 	t.pages.Lock()
 	defer t.pages.Unlock()
 	pages := t.pageCount(regions)
 	if err := t.file.Truncate(int64(pages) * pairSize); err != nil {
-		return fmt.Errorf("make the table longer: %w", err)
+		return fmt.Errorf("extend table: %w", err)
 	}
-	if err := syncFile(t.file, "the table"); err != nil {
+	if err := syncFile(t.file, "table"); err != nil {
 		return err
 	}
 	t.regions = regions
-	// One that failed for want of room may have been for more.
+	// An earlier resize that failed on a full disk may have been larger.
 	t.seqs = append(t.seqs, make([]uint64, max(0, pages-len(t.seqs)))...)
 	return nil
 }
 
-// syncFile syncs. What failed is lost, if for want of room or not.
+// syncFile syncs f. A failed sync loses data, so the error is permanent even if the cause is a full
+// disk.
 func syncFile(f File, what string) error {
 	if err := final(f.Sync()); err != nil {
 		return fmt.Errorf("sync %s: %w", what, err)
@@ -361,7 +361,8 @@ func syncFile(f File, what string) error {
 	return nil
 }
 
-// final makes of an error one that does not say "try again when there is room".
+// permanent hides a full-disk cause from IsFull, so that callers do not retry when space becomes
+// available.
 func final(err error) error {
 	if IsFull(err) {
 		return fmt.Errorf("%v", err)

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
 )
 
-// regionsOf is enough for three pages of a table.
+// testRegions is enough regions for three table pages.
 const (
 	testRegion = 512
 	regionsOf  = 1200
@@ -37,7 +37,7 @@ func reopened(t interface{ Fatal(...any) }, fs layer.FS) *layer.Files {
 	return f
 }
 
-// changed is whether each region was written since a generation.
+// changed returns, for each region, whether it was written since a generation.
 func changed(f *layer.Files, since uint64) []bool {
 	bits := make([]byte, regionsOf/8)
 	f.Changed(since, 0, regionsOf*testRegion, testRegion, bits)
@@ -48,15 +48,15 @@ func changed(f *layer.Files, since uint64) []bool {
 	return is
 }
 
-// TestStampsSurvive stamps, loses power and fills the disk in any order. What
-// was stamped stays so, and no region that was not is, unless power went while
-// its page was written.
+// TestStampsSurvive stamps regions, cuts power and fills the disk in random order. Stamps must
+// persist, and no other region may appear stamped unless power failed while its page was being
+// written.
 func TestStampsSurvive(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		fs := simfs.New(rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 1)))
 		f := tabled(t, fs)
-		sure := make([]uint64, regionsOf)  // the stamp that it must have
-		maybe := make([]uint64, regionsOf) // one that it may have: tried and failed
+		sure := make([]uint64, regionsOf)  // required stamp
+		maybe := make([]uint64, regionsOf) // possible stamp, from a failed attempt
 		generation := uint64(2)
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			switch rapid.IntRange(0, 9).Draw(t, "step") {
@@ -81,10 +81,10 @@ func TestStampsSurvive(t *testing.T) {
 			for since := range generation + 2 {
 				for r, is := range changed(f, since) {
 					if must := max(sure[r], 1) >= since; must && !is {
-						t.Fatalf("region %d was stamped in generation %d, and counts as not changed since %d", r, sure[r], since)
+						t.Fatalf("region %d was stamped in generation %d but is reported unchanged since %d", r, sure[r], since)
 					}
 					if may := max(maybe[r], 1) >= since; !may && is && f.DamagedSectors() == 0 {
-						t.Fatalf("region %d was stamped in generation %d at most, and counts as changed since %d", r, maybe[r], since)
+						t.Fatalf("region %d was last stamped in generation %d at most but is reported changed since %d", r, maybe[r], since)
 					}
 				}
 			}
@@ -92,8 +92,8 @@ func TestStampsSurvive(t *testing.T) {
 	})
 }
 
-// TestDamagedTable: of a page that cannot be read, everything may have changed,
-// and of others nothing more than before. Stamps after that hold again.
+// The regions of an unreadable sector count as changed, other regions are unaffected, and later
+// stamps persist.
 func TestDamagedTable(t *testing.T) {
 	fs := simfs.New(rand.New(rand.NewPCG(1, 1)))
 	f := tabled(t, fs)
@@ -120,11 +120,11 @@ func TestDamagedTable(t *testing.T) {
 	const inSector = 50
 	for r, is := range changed(f, 100) {
 		if is != (r < inSector) {
-			t.Fatalf("region %d counts as changed: %v", r, is)
+			t.Fatalf("region %d: unexpected changed=%v", r, is)
 		}
 	}
 	if is := changed(f, 6); !is[700] || is[701] {
-		t.Error("another page was read wrong")
+		t.Error("an undamaged page was misread")
 	}
 	if err := f.Zero(800*testRegion, testRegion, 200); err != nil {
 		t.Fatal(err)
@@ -134,8 +134,7 @@ func TestDamagedTable(t *testing.T) {
 	}
 }
 
-// TestConcurrentStamps: many writers of one generation share few syncs;
-// none is told that it may go on before its stamp is there.
+// Concurrent writers in one generation share syncs, and none returns before its stamp is set.
 func TestConcurrentStamps(t *testing.T) {
 	dir := t.TempDir()
 	sb := someBlock()
@@ -170,7 +169,7 @@ func TestConcurrentStamps(t *testing.T) {
 	}
 }
 
-// cramped is a file system that has room for a part of what is written to tables.
+// partialWriteFS is a file system on which table writes are cut short by a full disk.
 type cramped struct {
 	layer.FS
 	full *bool
@@ -197,8 +196,8 @@ func (f crampedFile) WriteAt(p []byte, off int64) (int, error) {
 	return n, errors.Join(err, syscall.ENOSPC)
 }
 
-// A page that was written in part, and cannot be put back, is a failure: nothing
-// would ever be certain again, however much room there is later.
+// A partly written page that cannot be rolled back is a permanent error, because its state stays
+// unknown even after space is freed.
 func TestHalfAPage(t *testing.T) {
 	full := false
 	f := tabled(t, cramped{simfs.New(rand.New(rand.NewPCG(1, 1))), &full})

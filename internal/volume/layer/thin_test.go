@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// scattered is content with a page of data in each 64 KiB.
+// scattered returns n bytes with one page of data in every 64 KiB.
 func scattered(n int) []byte {
 	p := make([]byte, n)
 	for at := 8192; at < n; at += 64 << 10 {
@@ -18,8 +18,8 @@ func scattered(n int) []byte {
 	return p
 }
 
-// A thin write takes what its pages of data take, gives back what was there, and
-// reads as what was written, whatever lies below.
+// A thin write allocates only its non-zero pages, frees the previous data, and reads back correctly
+// whatever is below it.
 func TestThinWrite(t *testing.T) {
 	const size = 4 << 20
 	must := orFatal(t)
@@ -50,19 +50,19 @@ func TestThinWrite(t *testing.T) {
 			read := make([]byte, size)
 			must(f.ReadAt(read, 0))
 			if !bytes.Equal(read, p) {
-				t.Errorf("over %s, based %v: it reads as something else", name, based)
+				t.Errorf("over %s, based=%v: content differs", name, based)
 			}
 			used, _, err := f.Usage()
 			must(err)
-			if most := uint64(layer.DataBytes(p, 0)) + 256<<10; used > most { // with tables and superblock
-				t.Errorf("over %s, based %v: it takes %d bytes, want at most %d", name, based, used, most)
+			if most := uint64(layer.DataBytes(p, 0)) + 256<<10; used > most { // allow for tables and the superblock
+				t.Errorf("over %s, based=%v: uses %d bytes, want at most %d", name, based, used, most)
 			}
 			must(f.Close())
 		}
 	}
 }
 
-// A part of a page is zeros or not by itself.
+// A partial page is checked for zeros on its own.
 func TestThinWriteWithinPages(t *testing.T) {
 	f := openNew(t, layer.OS{}, 1<<20)
 	must := orFatal(t)
@@ -75,9 +75,9 @@ func TestThinWriteWithinPages(t *testing.T) {
 	read := make([]byte, len(want))
 	must(f.ReadAt(read, 0))
 	if !bytes.Equal(read, want) {
-		t.Error("it reads as something else")
+		t.Error("content differs")
 	}
 	if got := layer.DataBytes(p, 512); got != 512+9<<10-8192 {
-		t.Errorf("%d bytes are data", got)
+		t.Errorf("unexpected DataBytes %d", got)
 	}
 }

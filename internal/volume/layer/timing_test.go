@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
 )
 
-// TestCompactingShowsNowhere does the same to two volumes, of which one is compacted and
-// flattened at random times and the other never. They stay equal.
+// TestCompactionIsInvisible applies the same operations to two volumes, only one of which is
+// compacted and flattened at random times. They must stay equal.
 func TestCompactingShowsNowhere(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		base := rapid.SampledFrom([]int{0, 3 * modelRegion}).Draw(t, "base")
@@ -37,7 +37,7 @@ func TestCompactingShowsNowhere(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			for range rapid.IntRange(0, 3).Draw(t, "steps of compacting") {
+			for range rapid.IntRange(0, 3).Draw(t, "compaction steps") {
 				if err := pair[1].compact(); err != nil {
 					t.Fatal(err)
 				}
@@ -85,12 +85,12 @@ func differs(pair [2]*model) string {
 	return ""
 }
 
-// gate lets the syncs of data files wait.
+// gate is a file system that can block the syncs of data files.
 type gate struct {
 	layer.OS
 	mu      sync.Mutex
-	closed  chan struct{} // syncs wait until it is closed; nil: they do not
-	waiting chan struct{} // gets one for each that waits
+	closed  chan struct{} // if not nil, syncs block until it is closed
+	waiting chan struct{} // receives one value per blocked sync
 }
 
 func (g *gate) Open(name string, create bool) (layer.File, error) {
@@ -117,8 +117,8 @@ func (f gated) Sync() error {
 	return f.File.Sync()
 }
 
-// While compacting waits for the disk, others write and read; only who writes what
-// is being moved waits.
+// Reads and writes continue while compaction waits for the disk. Only writes to the blocks being
+// moved wait.
 func TestTidyingHoldsNobodyUp(t *testing.T) {
 	g := &gate{waiting: make(chan struct{}, 1)}
 	must := orFatal(t)
@@ -143,14 +143,14 @@ func TestTidyingHoldsNobodyUp(t *testing.T) {
 		compacted <- err
 	}()
 	<-g.waiting
-	write('c', 4<<20) // where nothing is moved
+	write('c', 4<<20) // a block that is not being moved
 	p := make([]byte, 64<<10)
-	must(f.ReadAt(p, 0)) // and where something is
+	must(f.ReadAt(p, 0)) // a block that is being moved
 	if p[0] != 'b' || !f.ReadCached(p, 0) && p[0] != 'b' {
 		t.Errorf("read %q", p[0])
 	}
 	if f.Ready(0, 4096, 2) || !f.Ready(4<<20, 4096, 2) {
-		t.Error("what is ready to be written is not so, or the other way round")
+		t.Error("Ready must be false for a moving block and true for other blocks")
 	}
 	go func() { wrote <- f.Write(bytes.Repeat([]byte{'d'}, 512), 512, 2) }()
 	close(done)
@@ -162,7 +162,7 @@ func TestTidyingHoldsNobodyUp(t *testing.T) {
 	}
 }
 
-// What is next to each other in several layers is one stretch.
+// Adjacent data in different layers is reported as one extent.
 func TestExtentsAcrossLayers(t *testing.T) {
 	m, err := newModel(simfs.New(rand.New(rand.NewPCG(1, 1))), 0, layer.Hooks{})
 	if err != nil {
@@ -195,7 +195,7 @@ func TestExtentsAcrossLayers(t *testing.T) {
 		calls := 0
 		err = extents(0, modelSize, func(int64, bool) bool { calls++; return false })
 		if err != nil || calls != 1 {
-			t.Errorf("%s: %d calls after it was enough, %v", name, calls, err)
+			t.Errorf("%s: callback ran %d times although it returned false, error %v", name, calls, err)
 		}
 	}
 }

@@ -6,8 +6,8 @@ import (
 	"path"
 )
 
-// Usage is how many bytes the replica takes on the disk, and how many of these
-// it takes only for its snapshots; a little less or more while blocks move.
+// Usage returns the replica's disk usage in bytes, and how much of it only snapshots need. The
+// values are approximate while blocks are moving.
 func (f *Files) Usage() (used, snapshots uint64, err error) {
 	names, err := f.fs.ReadDir(f.dir)
 	if err != nil {
@@ -16,7 +16,7 @@ func (f *Files) Usage() (used, snapshots uint64, err error) {
 	for _, n := range names {
 		file, err := f.fs.Open(path.Join(f.dir, n), false)
 		if err != nil {
-			continue // it has just been deleted
+			continue // deleted concurrently
 		}
 		bytes, err := file.Used()
 		if err = errors.Join(err, file.Close()); err != nil {
@@ -24,8 +24,8 @@ func (f *Files) Usage() (used, snapshots uint64, err error) {
 		}
 		used += uint64(bytes)
 	}
-	// Without the lock: looking at large files takes long, and a snapshot, for
-	// which everybody waits, would wait for that.
+	// Scan without the lock. Large files take a long time, and holding the lock would delay a
+	// snapshot and with it all writes.
 	c, g := f.current(), f.geometry()
 	for _, l := range c.layers[:c.target] {
 		at := int64(0)
@@ -43,7 +43,7 @@ func (f *Files) Usage() (used, snapshots uint64, err error) {
 	return used, min(snapshots, used), nil
 }
 
-// notRead is how much of a range of a layer is newer in another one.
+// shadowedBytes returns how many bytes in a range of layer l are superseded by a newer layer.
 func (c *chain) notRead(g geometry, l *layerFiles, s span) (bytes uint64) {
 	for block := s.from / g.block; block*g.block < s.to; block++ {
 		if b := g.span(block); c.bySlot[c.slot(block)] != l {

@@ -7,28 +7,28 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// View is a snapshot's content, open. It keeps a bounded part of where that is in
-// memory, and reads the rest from the tables as needed. Safe for concurrent use;
-// it stays valid while layers are compacted, and ends with the snapshot.
+// View is an open snapshot. It caches a bounded part of the block map and reads the rest from the
+// tables on demand. It is safe for concurrent use, remains valid during compaction, and becomes
+// invalid when the snapshot is deleted.
 type View struct {
 	f  *Files
 	id uint32
 
 	mu      sync.Mutex
-	version uint64 // of the files, that the rest is of
+	version uint64 // the Files version for which the fields below are valid
 	found   bool
-	index   int // of the newest layer
+	index   int // index of the snapshot's newest layer
 	size    int64
 	leaves  map[int]*leaf
 }
 
-// leaf is what the tables say of some regions.
+// leaf caches the merged table entries for a range of regions.
 type leaf struct {
 	slots  [rowsPerPage * blocksPerRegion]uint8
 	stamps [rowsPerPage]uint64
 }
 
-// maxLeaves bounds what a view keeps: 9.6 KiB each, for 400 MiB of the volume.
+// maxLeaves bounds a view's cache. Each leaf takes 9.6 KiB and covers 400 MiB of the volume.
 const maxLeaves = 256
 
 // View opens a snapshot.
@@ -44,8 +44,8 @@ func (f *Files) View(id uint32) (*View, error) {
 	return v, nil
 }
 
-// current is the chain, with what is remembered of it being right. Needs f.maps
-// shared, and mu.
+// current returns the chain and invalidates the cache if the chain has changed. The caller must
+// hold f.maps shared, and v.mu.
 func (v *View) current() (*chain, error) {
 	c := v.f.chain.Load()
 	if !v.found || v.version != v.f.version {
@@ -61,7 +61,7 @@ func (v *View) current() (*chain, error) {
 	return c, nil
 }
 
-// leaf finds what is known of a region and its neighbours.
+// leaf returns the leaf with the given number, loading it if necessary.
 func (v *View) leaf(c *chain, g geometry, number int) (*leaf, error) {
 	if l := v.leaves[number]; l != nil {
 		return l, nil
@@ -93,8 +93,8 @@ func (v *View) leaf(c *chain, g geometry, number int) (*leaf, error) {
 	return l, nil
 }
 
-// with calls use with the chain, and with what tells the slots of the blocks of a
-// range. As long as it runs, no block moves away from where it is found.
+// withSlots calls use with the chain and a function that returns the slot of any block in the
+// range. No block moves until use returns.
 func (v *View) with(off, n int64, use func(c *chain, slot func(block int64) uint8) error) error {
 	v.f.maps.RLock()
 	defer v.f.maps.RUnlock()
@@ -109,7 +109,7 @@ func (v *View) with(off, n int64, use func(c *chain, slot func(block int64) uint
 	})
 }
 
-// around finds the leaves of a range.
+// leavesFor returns the leaves that cover a range.
 func (v *View) around(off, n int64) (*chain, map[int]*leaf, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -127,17 +127,17 @@ func (v *View) around(off, n int64) (*chain, map[int]*leaf, error) {
 	return c, leaves, nil
 }
 
-// Size is the volume's when the snapshot was made.
+// Size returns the volume's size when the snapshot was taken.
 func (v *View) Size() int64 {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.size
 }
 
-// inside is how much of a range the snapshot has.
+// overlap returns how many bytes of a range fall within the snapshot.
 func (v *View) inside(off, n int64) int64 { return max(0, min(n, v.Size()-off)) }
 
-// ReadAt fills p; there are zeros beyond the snapshot's size.
+// ReadAt fills p. Offsets beyond the snapshot's size read as zeros.
 func (v *View) ReadAt(p []byte, off int64) error {
 	n := v.inside(off, int64(len(p)))
 	clear(p[n:])
@@ -148,14 +148,14 @@ func (v *View) ReadAt(p []byte, off int64) error {
 	})
 }
 
-// ReadCached reports that it cannot say.
+// ReadCached always returns false.
 func (v *View) ReadCached([]byte, int64) bool { return false }
 
-// leafSpan is how much Extents and Changed look at at once.
+// leafSpan returns the bytes covered by one leaf, which is the step size of Extents and Changed.
 func (v *View) leafSpan() int64 { return rowsPerPage * v.f.geometry().region }
 
-// Extents calls found for each stretch of the range, hole or data, until that
-// returns false; it must not use the view. Holes read as zeros.
+// Extents calls found for each hole or data extent in the range, until found returns false. found
+// must not use the view. Holes read as zeros.
 func (v *View) Extents(off, n int64, found func(n int64, hole bool) bool) error {
 	inside := v.inside(off, n)
 	more := true
@@ -179,7 +179,7 @@ func (v *View) Extents(off, n int64, found func(n int64, hole bool) bool) error 
 	return nil
 }
 
-// Changed is Files.Changed, of the snapshot.
+// Changed is like Files.Changed for the snapshot.
 func (v *View) Changed(since uint64, off, n, grain int64, bits []byte) error {
 	v.f.maps.RLock()
 	defer v.f.maps.RUnlock()
@@ -201,15 +201,15 @@ func (v *View) Changed(since uint64, off, n, grain int64, bits []byte) error {
 	return err
 }
 
-// HasData is Files.HasData, of the snapshot.
+// HasData is like Files.HasData for the snapshot.
 func (v *View) HasData(off, n, grain int64, bits []byte) error {
 	return hasData(v.Extents, off, n, grain, bits)
 }
 
-// Close ends nothing but the view.
+// Close closes the view and leaves the files open.
 func (v *View) Close() error { return nil }
 
-// LastView is a view that is kept for whoever reads a snapshot piece by piece.
+// LastView returns a cached view, for callers that read a snapshot in chunks.
 func (f *Files) LastView(id uint32) (*View, error) {
 	f.views.Lock()
 	defer f.views.Unlock()
@@ -223,9 +223,9 @@ func (f *Files) LastView(id uint32) (*View, error) {
 	return f.view, nil
 }
 
-// Revert makes a range what it is in a snapshot, zeros beyond its size. Blocks
-// that were not written since are left alone. What is damaged changes nothing:
-// volume.ErrDamaged.
+// Revert restores a range from a snapshot, with zeros beyond the snapshot's size. Blocks not
+// written since the snapshot are left alone. If the snapshot is damaged, Revert changes nothing and
+// returns volume.ErrDamaged.
 func (f *Files) Revert(v *View, off, n int64, generation uint64) error {
 	differs, err := f.since(v, off, n)
 	if err == nil && len(differs) > 0 {
@@ -242,21 +242,23 @@ func (f *Files) Revert(v *View, off, n int64, generation uint64) error {
 	return nil
 }
 
-// fitToRevert is volume.ErrDamaged if the snapshot is not what it was there.
+// verifyBeforeRevert returns volume.ErrDamaged if the snapshot's range does not match its
+// checksums.
 func (f *Files) fitToRevert(v *View, off, n int64) error {
 	if off%f.geometry().region != 0 {
-		return nil // a part of a region, of which nothing is known
+		return nil // a partial region has no checksum
 	}
 	return v.ReadVerified(make([]byte, v.inside(off, n)), off)
 }
 
-// since is what of a range is not where the snapshot has it.
+// divergedSpans returns the parts of a range that the volume reads from a different layer than the
+// snapshot does.
 func (f *Files) since(v *View, off, n int64) (differs []span, err error) {
 	inside := v.inside(off, n)
 	err = v.with(off, inside, func(c *chain, slot func(int64) uint8) error {
 		return c.runs(f.geometry(), off, inside, slot, func(s span, there uint8) (bool, error) {
 			return true, c.runs(f.geometry(), s.from, s.len(), c.slot, func(s span, here uint8) (bool, error) {
-				// One layer may have two slots, see chain.where.
+				// One layer may have two slots; see chain.where.
 				if c.bySlot[here] != c.bySlot[there] {
 					differs = appendSpan(differs, s)
 				}

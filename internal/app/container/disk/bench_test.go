@@ -10,7 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// How long a program waits for a volume in memory: what is between the two.
+// BenchmarkDisk measures I/O latency on an in-memory volume, which is the overhead of the layers
+// between a process and its volume.
 func BenchmarkDisk(b *testing.B) {
 	for _, size := range []int{4 << 10, 128 << 10} {
 		for _, what := range []struct {
@@ -50,7 +51,7 @@ func measure(b *testing.B, size int, call func(f *os.File, p []byte, off int64) 
 	}
 }
 
-// aligned is memory as O_DIRECT wants it.
+// aligned returns a page-aligned buffer, as O_DIRECT requires.
 func aligned(size int) []byte {
 	const page = 4096
 	p := make([]byte, size+page)

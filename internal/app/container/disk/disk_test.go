@@ -30,10 +30,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/volumetest"
 )
 
-// TestMain is the program that shows a volume as a file, too.
+// TestMain also acts as the FUSE server process.
 func TestMain(m *testing.M) {
 	if len(os.Args) == 4 && os.Args[1] == "serve" {
-		// Else a test that was killed would leave a file system that waits for ever.
+		// Otherwise a killed test would leave behind a file system that hangs forever.
 		if err := unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
@@ -54,20 +54,20 @@ const (
 	owner = "argon-disk-test"
 )
 
-// served is a volume on a socket, which other daemons may serve, one after the other.
+// testVolume is a volume on an NBD socket whose server can be restarted.
 type served struct {
 	device  *volumetest.MemDevice
 	socket  string
 	server  *nbd.Server
 	clients *clients
-	// devices are nil where the kernel has no NBD.
+	// devices is nil if the kernel has no NBD support.
 	devices *nbddevice.Devices
 }
 
 func newVolume(t testing.TB) *served {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to mount")
+		t.Skip("mounting requires root")
 	}
 	devices, noNBD := nbddevice.Open(owner)
 	for _, path := range []string{"/dev/fuse", "/dev/loop-control"} {
@@ -78,7 +78,7 @@ func newVolume(t testing.TB) *served {
 	if _, err := exec.LookPath("mkfs.ext4"); err != nil {
 		t.Skip("needs mkfs.ext4")
 	}
-	// Mounts of the test's own, which go with its thread.
+	// Use a private mount namespace, which is released with the test's thread.
 	runtime.LockOSThread()
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		t.Fatal(err)
@@ -111,7 +111,7 @@ func (v *served) begin(t testing.TB) {
 	}
 }
 
-// clients are connections that can be cut.
+// trackingListener records accepted connections so that a test can close them.
 type clients struct {
 	net.Listener
 	mu   sync.Mutex
@@ -126,12 +126,12 @@ func (c *clients) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-// cut ends all of them, whatever is under way.
+// closeConns closes all connections, even those with requests in flight.
 func (c *clients) cut() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, conn := range c.each {
-		if conn != nil { // else Accept failed
+		if conn != nil { // nil if Accept failed
 			_ = conn.Close()
 		}
 	}
@@ -162,19 +162,18 @@ func (v *served) mount(t testing.TB) (*disk.Disk, string) {
 	}
 	for line := range strings.Lines(string(mounts)) {
 		if f := strings.Fields(line); f[1] == o.At && strings.HasPrefix(f[0], "/dev/nbd") != (v.devices != nil) {
-			t.Errorf("its device is %s", f[0])
+			t.Errorf("mounted from unexpected device %s", f[0])
 		}
 	}
 	return d, o.At
 }
 
-// A volume gets a file system once, and has its files when it is mounted again, also when
-// who serves it changes meanwhile.
+// A volume is formatted once and keeps its files across remounts and restarts of the NBD server.
 func TestMount(t *testing.T) {
 	v := newVolume(t)
 	d, at := v.mount(t)
 	if entries, err := os.ReadDir(at); err != nil || len(entries) > 0 {
-		t.Errorf("a new one has %v, %v", entries, err)
+		t.Errorf("new volume: entries = %v, err = %v; want none", entries, err)
 	}
 	data := bytes.Repeat([]byte("argon"), 2_000_000)
 	v.end(t)
@@ -187,7 +186,7 @@ func TestMount(t *testing.T) {
 	})
 	write(t, filepath.Join(at, "a"), data)
 	if !serving.Load() {
-		t.Error("it was written while nobody served the volume")
+		t.Error("write completed while the volume was not served")
 	}
 	again.Wait()
 	if err := d.Close(); err != nil {
@@ -195,14 +194,14 @@ func TestMount(t *testing.T) {
 	}
 	d, at = v.mount(t)
 	if got, err := os.ReadFile(filepath.Join(at, "a")); err != nil || !bytes.Equal(got, data) {
-		t.Errorf("it has %d bytes, %v", len(got), err)
+		t.Errorf("content differs after remount: read %d bytes, err = %v", len(got), err)
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// What is under way when a connection breaks is done all the same.
+// Requests that are in flight when a connection breaks still complete.
 func TestCut(t *testing.T) {
 	v := newVolume(t)
 	want := bytes.Repeat([]byte("argon"), 600_000)
@@ -221,14 +220,14 @@ func TestCut(t *testing.T) {
 	}
 	d, at = v.mount(t)
 	if got, err := os.ReadFile(filepath.Join(at, "a")); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("it has %d bytes of other content, %v", len(got), err)
+		t.Errorf("content differs after remount: read %d bytes, err = %v", len(got), err)
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// write writes a file that survives a power cut.
+// write writes and syncs a file.
 func write(t *testing.T, path string, data []byte) {
 	t.Helper()
 	f, err := os.Create(path)
@@ -244,14 +243,14 @@ func write(t *testing.T, path string, data []byte) {
 	}
 }
 
-// What was removed takes no space on the volume.
+// Deleted files use no space on the volume after a trim.
 func TestTrim(t *testing.T) {
 	v := newVolume(t)
 	d, at := v.mount(t)
 	path, data := filepath.Join(at, "a"), bytes.Repeat([]byte("argon"), 200_000)
 	write(t, path, data)
 	if !bytes.Contains(v.device.Bytes(), data[:4000]) {
-		t.Fatal("it was not written")
+		t.Fatal("data was not written to the volume")
 	}
 	dir, err := os.Open(at)
 	if err != nil {
@@ -266,21 +265,21 @@ func TestTrim(t *testing.T) {
 		t.Fatal(err)
 	}
 	if bytes.Contains(v.device.Bytes(), data[:4000]) {
-		t.Error("it is still there")
+		t.Error("data is still on the volume after the trim")
 	}
 }
 
 // fitrim is FITRIM of linux/fs.h.
 const fitrim = 0xc0185879
 
-// After a power cut there is what was synced, and all is repaired.
+// Synced data survives a power failure, and the file system is repaired.
 func TestPowerCut(t *testing.T) {
 	v := newVolume(t)
 	for i := range 3 {
 		d, at := v.mount(t)
 		for j := range i {
 			if got, err := os.ReadFile(filepath.Join(at, fmt.Sprint(j))); err != nil || string(got) != strings.Repeat("x", 100_000) {
-				t.Errorf("after %d cuts, file %d has %d bytes, %v", i, j, len(got), err)
+				t.Errorf("after %d power failures, file %d has %d bytes, err = %v", i, j, len(got), err)
 			}
 		}
 		write(t, filepath.Join(at, fmt.Sprint(i)), bytes.Repeat([]byte("x"), 100_000))
@@ -292,7 +291,8 @@ func TestPowerCut(t *testing.T) {
 	}
 }
 
-// kill takes the volume's device away, as who kills all of this does, and lets go of the rest.
+// kill removes the volume's device, as happens when a container is killed, and releases the
+// remaining resources.
 func kill(t *testing.T, d *disk.Disk) {
 	t.Helper()
 	if err := nbddevice.Release(owner); err != nil {
@@ -304,7 +304,7 @@ func kill(t *testing.T, d *disk.Disk) {
 		}
 	}
 	<-d.Gone()
-	_ = d.Close() // of what it could not write any more
+	_ = d.Close() // may fail because dirty data cannot be written
 }
 
 func children(t *testing.T) []int {
@@ -324,7 +324,7 @@ func children(t *testing.T) []int {
 	return pids
 }
 
-// What has data is never given a file system, wherever that is.
+// A volume with data at any offset is never formatted.
 func TestNotEmpty(t *testing.T) {
 	v := newVolume(t)
 	r := &volume.Request{Op: volume.OpWrite, Off: size - volume.SectorSize, Len: volume.SectorSize, Data: bytes.Repeat([]byte{1}, volume.SectorSize)}
@@ -335,28 +335,28 @@ func TestNotEmpty(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := v.device.Bytes()
-	if _, err := disk.Mount(v.options(t)); err == nil || !strings.Contains(err.Error(), "left as it is") {
+	if _, err := disk.Mount(v.options(t)); err == nil || !strings.Contains(err.Error(), "refusing to format") {
 		t.Errorf("got %v", err)
 	}
 	if !bytes.Equal(before, v.device.Bytes()) {
-		t.Error("it was changed")
+		t.Error("volume was modified")
 	}
 }
 
-// A file system whose making was cut short is made again.
+// An interrupted format is repeated.
 func TestHalfMade(t *testing.T) {
 	v := newVolume(t)
 	var writes atomic.Int32
 	v.device.Judge(func(r *volume.Request) error {
 		if r.Op == volume.OpWrite {
 			if writes.Add(1) > 5 {
-				return errors.New("cut short")
+				return errors.New("injected write failure")
 			}
 		}
 		return nil
 	})
 	if _, err := disk.Mount(v.options(t)); err == nil || writes.Load() <= 5 {
-		t.Fatalf("it was made: %v", err)
+		t.Fatalf("format was not interrupted: err = %v", err)
 	}
 	v.device.Judge(nil)
 	d, _ := v.mount(t)
@@ -365,8 +365,8 @@ func TestHalfMade(t *testing.T) {
 	}
 }
 
-// A volume that has grown has more room, if this host allows it; if not, that is said, and
-// it is mounted all the same.
+// Mounting a grown volume expands its file system if the host allows that. Otherwise the failure is
+// logged and the mount still succeeds.
 func TestGrown(t *testing.T) {
 	v := newVolume(t)
 	room := func() (bytes uint64, said string) {
@@ -389,12 +389,12 @@ func TestGrown(t *testing.T) {
 	before, _ := room()
 	v.device.Grow(2 * size)
 	after, said := room()
-	if mayGrow(t) && after < before*3/2 || !mayGrow(t) && !strings.Contains(said, "can't be grown") {
-		t.Errorf("it had %d bytes and has %d: %s", before, after, said)
+	if mayGrow(t) && after < before*3/2 || !mayGrow(t) && !strings.Contains(said, "failed to grow") {
+		t.Errorf("capacity went from %d to %d bytes; log: %s", before, after, said)
 	}
 }
 
-// One that grows while it is used has more room at once.
+// A mounted volume can be expanded online.
 func TestGrowsInUse(t *testing.T) {
 	v := newVolume(t)
 	o := v.options(t)
@@ -412,12 +412,12 @@ func TestGrowsInUse(t *testing.T) {
 	}
 	before := room()
 	if err := d.Grow(2 * size); err == nil {
-		t.Error("it was made larger than the volume is")
+		t.Error("Grow succeeded beyond the volume's size")
 	}
 	v.device.Grow(2 * size)
 	err = d.Grow(2 * size)
 	if after := room(); mayGrow(t) && (err != nil || after < before*3/2) || !mayGrow(t) && err == nil {
-		t.Errorf("it had %d bytes and has %d: %v", before, after, err)
+		t.Errorf("capacity went from %d to %d bytes, err = %v", before, after, err)
 	}
 }
 
@@ -440,7 +440,7 @@ func TestGrowReportsFailure(t *testing.T) {
 	}
 }
 
-// mayGrow reports whether this host lets file systems grow that are mounted.
+// mayGrow reports whether this host allows online file system resizing.
 func mayGrow(t *testing.T) bool {
 	may, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0)
 	if err != nil {
@@ -449,13 +449,13 @@ func mayGrow(t *testing.T) bool {
 	return may != 0
 }
 
-// Who asks for xfs gets it, and has his files when it is mounted again.
+// A volume can be formatted with XFS, and keeps its files across remounts.
 func TestXFS(t *testing.T) {
 	if _, err := exec.LookPath("mkfs.xfs"); err != nil {
 		t.Skip("needs mkfs.xfs")
 	}
 	v := newVolume(t)
-	v.device.Grow(400 << 20) // it makes no smaller ones
+	v.device.Grow(400 << 20) // mkfs.xfs rejects smaller devices
 	var at string
 	for range 2 {
 		o := v.options(t)
@@ -470,10 +470,10 @@ func TestXFS(t *testing.T) {
 		at = o.At
 		var about unix.Statfs_t
 		if err := unix.Statfs(at, &about); err != nil || about.Type != unix.XFS_SUPER_MAGIC {
-			t.Errorf("it is of type %x, %v", about.Type, err)
+			t.Errorf("file system type = %x, err = %v; want XFS", about.Type, err)
 		}
 		if got, err := os.ReadFile(filepath.Join(at, "a")); string(got) != "kept" {
-			t.Errorf("it has %q, %v", got, err)
+			t.Errorf("got content %q, err = %v", got, err)
 		}
 		if err := d.Close(); err != nil {
 			t.Fatal(err)
@@ -481,7 +481,7 @@ func TestXFS(t *testing.T) {
 	}
 }
 
-// What is said of a file system's size is so: who makes it agrees.
+// The size parsed from a superblock matches the size that mkfs created.
 func TestSize(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
 	for _, program := range []string{"mkfs.ext4", "mkfs.xfs"} {

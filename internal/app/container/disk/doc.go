@@ -1,10 +1,10 @@
-// Package disk mounts a volume on this host, for programs that run on it.
+// Package disk mounts volumes on this host for use by containers.
 //
-// What lives here: making a block device of a volume's NBD socket, its file system, and mounting
-// it. The device is the kernel's own for NBD, or a loop device of a file that the volume is shown
-// as (Serve, a process of its own). What must not: how volumes are kept and served (volume/), and
-// who is given their files.
+// It turns a volume's NBD socket into a block device, creates or checks the file system, and mounts
+// it. The block device is a kernel NBD device or, failing that, a loop device backed by a FUSE file
+// that Serve provides in a separate process. Storing and serving volumes belongs in volume, and the
+// caller decides which containers see the files.
 //
-// All of it belongs to the process that mounts, in namespaces of its own: the device goes
-// when the mount does, and that with the process, however it ends.
+// All resources belong to the mounting process and its private namespaces. The device is released
+// with the mount, and the mount is released when the process exits for any reason.
 package disk

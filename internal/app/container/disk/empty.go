@@ -11,19 +11,19 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// This file: whether a volume was ever written to.
+// This file detects whether a volume has ever been written to.
 
-// isEmpty refuses one that was.
+// checkEmpty returns an error if the volume contains data.
 func (d *Disk) isEmpty(size int64) error {
 	var empty bool
 	var err error
 	if d.front == nil {
 		empty, err = isEmptyDevice(d.device, size)
-	} else { // it knows, and need not be read
+	} else { // the NBD server reports zero extents, which need not be read
 		empty, err = isEmptyVolume(d.opts, size)
 	}
 	if err == nil && !empty {
-		err = errors.New("it has data, and no file system that could be mounted (ext4, xfs): it is left as it is")
+		err = errors.New("volume contains data but no supported file system (ext4, xfs); refusing to format it")
 	}
 	return err
 }
@@ -57,7 +57,7 @@ func isEmptyVolume(o Options, size int64) (bool, error) {
 	return true, nil
 }
 
-// reader reads a volume.
+// reader implements io.ReaderAt for a volume.
 type reader struct {
 	ctx    context.Context
 	volume *volume
@@ -67,7 +67,7 @@ func (r reader) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), r.volume.do(r.ctx, &nbdclient.Call{Command: proto.CmdRead, Data: p, Off: off})
 }
 
-// zeros reports whether so many bytes are nothing but zeros.
+// allZeros reports whether the length bytes at off are all zero.
 func zeros(from io.ReaderAt, off, length int64) (bool, error) {
 	buf, nothing := make([]byte, 1<<20), make([]byte, 1<<20)
 	for end := off + length; off < end; {

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// FileSystemSize is what is known of the size of the one in a file.
+// FileSystemSize returns the size recorded in the superblock of a file system image.
 func FileSystemSize(path string) (int64, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {

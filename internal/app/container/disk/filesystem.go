@@ -15,15 +15,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fileSystem is a kind of one that volumes may have.
+// fileSystem describes a supported file system type.
 type fileSystem struct {
 	name    string
 	magic   string
 	at      int64
 	options string
-	// size is its own, in bytes, as the device's beginning has it.
+	// size returns the file system's size in bytes, given the start of the device.
 	size func(head []byte) int64
-	// make makes one in so many KiB of its device, and grow makes it as large as its device.
+	// mkfs returns the command that creates a file system in the first kib KiB of device. grow
+	// returns the command that expands it to fill the device.
 	make func(device, kib string) (program string, args []string)
 	grow func(device, dir string) (program string, args []string)
 }
@@ -45,30 +46,31 @@ var (
 	}
 )
 
-// ext4Size reads the superblock: https://docs.kernel.org/filesystems/ext4/super.html.
+// ext4Size reads the size from the superblock. See
+// https://docs.kernel.org/filesystems/ext4/super.html.
 func ext4Size(head []byte) int64 {
 	super := head[1024:]
 	low, high := binary.LittleEndian.Uint32(super[0x4:]), binary.LittleEndian.Uint32(super[0x150:])
 	return (int64(high)<<32 + int64(low)) * (1024 << (binary.LittleEndian.Uint32(super[0x18:]) & 15))
 }
 
-// xfsSize does so, too: sb_dblocks times sb_blocksize.
+// xfsSize reads the size from the superblock: sb_dblocks times sb_blocksize.
 func xfsSize(head []byte) int64 {
 	return int64(binary.BigEndian.Uint64(head[8:])) * int64(binary.BigEndian.Uint32(head[4:]))
 }
 
-// fill has a file system that is written to take all of its device, if it can.
+// tryGrow expands a writable file system to fill its device, and logs any failure.
 func (d *Disk) fill() {
 	if d.opts.ReadOnly {
 		return
 	}
 	if err := d.grow(); err != nil {
-		// It is as good as before.
-		fmt.Fprintf(d.opts.Log, "the file system of the volume at %s can't be grown: %v\n", d.opts.Source, err)
+		// The file system remains usable at its old size.
+		fmt.Fprintf(d.opts.Log, "failed to grow the file system of volume %s: %v\n", d.opts.Source, err)
 	}
 }
 
-// grow makes a mounted file system as large as its device, if it lacks enough to matter.
+// grow expands a mounted file system to fill its device, if at least minSize bytes are unused.
 func (d *Disk) grow() error {
 	b, err := d.bounds()
 	if err != nil || b.size-d.kind.size(b.head) < minSize {
@@ -77,18 +79,18 @@ func (d *Disk) grow() error {
 	return run(d.kind.grow(d.device, d.opts.At))
 }
 
-// mark is on a device whose file system is being made: what a crash left half-made is not
-// taken for data. It is in the last bytes, which the file system gets when it is done: its
-// maker writes wherever it may.
+// formatMarker is written to a device while it is being formatted, so that a format interrupted by
+// a crash is not mistaken for data. mkfs may write anywhere in its range, so the marker is in the
+// device's last bytes, which the file system receives only after formatting.
 const mark = "argon: a file system is being made here"
 
 const (
 	markSize = 512
-	// tail is what the file system doesn't get at first.
+	// reservedTail is the space at the end of the device that is withheld from mkfs.
 	tail = 64 << 10
 )
 
-// fileSystem finds the one that a device has. If it has nothing at all, it gets one.
+// ensureFileSystem detects the device's file system, or creates one if the device is empty.
 func (d *Disk) fileSystem() (fileSystem, error) {
 	b, err := d.bounds()
 	if err != nil {
@@ -97,7 +99,7 @@ func (d *Disk) fileSystem() (fileSystem, error) {
 	all := []fileSystem{ext4, xfs}
 	marked := bytes.HasPrefix(b.end, []byte(mark))
 	for _, kind := range all {
-		// If the file system covers the last sector, what looks like the mark is a file's content.
+		// If the file system covers the last sector, an apparent marker is really a file's content.
 		found := string(b.head[kind.at:kind.at+int64(len(kind.magic))]) == kind.magic
 		if found && (!marked || kind.size(b.head) > b.size-markSize) {
 			return kind, d.check(kind)
@@ -113,12 +115,12 @@ func (d *Disk) fileSystem() (fileSystem, error) {
 	}
 	i := slices.IndexFunc(all, func(kind fileSystem) bool { return kind.name == cmp.Or(d.opts.Make, ext4.name) })
 	if i < 0 {
-		return fileSystem{}, fmt.Errorf("%q is no file system that could be made: ext4 and xfs are", d.opts.Make)
+		return fileSystem{}, fmt.Errorf("unsupported file system %q (want ext4 or xfs)", d.opts.Make)
 	}
 	return all[i], d.make(all[i])
 }
 
-// bounds are how a device begins and ends, and its size in bytes.
+// bounds holds the first and last bytes of a device, and its size in bytes.
 type bounds struct {
 	head, end []byte
 	size      int64
@@ -133,7 +135,7 @@ func (d *Disk) bounds() (b bounds, err error) {
 	b.head, b.end = make([]byte, 4096), make([]byte, markSize)
 	b.size, err = f.Seek(0, io.SeekEnd)
 	if err == nil && b.size < minSize {
-		return b, fmt.Errorf("it has %d bytes: a file system needs %d", b.size, minSize)
+		return b, fmt.Errorf("volume has %d bytes, but a file system needs at least %d", b.size, minSize)
 	}
 	if err == nil {
 		_, err = f.ReadAt(b.head, 0)
@@ -142,12 +144,12 @@ func (d *Disk) bounds() (b bounds, err error) {
 		_, err = f.ReadAt(b.end, b.size-markSize)
 	}
 	if err != nil {
-		return b, fmt.Errorf("reading it: %w", err)
+		return b, fmt.Errorf("read device: %w", err)
 	}
 	return b, nil
 }
 
-// minSize is the least that a volume with files has, in bytes.
+// minSize is the minimum size of a volume with a file system, in bytes.
 const minSize = 1 << 20
 
 // check prepares an existing file system for mounting. XFS needs nothing: the kernel replays its
@@ -159,7 +161,7 @@ func (d *Disk) check(kind fileSystem) error {
 	return d.checkExt4()
 }
 
-// make makes a file system. It counts from the moment that the mark is gone.
+// format creates a file system, which becomes valid when the marker is removed.
 func (d *Disk) make(kind fileSystem) error {
 	size, err := d.sign([]byte(mark))
 	if err != nil {
@@ -175,8 +177,8 @@ func (d *Disk) make(kind fileSystem) error {
 	return err
 }
 
-// first puts a new file system in order. Some programs, such as databases, want a directory
-// that is empty: what repairs need is made again when they do.
+// initialize prepares a new file system. It removes lost+found, because some programs, such as
+// databases, require an empty directory. e2fsck recreates it when needed.
 func (d *Disk) first(kind fileSystem) error {
 	if err := d.mount(kind); err != nil {
 		return err
@@ -191,8 +193,8 @@ func (d *Disk) first(kind fileSystem) error {
 	return errors.Join(err, unix.Unmount(d.opts.At, 0))
 }
 
-// sign writes the mark, or removes it, after all that was written before. It returns the
-// device's size.
+// writeMarker syncs all earlier writes, and then writes the marker, or clears it if text is nil. It
+// returns the device's size.
 func (d *Disk) sign(text []byte) (int64, error) {
 	f, err := os.OpenFile(d.device, os.O_RDWR, 0)
 	if err != nil {
@@ -210,7 +212,7 @@ func (d *Disk) sign(text []byte) (int64, error) {
 		err = f.Sync()
 	}
 	if err != nil {
-		return 0, fmt.Errorf("noting that its file system is made: %w", err)
+		return 0, fmt.Errorf("update format marker: %w", err)
 	}
 	return size, nil
 }

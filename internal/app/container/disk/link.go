@@ -16,20 +16,20 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 )
 
-// This file: a block device whose driver is itself the volume's client. This process only sees to
-// its connections.
+// This file implements the kernel NBD frontend. The kernel driver is the volume's client, and this
+// process only supplies it with connections.
 
-// linked is an NBD device.
+// nbdFrontend is a kernel NBD device.
 type linked struct {
 	*nbddevice.Device
 	source string
 	log    *slog.Logger
 	cancel context.CancelFunc
-	// ended is closed when it gets no connections any more.
+	// ended is closed when the device no longer receives new connections.
 	ended chan struct{}
 }
 
-// link returns once the volume is served.
+// newNBDFrontend connects an NBD device, blocking until the volume is served.
 func link(o Options) (front, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &linked{source: o.Source, log: o.log(), cancel: cancel, ended: make(chan struct{})}
@@ -42,11 +42,11 @@ func link(o Options) (front, error) {
 		cancel()
 		return nil, errors.Join(err, conn.Close())
 	}
-	go l.keep(ctx, conn) // until stop
+	go l.keep(ctx, conn) // runs until stop
 	return l, nil
 }
 
-// dial connects for the kernel, which knows only simple replies.
+// dial opens a connection for the kernel, which supports only simple replies.
 func (l *linked) dial(ctx context.Context) (conn *os.File, size int64, flags uint16, err error) {
 	err = await(ctx, l.source, l.log, func() (err error) {
 		conn, size, flags, err = nbdclient.Hand(ctx, l.source, nbdclient.Options{Simple: true})
@@ -55,35 +55,35 @@ func (l *linked) dial(ctx context.Context) (conn *os.File, size int64, flags uin
 	return conn, size, flags, err
 }
 
-// keep gives the device another connection whenever one has ended. What was asked for meanwhile
-// waits in the kernel.
+// reconnectLoop gives the device a new connection whenever one ends. The kernel queues requests in
+// the meantime.
 func (l *linked) keep(ctx context.Context, conn *os.File) {
 	defer close(l.ended)
-	runtime.LockOSThread() // for good: the thread ends with this
-	// Who is short of memory may wait for what the device has yet to write: this thread must not.
-	// Some containers don't allow it (CAP_SYS_RESOURCE).
+	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
+	// Memory reclaim may wait for the device's pending writes, so this thread must not wait for
+	// reclaim. The call needs CAP_SYS_RESOURCE, which some containers lack.
 	_ = unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0)
 	for {
 		err := l.use(conn)
 		_ = conn.Close()
 		if err == nil {
-			_ = backoff.Sleep(ctx, pauses.First) // some end at once
+			_ = backoff.Sleep(ctx, pauses.First) // some connections end immediately
 			conn, _, _, err = l.dial(ctx)
 		}
 		if ctx.Err() != nil {
 			return
 		}
 		if err != nil {
-			l.log.Error("a volume's device can't be used any more", "socket", l.source, "err", err)
+			l.log.Error("volume device is no longer usable", "socket", l.source, "err", err)
 			return
 		}
 	}
 }
 
-// reminders are those to the kernel that there is another connection.
+// reconnectPauses are the intervals at which the kernel is offered the same connection again.
 var reminders = backoff.Pauses{First: 10 * time.Millisecond, Longest: time.Minute}
 
-// use has the device use a connection, and returns when that has ended.
+// use passes a connection to the device and blocks until the connection ends.
 func (l *linked) use(conn *os.File) error {
 	for told := 1; ; told++ {
 		if err := l.Reconnect(conn); err != nil {
@@ -95,11 +95,11 @@ func (l *linked) use(conn *os.File) error {
 	}
 }
 
-// hungUp waits for a connection's end, but not longer than so.
+// hungUp waits up to timeout for a connection to end, and reports whether it did.
 func hungUp(conn *os.File, timeout time.Duration) (bool, error) {
 	n, err := unix.Poll([]unix.PollFd{{Fd: int32(conn.Fd())}}, int(timeout.Milliseconds()))
 	if err != nil && !errors.Is(err, unix.EINTR) {
-		return false, fmt.Errorf("waiting for a connection's end: %w", err)
+		return false, fmt.Errorf("poll NBD connection: %w", err)
 	}
 	return n > 0, nil
 }
@@ -118,7 +118,7 @@ func (l *linked) grow(bytes int64) error {
 func (l *linked) stop() {
 	l.cancel()
 	if err := l.Close(); err != nil {
-		l.log.Error("a volume's device can't be taken back", "socket", l.source, "err", err)
+		l.log.Error("failed to release volume device", "socket", l.source, "err", err)
 	}
 	<-l.ended
 }

@@ -15,74 +15,73 @@ import (
 	"github.com/argon-cluster/argon/internal/host/nbddevice"
 )
 
-// Options say what to mount, and where.
+// Options configures a mount.
 type Options struct {
 	// Source is a volume's NBD socket, or a block device.
 	Source string
-	// Serve is a program that calls Serve, and its arguments before that one's. A socket
-	// needs it where the kernel has no NBD.
+	// Serve is the command that calls the Serve function, with any arguments that precede that
+	// function's. It is required for a socket if the kernel has no NBD support.
 	Serve []string
 	// IOGroup is the cgroup in which Serve runs. Nil means the caller's, which must then have no
 	// memory limit in common with the volume's writers.
 	IOGroup *cgroup.IOGroup
-	// Devices are the kernel's own for NBD; nil: it has none. Whoever kills this process calls
-	// nbddevice.Release.
+	// Devices allocates kernel NBD devices. It is nil if the kernel has no NBD support. Whoever
+	// kills this process must call nbddevice.Release.
 	Devices *nbddevice.Devices
-	// At is where it is mounted. The directory above must be a mount of its own, with
-	// nothing in it but volumes: who serves one must not hold another.
+	// At is the mount point. Its parent directory must be a separate mount that contains only
+	// volumes, so that one volume's FUSE server does not pin another volume.
 	At       string
 	ReadOnly bool
-	// Make is the file system that a volume gets which has none: ext4 or xfs; empty: ext4.
+	// FileSystem is the file system to create on an unformatted volume: ext4 (the default) or xfs.
 	Make string
-	// First is called with a new file system: nobody has ever used it.
+	// OnFormat is called with the root of a newly created file system, before its first use.
 	First func(dir string) error
-	// Log gets what went wrong and could be done without.
+	// Log receives non-fatal errors.
 	Log io.Writer
 }
 
 func (o Options) log() *slog.Logger { return slog.New(slog.NewTextHandler(o.Log, nil)) }
 
-// Disk is a volume that is mounted.
+// Disk is a mounted volume.
 type Disk struct {
 	opts   Options
 	device string
 	kind   fileSystem
-	front  front // nil: the source is a device
+	front  front // nil if the source is a block device
 }
 
-// front makes a volume's socket a block device.
+// frontend exposes a volume's NBD socket as a block device.
 type front interface {
 	path() string
-	// grow lets the device have so many bytes, once the volume has.
+	// grow resizes the device to bytes. The volume must already be that large.
 	grow(bytes int64) error
-	// gone is closed when it can't be used any more.
+	// gone returns a channel that is closed when the device is no longer usable.
 	gone() <-chan struct{}
-	// stop takes it back; it is not mounted any more.
+	// stop releases the device, which must be unmounted.
 	stop()
 }
 
-// newFront returns once the volume is served.
+// newFrontend creates a block device, blocking until the volume is served.
 func newFront(o Options) (front, error) {
 	if o.Devices == nil {
 		return loop(o)
 	}
 	f, err := link(o)
 	if err != nil {
-		fmt.Fprintf(o.Log, "the volume at %s goes by a loop device: %v\n", o.Source, err)
+		fmt.Fprintf(o.Log, "falling back to a loop device for volume %s: %v\n", o.Source, err)
 		return loop(o)
 	}
 	return f, nil
 }
 
-// Source is the volume's.
+// Source returns the volume's socket or device path.
 func (d *Disk) Source() string { return d.opts.Source }
 
-// Grow makes the file system as large as the volume, which has that many bytes now. Whoever uses
-// it goes on.
+// Grow expands the file system online to the volume's new size in bytes.
 func (d *Disk) Grow(bytes int64) error {
-	if d.front != nil { // else others see to the device
+	if d.front != nil { // a block device source is resized externally
 		if err := d.front.grow(bytes); err != nil {
-			return fmt.Errorf("growing the volume at %s: %w", d.opts.Source, err)
+			return fmt.Errorf("grow volume %s: %w", d.opts.Source, err)
 		}
 	}
 	if d.opts.ReadOnly {
@@ -94,7 +93,7 @@ func (d *Disk) Grow(bytes int64) error {
 	return nil
 }
 
-// Gone is closed when the volume can't be used any more, though it is mounted.
+// Gone returns a channel that is closed when the mounted volume is no longer usable.
 func (d *Disk) Gone() <-chan struct{} {
 	if d.front == nil {
 		return nil
@@ -102,14 +101,15 @@ func (d *Disk) Gone() <-chan struct{} {
 	return d.front.gone()
 }
 
-// Mount mounts a volume, once it is served. One that was never written to gets a file system.
+// Mount mounts a volume, blocking until it is served. A volume that was never written to is
+// formatted first.
 func Mount(o Options) (_ *Disk, err error) {
 	d := &Disk{opts: o, device: o.Source}
 	defer func() {
 		if err != nil {
-			_ = unix.Unmount(o.At, unix.MNT_DETACH) // if it came so far
+			_ = unix.Unmount(o.At, unix.MNT_DETACH) // in case it was mounted
 			d.stop()
-			err = fmt.Errorf("mounting the volume at %s: %w", o.Source, err)
+			err = fmt.Errorf("mount volume %s: %w", o.Source, err)
 		}
 	}()
 	if err := os.Mkdir(o.At, 0o755); err != nil {
@@ -128,7 +128,7 @@ func Mount(o Options) (_ *Disk, err error) {
 	return d, d.prepare()
 }
 
-// prepare finds or makes the file system, and mounts it.
+// prepare detects or creates the file system, and mounts it.
 func (d *Disk) prepare() error {
 	var err error
 	if d.kind, err = d.fileSystem(); err == nil {
@@ -147,7 +147,7 @@ func (d *Disk) mount(kind fileSystem) error {
 		flags |= unix.MS_RDONLY
 	}
 	if err := unix.Mount(d.device, d.opts.At, kind.name, flags, kind.options); err != nil {
-		return fmt.Errorf("mounting its %s: %w", kind.name, err)
+		return fmt.Errorf("mount %s file system: %w", kind.name, err)
 	}
 	return nil
 }
@@ -164,11 +164,11 @@ func run(program string, args []string) error {
 	return nil
 }
 
-// Close unmounts it, with all that was written on the volume.
+// Close flushes and unmounts the volume.
 func (d *Disk) Close() error {
 	err := unix.Unmount(d.opts.At, 0)
 	if err != nil {
-		err = fmt.Errorf("unmounting the volume at %s: %w", d.opts.Source, err)
+		err = fmt.Errorf("unmount volume %s: %w", d.opts.Source, err)
 	}
 	d.stop()
 	return err

@@ -14,27 +14,28 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// Serve answers for the file that a volume is, until ctx ends. Mount has it run, in a process
-// that holds nothing of what it serves: a file system that is unmounted when that process is
-// killed would wait for its answers. So it lets go of all that is mounted below a directory.
+// Serve serves a volume as a FUSE file until ctx is done. Mount runs it in a separate process,
+// which must hold no reference to the file systems that it backs: otherwise killing the process
+// would trigger an unmount that waits for the process's own replies. Serve therefore first detaches
+// all mounts under the directory below.
 func Serve(ctx context.Context, socket, below string, log *slog.Logger) error {
 	if err := unix.Unmount(below, unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) {
-		return fmt.Errorf("letting go of %s: %w", below, err)
+		return fmt.Errorf("detach mounts under %s: %w", below, err)
 	}
 	v, err := connect(ctx, socket, log)
 	if err != nil {
 		return err
 	}
-	// What was asked for is answered, also when ctx has ended.
+	// Requests in flight are completed even after ctx is done.
 	f := &file{RawFileSystem: fuse.NewDefaultRawFileSystem(), ctx: context.WithoutCancel(ctx), volume: v}
 	server, err := fuse.NewServer(f, fmt.Sprintf("/dev/fd/%d", fuseFD), &fuse.MountOptions{
 		MaxWrite: maxRequest, MaxBackground: maxRequests, DisableXAttrs: true,
 	})
 	if err != nil {
-		return fmt.Errorf("showing a volume as a file: %w", err)
+		return fmt.Errorf("create FUSE server: %w", err)
 	}
 	ended := make(chan struct{})
-	go func() { // ends with the process, if not before
+	go func() { // returns at process exit at the latest
 		server.Serve()
 		close(ended)
 	}()
@@ -46,24 +47,24 @@ func Serve(ctx context.Context, socket, below string, log *slog.Logger) error {
 }
 
 const (
-	// fuseFD is where the process finds the file's end.
+	// fuseFD is the inherited descriptor of /dev/fuse.
 	fuseFD = 3
-	// maxRequest bounds what is read or written at once, in bytes.
+	// maxRequest is the maximum size of a read or write, in bytes.
 	maxRequest = 128 << 10
 )
 
-// maxRequests bounds how many are under way.
+// maxRequests limits the number of requests in flight.
 const maxRequests = 64
 
-// file is the only one of its file system, whose root it is. Its names are those of the
-// kernel's requests.
+// file is a FUSE file system whose root is its only file. Its methods are named after the kernel's
+// requests.
 type file struct {
 	fuse.RawFileSystem
 	ctx    context.Context
 	volume *volume
 }
 
-// status is an answer as the kernel has it.
+// status converts an error to a FUSE status.
 func status(err error) fuse.Status {
 	if err == nil {
 		return fuse.OK
@@ -83,12 +84,11 @@ func (f *file) GetAttr(_ <-chan struct{}, _ *fuse.GetAttrIn, out *fuse.AttrOut) 
 	return fuse.OK
 }
 
-// SetAttr implements fuse.RawFileSystem: who makes the file longer has heard that the volume has
-// grown.
+// SetAttr implements fuse.RawFileSystem. Extending the file signals that the volume has grown.
 func (f *file) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
 	if size, ok := in.GetSize(); ok {
 		if err := f.volume.grow(f.ctx, int64(size)); err != nil {
-			f.volume.log.Warn("a volume does not grow", "err", err)
+			f.volume.log.Warn("failed to grow volume", "err", err)
 			return fuse.EINVAL
 		}
 	}
@@ -97,7 +97,7 @@ func (f *file) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut)
 
 // StatFs implements fuse.RawFileSystem.
 func (f *file) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
-	out.Bsize = 4096 // what is given back is a multiple of it
+	out.Bsize = 4096 // the discard granularity
 	return fuse.OK
 }
 
@@ -128,10 +128,10 @@ func (f *file) Fsync(<-chan struct{}, *fuse.FsyncIn) fuse.Status {
 // Flush implements fuse.RawFileSystem.
 func (f *file) Flush(<-chan struct{}, *fuse.FlushIn) fuse.Status { return fuse.OK }
 
-// maxZero bounds one request for zeros, in bytes: their length has 32 bits.
+// maxZero is the maximum size of a write-zeroes request, in bytes. NBD lengths have 32 bits.
 const maxZero = 1 << 30
 
-// Fallocate implements fuse.RawFileSystem: ranges become zeros, and give up their space.
+// Fallocate implements fuse.RawFileSystem. It zeroes and deallocates a range.
 func (f *file) Fallocate(_ <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
 	if in.Mode&(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_ZERO_RANGE) == 0 {
 		return fuse.ENOTSUP

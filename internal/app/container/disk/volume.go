@@ -14,15 +14,15 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// volume is one that is there whatever becomes of who serves it: what it is asked for waits,
-// and is asked for again. Safe for concurrent use.
+// volume is an NBD client that survives restarts of the server: requests block and are retried. It
+// is safe for concurrent use.
 type volume struct {
 	socket string
-	size   atomic.Int64 // in bytes; it only grows
+	size   atomic.Int64 // in bytes; never decreases
 	log    *slog.Logger
 
 	mu     sync.Mutex
-	client *nbdclient.Client // nil: there is none now
+	client *nbdclient.Client // nil while disconnected
 }
 
 // connect waits until the volume is served for the first time.
@@ -36,14 +36,14 @@ func connect(ctx context.Context, socket string, log *slog.Logger) (*volume, err
 	return v, nil
 }
 
-// close lets go of it. Nothing may be under way.
+// close disconnects. No request may be in flight.
 func (v *volume) close() {
 	if v.client != nil {
 		v.client.Abort()
 	}
 }
 
-// grow finds out how large the volume is now: at least so many bytes, or it is an error.
+// grow refreshes the volume's size. It fails if the volume is smaller than least bytes.
 func (v *volume) grow(ctx context.Context, least int64) error {
 	size, err := sizeOf(ctx, v.socket, least)
 	if err == nil {
@@ -52,23 +52,23 @@ func (v *volume) grow(ctx context.Context, least int64) error {
 	return err
 }
 
-// sizeOf is how large a volume is: at least so many bytes, or it is an error.
+// sizeOf returns a volume's size. It fails if the volume is smaller than least bytes.
 func sizeOf(ctx context.Context, socket string, least int64) (int64, error) {
 	c, err := nbdclient.Dial(ctx, socket, nbdclient.Options{})
 	if err != nil {
-		return 0, fmt.Errorf("asking for the volume's size: %w", err)
+		return 0, fmt.Errorf("query volume size: %w", err)
 	}
 	c.Abort()
 	if c.Size < least {
-		return 0, fmt.Errorf("the volume has %d bytes, and not %d", c.Size, least)
+		return 0, fmt.Errorf("volume has %d bytes, want at least %d", c.Size, least)
 	}
 	return c.Size, nil
 }
 
-// pauses are those between attempts to connect, and to write to a full volume.
+// pauses is the backoff between attempts to connect, or to write to a full volume.
 var pauses = backoff.Pauses{First: 5 * time.Millisecond, Longest: time.Second}
 
-// await connects to a volume once that is served.
+// await retries dial until the volume is served.
 func await(ctx context.Context, socket string, log *slog.Logger, dial func() error) error {
 	for failures := 1; ; failures++ {
 		err := dial()
@@ -76,15 +76,15 @@ func await(ctx context.Context, socket string, log *slog.Logger, dial func() err
 			return nil
 		}
 		if failures == 10 {
-			log.Warn("a volume is not served; it is waited for", "socket", socket, "err", err)
+			log.Warn("volume is unavailable; waiting", "socket", socket, "err", err)
 		}
 		if backoff.Sleep(ctx, pauses.After(failures)) != nil {
-			return fmt.Errorf("connecting to the volume: %w", errors.Join(ctx.Err(), err))
+			return fmt.Errorf("connect to volume: %w", errors.Join(ctx.Err(), err))
 		}
 	}
 }
 
-// current is a connection; if there is none, it makes one, and whoever needs it waits.
+// current returns the connection. If there is none, it reconnects while other callers block.
 func (v *volume) current(ctx context.Context) (*nbdclient.Client, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -98,7 +98,7 @@ func (v *volume) current(ctx context.Context) (*nbdclient.Client, error) {
 		}
 		if was := v.size.Load(); c.Size < was {
 			c.Abort()
-			return fmt.Errorf("the volume has shrunk from %d bytes to %d", was, c.Size)
+			return fmt.Errorf("volume shrank from %d to %d bytes", was, c.Size)
 		}
 		v.client = c
 		return nil
@@ -106,7 +106,7 @@ func (v *volume) current(ctx context.Context) (*nbdclient.Client, error) {
 	return v.client, err
 }
 
-// lost forgets a connection that has ended.
+// dropClient discards a broken connection.
 func (v *volume) lost(c *nbdclient.Client) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -116,8 +116,8 @@ func (v *volume) lost(c *nbdclient.Client) {
 	c.Abort()
 }
 
-// do asks the volume until it answers. A full one is waited for, as a machine does. An error
-// is the volume's own answer.
+// do retries a request until the volume replies. If the volume is full, do waits for space, as a
+// machine would. It passes on any other error that the volume returns.
 func (v *volume) do(ctx context.Context, call *nbdclient.Call) error {
 	for failures := 1; ; failures++ {
 		c, err := v.current(ctx)
@@ -130,7 +130,7 @@ func (v *volume) do(ctx context.Context, call *nbdclient.Call) error {
 			return nil
 		case errno == proto.ENOSPC:
 			if failures == 1 {
-				v.log.Warn("the volume is full; writers wait", "socket", v.socket)
+				v.log.Warn("volume is full; blocking writes", "socket", v.socket)
 			}
 			if err := backoff.Sleep(ctx, pauses.After(failures)); err != nil {
 				return err
@@ -140,7 +140,7 @@ func (v *volume) do(ctx context.Context, call *nbdclient.Call) error {
 		default:
 			v.lost(c)
 			if failures == 10 {
-				v.log.Error("a volume's connections end", "socket", v.socket, "err", err)
+				v.log.Error("volume connection keeps failing", "socket", v.socket, "err", err)
 			}
 			if err := backoff.Sleep(ctx, pauses.After(failures)); err != nil {
 				return err
@@ -149,10 +149,10 @@ func (v *volume) do(ctx context.Context, call *nbdclient.Call) error {
 	}
 }
 
-// maxAsked bounds one question for what is stored, in bytes: lengths have 32 bits.
+// maxStatusBytes is the maximum range of a block status request. NBD lengths have 32 bits.
 const maxAsked = 1 << 30
 
-// extent is how far a range goes, and whether it is known to be zeros.
+// extent returns the length of the extent at off, and whether it is known to be zero.
 func (v *volume) extent(ctx context.Context, off, most int64) (n int64, zero bool, err error) {
 	length := min(maxAsked, most)
 	c, err := v.current(ctx)

@@ -1,8 +1,8 @@
-// Package helpers has the small programs that containers need beside them (cmd/shim and cmd/setup),
-// so that Argon stays one file.
+// Package helpers embeds the small helper programs that containers need (cmd/shim and cmd/setup),
+// so that Argon remains a single binary.
 //
-// What lives here: the programs, if Argon was built with them (make build), and putting them where
-// they can be run. What must not: what they do (container.Keep, maker.Run).
+// The helpers are embedded only by "make build". This package installs them where they can be
+// executed. Their logic is in container.RunShim and setup.Run.
 package helpers
 
 import (
@@ -15,18 +15,19 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// Shim is what container.Options.Keeper is to be, and Maker its Maker: the program, put into a
-// directory that programs may be run from, or this one, which does the same with more memory.
-func Shim(dir string) ([]string, error) { return command(dir, "shim", keeper) }
+// Shim returns the command for container.Options.Shim. It installs the embedded shim in dir, which
+// must allow execution. If no shim is embedded, the command runs the current executable, which does
+// the same job with more memory.
+func Shim(dir string) ([]string, error) { return command(dir, "shim", shimBinary) }
 
-// Setup is as Keeper.
-func Setup(dir string) ([]string, error) { return command(dir, "setup", maker) }
+// Setup is like Shim, but returns the command for container.Options.Setup.
+func Setup(dir string) ([]string, error) { return command(dir, "setup", setupBinary) }
 
 func command(dir, name string, program []byte) ([]string, error) {
 	if len(program) == 0 {
 		self, err := os.Executable()
 		if err != nil {
-			return nil, fmt.Errorf("finding a program that runs containers: %w", err)
+			return nil, fmt.Errorf("find own executable: %w", err)
 		}
 		return []string{self, name}, nil
 	}
@@ -36,11 +37,11 @@ func command(dir, name string, program []byte) ([]string, error) {
 		return []string{path}, nil
 	}
 	if err == nil || errors.Is(err, os.ErrNotExist) {
-		// Those that run keep the old one.
+		// Running helpers keep using the old file.
 		err = renameio.WriteFile(path, program, 0o755)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("writing the program that is a container's %s: %w", name, err)
+		return nil, fmt.Errorf("install container helper %s: %w", name, err)
 	}
 	return []string{path}, nil
 }

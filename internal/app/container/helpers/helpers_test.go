@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// The programs are there to be run, and are others when Argon has others.
+// A helper is installed as an executable, and is replaced when the embedded copy changes.
 func TestCommand(t *testing.T) {
 	dir := t.TempDir()
 	for _, word := range []string{"one", "one", "two"} {
@@ -24,6 +24,6 @@ func TestCommand(t *testing.T) {
 		t.Fatal(err)
 	}
 	if line, err := command(dir, "setup", nil); err != nil || !slices.Equal(line, []string{self, "setup"}) {
-		t.Errorf("without one it is %q, %v", line, err)
+		t.Errorf("command without an embedded helper = %q, %v", line, err)
 	}
 }

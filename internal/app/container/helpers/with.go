@@ -6,7 +6,7 @@ import _ "embed"
 
 var (
 	//go:embed shim
-	keeper []byte
+	shimBinary []byte
 	//go:embed setup
-	maker []byte
+	setupBinary []byte
 )

@@ -2,4 +2,4 @@
 
 package helpers
 
-var keeper, maker []byte
+var shimBinary, setupBinary []byte

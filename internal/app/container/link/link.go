@@ -1,7 +1,8 @@
-// Package link is how the processes of a container talk: by packets of JSON on a socket, with open
-// files beside them, so that what a program reads and writes goes past them.
+// Package link is the transport between a container's processes. It sends JSON packets over a unix
+// socket with attached file descriptors, so a command's input and output need not pass through
+// those processes.
 //
-// What lives here: sending and receiving. What must not: what is said (container/).
+// The messages themselves are defined in package container.
 package link
 
 import (
@@ -19,21 +20,22 @@ import (
 )
 
 const (
-	// maxMessage bounds a message, in bytes: the arguments of a program are its longest part.
+	// maxMessage is the maximum size of a message, in bytes. A command's arguments are the largest
+	// part.
 	maxMessage = 192 << 10
-	// MaxFiles bounds the files beside it.
+	// MaxFiles is the maximum number of files attached to a message.
 	MaxFiles = 3
 )
 
-// Conn is one end of a connection that keeps packets apart (SOCK_SEQPACKET).
+// Conn is one end of a SOCK_SEQPACKET connection.
 type Conn struct{ *net.UnixConn }
 
-// Pair makes a connection to a program that is about to be started. Its end is theirs, to be closed
-// here once it has it.
+// Pair creates a connection to a child process that is about to start. The caller passes theirs to
+// the child and then closes it.
 func Pair() (ours Conn, theirs *os.File, err error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return ours, nil, fmt.Errorf("making a connection: %w", err)
+		return ours, nil, fmt.Errorf("create socket pair: %w", err)
 	}
 	theirs = os.NewFile(uintptr(fds[1]), "link")
 	if ours, err = Inherited(uintptr(fds[0])); err != nil {
@@ -42,18 +44,19 @@ func Pair() (ours Conn, theirs *os.File, err error) {
 	return ours, theirs, nil
 }
 
-// Inherited is the connection that this program was started with, as this file.
+// Inherited returns the connection that this process inherited as fd.
 func Inherited(fd uintptr) (Conn, error) {
 	f := os.NewFile(fd, "link")
 	defer f.Close()
 	c, err := net.FileConn(f)
 	if err != nil {
-		return Conn{}, fmt.Errorf("taking up a connection: %w", err)
+		return Conn{}, fmt.Errorf("open inherited connection: %w", err)
 	}
 	return Conn{c.(*net.UnixConn)}, nil
 }
 
-// File is a file in memory with what is too long for a message, or secret. The caller closes it.
+// File returns an in-memory file with a JSON payload that is secret or too large for a message. The
+// caller must close it.
 func File(what any) (*os.File, error) {
 	data, err := json.Marshal(what)
 	if err != nil {
@@ -61,28 +64,28 @@ func File(what any) (*os.File, error) {
 	}
 	fd, err := unix.MemfdCreate("message", unix.MFD_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("writing a message: %w", err)
+		return nil, fmt.Errorf("create payload file: %w", err)
 	}
 	f := os.NewFile(uintptr(fd), "message")
 	if _, err := f.Write(data); err != nil {
-		return nil, errors.Join(fmt.Errorf("writing a message: %w", err), f.Close())
+		return nil, errors.Join(fmt.Errorf("write payload file: %w", err), f.Close())
 	}
 	return f, nil
 }
 
-// Read reads what File has written.
+// Read decodes a payload written by File.
 func Read(f *os.File, what any) error {
 	return json.NewDecoder(io.NewSectionReader(f, 0, 1<<40)).Decode(what)
 }
 
-// Send sends a message, with files beside it.
+// Send sends a message with attached files.
 func (l Conn) Send(v any, files ...*os.File) error {
 	data, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
 	if len(data) > maxMessage {
-		return fmt.Errorf("%d bytes are too many: arguments and environment may have %d", len(data), maxMessage)
+		return fmt.Errorf("arguments and environment are too large: %d bytes (limit %d)", len(data), maxMessage)
 	}
 	fds := make([]int, len(files))
 	for i, f := range files {
@@ -96,8 +99,8 @@ func (l Conn) Send(v any, files ...*os.File) error {
 	return err
 }
 
-// Receive waits for a message. The files are the caller's to close. io.EOF: the other end
-// is gone.
+// Receive waits for a message. The caller must close the returned files. Receive returns io.EOF if
+// the peer has closed the connection.
 func (l Conn) Receive(v any) ([]*os.File, error) {
 	size, err := l.next()
 	if err != nil {
@@ -119,8 +122,8 @@ func (l Conn) Receive(v any) ([]*os.File, error) {
 	return m.Files, nil
 }
 
-// next waits for a message and returns how long it is. Most have a few bytes, and a keeper whose
-// buffers had room for the longest would take far more memory with them than with all else.
+// peekSize waits for a message and returns its size. Most messages are tiny, and buffers of the
+// maximum size would dominate a shim's memory use.
 func (l Conn) next() (bytes int, err error) {
 	raw, err := l.SyscallConn()
 	if err != nil {

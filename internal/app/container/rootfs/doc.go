@@ -1,16 +1,15 @@
-// Package rootfs turns images of programs into directories that containers run on.
+// Package rootfs unpacks container images into root file system directories.
 //
-// What lives here: finding the image in what people have (an archive of `docker save` or
-// skopeo, an OCI layout, a program, a tarball or a directory of files), writing it as one
-// kind of archive, and unpacking it. What must not: where images are kept, and how they are
-// run.
+// It loads an image from any supported source (a `docker save` or skopeo archive, an OCI layout, a
+// static executable, or a tarball or directory of files), writes it in a single archive format, and
+// unpacks it. Storing and running images happen elsewhere.
 //
-//	img, err := rootfs.Load(path, rootfs.LoadOptions{})   // whatever it is
+//	img, err := rootfs.Load(path, rootfs.LoadOptions{})   // detects the format
 //	defer img.Close()
-//	err = img.Write(w)                                    // an archive, to be kept
-//	tree, err := rootfs.Unpack(ctx, img, dir, most)       // once; then rootfs.Open(dir)
+//	err = img.Write(w)                                    // an archive for storage
+//	tree, err := rootfs.Unpack(ctx, img, dir, maxBytes)   // once; later use rootfs.Open(dir)
 //	… container.Spec{Root: tree.Root, Args: tree.Args(nil), Env: tree.Config.Env, …}
 //
-// An image comes from anywhere. Whatever it holds, it changes nothing outside of its
-// directory, and a damaged one leaves nothing behind.
+// Images are untrusted. Unpacking never changes anything outside the image's directory, and a
+// damaged image leaves nothing behind.
 package rootfs

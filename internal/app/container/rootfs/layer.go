@@ -16,44 +16,44 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file: one layer after the other is put into a directory
-// (https://github.com/opencontainers/image-spec/blob/main/layer.md). A path may lead through
-// links; they are followed as in a container, whose root is the directory.
+// This file applies image layers to a directory, in order
+// (https://github.com/opencontainers/image-spec/blob/main/layer.md). Symlinks in paths are resolved
+// as in a container whose root is that directory.
 
-// unpacker has a directory that an image is unpacked to.
+// unpacker unpacks an image into a directory.
 type unpacker struct {
 	ctx  context.Context
 	root *os.Root
-	// left is how many bytes more it may take.
+	// left is the remaining disk budget, in bytes.
 	left int64
 	// unread is how many more bytes of decompressed layers may be read.
 	unread int64
 	space  *spaceGuard
 	// pathBytes is the memory that the paths of the current layer use.
 	pathBytes int
-	// made are the paths of this layer: what it hides is of the layers below.
+	// created holds the paths of the current layer. Whiteouts apply only to lower layers.
 	made map[string]bool
-	// dirs are where directories really are, as long as no link changes.
+	// dirs caches resolved directory paths. It is cleared when a symlink may have changed.
 	dirs map[string]string
 }
 
-// Marks of what a layer hides of those below.
+// Whiteout markers, which hide files of lower layers.
 const (
 	hides    = ".wh."
 	hidesAll = ".wh..wh..opq"
 )
 
 const (
-	// perFile is what a file costs beside its content.
+	// perFile is the disk space charged for a file in addition to its content.
 	perFile = 4096
-	// maxLinks bounds how many links a path may lead through, as in the kernel.
+	// maxLinks is the maximum number of symlinks in a path, as in the kernel.
 	maxLinks = 40
 )
 
 func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 	r, err := openLayer(l)
 	if err != nil {
-		return fmt.Errorf("it is damaged: %w", err)
+		return fmt.Errorf("damaged image: %w", err)
 	}
 	defer r.Close()
 	sum := sha256.New()
@@ -73,7 +73,7 @@ func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 	}
 }
 
-// entry puts one thing in its place.
+// entry applies one tar entry.
 func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 	name, err := inside(h.Name)
 	if err != nil {
@@ -95,7 +95,7 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 	}
 	if hidden, ok := strings.CutPrefix(base, hides); ok {
 		if hidden == "" || hidden == "." || hidden == ".." {
-			return errors.New("it hides nothing")
+			return errors.New("invalid whiteout")
 		}
 		if at := path.Join(dir, hidden); !u.made[at] {
 			return u.remove(at)
@@ -107,17 +107,17 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 		return err
 	}
 	for p := at; !u.made[p]; p = path.Dir(p) {
-		u.made[p] = true // with what it is in
+		u.made[p] = true // including its parent directories
 	}
 	return u.put(at, h, content)
 }
 
-// inside returns the clean relative form of a path. It rejects a path that leaves the image or is
-// too long.
+// cleanPath returns the clean relative form of a path. It rejects a path that escapes the image or
+// is too long.
 func inside(name string) (string, error) {
 	clean := path.Clean(strings.TrimLeft(name, "/"))
 	if clean == ".." || strings.HasPrefix(clean, "../") || strings.ContainsRune(clean, 0) {
-		return "", errors.New("the path leads out of the image")
+		return "", errors.New("path escapes the image root")
 	}
 	if len(clean) > maxPathLength {
 		return "", errPathTooLong
@@ -125,7 +125,8 @@ func inside(name string) (string, error) {
 	return clean, nil
 }
 
-// put makes what the entry is. Devices and the like are left out: containers have their own.
+// create creates the file for an entry. Devices and FIFOs are skipped, because containers get their
+// own.
 func (u *unpacker) put(at string, h *tar.Header, content io.Reader) error {
 	if h.Typeflag == tar.TypeDir {
 		if about, err := u.root.Lstat(at); err != nil || !about.IsDir() {
@@ -160,7 +161,7 @@ func (u *unpacker) put(at string, h *tar.Header, content io.Reader) error {
 	case tar.TypeChar, tar.TypeBlock, tar.TypeFifo, tar.TypeXGlobalHeader:
 		return nil
 	}
-	return fmt.Errorf("it is damaged: there is no kind %q", h.Typeflag)
+	return fmt.Errorf("damaged image: unknown tar entry type %q", h.Typeflag)
 }
 
 func (u *unpacker) file(at string, h *tar.Header, content io.Reader) (err error) {
@@ -177,17 +178,18 @@ func (u *unpacker) file(at string, h *tar.Header, content io.Reader) (err error)
 	}
 	const prefix = "SCHILY.xattr."
 	for key, value := range h.PAXRecords {
-		// The others are of the system that the image was made on.
+		// Other attributes are specific to the system that built the image.
 		if name, ok := strings.CutPrefix(key, prefix); ok && (name == "security.capability" || strings.HasPrefix(name, "user.")) {
 			if err := unix.Fsetxattr(int(f.Fd()), name, []byte(value), 0); err != nil && !errors.Is(err, unix.ENOTSUP) {
-				return fmt.Errorf("setting %s: %w", name, err)
+				return fmt.Errorf("set xattr %s: %w", name, err)
 			}
 		}
 	}
 	return u.root.Chtimes(at, h.ModTime, h.ModTime)
 }
 
-// about sets whose it is and who may use it, in this order: a new owner takes rights away.
+// setAttrs sets the owner and then the mode. The order matters because chown clears the setuid and
+// setgid bits.
 func (u *unpacker) about(at string, h *tar.Header) error {
 	if err := u.own(at, h); err != nil {
 		return err
@@ -198,12 +200,12 @@ func (u *unpacker) about(at string, h *tar.Header) error {
 
 func (u *unpacker) own(at string, h *tar.Header) error {
 	if os.Geteuid() != 0 {
-		return nil // who can't give it away can't run it either
+		return nil // only root can chown files, and only root can run the image
 	}
 	return u.root.Lchown(at, h.Uid, h.Gid)
 }
 
-// remove removes what a lower layer has there.
+// remove removes any file that a lower layer has at a path.
 func (u *unpacker) remove(at string) error {
 	about, err := u.root.Lstat(at)
 	if errors.Is(err, os.ErrNotExist) {
@@ -218,7 +220,7 @@ func (u *unpacker) remove(at string) error {
 	return u.root.RemoveAll(at)
 }
 
-// hideAll removes what lower layers have in a directory.
+// clearOpaqueDir removes the entries that lower layers have in dir.
 func (u *unpacker) hideAll(dir string) error {
 	var hidden []string
 	err := fs.WalkDir(u.root.FS(), dir, func(at string, d fs.DirEntry, err error) error {
@@ -237,7 +239,7 @@ func (u *unpacker) hideAll(dir string) error {
 	return err
 }
 
-// dir finds where a directory really is, and makes what is missing.
+// resolveDir resolves the symlinks in a directory path, and creates missing directories.
 func (u *unpacker) dir(name string) (string, error) {
 	if at, ok := u.dirs[name]; ok || name == "." {
 		return path.Clean(at), nil
@@ -247,7 +249,7 @@ func (u *unpacker) dir(name string) (string, error) {
 		next := path.Join(at, todo[0])
 		todo = todo[1:]
 		if next == ".." || strings.HasPrefix(next, "../") {
-			next = "." // above the root is the root
+			next = "." // the parent of the root is the root
 		}
 		if len(next) > maxPathLength { // symlinks can lengthen a path
 			return "", errPathTooLong
@@ -263,7 +265,7 @@ func (u *unpacker) dir(name string) (string, error) {
 			}
 		case err == nil && about.Mode()&fs.ModeSymlink != 0:
 			if links++; links > maxLinks {
-				return "", errors.New("its path leads in circles")
+				return "", errors.New("too many levels of symbolic links")
 			}
 			var to string
 			if to, err = u.root.Readlink(next); err == nil {
@@ -274,7 +276,7 @@ func (u *unpacker) dir(name string) (string, error) {
 				continue
 			}
 		case err == nil && !about.IsDir():
-			err = fmt.Errorf("%s is no directory", next)
+			err = fmt.Errorf("%s is not a directory", next)
 		}
 		if err != nil {
 			return "", err

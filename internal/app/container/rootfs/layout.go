@@ -16,18 +16,18 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
-// This file: OCI layouts, in a directory or a tar file
+// This file reads OCI image layouts from a directory or a tar file
 // (https://github.com/opencontainers/image-spec/blob/main/image-layout.md).
 
-// indexName is the file that says which images a layout has.
+// indexName is the file that lists a layout's images.
 const indexName = "index.json"
 
-// files are those of a layout.
+// files provides access to the files of a layout.
 type files interface {
 	open(name string) (io.ReadCloser, error)
 }
 
-// dirFiles are those below a directory.
+// dirFiles is a layout in a directory.
 type dirFiles string
 
 func (d dirFiles) open(name string) (io.ReadCloser, error) {
@@ -54,7 +54,7 @@ func (t tarFiles) open(name string) (io.ReadCloser, error) {
 	}{io.NewSectionReader(f, part[0], part[1]), f}, nil
 }
 
-// layoutImage finds the image for an architecture.
+// layoutImage returns the layout's image for an architecture.
 func layoutImage(from files, architecture string) (v1.Image, error) {
 	l := &layout{files: from}
 	raw, err := l.read(indexName)
@@ -66,12 +66,13 @@ func layoutImage(from files, architecture string) (v1.Image, error) {
 	}
 	img, err := partial.CompressedToImage(l)
 	if err != nil {
-		return nil, fmt.Errorf("it is damaged: %w", err)
+		return nil, fmt.Errorf("damaged image: %w", err)
 	}
 	return img, checkManifest(img)
 }
 
-// layout is an image in one; what go-containerregistry makes the rest of.
+// layout is one image in an OCI layout. go-containerregistry builds a full v1.Image from its
+// methods.
 type layout struct {
 	files
 	manifest v1.Descriptor
@@ -82,7 +83,7 @@ type layout struct {
 func (l *layout) read(name string) ([]byte, error) {
 	f, err := l.open(name)
 	if err != nil {
-		return nil, fmt.Errorf("it is damaged: %w", err)
+		return nil, fmt.Errorf("damaged image: %w", err)
 	}
 	defer f.Close()
 	data, err := readMetadata(f)
@@ -94,36 +95,36 @@ func (l *layout) read(name string) ([]byte, error) {
 
 func blobName(h v1.Hash) string { return path.Join("blobs", h.Algorithm, h.Hex) }
 
-// blob reads a small one, and checks it.
+// blob reads a metadata blob and verifies its digest.
 func (l *layout) blob(h v1.Hash) ([]byte, error) {
 	data, err := l.read(blobName(h))
 	if err != nil {
 		return nil, err
 	}
 	if got, _, err := v1.SHA256(bytes.NewReader(data)); err != nil || got != h {
-		return nil, fmt.Errorf("it is damaged: %s has another checksum", h)
+		return nil, fmt.Errorf("damaged image: checksum mismatch for %s", h)
 	}
 	return data, nil
 }
 
-// maxDepth bounds how often an index may lead to another.
+// maxDepth limits the nesting of indexes.
 const maxDepth = 3
 
-// choose finds the one image for an architecture in an index, or in those that it leads to.
+// choose returns the only image for an architecture in an index or its nested indexes.
 func (l *layout) choose(raw []byte, architecture string, depth int) (v1.Descriptor, error) {
 	if l.indexes++; l.indexes > maxIndexes {
 		return v1.Descriptor{}, ErrMetadataTooLarge
 	}
 	index, err := v1.ParseIndexManifest(bytes.NewReader(raw))
 	if err != nil {
-		return v1.Descriptor{}, fmt.Errorf("it is damaged: %w", err)
+		return v1.Descriptor{}, fmt.Errorf("damaged image: %w", err)
 	}
 	var found []v1.Descriptor
 	var others []string
 	for _, d := range index.Manifests {
 		switch p := d.Platform; {
 		case p != nil && (p.OS != "" && p.OS != "linux" || p.Architecture != "" && p.Architecture != architecture):
-			if p.Architecture != "unknown" { // as attestations are marked
+			if p.Architecture != "unknown" { // "unknown" marks attestations
 				others = append(others, p.Architecture)
 			}
 		case d.MediaType.IsImage():
@@ -145,11 +146,11 @@ func (l *layout) choose(raw []byte, architecture string, depth int) (v1.Descript
 	case len(found) == 1:
 		return found[0], nil
 	case len(found) > 1:
-		return v1.Descriptor{}, fmt.Errorf("it has %d images: save one only", len(found))
+		return v1.Descriptor{}, fmt.Errorf("layout contains %d images; save only one", len(found))
 	case len(others) > 0:
-		return v1.Descriptor{}, fmt.Errorf("it is for %s, not for %s", strings.Join(others, ", "), architecture)
+		return v1.Descriptor{}, fmt.Errorf("image is for %s, not %s", strings.Join(others, ", "), architecture)
 	}
-	return v1.Descriptor{}, errors.New("there is no image in it")
+	return v1.Descriptor{}, errors.New("layout contains no image")
 }
 
 // RawManifest implements partial.CompressedImageCore.
@@ -166,7 +167,7 @@ func (l *layout) RawConfigFile() ([]byte, error) {
 	}
 	var m v1.Manifest
 	if err := json.Unmarshal(raw, &m); err != nil {
-		return nil, fmt.Errorf("it is damaged: %w", err)
+		return nil, fmt.Errorf("damaged image: %w", err)
 	}
 	return l.blob(m.Config.Digest)
 }
@@ -179,17 +180,17 @@ func (l *layout) LayerByDigest(h v1.Hash) (partial.CompressedLayer, error) {
 	}
 	var m v1.Manifest
 	if err := json.Unmarshal(raw, &m); err != nil {
-		return nil, fmt.Errorf("it is damaged: %w", err)
+		return nil, fmt.Errorf("damaged image: %w", err)
 	}
 	for _, d := range append(m.Layers, m.Config) {
 		if d.Digest == h {
 			return blob{l, d}, nil
 		}
 	}
-	return nil, fmt.Errorf("it is damaged: there is no layer %s", h)
+	return nil, fmt.Errorf("damaged image: missing layer %s", h)
 }
 
-// blob is one of a layout; it is checked when it is unpacked.
+// blob is a blob in a layout. It is verified during unpacking.
 type blob struct {
 	of *layout
 	d  v1.Descriptor

@@ -92,10 +92,10 @@ func (l limitedReader) Read(p []byte) (int, error) {
 // readError describes a failure to read a layer.
 func readError(err error) error {
 	if errors.Is(err, zstd.ErrWindowSizeExceeded) || errors.Is(err, zstd.ErrDecoderSizeExceeded) {
-		return fmt.Errorf("its zstd window exceeds %d MiB; compress it with a smaller window: %w", maxZstdWindow>>20, err)
+		return fmt.Errorf("zstd window exceeds %d MiB; compress the layer with a smaller window: %w", maxZstdWindow>>20, err)
 	}
 	if errors.Is(err, ErrTooLarge) || errors.Is(err, errLowSpace) || errors.Is(err, ErrMetadataTooLarge) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
-	return fmt.Errorf("it is damaged: %w", err)
+	return fmt.Errorf("damaged image: %w", err)
 }

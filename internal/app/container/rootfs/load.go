@@ -22,26 +22,27 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// LoadOptions say how to load an image.
+// LoadOptions configures Load.
 type LoadOptions struct {
-	// Architecture is Go's name of the processors that it is for; empty: this host's.
+	// Architecture is the required GOARCH. It defaults to that of this host.
 	Architecture string
-	// Name is what a program is called in its image; empty: as its file.
+	// Name is the file name of an executable inside its image. It defaults to the source's file
+	// name.
 	Name string
-	// Spool is where a compressed file is unpacked to while the image is used; empty: the
-	// system's directory for such files.
+	// Spool is the directory for the decompressed copy of a compressed archive, which exists while
+	// the image is open. It defaults to the system's temporary directory.
 	Spool string
 	// MaxSpoolBytes limits the size of that file. Zero means no limit.
 	MaxSpoolBytes int64
 }
 
-// Image is one that was loaded. Close it.
+// Image is a loaded image. The caller must close it.
 type Image struct {
 	v1.Image
-	spool *os.File // nil: none
+	spool *os.File // nil if the source was not compressed
 }
 
-// Close lets go of it.
+// Close releases the image's temporary file.
 func (i *Image) Close() error {
 	if i.spool == nil {
 		return nil
@@ -49,21 +50,20 @@ func (i *Image) Close() error {
 	return i.spool.Close()
 }
 
-// Write writes it as an archive, which Load reads. The same image is the same archive.
+// Write writes the image as an archive that Load can read. The output is deterministic.
 func (i *Image) Write(w io.Writer) error {
 	tag, err := name.NewTag("argon.local/image:latest")
 	if err == nil {
 		err = tarball.Write(tag, i.Image, w)
 	}
 	if err != nil {
-		return fmt.Errorf("writing the image: %w", err)
+		return fmt.Errorf("write image: %w", err)
 	}
 	return nil
 }
 
-// Load finds the image that a file or a directory is: an archive of one, as `docker save` or
-// skopeo write it, an OCI layout, a program that needs nothing else, or files, in a
-// directory or a tarball.
+// Load loads an image from a file or directory. It accepts a `docker save` or skopeo archive, an
+// OCI layout, a static executable, or a directory or tarball of files.
 func Load(path string, o LoadOptions) (*Image, error) {
 	o.Architecture = cmp.Or(o.Architecture, runtime.GOARCH)
 	img, err := load(path, o)
@@ -75,7 +75,7 @@ func Load(path string, o LoadOptions) (*Image, error) {
 		err = ErrMetadataTooLarge
 	}
 	if err == nil && about.Architecture != "" && about.Architecture != o.Architecture {
-		err = fmt.Errorf("it is for %s, not for %s", about.Architecture, o.Architecture)
+		err = fmt.Errorf("image is for %s, not %s", about.Architecture, o.Architecture)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("image %s: %w", filepath.Base(path), err), img.Close())
@@ -92,7 +92,7 @@ func load(path string, o LoadOptions) (*Image, error) {
 		img, err := loadDir(path, o)
 		return &Image{Image: img}, err
 	case !about.Mode().IsRegular():
-		return nil, errors.New("it is neither a file nor a directory")
+		return nil, errors.New("not a regular file or directory")
 	}
 	head, err := headOf(path)
 	if err != nil {
@@ -124,12 +124,13 @@ func headOf(path string) ([]byte, error) {
 	defer f.Close()
 	head, err := io.ReadAll(io.LimitReader(f, 512))
 	if err == nil && len(head) == 0 {
-		err = errors.New("it is empty")
+		err = errors.New("file is empty")
 	}
 	return head, err
 }
 
-// spooled unpacks what is compressed as a whole, to a file without a name; nil if it isn't.
+// decompressToSpool decompresses a file into an unlinked temporary file. It returns nil if the file
+// is not compressed.
 func spooled(path, dir string, limit int64) (_ *os.File, err error) {
 	from, err := os.Open(path)
 	if err != nil {
@@ -170,7 +171,7 @@ func loadDir(dir string, o LoadOptions) (v1.Image, error) {
 	return directory(dir, o.Architecture)
 }
 
-// loadTar finds out what a tar file is by what is in it.
+// loadTar detects a tar file's format from its entries and loads it.
 func loadTar(file string, o LoadOptions) (v1.Image, error) {
 	parts, err := scan(file)
 	if err != nil {
@@ -188,14 +189,14 @@ func loadTar(file string, o LoadOptions) (v1.Image, error) {
 		}
 		img, err := tarball.ImageFromPath(file, nil)
 		if err != nil {
-			return nil, fmt.Errorf("it is damaged: %w", err)
+			return nil, fmt.Errorf("damaged image: %w", err)
 		}
 		return img, nil
 	}
 	return tarred(file, o.Architecture)
 }
 
-// tarFiles are the files in a tar file: where they begin, and how long they are.
+// tarFiles indexes the offset and length of each file in a tar archive.
 type tarFiles struct {
 	file  string
 	parts map[string][2]int64
@@ -223,10 +224,10 @@ func scan(file string) (tarFiles, error) {
 			return t, hasEnd(f, dataEnd)
 		}
 		if dataEnd == 0 && err != nil {
-			return t, errors.New("it is none that is known: give an archive as `docker save` writes it, an OCI layout, a program, or a tarball or directory of files")
+			return t, errors.New("unrecognized image format; use a `docker save` archive, an OCI layout, an executable, or a tarball or directory of files")
 		}
 		if err != nil {
-			return t, fmt.Errorf("it is damaged: %w", err)
+			return t, fmt.Errorf("damaged image: %w", err)
 		}
 		if _, err := inside(h.Name); err != nil {
 			return t, fmt.Errorf("%.200s: %w", h.Name, err)
@@ -248,7 +249,8 @@ func scan(file string) (tarFiles, error) {
 	}
 }
 
-// hasEnd refuses a tar file that was cut between two parts: a block of zeros must follow dataEnd.
+// checkTrailer rejects a tar file that was truncated between two entries: a block of zeros must
+// follow dataEnd.
 func hasEnd(f *os.File, dataEnd int64) error {
 	end := make([]byte, 512)
 	about, err := f.Stat()
@@ -256,7 +258,7 @@ func hasEnd(f *os.File, dataEnd int64) error {
 		_, err = f.ReadAt(end, about.Size()-int64(len(end)))
 	}
 	if err == nil && (about.Size()-dataEnd < int64(len(end)) || !bytes.Equal(end, make([]byte, len(end)))) {
-		err = errors.New("it is damaged: its end is missing")
+		err = errors.New("damaged image: archive is truncated")
 	}
 	return err
 }

@@ -17,15 +17,16 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// This file: images of what is none yet. The same content makes the same image.
+// This file builds images from executables, directories and tarballs. The same content always
+// yields the same image.
 
-// machines are the processors that programs are for, by Go's names.
+// elfArchitectures maps ELF machine types to GOARCH names.
 var machines = map[elf.Machine]string{
 	elf.EM_X86_64: "amd64", elf.EM_AARCH64: "arm64", elf.EM_386: "386", elf.EM_ARM: "arm", elf.EM_RISCV: "riscv64",
 	elf.EM_PPC64: "ppc64le", elf.EM_S390: "s390x", elf.EM_LOONGARCH: "loong64",
 }
 
-// program makes an image of a program that needs nothing else.
+// imageFromExecutable builds an image from a static executable.
 func program(path, name, architecture string) (v1.Image, error) {
 	if err := checkProgram(path, architecture); err != nil {
 		return nil, err
@@ -38,7 +39,7 @@ func program(path, name, architecture string) (v1.Image, error) {
 	})
 }
 
-// checkProgram finds out why a program can't run alone.
+// checkExecutable returns an error if the file cannot run by itself on the given architecture.
 func checkProgram(path, architecture string) error {
 	file, err := os.Open(path)
 	if err != nil {
@@ -47,37 +48,37 @@ func checkProgram(path, architecture string) error {
 	defer file.Close()
 	f, err := readELF(file)
 	if err != nil {
-		return fmt.Errorf("it is a damaged program: %w", err)
+		return fmt.Errorf("damaged executable: %w", err)
 	}
 	switch made := machines[f.Machine]; {
 	case f.Type != elf.ET_EXEC && f.Type != elf.ET_DYN || f.Entry == 0:
-		return errors.New("it is a part of a program, not one that runs")
+		return errors.New("ELF file is not an executable")
 	case made != architecture:
 		if made == "" {
 			made = f.Machine.String()
 		}
-		return fmt.Errorf("it is a program for %s, not for %s", made, architecture)
+		return fmt.Errorf("executable is for %s, not %s", made, architecture)
 	}
 	for _, p := range f.Progs {
 		if p.Filesz > 0 {
 			if _, err := p.ReadAt(make([]byte, 1), int64(p.Filesz)-1); err != nil {
-				return fmt.Errorf("the program is truncated: read the end of a segment: %w", err)
+				return fmt.Errorf("executable is truncated: read the end of a segment: %w", err)
 			}
 		}
 		if p.Type == elf.PT_INTERP {
-			return errors.New("the program needs libraries: link it statically (Go: CGO_ENABLED=0), or make an image that has them")
+			return errors.New("executable needs shared libraries; link it statically (Go: CGO_ENABLED=0), or build an image that includes them")
 		}
 	}
 	return nil
 }
 
-// directory makes an image of the files in a directory.
+// imageFromDir builds an image from the files in a directory.
 func directory(dir, architecture string) (v1.Image, error) {
 	return oneLayer(architecture, v1.Config{}, func(w *tar.Writer) error { return addTree(w, dir) })
 }
 
-// addTree adds a directory's files in order, without their times: they differ between
-// copies. What is neither a file, a directory nor a link is left out.
+// addTree adds a directory's files in lexical order. It omits timestamps, which differ between
+// copies, and skips everything but regular files, directories and links.
 func addTree(w *tar.Writer, dir string) error {
 	linked := map[[2]uint64]string{}
 	return filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -144,21 +145,22 @@ func addFile(w *tar.Writer, path string, h *tar.Header) error {
 		return err
 	}
 	if _, err := io.CopyN(w, f, h.Size); err != nil {
-		return fmt.Errorf("reading %s, which may have changed: %w", path, err)
+		return fmt.Errorf("read %s (it may have changed): %w", path, err)
 	}
 	return nil
 }
 
-// tarred makes an image of a tarball of files.
+// imageFromTarball builds an image from a tarball of files.
 func tarred(file, architecture string) (v1.Image, error) {
 	return withLayer(architecture, v1.Config{}, func() (io.ReadCloser, error) { return os.Open(file) })
 }
 
-// oneLayer makes an image of what write writes, each time the same.
+// oneLayer builds a single-layer image from the output of write, which must be the same on every
+// call.
 func oneLayer(architecture string, c v1.Config, write func(*tar.Writer) error) (v1.Image, error) {
 	return withLayer(architecture, c, func() (io.ReadCloser, error) {
 		r, w := io.Pipe()
-		go func() { // ends when the reader is closed or has it all
+		go func() { // returns when the reader is closed or has read everything
 			t := tar.NewWriter(w)
 			err := write(t)
 			if err == nil {
@@ -173,7 +175,7 @@ func oneLayer(architecture string, c v1.Config, write func(*tar.Writer) error) (
 func withLayer(architecture string, c v1.Config, open tarball.Opener) (v1.Image, error) {
 	layer, err := tarball.LayerFromOpener(open)
 	if err != nil {
-		return nil, fmt.Errorf("reading its files: %w", err)
+		return nil, fmt.Errorf("read image files: %w", err)
 	}
 	img, err := mutate.AppendLayers(empty.Image, layer)
 	if err != nil {

@@ -11,12 +11,12 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
 
-// Pull finds an image in a registry, by a reference such as nginx:1.27. What it holds is fetched
-// as it is read, for as long as ctx lasts. All requests, including those for tokens, use transport.
+// Pull looks up an image in a registry by a reference such as nginx:1.27. Layers are fetched lazily
+// and can be read until ctx is done. All requests, including those for tokens, use transport.
 func Pull(ctx context.Context, reference string, transport http.RoundTripper) (*Image, error) {
 	ref, err := name.ParseReference(reference)
 	if err != nil {
-		return nil, fmt.Errorf("%q names no image of a registry: %w", reference, err)
+		return nil, fmt.Errorf("invalid image reference %q: %w", reference, err)
 	}
 	limited := &metadataTransport{next: transport}
 	img, err := remote.Image(ref, remote.WithContext(ctx), remote.WithTransport(limited), remote.WithPlatform(v1.Platform{OS: "linux", Architecture: runtime.GOARCH}))

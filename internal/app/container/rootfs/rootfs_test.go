@@ -30,11 +30,11 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// plenty is more than any image here takes.
+// plenty is a size limit that no test image reaches.
 const plenty = 1 << 30
 
-// entry is one in a tar file: a path ends in "/" for a directory; "a -> b" is a link, "a = b"
-// a hard one.
+// entry is a tar entry. A name that ends in "/" is a directory, "a -> b" is a symlink, and "a = b"
+// is a hard link.
 type entry struct{ name, content string }
 
 func tarOf(t testing.TB, entries ...entry) []byte {
@@ -103,7 +103,7 @@ func withConfig(t testing.TB, img v1.Image, architecture string) v1.Image {
 	return img
 }
 
-// list is what a tree has: "path", "path -> link" or "path: content", in order.
+// list returns a tree's entries in order, as "path/", "path -> link" or "path: content".
 func list(t *testing.T, root string) []string {
 	t.Helper()
 	var all []string
@@ -138,32 +138,32 @@ func unpack(t *testing.T, img v1.Image, most int64) ([]string, error) {
 	tree, err := rootfs.Unpack(t.Context(), img, filepath.Join(above, "image"), most)
 	if err != nil {
 		if left := list(t, above); len(left) > 0 {
-			t.Errorf("%v; it left %q", err, left)
+			t.Errorf("failed unpack (%v) left %q behind", err, left)
 		}
 		return nil, err
 	}
 	return list(t, tree.Root), nil
 }
 
-// Layers hide what is below them, and paths lead through links as in a container.
+// Layers override lower layers, and symlinks are resolved as in a container.
 func TestUnpack(t *testing.T) {
 	for name, c := range map[string]struct {
 		layers [][]entry
 		want   []string
 	}{
 		"one": {[][]entry{{{"etc/", ""}, {"etc/a", "1"}, {"/b", "2"}, {"./c", "3"}}}, []string{"b: 2", "c: 3", "etc/", "etc/a: 1"}},
-		"a later one wins": {
+		"upper layer wins": {
 			[][]entry{{{"a", "1"}, {"d/x", "1"}, {"e/x", "1"}, {"f", "1"}}, {{"a", "2"}, {"d/y", "2"}, {"e", "2"}, {"f/", ""}}},
 			[]string{"a: 2", "d/", "d/x: 1", "d/y: 2", "e: 2", "f/"},
 		},
-		"hidden":              {[][]entry{{{"d/a", ""}, {"d/b", ""}, {"e/a", ""}}, {{"d/.wh.a", ""}, {".wh.e", ""}, {".wh.none", ""}}}, []string{"d/", "d/b: "}},
-		"all hidden":          {[][]entry{{{"d/a", ""}, {"d/e/b", ""}}, {{"d/new", ""}, {"d/e/new", ""}, {"d/.wh..wh..opq", ""}}}, []string{"d/", "d/e/", "d/e/new: ", "d/new: "}},
-		"through links":       {[][]entry{{{"run/", ""}, {"var/run -> /run", ""}, {"v -> var", ""}}, {{"var/run/a", "1"}, {"v/b", "2"}}}, []string{"run/", "run/a: 1", "v -> var", "var/", "var/b: 2", "var/run -> /run"}},
-		"links stay":          {[][]entry{{{"etc/mtab -> ../../../proc/mounts", ""}, {"a -> /none", ""}}}, []string{"a -> /none", "etc/", "etc/mtab -> ../../../proc/mounts"}},
-		"above the root":      {[][]entry{{{"up -> ../../..", ""}, {"up/a", "1"}}}, []string{"a: 1", "up -> ../../.."}},
-		"the same file":       {[][]entry{{{"a", "1"}, {"d/b = a", ""}, {"c = /a", ""}}}, []string{"a: 1", "c: 1", "d/", "d/b: 1"}},
-		"no devices":          {[][]entry{{{"dev/null dev x", ""}, {"a", ""}}}, []string{"a: ", "dev/"}},
-		"a link is no target": {[][]entry{{{"a -> /b", ""}, {"b", "1"}, {"a", "2"}}}, []string{"a: 2", "b: 1"}},
+		"hidden":                 {[][]entry{{{"d/a", ""}, {"d/b", ""}, {"e/a", ""}}, {{"d/.wh.a", ""}, {".wh.e", ""}, {".wh.none", ""}}}, []string{"d/", "d/b: "}},
+		"opaque whiteout":        {[][]entry{{{"d/a", ""}, {"d/e/b", ""}}, {{"d/new", ""}, {"d/e/new", ""}, {"d/.wh..wh..opq", ""}}}, []string{"d/", "d/e/", "d/e/new: ", "d/new: "}},
+		"through symlinks":       {[][]entry{{{"run/", ""}, {"var/run -> /run", ""}, {"v -> var", ""}}, {{"var/run/a", "1"}, {"v/b", "2"}}}, []string{"run/", "run/a: 1", "v -> var", "var/", "var/b: 2", "var/run -> /run"}},
+		"symlinks are preserved": {[][]entry{{{"etc/mtab -> ../../../proc/mounts", ""}, {"a -> /none", ""}}}, []string{"a -> /none", "etc/", "etc/mtab -> ../../../proc/mounts"}},
+		"above the root":         {[][]entry{{{"up -> ../../..", ""}, {"up/a", "1"}}}, []string{"a: 1", "up -> ../../.."}},
+		"hard links":             {[][]entry{{{"a", "1"}, {"d/b = a", ""}, {"c = /a", ""}}}, []string{"a: 1", "c: 1", "d/", "d/b: 1"}},
+		"no devices":             {[][]entry{{{"dev/null dev x", ""}, {"a", ""}}}, []string{"a: ", "dev/"}},
+		"file replaces symlink":  {[][]entry{{{"a -> /b", ""}, {"b", "1"}, {"a", "2"}}}, []string{"a: 2", "b: 1"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var layers [][]byte
@@ -178,16 +178,16 @@ func TestUnpack(t *testing.T) {
 	}
 }
 
-// What is hostile or damaged says so, and leaves nothing.
+// A hostile or damaged image is rejected with the cause, and leaves nothing behind.
 func TestHostile(t *testing.T) {
 	for want, entries := range map[string][]entry{
-		"../x: the path leads out":      {{"../x", ""}},
-		"a/../../x: the path leads out": {{"a/../../x", ""}},
-		"l: the path leads out":         {{"l = ../../etc/passwd", ""}},
-		"leads in circles":              {{"a -> b", ""}, {"b -> a", ""}, {"a/x", ""}},
-		"too large":                     {{"a", strings.Repeat("x", 1<<20)}},
-		"is no directory":               {{"a", ""}, {"a/b", ""}},
-		"it hides nothing":              {{"d/.wh...", ""}},
+		"../x: path escapes":                {{"../x", ""}},
+		"a/../../x: path escapes":           {{"a/../../x", ""}},
+		"l: path escapes":                   {{"l = ../../etc/passwd", ""}},
+		"too many levels of symbolic links": {{"a -> b", ""}, {"b -> a", ""}, {"a/x", ""}},
+		"too large":                         {{"a", strings.Repeat("x", 1<<20)}},
+		"is not a directory":                {{"a", ""}, {"a/b", ""}},
+		"invalid whiteout":                  {{"d/.wh...", ""}},
 	} {
 		if _, err := unpack(t, imageOf(t, tarOf(t, entries...)), 100<<10); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
@@ -198,11 +198,11 @@ func TestHostile(t *testing.T) {
 		many[i].name = fmt.Sprint(i)
 	}
 	if _, err := unpack(t, imageOf(t, tarOf(t, many...)), 100<<10); err == nil || !strings.Contains(err.Error(), "too large") {
-		t.Errorf("empty files cost nothing: %v", err)
+		t.Errorf("empty files did not count toward the limit: %v", err)
 	}
 }
 
-// An image is found in whatever form it has, and is written as one kind of archive.
+// An image is loaded from every supported format, and written in a single archive format.
 func TestLoad(t *testing.T) {
 	img := imageOf(t, tarOf(t, entry{"bin/web", "1"}), tarOf(t, entry{"b", "2"}))
 	dir := t.TempDir()
@@ -242,10 +242,10 @@ func TestLoad(t *testing.T) {
 			t.Errorf("%s: got %q", name, got)
 		}
 		if got := tree.Args(nil); !slices.Equal(got, []string{"/bin/web", "--port", "80"}) || tree.Config.User != "web" {
-			t.Errorf("%s: runs %q as %q", name, got, tree.Config.User)
+			t.Errorf("%s: got args %q and user %q", name, got, tree.Config.User)
 		}
 		if got := tree.Args([]string{"-h"}); !slices.Equal(got, []string{"/bin/web", "-h"}) {
-			t.Errorf("%s: runs %q", name, got)
+			t.Errorf("%s: got args %q", name, got)
 		}
 	}
 }
@@ -269,7 +269,7 @@ func run(t *testing.T, name string, args ...string) {
 	}
 }
 
-// compile makes a program that needs nothing else.
+// compile builds a static executable.
 func compile(t *testing.T, path string) {
 	t.Helper()
 	source := filepath.Join(t.TempDir(), "main.go")
@@ -283,7 +283,7 @@ func compile(t *testing.T, path string) {
 	}
 }
 
-// A program that needs nothing else, a directory and a tarball are images, the same each time.
+// A static executable, a directory and a tarball each yield a deterministic image.
 func TestMake(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
@@ -301,7 +301,7 @@ func TestMake(t *testing.T) {
 		}
 		var first, second bytes.Buffer
 		if err := errors.Join(img.Write(&first), img.Write(&second)); err != nil || !bytes.Equal(first.Bytes(), second.Bytes()) {
-			t.Errorf("%s: written twice, it differs: %v", name, err)
+			t.Errorf("%s: two writes differ, err = %v", name, err)
 		}
 		tree, err := rootfs.Unpack(t.Context(), img, at(name+".tree"), plenty)
 		if err != nil {
@@ -309,7 +309,7 @@ func TestMake(t *testing.T) {
 		}
 		if name == "hello" {
 			if got := tree.Args([]string{"x"}); !slices.Equal(got, []string{"/hello", "x"}) {
-				t.Errorf("it runs %q", got)
+				t.Errorf("got args %q", got)
 			}
 			run(t, filepath.Join(tree.Root, "hello"))
 			if err := os.WriteFile(filepath.Join(tree.Root, "hello"), nil, 0o600); err != nil {
@@ -326,7 +326,7 @@ func TestMake(t *testing.T) {
 	}
 }
 
-// What is no image says what it is, or what is wrong with it.
+// Load explains why an input is not a valid image.
 func TestNoImage(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
@@ -360,8 +360,8 @@ func TestNoImage(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]string{
-		"nothing": "no such file", "none": "it is empty", "script": "it is none that is known", "text": "it is none that is known", "cut.tar": "damaged",
-		"cut": "damaged program", "out.tar": "../b: the path leads out", "needs": "link it statically", "cut.gz": "damaged or truncated", "foreign": "it is a program for " + other, "foreign.tar": "it is for " + other,
+		"nothing": "no such file", "none": "file is empty", "script": "unrecognized image format", "text": "unrecognized image format", "cut.tar": "damaged",
+		"cut": "damaged executable", "out.tar": "../b: path escapes", "needs": "link it statically", "cut.gz": "damaged or truncated", "foreign": "executable is for " + other, "foreign.tar": "image is for " + other,
 	} {
 		if img, err := rootfs.Load(at(name), rootfs.LoadOptions{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", name, err, want)
@@ -372,7 +372,7 @@ func TestNoImage(t *testing.T) {
 	}
 }
 
-// damaged is an image whose layer is another than it says.
+// damaged is an image whose layer does not match its digest.
 type damaged struct{ v1.Image }
 
 func (d damaged) Layers() ([]v1.Layer, error) {
@@ -380,15 +380,15 @@ func (d damaged) Layers() ([]v1.Layer, error) {
 	return append(all[:1:1], all[0]), err
 }
 
-// What differs from what the image says is found, and leaves nothing.
+// A layer that does not match its digest is rejected, and leaves nothing behind.
 func TestDamagedLayer(t *testing.T) {
 	img := damaged{imageOf(t, tarOf(t, entry{"a", "1"}), tarOf(t, entry{"a", "2"}))}
-	if _, err := unpack(t, img, plenty); err == nil || !strings.Contains(err.Error(), "layer 2 of 2: it is damaged") {
+	if _, err := unpack(t, img, plenty); err == nil || !strings.Contains(err.Error(), "layer 2 of 2: damaged image") {
 		t.Errorf("got %v", err)
 	}
 }
 
-// Many who unpack the same image get one.
+// Concurrent unpacks of one image produce a single directory.
 func TestUnpackOnce(t *testing.T) {
 	img, dir := imageOf(t, tarOf(t, entry{"a", "1"})), filepath.Join(t.TempDir(), "image")
 	var all sync.WaitGroup
@@ -403,11 +403,11 @@ func TestUnpackOnce(t *testing.T) {
 	}
 	all.Wait()
 	if left, err := os.ReadDir(filepath.Dir(dir)); err != nil || len(left) != 1 {
-		t.Errorf("there is %v, %v", left, err)
+		t.Errorf("got entries %v, err = %v; want one", left, err)
 	}
 }
 
-// inMemory is a directory whose disk nobody waits for.
+// inMemory returns a temporary directory on tmpfs, if possible, to avoid disk latency.
 func inMemory(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "argon-test-")
@@ -418,7 +418,7 @@ func inMemory(t *testing.T) string {
 	return dir
 }
 
-// FuzzUnpack: whatever a layer has, nothing outside of the image's directory changes.
+// FuzzUnpack checks that no layer can change anything outside the image's directory.
 func FuzzUnpack(f *testing.F) {
 	for _, entries := range [][]entry{
 		{{"etc/a", "1"}, {"b -> etc", ""}, {"b/c", "2"}, {"etc/.wh..wh..opq", ""}},
@@ -449,15 +449,15 @@ func FuzzUnpack(f *testing.F) {
 			t.Fatal(rerr)
 		}
 		if want := map[bool]int{true: 2, false: 1}[err == nil]; len(left) != want {
-			t.Errorf("%v; there is %v", err, left)
+			t.Errorf("err = %v; unexpected entries %v", err, left)
 		}
 		if got, err := os.ReadFile(outside); err != nil || string(got) != "mine" {
-			t.Errorf("it has %q, %v", got, err)
+			t.Errorf("outside file has content %q, err = %v", got, err)
 		}
 	})
 }
 
-// FuzzLoad: whatever a file has, it is an image or an error.
+// FuzzLoad checks that any input yields either an image or an error.
 func FuzzLoad(f *testing.F) {
 	var b bytes.Buffer
 	if err := (&rootfs.Image{Image: imageOf(f, tarOf(f, entry{"a", "1"}))}).Write(&b); err != nil {

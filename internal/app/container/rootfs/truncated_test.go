@@ -14,7 +14,7 @@ func TestLoadRefusesTruncatedFiles(t *testing.T) {
 	// The test binary may be linked dynamically, which Load refuses first.
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
-		t.Skip("needs busybox, of the package busybox-static")
+		t.Skip("needs busybox from the busybox-static package")
 	}
 	program, err := os.ReadFile(busybox)
 	if err != nil {
@@ -24,8 +24,8 @@ func TestLoadRefusesTruncatedFiles(t *testing.T) {
 	clear(program[60:64])
 	archive := tarOf(t, entry{"zeros", strings.Repeat("\x00", 1024)}, entry{"lost", "data"})
 	for want, data := range map[string][]byte{
-		"truncated":          program[:len(program)/2],
-		"its end is missing": archive[:512+1024],
+		"truncated":            program[:len(program)/2],
+		"archive is truncated": archive[:512+1024],
 	} {
 		path := filepath.Join(t.TempDir(), "image")
 		if err := os.WriteFile(path, data, 0o700); err != nil {

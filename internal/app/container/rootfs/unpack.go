@@ -14,22 +14,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Names in an image's directory.
+// File names in an unpacked image's directory.
 const (
 	treeName   = "root"
 	configName = "config.json"
 )
 
-// Tree is an image that was unpacked.
+// Tree is an unpacked image.
 type Tree struct {
-	// Root has its files. Containers read it only.
+	// Root is the directory with the image's files. Containers never write to it.
 	Root string
-	// Config is what the image says about how it is run.
+	// Config is the image's run configuration.
 	Config v1.Config
 }
 
-// Args are what a container runs when it is asked to run these: as arguments of the image's
-// program, or, if there are none, with the image's own.
+// Args returns a container's command line: the image's entrypoint followed by args, or by the
+// image's Cmd if args is empty.
 func (t Tree) Args(asked []string) []string {
 	if len(asked) == 0 {
 		asked = t.Config.Cmd
@@ -37,7 +37,7 @@ func (t Tree) Args(asked []string) []string {
 	return append(t.Config.Entrypoint[:len(t.Config.Entrypoint):len(t.Config.Entrypoint)], asked...)
 }
 
-// Open is what Unpack made of a directory; os.ErrNotExist if it did not.
+// Open opens a directory created by Unpack. It returns os.ErrNotExist if there is none.
 func Open(dir string) (Tree, error) {
 	t := Tree{Root: filepath.Join(dir, treeName)}
 	data, err := os.ReadFile(filepath.Join(dir, configName))
@@ -45,18 +45,18 @@ func Open(dir string) (Tree, error) {
 		err = json.Unmarshal(data, &t.Config)
 	}
 	if err != nil {
-		return Tree{}, fmt.Errorf("opening an unpacked image: %w", err)
+		return Tree{}, fmt.Errorf("open unpacked image: %w", err)
 	}
 	return t, nil
 }
 
-// lockEvery is the polling interval for an image's lock. Each image has its own lock, because a
+// lockInterval is the polling interval for an image's lock. Each image has its own lock, because a
 // hostile image can take hours to unpack.
 const lockEvery = 20 * time.Millisecond
 
-// Unpack unpacks an image to a directory, of which there is all or nothing. If it is there
-// already, that is the answer, also when another does the same just now. most bounds what it
-// may take, in bytes. Only root may read the directory above: programs in it may be setuid.
+// Unpack atomically unpacks an image to dir. If dir already exists, or another caller is unpacking
+// to it, Unpack returns that tree. maxBytes limits the unpacked size. The parent of dir must be
+// readable only by root, because an image may contain setuid programs.
 func Unpack(ctx context.Context, img v1.Image, dir string, most int64) (Tree, error) {
 	part := dir + ".part"
 	for {
@@ -65,7 +65,7 @@ func Unpack(ctx context.Context, img v1.Image, dir string, most int64) (Tree, er
 		}
 		lock, err := tryLockDir(part)
 		if err != nil {
-			return Tree{}, fmt.Errorf("unpacking an image: %w", err)
+			return Tree{}, fmt.Errorf("unpack image: %w", err)
 		}
 		if lock != nil {
 			defer lock.Close()
@@ -73,7 +73,7 @@ func Unpack(ctx context.Context, img v1.Image, dir string, most int64) (Tree, er
 		}
 		select {
 		case <-ctx.Done():
-			return Tree{}, fmt.Errorf("waiting until the image is unpacked: %w", ctx.Err())
+			return Tree{}, fmt.Errorf("wait for concurrent image unpack: %w", ctx.Err())
 		case <-time.After(lockEvery):
 		}
 	}
@@ -110,10 +110,10 @@ func unpackLocked(ctx context.Context, img v1.Image, dir, part string, most int6
 		return t, os.RemoveAll(part)
 	}
 	if err := unpackTo(ctx, img, part, most); err != nil {
-		return Tree{}, errors.Join(fmt.Errorf("unpacking an image: %w", err), os.RemoveAll(part))
+		return Tree{}, errors.Join(fmt.Errorf("unpack image: %w", err), os.RemoveAll(part))
 	}
 	if err := os.Rename(part, dir); err != nil {
-		return Tree{}, fmt.Errorf("unpacking an image: %w", err)
+		return Tree{}, fmt.Errorf("unpack image: %w", err)
 	}
 	return Open(dir)
 }
@@ -129,14 +129,14 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, most int64) error {
 	}
 	about, err := img.ConfigFile()
 	if err != nil {
-		return fmt.Errorf("it is damaged: %w", err)
+		return fmt.Errorf("damaged image: %w", err)
 	}
 	layers, err := img.Layers()
 	if err != nil {
-		return fmt.Errorf("it is damaged: %w", err)
+		return fmt.Errorf("damaged image: %w", err)
 	}
 	if len(layers) != len(about.RootFS.DiffIDs) {
-		return fmt.Errorf("it is damaged: it has %d layers and speaks of %d", len(layers), len(about.RootFS.DiffIDs))
+		return fmt.Errorf("damaged image: %d layers, but the configuration lists %d", len(layers), len(about.RootFS.DiffIDs))
 	}
 	root, err := os.OpenRoot(tree)
 	if err != nil {
@@ -156,7 +156,7 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, most int64) error {
 	if err != nil {
 		return err
 	}
-	// It is used from now on, also after a power cut.
+	// Sync the tree, because it is reused from now on, even after a power failure.
 	f, err := os.Open(dir)
 	if err != nil {
 		return err
@@ -165,19 +165,19 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, most int64) error {
 	return unix.Syncfs(int(f.Fd()))
 }
 
-// checked is a layer that is read to its end and must be what the image says.
+// verifyingReader reads a layer and checks it against the digest in the image.
 type checked struct {
 	io.Reader
 	hash func() []byte
 }
 
-// done reads the rest and compares.
+// verify reads the rest of the layer and compares its digest with want.
 func (c checked) done(want v1.Hash) error {
 	if _, err := io.Copy(io.Discard, c.Reader); err != nil {
 		return readError(err)
 	}
 	if got := fmt.Sprintf("%x", c.hash()); want.Algorithm != "sha256" || got != want.Hex {
-		return errors.New("it is damaged: it has another checksum than the image says")
+		return errors.New("damaged image: layer checksum mismatch")
 	}
 	return nil
 }

@@ -8,23 +8,23 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 )
 
-// capabilities are those that Docker gives by default, without making devices. They hold
-// within the container's own namespaces only.
+// capabilities is Docker's default set, without CAP_MKNOD. It applies only within the container's
+// own namespaces.
 var capabilities = []string{
 	"CAP_AUDIT_WRITE", "CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_FOWNER", "CAP_FSETID", "CAP_KILL",
 	"CAP_NET_BIND_SERVICE", "CAP_NET_RAW", "CAP_SETFCAP", "CAP_SETGID", "CAP_SETPCAP", "CAP_SETUID",
 	"CAP_SYS_CHROOT",
 }
 
-// defaultPath is where programs are looked for when the image doesn't say.
+// defaultPath is used if the image does not set PATH.
 const defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-// Process is a program in a container, as a user of the container's.
+// Process returns the OCI process specification for running e as the given container user.
 func Process(e App, who specs.User) *specs.Process {
 	p := &specs.Process{
 		Args: e.Args, Env: e.Env, Cwd: path.Join("/", e.WorkDir), User: who, Terminal: e.Terminal, NoNewPrivileges: true,
 		Capabilities: &specs.LinuxCapabilities{Bounding: capabilities},
-		// When memory is short, it goes before its keeper.
+		// Under memory pressure, the process is killed before the shim.
 		OOMScoreAdj: new(int),
 	}
 	if who.UID == 0 {
@@ -37,7 +37,7 @@ func Process(e App, who specs.User) *specs.Process {
 	return p
 }
 
-// withDefault is an environment with a variable that it need not have.
+// withDefault adds variable (NAME=VALUE) to env unless env already sets it.
 func withDefault(env []string, variable string) []string {
 	name := variable[:strings.IndexByte(variable, '=')+1]
 	if slices.ContainsFunc(env, func(v string) bool { return strings.HasPrefix(v, name) }) {

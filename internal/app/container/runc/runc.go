@@ -1,7 +1,7 @@
-// Package runc runs programs in a container, by the program runc.
+// Package runc runs processes in a container by invoking runc.
 //
-// What lives here: calling it, which rights a program has, and as whom it runs. What must not: what a
-// container is made of (maker/), and what becomes of its programs (container/).
+// It also determines a process's capabilities and user. Package setup assembles the container's
+// file system, and package container manages the lifecycle of its processes.
 package runc
 
 import (
@@ -26,25 +26,25 @@ import (
 	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
-// Place is a directory that every host has and that anybody may go through. A keeper has it hidden
-// behind one of its own, for all that runc needs: a container's users could not go through the
-// server's directories. Root is where the container's files are then.
+// Dir is a directory that exists on every host and that all users may traverse. The shim has a
+// private tmpfs mounted over it for everything that runc needs, because a container's users cannot
+// traverse the server's directories. Root is the container's root file system inside it.
 const (
 	Place = "/dev/shm"
 	Root  = Place + "/root"
 )
 
-// Runner runs programs in the one container of a keeper's. runc has a program for each step and none
-// that stays: what it has started becomes the child of the first process of the namespace, which is
-// the keeper. The zero value is one.
+// Runner runs processes in a shim's single container. runc runs once for each step and then exits,
+// so the processes that it starts are reparented to the namespace's init process, the shim. The
+// zero value is ready to use.
 type Runner struct {
-	// calls numbers the files that it is given.
+	// calls numbers the temporary files passed to runc.
 	calls atomic.Uint64
-	// beside is held while a program is started beside the container's own.
+	// execMu is held while Exec starts a process.
 	beside sync.Mutex
 }
 
-// App is one that is run in a container.
+// Command describes a process to run in a container.
 type App struct {
 	Args    []string `json:"args"`
 	Env     []string `json:"env,omitempty"`
@@ -54,14 +54,14 @@ type App struct {
 	Terminal bool   `json:"terminal,omitempty"`
 }
 
-// containerID is the container's name to runc: there is one only.
+// containerID is the name by which runc knows the shim's only container.
 const containerID = "c"
 
-// errNoRunc says how to get it.
+// errNoRunc indicates that runc is not installed.
 var errNoRunc = errors.New("runc was not found: install it (Debian: runc)")
 
-// Create makes the container. Its program waits to be started. It has this input and output, or a
-// terminal, which is returned.
+// Create creates the container and returns its main process, which waits for Start. The process
+// uses stdio or, if the spec requests one, a terminal, which is returned.
 func (r *Runner) Create(b *specs.Spec, stdio [3]*os.File) (one *os.Process, terminal *os.File, err error) {
 	if err := write(filepath.Join(Place, "config.json"), b); err != nil {
 		return nil, nil, err
@@ -73,13 +73,14 @@ func (r *Runner) Create(b *specs.Spec, stdio [3]*os.File) (one *os.Process, term
 	return one, nil, err
 }
 
-// Start has its program begin.
+// Start starts the container's main process.
 func (r *Runner) Start() error {
 	return r.call(exec.Command("runc"), "start", containerID)
 }
 
-// Exec runs another program in it. That has this input and output, or a terminal, which is returned. The caller
-// must wait for it, and start no other child during the call.
+// Exec runs an additional process in the container. The process uses stdio or, if p requests one, a
+// terminal, which is returned. The caller must wait for the process, and must not start any other
+// child during the call.
 func (r *Runner) Exec(p *specs.Process, stdio [3]*os.File) (one *os.Process, terminal *os.File, err error) {
 	file := r.file("process")
 	defer os.Remove(file)
@@ -104,26 +105,26 @@ func (r *Runner) Exec(p *specs.Process, stdio [3]*os.File) (one *os.Process, ter
 	return one, terminal, nil
 }
 
-// runTerminal has runc start a program with a terminal of its own, and returns both.
+// runTerminal makes runc start a process with a new terminal, and returns both.
 func (r *Runner) runTerminal(args ...string) (_ *os.Process, terminal *os.File, err error) {
 	path := r.file("console")
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	if err != nil {
-		return nil, nil, fmt.Errorf("making a terminal: %w", err)
+		return nil, nil, fmt.Errorf("create console socket: %w", err)
 	}
 	defer l.Close()
 	one, err := r.run([3]*os.File{}, append(args, "--console-socket", path)...)
 	if err != nil {
 		return nil, nil, err
 	}
-	// runc has sent it before it returned.
+	// runc sent the terminal before it exited.
 	conn, err := l.AcceptUnix()
 	if err == nil {
 		defer conn.Close()
 		terminal, err = receiveTerminal(conn)
 	}
 	if err != nil {
-		return nil, nil, errors.Join(fmt.Errorf("taking up a terminal: %w", err), one.Kill())
+		return nil, nil, errors.Join(fmt.Errorf("receive terminal: %w", err), one.Kill())
 	}
 	return one, terminal, nil
 }
@@ -141,14 +142,14 @@ func receiveTerminal(conn *net.UnixConn) (*os.File, error) {
 	return m.Files[0], nil
 }
 
-// write writes what runc reads.
+// write writes v as a JSON file for runc.
 func write(path string, v any) error {
 	data, err := json.Marshal(v)
 	if err == nil {
 		err = os.WriteFile(path, data, 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("writing %s: %w", filepath.Base(path), err)
+		return fmt.Errorf("write %s: %w", filepath.Base(path), err)
 	}
 	return nil
 }
@@ -157,12 +158,12 @@ func (r *Runner) file(kind string) string {
 	return filepath.Join(Place, fmt.Sprintf("%s.%d", kind, r.calls.Add(1)))
 }
 
-// run has runc start a program, and returns that.
+// run makes runc start a process, and returns that process.
 func (r *Runner) run(stdio [3]*os.File, args ...string) (*os.Process, error) {
 	pidFile := r.file("pid")
 	defer os.Remove(pidFile)
 	cmd := exec.Command("runc")
-	// A nil file is no nil reader.
+	// A nil *os.File would be a non-nil io.Reader.
 	if stdio[0] != nil {
 		cmd.Stdin = stdio[0]
 	}
@@ -174,19 +175,19 @@ func (r *Runner) run(stdio [3]*os.File, args ...string) (*os.Process, error) {
 	}
 	data, err := os.ReadFile(pidFile)
 	if err != nil {
-		return nil, fmt.Errorf("runc does not say what it has started: %w", err)
+		return nil, fmt.Errorf("read runc PID file: %w", err)
 	}
 	pid, err := strconv.Atoi(string(data))
 	if err != nil {
-		return nil, fmt.Errorf("runc does not say what it has started: %w", err)
+		return nil, fmt.Errorf("parse runc PID file: %w", err)
 	}
 	return os.FindProcess(pid)
 }
 
-// maxOpen is the soft limit on a program's open files.
+// maxOpen is the soft limit on a process's open files.
 const maxOpen = 65536
 
-// Rlimits returns the resource limits for a program whose user may have the given number of
+// Rlimits returns the resource limits for a process whose user may have the given number of
 // processes and threads. No limit exceeds the server's own.
 func Rlimits(processes uint32) ([]specs.POSIXRlimit, error) {
 	var list []specs.POSIXRlimit
@@ -197,15 +198,15 @@ func Rlimits(processes uint32) ([]specs.POSIXRlimit, error) {
 	}{{"RLIMIT_NPROC", unix.RLIMIT_NPROC, uint64(processes), uint64(processes)}, {"RLIMIT_NOFILE", unix.RLIMIT_NOFILE, maxOpen, math.MaxUint64}} {
 		var own unix.Rlimit
 		if err := unix.Getrlimit(l.which, &own); err != nil {
-			return nil, fmt.Errorf("finding out about limits: %w", err)
+			return nil, fmt.Errorf("get resource limit: %w", err)
 		}
 		list = append(list, specs.POSIXRlimit{Type: l.name, Soft: min(l.soft, own.Max), Hard: min(l.hard, own.Max)})
 	}
 	return list, nil
 }
 
-// call runs runc. The control groups are read-only to it, which --rootless has it take: what
-// it starts stays in the keeper's.
+// call runs runc. The cgroup file system is read-only, which --rootless makes runc tolerate, so the
+// processes that it starts stay in the shim's cgroup.
 func (r *Runner) call(cmd *exec.Cmd, args ...string) error {
 	log := r.file("log")
 	defer os.Remove(log)
@@ -220,7 +221,7 @@ func (r *Runner) call(cmd *exec.Cmd, args ...string) error {
 	return err
 }
 
-// lastError is what runc has said last.
+// lastError returns the last message in runc's log.
 func lastError(path string) string {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -231,7 +232,7 @@ func lastError(path string) string {
 	if json.Unmarshal(lines[len(lines)-1], &last) != nil {
 		return ""
 	}
-	// What it did is known; why it failed matters.
+	// The caller knows the operation, so keep only the cause.
 	text := last.Msg
 	for _, begin := range []string{"runc create failed: ", "exec failed: ", "unable to start container process: "} {
 		text = strings.TrimPrefix(text, begin)

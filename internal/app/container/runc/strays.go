@@ -8,11 +8,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// processes are the ids of all in the keeper's namespace.
+// processes returns the PIDs of all processes in the shim's namespace.
 func processes() (map[int]bool, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
-		return nil, fmt.Errorf("listing processes: %w", err)
+		return nil, fmt.Errorf("list processes: %w", err)
 	}
 	pids := map[int]bool{}
 	for _, e := range entries {
@@ -23,11 +23,12 @@ func processes() (map[int]bool, error) {
 	return pids, nil
 }
 
-// reapStrays ends the children that are not among those before, and waits for them. A runc that fails halfway leaves
-// such to the keeper and does not name them. The kernel reports the end of a container's program only when all others
-// in its namespace were waited for (zap_pid_ns_processes): with one stray left, that is never.
+// reapStrays kills and reaps the children that are not in before. When runc fails halfway, it
+// leaves such children to the shim without reporting their PIDs. The kernel reports the exit of a
+// container's main process only after all other processes in its namespace have been reaped
+// (zap_pid_ns_processes), so a single stray would block it forever.
 func reapStrays(before map[int]bool) error {
-	for again := true; again; { // one may have started another meanwhile
+	for again := true; again; { // a stray may have forked in the meantime
 		now, err := processes()
 		if err != nil {
 			return err
@@ -42,7 +43,7 @@ func reapStrays(before map[int]bool) error {
 	return nil
 }
 
-// reap ends a process if it is a child, and reports whether it was.
+// reap kills and reaps a process if it is a child, and reports whether it was.
 func reap(pid int) bool {
 	ended, err := unix.Wait4(pid, nil, unix.WNOHANG, nil)
 	if err == nil && ended == 0 {

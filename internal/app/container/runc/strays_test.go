@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The real runc fails so in one of a hundred starts that the container's end cuts short.
+// The real runc fails this way in about 1% of the execs that are interrupted by the container's
+// exit.
 func TestFailedExecLeavesNoChild(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "runc"), []byte("#!/bin/sh\nsleep 60 &\ntrue &\nexit 1\n"), 0o755); err != nil {
@@ -23,13 +24,13 @@ func TestFailedExecLeavesNoChild(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := new(Runner).Exec(&specs.Process{}, [3]*os.File{}); err == nil {
-		t.Error("it did not fail")
+		t.Error("Exec succeeded, want an error")
 	}
 	if err := own.Process.Kill(); err != nil {
-		t.Errorf("a child from before: %v", err)
+		t.Errorf("pre-existing child was reaped: %v", err)
 	}
 	_ = own.Wait()
 	if _, err := unix.Wait4(-1, nil, unix.WNOHANG, nil); !errors.Is(err, unix.ECHILD) {
-		t.Errorf("children are left: %v", err)
+		t.Errorf("children remain: wait4 returned %v, want ECHILD", err)
 	}
 }

@@ -12,17 +12,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Users is a range of the host's users that a container has for itself: its root is the
-// first one.
+// Users is a range of host user IDs that is reserved for one container. The container's root maps
+// to the first ID.
 type Users struct {
 	First uint32 `json:"first"`
 }
 
 const (
-	// UsersEach is how many users a container has.
+	// RangeSize is the number of user IDs per container.
 	UsersEach = 1 << 16
-	// firstUser begins what containers get: above the users of machines' guests
-	// (runtime/confine), below what systemd gives to nobody (UIDS-GIDS.md).
+	// firstUser is the lowest ID given to containers. It is above the IDs used for machines
+	// (package confine), and the ranges end below those that systemd leaves unassigned
+	// (UIDS-GIDS.md).
 	firstUser  = 0x7100_0000
 	userRanges = (0x8000_0000 - firstUser) / UsersEach
 	// sandboxRanges are the first ranges, which package sandbox uses. They keep their numbers,
@@ -30,12 +31,12 @@ const (
 	sandboxRanges = 256
 )
 
-// TakeUsers finds a range that no other container of this server has. It has it as long as
-// the file is open: the kernel knows who has which, by locks on a file that all share.
+// AllocateUsers reserves a range that no other container on this server uses. The reservation is a
+// byte-range lock on a shared file, and lasts until the returned file is closed.
 func TakeUsers(path, id string) (Users, *os.File, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return Users{}, nil, fmt.Errorf("choosing the container's users: %w", err)
+		return Users{}, nil, fmt.Errorf("allocate user ID range: %w", err)
 	}
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(id)) // never fails
@@ -50,17 +51,17 @@ func TakeUsers(path, id string) (Users, *os.File, error) {
 			break
 		}
 	}
-	return Users{}, nil, errors.Join(fmt.Errorf("choosing the container's users: %w", err), f.Close())
+	return Users{}, nil, errors.Join(fmt.Errorf("allocate user ID range: %w", err), f.Close())
 }
 
-// FindUser finds whom a program in an image runs as.
+// FindUser resolves a USER or USER:GROUP name in the image at root.
 func FindUser(root, name string) (specs.User, error) {
 	dir, err := os.OpenRoot(root)
 	if err != nil {
-		return specs.User{}, fmt.Errorf("looking for user %q: %w", name, err)
+		return specs.User{}, fmt.Errorf("look up user %q: %w", name, err)
 	}
 	defer dir.Close()
-	// Most images have these files; who is named by numbers needs none.
+	// Most images have these files, but numeric IDs work without them.
 	var passwd, group io.Reader
 	if f, err := openRegular(dir, "etc/passwd"); err == nil {
 		defer f.Close()
@@ -75,7 +76,7 @@ func FindUser(root, name string) (specs.User, error) {
 		return specs.User{}, fmt.Errorf("the image has no user %q: %w", name, err)
 	}
 	if found.Uid >= UsersEach || found.Gid >= UsersEach {
-		return specs.User{}, fmt.Errorf("user %q: numbers go up to %d", name, UsersEach-1)
+		return specs.User{}, fmt.Errorf("user %q: IDs must not exceed %d", name, UsersEach-1)
 	}
 	who := specs.User{UID: uint32(found.Uid), GID: uint32(found.Gid)}
 	for _, g := range found.Sgids {
@@ -86,8 +87,8 @@ func FindUser(root, name string) (specs.User, error) {
 	return who, nil
 }
 
-// openRegular opens a file that a program in the container may have replaced, such as by a
-// pipe that nobody writes to.
+// openRegular opens a regular file. A process in the container may have replaced the file, for
+// example with a FIFO that would block forever.
 func openRegular(dir *os.Root, name string) (*os.File, error) {
 	f, err := dir.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -95,7 +96,7 @@ func openRegular(dir *os.Root, name string) (*os.File, error) {
 	}
 	about, err := f.Stat()
 	if err == nil && !about.Mode().IsRegular() {
-		err = errors.New("no regular file")
+		err = errors.New("not a regular file")
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
@@ -103,16 +104,16 @@ func openRegular(dir *os.Root, name string) (*os.File, error) {
 	return f, nil
 }
 
-// Give makes what a program reads and writes its user's, who may open it again by
+// Chown gives a process's stdio pipes to its user, so that the process can reopen them through
 // /dev/stdout.
 func (u Users) Give(who specs.User, files ...*os.File) error {
 	for _, f := range files {
 		about, err := f.Stat()
-		if err == nil && about.Mode()&os.ModeNamedPipe != 0 { // else it may be the host's /dev/null
+		if err == nil && about.Mode()&os.ModeNamedPipe != 0 { // anything else may be the host's /dev/null
 			err = f.Chown(int(u.First+who.UID), int(u.First+who.GID))
 		}
 		if err != nil {
-			return fmt.Errorf("giving the program its output: %w", err)
+			return fmt.Errorf("chown stdio pipe: %w", err)
 		}
 	}
 	return nil

@@ -11,7 +11,8 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 )
 
-// No two have the same users, also when they would like to; what one had is free after it.
+// Two containers never get the same range, even with the same ID, and a released range can be
+// reused.
 func TestTakeUsers(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "users")
 	first, held, err := TakeUsers(path, "a")
@@ -24,7 +25,7 @@ func TestTakeUsers(t *testing.T) {
 	}
 	defer other.Close()
 	if first == second || first.First < firstUser || first.First%UsersEach != 0 {
-		t.Errorf("they have %#x and %#x", first.First, second.First)
+		t.Errorf("got ranges starting at %#x and %#x, want distinct aligned ranges", first.First, second.First)
 	}
 	if err := held.Close(); err != nil {
 		t.Fatal(err)
@@ -35,7 +36,7 @@ func TestTakeUsers(t *testing.T) {
 	}
 	defer held.Close()
 	if again != first {
-		t.Errorf("it had %#x and has %#x", first.First, again.First)
+		t.Errorf("range started at %#x before release and at %#x after, want the same", first.First, again.First)
 	}
 }
 
@@ -58,12 +59,12 @@ func TestFindUser(t *testing.T) {
 			t.Errorf("%q: got %+v, %v", name, got, err)
 		}
 	}
-	for name, want := range map[string]string{"none": `no user "none"`, "web:none": `no user "web:none"`, "70000": "numbers go up to 65535"} {
+	for name, want := range map[string]string{"none": `no user "none"`, "web:none": `no user "web:none"`, "70000": "IDs must not exceed 65535"} {
 		if _, err := FindUser(root, name); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", name, err)
 		}
 	}
-	// A container that has replaced the file by a link to the host's does not get that.
+	// A symlink to /etc/passwd must not give the container access to the host's file.
 	if err := os.Remove(filepath.Join(etc, "passwd")); err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +72,7 @@ func TestFindUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := FindUser(root, "daemon"); err == nil {
-		t.Error("a user of the host's was found")
+		t.Error("found a user of the host")
 	}
 }
 
@@ -85,7 +86,7 @@ func TestUsersDoNotOverlapSandboxes(t *testing.T) {
 		}
 		_ = held.Close()
 		if u.First < firstSandbox+sandboxes || u.First >= 1<<31 {
-			t.Fatalf("container %d has the users from %#x", id, u.First)
+			t.Fatalf("container %d got a range starting at %#x", id, u.First)
 		}
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 )
 
-// This file says to runc what a container is and what it may do: functions of its Spec.
+// This file derives the OCI runtime configuration for runc from a container's Spec.
 
-// What of /proc and /sys is hidden, and what is only read: as Docker has it.
+// The masked and read-only paths in /proc and /sys are the same as Docker's.
 var (
 	masked = []string{
 		"/proc/acpi", "/proc/asound", "/proc/interrupts", "/proc/kcore", "/proc/keys",
@@ -40,7 +40,7 @@ func bundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts
 		Mounts:   all,
 		Linux: &specs.Linux{
 			UIDMappings: ids, GIDMappings: ids, MaskedPaths: masked, ReadonlyPaths: readOnly,
-			// It has its keeper's network, and with the keeper's control group its limits.
+			// The container shares the shim's network namespace, and its cgroup and limits.
 			Namespaces: []specs.LinuxNamespace{
 				{Type: specs.UserNamespace},
 				{Type: specs.PIDNamespace},
@@ -58,7 +58,7 @@ func bundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts
 	return b, err
 }
 
-// systemMounts are what every container finds.
+// systemMounts returns the mounts that every container has.
 func systemMounts() []specs.Mount {
 	return []specs.Mount{
 		mount("/proc", "proc", "proc", "nosuid,noexec,nodev"),
@@ -83,13 +83,13 @@ func mount(at, kind, source, options string) specs.Mount {
 	return specs.Mount{Destination: at, Type: kind, Source: source, Options: strings.Split(options, ",")}
 }
 
-// ownMounts are what this one finds, a path before what lies below it.
+// ownMounts returns the container's own bind mounts, with parents before their children.
 func ownMounts(mounts []container.Mount) []specs.Mount {
 	mounts = slices.Clone(mounts)
 	slices.SortStableFunc(mounts, func(a, b container.Mount) int { return strings.Compare(path.Clean(a.Target), path.Clean(b.Target)) })
 	list := make([]specs.Mount, len(mounts))
 	for i, m := range mounts {
-		// Whatever else holds for it was said when it was put there: it can't be taken back here.
+		// Other flags were set when the source was mounted, and cannot be cleared here.
 		list[i] = specs.Mount{Destination: path.Clean(m.Target), Type: "bind", Source: m.Source, Options: []string{"bind"}}
 	}
 	return list

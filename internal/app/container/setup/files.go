@@ -11,20 +11,21 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container"
 )
 
-// placeFiles puts the container's files where runc finds them. dir is their directory as the keeper
-// can write to it: the container can't, and what is mounted there hides them.
+// placeFiles writes the container's injected files to where runc mounts them from. dir is a
+// writable handle to their directory for the shim. The container cannot write to the files, because
+// each is covered by a read-only mount.
 func (k *maker) placeFiles() (placed []container.Mount, dir *os.File, err error) {
-	// Nothing in it is open, or it could not be run.
+	// Hold only the directory: a file that is open for writing could not be executed.
 	fd, err := unix.OpenTree(unix.AT_FDCWD, filesDir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
-		return nil, nil, fmt.Errorf("making place for files: %w", err)
+		return nil, nil, fmt.Errorf("clone mount of injected files: %w", err)
 	}
 	dir = os.NewFile(uintptr(fd), filesDir)
 	for i, f := range k.spec.Files {
 		at := filepath.Join(filesDir, container.FileName(i))
 		if err := k.placeFile(f, at); err != nil {
 			_ = dir.Close()
-			return nil, nil, fmt.Errorf("putting %s in its place: %w", f.Target, err)
+			return nil, nil, fmt.Errorf("inject file %s: %w", f.Target, err)
 		}
 		placed = append(placed, container.Mount{Source: at, Target: f.Target})
 	}

@@ -14,12 +14,12 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 )
 
-// This file: a container's root, and how files of the host become its users'.
+// This file mounts a container's root file system, and ID-maps host files to the container's users.
 
-// namespace makes a user namespace for mounts in which a container's users are those that
-// its files belong to.
+// newUserNamespace creates a user namespace for ID-mapped mounts, through which the container's
+// users own the files.
 func namespace(u runc.Users) (*os.File, error) {
-	// Any process can have one, and it lasts as long as the file.
+	// Any process can create the namespace, which then lives as long as the open file.
 	cmd := exec.Command("cat")
 	ids := []syscall.SysProcIDMap{{HostID: int(u.First), Size: runc.UsersEach}}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids}
@@ -28,26 +28,25 @@ func namespace(u runc.Users) (*os.File, error) {
 		err = cmd.Start()
 	}
 	if err != nil {
-		return nil, fmt.Errorf("making a user namespace: %w", err)
+		return nil, fmt.Errorf("create user namespace: %w", err)
 	}
 	ns, err := os.Open("/proc/" + strconv.Itoa(cmd.Process.Pid) + "/ns/user")
 	err = errors.Join(err, in.Close(), cmd.Wait())
 	if err != nil {
-		return nil, fmt.Errorf("making a user namespace: %w", err)
+		return nil, fmt.Errorf("create user namespace: %w", err)
 	}
 	return ns, nil
 }
 
-// errNotMapped: a file system can't have its files belong to others.
-var errNotMapped = errors.New("its file system can't show files as other users': " +
-	"Linux 5.19 can, with ext4, XFS and Btrfs")
+// errNotMapped indicates that a file system does not support ID-mapped mounts.
+var errNotMapped = errors.New("file system does not support ID-mapped mounts (use Linux 5.19 or later with ext4, XFS or Btrfs)")
 
-// bind mounts a file or directory at a path. With a user namespace its files belong to the
-// container's users: by the numbers that they have on the disk.
+// bind bind-mounts a file or directory at target. If ns is not nil, the mount is ID-mapped, so the
+// IDs on disk refer to the container's users.
 func bind(source, target string, flags uint64, ns *os.File) error {
 	tree, err := unix.OpenTree(unix.AT_FDCWD, source, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
-		return fmt.Errorf("mounting %s: %w", source, err)
+		return fmt.Errorf("mount %s: %w", source, err)
 	}
 	defer unix.Close(tree)
 	attributes := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV | flags}
@@ -60,7 +59,7 @@ func bind(source, target string, flags uint64, ns *os.File) error {
 		err = errNotMapped
 	}
 	if err != nil {
-		return fmt.Errorf("mounting %s: %w", source, err)
+		return fmt.Errorf("mount %s: %w", source, err)
 	}
 	return nil
 }
@@ -85,10 +84,10 @@ func mountRoot(image string, ns *os.File) error {
 	if err := bind(image, imageDir, 0, ns); err != nil {
 		return err
 	}
-	// The layer is gone when the container is: it need not reach the disk.
+	// The layer is discarded with the container, so it need not be synced to disk.
 	const options = "volatile,lowerdir=" + imageDir + ",upperdir=" + upperDir + ",workdir=" + workDir
 	if err := unix.Mount("overlay", runc.Root, "overlay", unix.MS_NODEV, options); err != nil {
-		return fmt.Errorf("mounting the image: %w", err)
+		return fmt.Errorf("mount image overlay: %w", err)
 	}
 	return nil
 }

@@ -1,9 +1,9 @@
-// Package setup makes what a container runs in: its view of the system, its root, volumes and files.
-// runc makes the container there.
+// Package setup prepares a container's environment (system mounts, root file system, volumes and
+// injected files) and has runc create the container in it.
 //
-// What lives here: all that is needed once, at the beginning, and takes much more memory than who
-// stays with the container; and keeping its volumes, if it has any. What must not: what becomes of its
-// programs (container.Keep), which has a maker run.
+// The package holds the one-time startup work, which needs much more memory than the long-running
+// shim, and serves the container's volumes, if any. The lifecycle of the container's processes
+// belongs to container.RunShim, which starts the setup helper.
 package setup
 
 import (
@@ -28,32 +28,32 @@ import (
 	"github.com/argon-cluster/argon/internal/host/nbddevice"
 )
 
-// serveVolume is the first argument of a maker's second process: see disk.Serve.
+// serveVolume is the first argument of the helper's FUSE server subprocess. See disk.Serve.
 const serveVolume = "volume"
 
-// maker makes one container.
+// creator creates one container.
 type maker struct {
 	spec  container.Spec
 	users runc.Users
 	user  specs.User
-	// serve are the arguments with which this program serves a volume.
+	// serve holds the arguments that make this executable serve a volume.
 	serve []string
-	// devices are the kernel's own for volumes; nil: it has none.
+	// devices allocates kernel NBD devices for volumes. It is nil if the kernel has no NBD support.
 	devices *nbddevice.Devices
 	// ioGroup is the cgroup of the processes that serve volumes.
 	ioGroup *cgroup.IOGroup
 	log     io.Writer
 }
 
-// Run is a maker's program: a keeper has it run with container.MakerFD open. log gets what is not the
-// container's own.
+// Run is the setup helper's main function. The shim starts it with container.SetupFD open. log
+// receives the helper's diagnostics, not the container's output.
 func Run(ctx context.Context, args []string, log io.Writer) error {
-	debug.SetGCPercent(10) // a container's memory is small
+	debug.SetGCPercent(10) // the container's memory limit may be small
 	if len(args) == 3 && args[0] == serveVolume {
 		return disk.Serve(ctx, args[1], args[2], slog.New(slog.NewTextHandler(log, nil)))
 	}
 	if len(args) != 0 {
-		return errors.New("it takes no arguments")
+		return errors.New("unexpected arguments")
 	}
 	runtime.GOMAXPROCS(1)
 	keeper, err := link.Inherited(container.MakerFD)
@@ -75,11 +75,11 @@ func Run(ctx context.Context, args []string, log io.Writer) error {
 	return stay(keeper, made.main, mounts, log)
 }
 
-// answer makes what the keeper asks for.
+// handleCreate receives the shim's request and creates the container.
 func answer(keeper link.Conn, log io.Writer) (*made, *mounts, error) {
 	var asked container.Making
 	files, err := keeper.Receive(&asked)
-	defer link.CloseAll(files) // the program's output ends with the program
+	defer link.CloseAll(files) // so that the output pipes close when the main process exits
 	if err != nil {
 		return nil, nil, err
 	}
@@ -94,12 +94,12 @@ func answer(keeper link.Conn, log io.Writer) (*made, *mounts, error) {
 	return k.make(asked.Dir, files[1], files[2])
 }
 
-// made is a container whose program waits for its start.
+// createdContainer is a container whose main process is waiting to be started.
 type made struct {
 	answer   container.Made
 	main     *os.Process
 	filesDir *os.File
-	terminal *os.File // nil: it has none
+	terminal *os.File // nil without a terminal
 }
 
 func (m *made) files() []*os.File {
@@ -109,7 +109,7 @@ func (m *made) files() []*os.File {
 	return []*os.File{m.filesDir, m.terminal}
 }
 
-// make makes the container up to its program's first instruction.
+// create creates the container without starting its main process.
 func (k *maker) make(dir string, stdout, stderr *os.File) (_ *made, _ *mounts, err error) {
 	if err := k.prepareVolumes(); err != nil {
 		return nil, nil, err
@@ -148,7 +148,7 @@ func (k *maker) make(dir string, stdout, stderr *os.File) (_ *made, _ *mounts, e
 	return m, mounts, nil
 }
 
-// begin has runc make it.
+// runcCreate makes runc create the container.
 func (k *maker) begin(placed []container.Mount, stdout, stderr *os.File) (*made, error) {
 	files, dir, err := k.placeFiles()
 	if err != nil {
@@ -173,16 +173,17 @@ func (k *maker) begin(placed []container.Mount, stdout, stderr *os.File) (*made,
 	return m, nil
 }
 
-// stay keeps a container's volumes until its keeper says that it has ended. It ends the container when
-// one can't be used any more: that would see errors where there is only a fault of the host's.
+// serveVolumes keeps a container's volumes mounted until the shim signals that the container has
+// exited. It kills the container if a volume becomes unusable, because the container would
+// otherwise see I/O errors caused only by a host fault.
 func stay(keeper link.Conn, main *os.Process, m *mounts, log io.Writer) error {
-	debug.FreeOSMemory() // making it took more than this
+	debug.FreeOSMemory() // creating the container needed more memory than serving does
 	var ended atomic.Bool
 	defer ended.Store(true)
 	for _, d := range m.disks {
-		go func() { // ends with this program at the latest
+		go func() { // returns at process exit at the latest
 			if <-d.Gone(); !ended.Load() {
-				fmt.Fprintln(log, "what serves a volume to the container has ended")
+				fmt.Fprintln(log, "a volume's device has failed; killing the container")
 				_ = main.Signal(unix.SIGKILL)
 			}
 		}()
@@ -207,12 +208,12 @@ func stay(keeper link.Conn, main *os.Process, m *mounts, log io.Writer) error {
 	}
 }
 
-// grow lets a volume be as large as it has become.
+// grow expands a volume to its new size.
 func (m *mounts) grow(g container.Growth) error {
 	for _, d := range m.disks {
 		if d.Source() == g.Volume {
 			return d.Grow(g.Bytes)
 		}
 	}
-	return fmt.Errorf("it has no volume from %s", g.Volume)
+	return fmt.Errorf("no volume is mounted from %s", g.Volume)
 }

@@ -118,7 +118,7 @@ func TestBundleIsolates(t *testing.T) {
 
 func TestBindMapsOwnersAndRestricts(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to mount")
+		t.Skip("mounting requires root")
 	}
 	runtime.LockOSThread() // the thread ends with the test, and its mount namespace with it
 	if err := errors.Join(unix.Unshare(unix.CLONE_NEWNS), unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")); err != nil {

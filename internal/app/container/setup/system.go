@@ -11,10 +11,10 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 )
 
-// This file: the keeper's own view of the system, in which the container is made. All of it goes
-// with the keeper, however that ends.
+// This file sets up the shim's private namespaces, in which the container is created. They are
+// released when the shim exits for any reason.
 
-// Where things are in runc.Place.
+// Directories under runc.Dir.
 const (
 	sysfsDir  = runc.Place + "/sys"
 	mountsDir = runc.Place + "/mounts"
@@ -25,24 +25,24 @@ const (
 	workDir   = layerDir + "/work"
 )
 
-// groupsDir is where every program looks for control groups.
+// cgroupDir is the standard cgroup mount point.
 const groupsDir = "/sys/fs/cgroup"
 
-// Flags of what has neither programs nor devices.
+// Mount flags that disable devices and setuid programs, or all execution as well.
 const (
 	plain = unix.MS_NOSUID | unix.MS_NODEV
 	quiet = plain | unix.MS_NOEXEC
 )
 
-// ownSystem gives the keeper its own view of processes, network and mounts.
+// setupNamespaces gives the shim its own view of processes, network and mounts.
 func ownSystem() error {
-	// What the host unmounts is unmounted here, too, or it would stay in use.
+	// Unmounts on the host must propagate here, or their file systems would stay busy.
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-		return fmt.Errorf("keeping mounts apart from the host's: %w", err)
+		return fmt.Errorf("set mount propagation to slave: %w", err)
 	}
 	groups, err := hostGroups()
 	if err != nil {
-		return fmt.Errorf("finding the control groups: %w", err)
+		return fmt.Errorf("find cgroup mount: %w", err)
 	}
 	defer unix.Close(groups)
 	for _, m := range []struct {
@@ -62,12 +62,12 @@ func ownSystem() error {
 		}
 	}
 	if err := moveMount(groups, groupsDir, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); err != nil {
-		return fmt.Errorf("mounting the control groups: %w", err)
+		return fmt.Errorf("mount cgroups: %w", err)
 	}
 	return ownNetwork()
 }
 
-// mountNew mounts a new file system of the kernel's, open to all who go through.
+// mountNew mounts a new kernel file system that all users may traverse.
 func mountNew(kind, at string, flags uintptr) error {
 	data := ""
 	if kind == "tmpfs" {
@@ -78,12 +78,12 @@ func mountNew(kind, at string, flags uintptr) error {
 		err = unix.Mount(kind, at, kind, flags, data)
 	}
 	if err != nil {
-		return fmt.Errorf("mounting %s: %w", at, err)
+		return fmt.Errorf("mount %s: %w", at, err)
 	}
 	return nil
 }
 
-// moveMount puts a mount that is nowhere yet in its place.
+// moveMount applies attributes to a detached mount and attaches it at a path.
 func moveMount(tree int, at string, attributes *unix.MountAttr) error {
 	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, attributes); err != nil {
 		return err
@@ -91,8 +91,9 @@ func moveMount(tree int, at string, attributes *unix.MountAttr) error {
 	return unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH)
 }
 
-// hostGroups is the host's mount of control groups, version 2, for nobody to change: runc
-// then leaves the container in its keeper's. A new mount would change the host's options.
+// cloneCgroupMount returns a detached clone of the host's cgroup v2 mount. The caller attaches it
+// read-only, so that runc leaves the container in the shim's cgroup. A fresh mount would change the
+// host's mount options.
 func hostGroups() (tree int, err error) {
 	for _, path := range []string{groupsDir, groupsDir + "/unified"} {
 		var about unix.Statfs_t
@@ -100,24 +101,24 @@ func hostGroups() (tree int, err error) {
 			return unix.OpenTree(unix.AT_FDCWD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 		}
 	}
-	return -1, fmt.Errorf("there are none of version 2: mount them (cgroup2) at %s/unified", groupsDir)
+	return -1, fmt.Errorf("cgroup v2 is not mounted; mount cgroup2 at %s/unified", groupsDir)
 }
 
-// ownNetwork makes the keeper's network what programs expect: loopback works, and anybody
-// may listen on any port and ping.
+// setupNetwork configures the shim's network namespace as programs expect: loopback is up, and any
+// user may ping and listen on any port.
 func ownNetwork() error {
 	lo, err := netlink.LinkByName("lo")
 	if err == nil {
 		err = netlink.LinkSetUp(lo)
 	}
 	if err != nil {
-		return fmt.Errorf("setting up loopback: %w", err)
+		return fmt.Errorf("bring up loopback: %w", err)
 	}
 	for name, value := range map[string]string{
 		"ip_unprivileged_port_start": "0", "ping_group_range": "0 2147483647",
 	} {
 		if err := os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0); err != nil {
-			return fmt.Errorf("opening ports to the container: %w", err)
+			return fmt.Errorf("set network sysctl: %w", err)
 		}
 	}
 	return nil

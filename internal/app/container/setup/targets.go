@@ -74,7 +74,7 @@ func reserved(target string) bool {
 	return target == "/" || inSystemDir && !isUnder(target, "/dev/shm")
 }
 
-// isUnder reports whether name is dir or lies below it.
+// isUnder reports whether name is dir or is inside it.
 func isUnder(name, dir string) bool { return name == dir || strings.HasPrefix(name, dir+"/") }
 
 // resolve follows the symlinks in an absolute path as a process in the container would. Elements

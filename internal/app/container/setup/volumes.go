@@ -21,9 +21,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/nbddevice"
 )
 
-// This file: what a container has beside its image: directories and volumes.
+// This file mounts a container's host directories and volumes.
 
-// mounts are what a container finds beside its image, where runc finds it.
+// mounts holds a container's mounts, staged where runc can bind them.
 type mounts struct {
 	placed []container.Mount
 	disks  []*disk.Disk
@@ -40,20 +40,20 @@ func (k *maker) prepareVolumes() (err error) {
 	}
 	if owner := os.Getenv(cgroup.DevicesVariable); owner != "" {
 		if k.devices, err = nbddevice.Open(owner); err != nil && !errors.Is(err, os.ErrNotExist) {
-			fmt.Fprintln(k.log, "the kernel's NBD can't be used:", err)
+			fmt.Fprintln(k.log, "kernel NBD is unavailable:", err)
 		}
 	}
 	k.ioGroup, err = cgroup.OpenIOGroup(os.Getenv(cgroup.IOVariable))
 	return err
 }
 
-// placeMounts puts the container's mounts there, once its volumes are served.
+// placeMounts stages the container's mounts, blocking until its volumes are served.
 func (k *maker) placeMounts(ns *os.File) (*mounts, error) {
 	all := &mounts{}
 	for i, m := range k.spec.Mounts {
 		if err := k.place(all, m, filepath.Join(mountsDir, strconv.Itoa(i)), ns); err != nil {
 			all.close(k.log)
-			return nil, fmt.Errorf("for %s: %w", m.Target, err)
+			return nil, fmt.Errorf("prepare mount at %s: %w", m.Target, err)
 		}
 	}
 	return all, nil
@@ -100,8 +100,8 @@ func (k *maker) mountVolume(m container.Mount, at string) (*disk.Disk, error) {
 	})
 }
 
-// giveVolume makes a new volume's files whose the directory in the image is that it takes the
-// place of; if there is none, they are the program's user's.
+// chownVolume gives a new volume's root the owner and mode of the image directory that it covers.
+// If there is none, the container's user owns it.
 func (k *maker) giveVolume(dir, target string) error {
 	owner, mode := k.user, os.FileMode(0o755)
 	root, err := os.OpenRoot(runc.Root)
@@ -116,7 +116,7 @@ func (k *maker) giveVolume(dir, target string) error {
 	return errors.Join(os.Chown(dir, int(owner.UID), int(owner.GID)), os.Chmod(dir, mode))
 }
 
-// close unmounts the volumes, with all that was written. The container must have ended.
+// close flushes and unmounts the volumes. The container must have exited.
 func (m *mounts) close(log io.Writer) {
 	for _, one := range m.placed {
 		_ = unix.Unmount(one.Source, unix.MNT_DETACH)

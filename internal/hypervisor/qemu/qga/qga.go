@@ -1,9 +1,8 @@
-// Package qga is a client of the QEMU guest agent's protocol.
+// Package qga is a client for the QEMU guest agent protocol (QEMU's docs/interop/qemu-ga-ref).
 //
-// What lives here: the protocol as QEMU's docs/interop/qemu-ga-ref describes it:
-// finding a common beginning, commands and their answers. What must not: any
-// command's meaning (qemu/), and trust: whatever answers is in the guest, which
-// may send anything, for ever, or nothing.
+// It implements synchronization, commands and responses. The meaning of individual commands belongs
+// in package qemu. The peer runs inside the guest and is untrusted: it may send arbitrary data,
+// never stop sending, or never respond.
 package qga
 
 import (
@@ -20,52 +19,51 @@ import (
 )
 
 const (
-	// maxAnswer bounds one answer, in bytes; those of a guest with hundreds of
-	// interfaces have tens of thousands.
+	// maxResponse limits the size of one response, in bytes. A guest with hundreds of interfaces
+	// sends tens of kilobytes.
 	maxAnswer = 256 << 10
-	// maxNoise bounds what is skipped before the beginning: answers to those
-	// who asked before.
+	// maxSkipBytes limits the data skipped during synchronization, such as responses to earlier
+	// clients.
 	maxNoise = 1 << 20
-	// delimiter comes before the answer to guest-sync-delimited, and never in
-	// JSON.
+	// delimiter precedes the response to guest-sync-delimited. It cannot occur in JSON.
 	delimiter = 0xff
 )
 
-// ErrBabble: what came is no answer.
-var ErrBabble = errors.New("the guest agent does not keep to its protocol")
+// ErrProtocol indicates that the guest agent sent an invalid response.
+var ErrBabble = errors.New("invalid response from guest agent")
 
-// Error is the agent's refusal of a command.
+// Error is an error response from the agent.
 type Error struct {
 	Class string `json:"class"`
 	Desc  string `json:"desc"`
 }
 
-// Error returns the start of the description, which the guest chooses.
+// Error returns the guest-controlled description, truncated.
 func (e *Error) Error() string { return fmt.Sprintf("%.256s", e.Desc) }
 
-// Client talks with one agent, one command after the other.
+// Client is a connection to a guest agent. It runs one command at a time.
 type Client struct {
 	conn net.Conn
 	in   *bufio.Reader
 }
 
-// New finds a common beginning over a connection, which it owns from now on. It waits
-// until the agent answers; the ctx's deadline bounds that.
+// New takes ownership of conn and synchronizes with the agent. It blocks until the agent responds
+// or ctx is done.
 func New(ctx context.Context, conn net.Conn) (*Client, error) {
 	c := &Client{conn: conn, in: bufio.NewReader(conn)}
 	err := c.bounded(ctx, func() error { return c.sync(rand.Int64N(1 << 53)) })
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("waiting for the guest agent: %w", err), conn.Close())
+		return nil, errors.Join(fmt.Errorf("wait for guest agent: %w", err), conn.Close())
 	}
 	return c, nil
 }
 
-// Close ends the connection.
+// Close closes the connection.
 func (c *Client) Close() error { return c.conn.Close() }
 
-// Execute runs a command. args, if not nil, are its arguments; its result goes
-// to result, if that is not nil. An *Error is the agent's refusal. After any
-// other error the connection is of no more use.
+// Execute runs a command with optional args and decodes the response into result, unless result is
+// nil. If the agent rejects the command, the error is an *Error. After any other error the
+// connection is unusable.
 func (c *Client) Execute(ctx context.Context, command string, args, result any) error {
 	err := c.bounded(ctx, func() error {
 		if err := c.send(command, args); err != nil {
@@ -83,7 +81,7 @@ func (c *Client) Execute(ctx context.Context, command string, args, result any) 
 	return nil
 }
 
-// bounded ends what do waits for when ctx ends.
+// withContext calls do and interrupts its I/O when ctx is done.
 func (c *Client) bounded(ctx context.Context, do func() error) error {
 	stop := context.AfterFunc(ctx, func() { _ = c.conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -96,8 +94,8 @@ func (c *Client) bounded(ctx context.Context, do func() error) error {
 	return nil
 }
 
-// sync makes both sides begin anew: what is still on its way from before is
-// skipped. The first byte ends what the agent may have read half of.
+// sync resynchronizes with the agent, skipping stale responses. The leading delimiter makes the
+// agent discard any partially read command.
 func (c *Client) sync(id int64) error {
 	if _, err := c.conn.Write([]byte{delimiter}); err != nil {
 		return err
@@ -138,7 +136,7 @@ func (c *Client) send(command string, args any) error {
 	return err
 }
 
-// line reads one answer, without delimiters before it.
+// readLine reads one response and strips its leading delimiters.
 func (c *Client) line() ([]byte, error) {
 	var line []byte
 	for {
@@ -157,7 +155,7 @@ func (c *Client) line() ([]byte, error) {
 	}
 }
 
-// parse reads an answer.
+// parse decodes a response into result.
 func parse(line []byte, result any) error {
 	var m struct {
 		Return json.RawMessage `json:"return"`

@@ -18,8 +18,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// agent plays the guest's side: before comes first, whatever was asked; then it
-// answers each command with what answer returns.
+// agent runs a fake guest agent. It sends before ahead of its first response, and responds to each
+// command with the result of answer.
 func agent(t *testing.T, before string, answer func(command string) string) net.Conn {
 	t.Helper()
 	ours, theirs := net.Pipe()
@@ -58,12 +58,12 @@ func agent(t *testing.T, before string, answer func(command string) string) net.
 
 func TestTalk(t *testing.T) {
 	for name, before := range map[string]string{
-		"nothing before":           "",
-		"an answer of before":      `{"return": 7}` + "\n",
-		"half an answer of before": `{"retu`,
-		"somebody else's sync":     "\xff{\"return\": 7}\n",
-		"noise":                    strings.Repeat("noise\n", 1000),
-		"delimiters":               "\xff\xff\xff\n",
+		"no stale data":          "",
+		"stale response":         `{"return": 7}` + "\n",
+		"partial stale response": `{"retu`,
+		"stale sync response":    "\xff{\"return\": 7}\n",
+		"noise":                  strings.Repeat("noise\n", 1000),
+		"delimiters":             "\xff\xff\xff\n",
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, err := New(t.Context(), agent(t, before, func(string) string { return `{"return": {"host-name": "web"}}` + "\n" }))
@@ -87,11 +87,11 @@ func TestBadAnswers(t *testing.T) {
 		answer string
 		is     func(error) bool
 	}{
-		"a refusal":       {`{"error": {"class": "CommandNotFound", "desc": "no"}}` + "\n", func(err error) bool { return errors.As(err, &refusal) && refusal.Desc == "no" }},
-		"no JSON":         {"hello\n", babble},
-		"nothing in it":   {"{}\n", babble},
-		"something else":  {`{"return": "text"}` + "\n", babble},
-		"an endless line": {strings.Repeat("x", maxAnswer+5000) + "\n", babble},
+		"error response": {`{"error": {"class": "CommandNotFound", "desc": "no"}}` + "\n", func(err error) bool { return errors.As(err, &refusal) && refusal.Desc == "no" }},
+		"not JSON":       {"hello\n", babble},
+		"empty object":   {"{}\n", babble},
+		"wrong type":     {`{"return": "text"}` + "\n", babble},
+		"oversized line": {strings.Repeat("x", maxAnswer+5000) + "\n", babble},
 	} {
 		t.Run(name, func(t *testing.T) {
 			client, err := New(t.Context(), agent(t, "", func(string) string { return c.answer }))
@@ -109,7 +109,7 @@ func TestBadAnswers(t *testing.T) {
 
 func babble(err error) bool { return errors.Is(err, ErrBabble) }
 
-// TestSilence: one that never answers is waited for as long as the caller says.
+// The client waits for an unresponsive agent only until the context is done.
 func TestSilence(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer theirs.Close()
@@ -126,7 +126,7 @@ func TestSilence(t *testing.T) {
 	}
 }
 
-// TestFlood: one that never stops is not listened to for ever.
+// The client stops reading from an agent that never stops sending.
 func TestFlood(t *testing.T) {
 	for name, flood := range map[string]string{"noise": strings.Repeat("x", 4096), "delimiters": "\xff{}\n"} {
 		t.Run(name, func(t *testing.T) {
@@ -167,7 +167,7 @@ func FuzzAnswers(f *testing.F) {
 	})
 }
 
-// deafConn takes everything.
+// discardConn discards all writes.
 type deafConn struct{ net.Conn }
 
 func (deafConn) Write(p []byte) (int, error) { return len(p), nil }
@@ -175,6 +175,6 @@ func (deafConn) SetDeadline(time.Time) error { return nil }
 
 func TestErrorTextIsLimited(t *testing.T) {
 	if text := (&Error{Desc: strings.Repeat("x", maxAnswer)}).Error(); len(text) > 1<<10 {
-		t.Errorf("the error has %d bytes", len(text))
+		t.Errorf("error text is too long: %d bytes", len(text))
 	}
 }

@@ -1,8 +1,7 @@
-// Package qmp is a client of the QEMU Machine Protocol.
+// Package qmp is a client for the QEMU Machine Protocol (QEMU's docs/interop/qmp-spec).
 //
-// What lives here: the protocol as QEMU's docs/interop/qmp-spec describes it:
-// greeting, negotiation, commands and their answers, events. What must not: any
-// command's meaning (qemu/).
+// It implements the greeting, capability negotiation, commands, responses and events. The meaning
+// of individual commands belongs in package qemu.
 package qmp
 
 import (
@@ -20,10 +19,10 @@ import (
 	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
-// ErrClosed: the connection is over; QEMU has most likely ended.
+// ErrClosed indicates that the connection is closed, most likely because QEMU exited.
 var ErrClosed = errors.New("the connection to QEMU is closed")
 
-// Error is QEMU's refusal of a command.
+// Error is an error response from QEMU.
 type Error struct {
 	Class string `json:"class"`
 	Desc  string `json:"desc"`
@@ -31,13 +30,13 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Desc }
 
-// Event is something that happened in QEMU without being asked for.
+// Event is an asynchronous QMP event.
 type Event struct {
 	Name string          `json:"event"`
 	Data json.RawMessage `json:"data"`
 }
 
-// Client is a connection. Safe for concurrent use.
+// Client is a QMP connection. It is safe for concurrent use.
 type Client struct {
 	conn    io.ReadWriteCloser
 	onEvent func(Event)
@@ -51,7 +50,7 @@ type Client struct {
 	done    chan struct{}
 }
 
-// message is anything that QEMU sends: a greeting, an answer or an event.
+// message is a greeting, response or event from QEMU.
 type message struct {
 	Greeting *json.RawMessage `json:"QMP"`
 	ID       *uint64          `json:"id"`
@@ -60,12 +59,12 @@ type message struct {
 	Event
 }
 
-// maxLine bounds one message, in bytes. QEMU's longest answers (schemas) are
-// not asked for.
+// maxLine limits the size of one message, in bytes. QEMU's largest responses (schemas) are never
+// requested.
 const maxLine = 1 << 20
 
-// New negotiates over a connection, which it owns from now on. onEvent is called for
-// each event, in order, and must not wait; nil if events don't matter.
+// New takes ownership of conn and negotiates capabilities. onEvent, which may be nil, is called for
+// each event in order and must not block.
 func New(ctx context.Context, conn io.ReadWriteCloser, onEvent func(Event)) (*Client, error) {
 	if onEvent == nil {
 		onEvent = func(Event) {}
@@ -80,37 +79,37 @@ func New(ctx context.Context, conn io.ReadWriteCloser, onEvent func(Event)) (*Cl
 	return c, nil
 }
 
-// negotiate leaves the mode in which only qmp_capabilities is allowed. QEMU
-// serves one client at a time: the greeting comes when the one before is gone.
+// negotiate waits for the greeting and leaves capabilities negotiation mode. QEMU serves one client
+// at a time, so it sends the greeting only after the previous client has disconnected.
 func (c *Client) negotiate(ctx context.Context, greeted <-chan struct{}) error {
 	select {
 	case <-greeted:
 	case <-c.done:
-		return fmt.Errorf("waiting for QEMU's greeting: %w", ErrClosed)
+		return fmt.Errorf("wait for QMP greeting: %w", ErrClosed)
 	case <-ctx.Done():
-		return fmt.Errorf("waiting for QEMU's greeting: %w", ctx.Err())
+		return fmt.Errorf("wait for QMP greeting: %w", ctx.Err())
 	}
 	return c.Execute(ctx, "qmp_capabilities", nil, nil)
 }
 
-// Close ends the connection.
+// Close closes the connection.
 func (c *Client) Close() error {
 	err := c.conn.Close()
 	c.reading.Wait()
 	return err
 }
 
-// Done is closed when the connection is over.
+// Done returns a channel that is closed when the connection ends.
 func (c *Client) Done() <-chan struct{} { return c.done }
 
-// Execute runs a command. args, if not nil, are its arguments; its result goes
-// to result, if that is not nil. An *Error is QEMU's refusal.
+// Execute runs a command with optional args and decodes the response into result, unless result is
+// nil. If QEMU rejects the command, the error is an *Error.
 func (c *Client) Execute(ctx context.Context, command string, args, result any) error {
 	return c.ExecuteWith(ctx, nil, command, args, result)
 }
 
-// ExecuteWith is Execute of a command that takes a file, which stays the
-// caller's; the connection must be a unix socket.
+// ExecuteWith is like Execute but also passes f to QEMU. The caller keeps ownership of f. The
+// connection must be a Unix socket.
 func (c *Client) ExecuteWith(ctx context.Context, f *os.File, command string, args, result any) error {
 	m, err := c.call(ctx, f, command, args)
 	switch {
@@ -122,7 +121,7 @@ func (c *Client) ExecuteWith(ctx context.Context, f *os.File, command string, ar
 		return nil
 	}
 	if err := json.Unmarshal(m.Return, result); err != nil {
-		return fmt.Errorf("%s: reading the answer: %w", command, err)
+		return fmt.Errorf("%s: decode response: %w", command, err)
 	}
 	return nil
 }
@@ -155,7 +154,7 @@ func (c *Client) call(ctx context.Context, f *os.File, command string, args any)
 		return m, nil
 	case <-c.done:
 		select {
-		case m := <-reply: // its last word
+		case m := <-reply: // the response arrived just before the connection closed
 			return m, nil
 		default:
 			return message{}, ErrClosed
@@ -165,12 +164,12 @@ func (c *Client) call(ctx context.Context, f *os.File, command string, args any)
 	}
 }
 
-// sendTimeout bounds how long QEMU may not take a command: one that hangs must not
-// hold up all who have something to say to it.
+// sendTimeout bounds the write of a command, so that a hung QEMU cannot block all callers
+// indefinitely.
 const sendTimeout = 10 * time.Second
 
-// send writes a line, and with its first byte a file, if there is one. After an
-// error the connection is of no more use.
+// send writes a line, attaching f to its first byte if f is not nil. After an error the connection
+// is unusable.
 func (c *Client) send(line []byte, f *os.File) (err error) {
 	c.sending.Lock()
 	defer c.sending.Unlock()
@@ -187,7 +186,7 @@ func (c *Client) send(line []byte, f *os.File) (err error) {
 	if f != nil {
 		socket, ok := c.conn.(*net.UnixConn)
 		if !ok {
-			return errors.New("files go through unix sockets only")
+			return errors.New("passing a file descriptor requires a Unix socket")
 		}
 		n, err := fdpass.Send(socket, line, int(f.Fd()))
 		if err != nil {
@@ -199,8 +198,8 @@ func (c *Client) send(line []byte, f *os.File) (err error) {
 	return err
 }
 
-// read takes what QEMU sends until the connection ends. What is not understood
-// ends it.
+// read dispatches messages from QEMU until the connection ends. A malformed message closes the
+// connection.
 func (c *Client) read(greeted chan<- struct{}) {
 	defer close(c.done)
 	in := bufio.NewScanner(c.conn)

@@ -18,7 +18,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const greeting = `{"QMP":{"version":{"qemu":{"micro":0,"minor":2,"major":7}},"capabilities":[]}}`
 
-// monitor answers like QEMU, out of order and with events in between.
+// monitor runs a fake QMP server that responds out of order and interleaves events.
 func monitor(t *testing.T, conn net.Conn, wg *sync.WaitGroup) {
 	t.Helper()
 	wg.Go(func() {
@@ -75,7 +75,7 @@ func TestClient(t *testing.T) {
 		}
 		held <- s
 	})
-	for done := false; !done; { // until the held one was overtaken
+	for done := false; !done; { // until a later command has overtaken the held one
 		var echo struct{ N int }
 		if err := c.Execute(t.Context(), "echo", map[string]int{"N": 7}, &echo); err != nil || echo.N != 7 {
 			t.Fatalf("echo: %+v, %v", echo, err)
@@ -94,7 +94,7 @@ func TestClient(t *testing.T) {
 		t.Errorf("event %+v", e)
 	}
 	if err := c.Execute(t.Context(), "quit", nil, nil); !errors.Is(err, ErrClosed) {
-		t.Errorf("after the end: %v", err)
+		t.Errorf("after quit: got %v, want ErrClosed", err)
 	}
 	<-c.Done()
 	_ = c.Close()
@@ -111,11 +111,9 @@ func TestNoGreeting(t *testing.T) {
 	}
 }
 
-// FuzzRead: whatever comes from the monitor, the client neither panics nor
-// hangs.
-// What QEMU answers before it ends counts.
+// A response sent just before QEMU closes the connection is still delivered.
 func TestLastWord(t *testing.T) {
-	for range 200 { // who hears both at once may take either
+	for range 200 { // select picks randomly when the response and the close are both ready
 		ours, theirs := net.Pipe()
 		var end sync.WaitGroup
 		end.Go(func() {

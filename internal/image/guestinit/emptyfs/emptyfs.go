@@ -1,8 +1,8 @@
-// Package emptyfs packs file systems that have no files yet, and writes them to blank disks: a
-// machine of a program has no mkfs.
+// Package emptyfs packs empty file systems and writes them to blank disks, because a machine that
+// runs an app has no mkfs.
 //
-// What lives here: the pack's form, in which a file system of a TiB has some kilobytes. What must
-// not: making file systems (image/bootdisk), and growing and mounting them (guestinit).
+// It defines the pack format, in which a 1 TiB file system takes a few kilobytes. The file systems
+// are created by image/bootdisk, and grown and mounted by guestinit.
 package emptyfs
 
 import (
@@ -17,13 +17,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// piece is what is written at once, in bytes. A disk is blank if it has nothing in the first one.
+// chunkSize is the unit of writing, in bytes. A disk is blank if its first chunk is all zeros.
 const piece = 1 << 20
 
-// A pack is a sequence of pieces, compressed, each behind its number. The first one of the disk
-// comes last: without it there is no file system.
+// A pack is a gzip-compressed sequence of chunks, each preceded by its index. The disk's first
+// chunk comes last, because the file system does not exist without it.
 
-// Pack packs a file that holds a file system. Its holes take no time.
+// Pack packs a file that contains a file system. Holes are skipped without being read.
 func Pack(f *os.File) ([]byte, error) {
 	var out bytes.Buffer
 	w := gzip.NewWriter(&out)
@@ -36,7 +36,7 @@ func Pack(f *os.File) ([]byte, error) {
 		if number > 0 && bytes.Equal(data, nothing) {
 			return nil
 		}
-		_ = binary.Write(w, binary.BigEndian, number) // a buffer takes all
+		_ = binary.Write(w, binary.BigEndian, number) // writes to a Buffer never fail
 		_, err := w.Write(data)
 		return err
 	}
@@ -49,17 +49,17 @@ func Pack(f *os.File) ([]byte, error) {
 			err = add(next / piece)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("packing a file system: %w", err)
+			return nil, fmt.Errorf("pack file system: %w", err)
 		}
 		at = (next/piece + 1) * piece
 	}
 	if err := errors.Join(add(0), w.Close()); err != nil {
-		return nil, fmt.Errorf("packing a file system: %w", err)
+		return nil, fmt.Errorf("pack file system: %w", err)
 	}
 	return out.Bytes(), nil
 }
 
-// Unpack writes a pack to a blank disk. One that was cut off on its way leaves the disk blank.
+// Unpack writes a pack to a blank disk. If it is interrupted, the disk still counts as blank.
 func Unpack(pack []byte, disk *os.File) error {
 	r, err := gzip.NewReader(bytes.NewReader(pack))
 	if err != nil {
@@ -87,7 +87,7 @@ func Unpack(pack []byte, disk *os.File) error {
 	}
 }
 
-// Blank reports whether a disk begins with nothing. All that could be on it begins otherwise.
+// Blank reports whether a disk's first chunk is all zeros. Any real content has data there.
 func Blank(disk io.ReaderAt) (bool, error) {
 	head := make([]byte, piece)
 	_, err := disk.ReadAt(head, 0)

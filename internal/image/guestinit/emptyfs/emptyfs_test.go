@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// A blank disk gets a file system whole. One that was cut off on its way leaves the disk blank, so
-// that it is made again.
+// Unpack writes a complete file system to a blank disk. A truncated pack leaves the disk blank, so
+// that it is formatted again.
 func TestPack(t *testing.T) {
 	open := func(name string, size int64) *os.File {
 		t.Helper()
@@ -32,24 +32,24 @@ func TestPack(t *testing.T) {
 	}
 	pack, err := Pack(made)
 	if err != nil || len(pack) > 64<<10 {
-		t.Fatalf("it is packed in %d bytes, %v", len(pack), err)
+		t.Fatalf("pack has %d bytes, error %v", len(pack), err)
 	}
 	if err := Unpack(pack[:len(pack)-20], disk); err == nil {
-		t.Error("half a file system is taken for one")
+		t.Error("Unpack accepted a truncated pack")
 	}
 	if blank, err := Blank(disk); err != nil || !blank {
-		t.Errorf("after half a file system it is blank: %v, %v", blank, err)
+		t.Errorf("after a truncated pack: Blank() = %v, %v; want true", blank, err)
 	}
 	if err := Unpack(pack, disk); err != nil {
 		t.Fatal(err)
 	}
 	if blank, err := Blank(disk); err != nil || blank {
-		t.Errorf("with a file system it is blank: %v, %v", blank, err)
+		t.Errorf("after a complete pack: Blank() = %v, %v; want false", blank, err)
 	}
 	for at, text := range parts {
 		got := make([]byte, len(text))
 		if _, err := disk.ReadAt(got, at); err != nil || !bytes.Equal(got, []byte(text)) {
-			t.Errorf("at %d there is %q, %v, want %q", at, got, err, text)
+			t.Errorf("at offset %d: got %q, %v; want %q", at, got, err, text)
 		}
 	}
 }

@@ -1,7 +1,7 @@
-// Package initconfig says what a machine of a program runs.
+// Package initconfig defines the configuration of a machine that runs an app.
 //
-// What lives here: the order's form, on the machine's disk as its image gives it and in the first
-// boot's user data as its user does. What must not: carrying it out (guestinit).
+// The image's configuration is stored on the machine's disk, and the user's overrides arrive as
+// cloud-init user data. Package guestinit applies the configuration.
 package initconfig
 
 import (
@@ -14,52 +14,52 @@ import (
 	"strings"
 )
 
-// Order is what is run, and how.
+// Config describes how to run the app.
 type Order struct {
-	// Command is what is run, and Arguments what it is told.
+	// Command is the entry point, and Arguments are appended to it.
 	Command   []string `json:"command,omitempty"`
 	Arguments []string `json:"arguments,omitempty"`
-	// Env are NAME=VALUE.
+	// Env holds environment variables as NAME=VALUE.
 	Env []string `json:"env,omitempty"`
-	// User is a name or a number, perhaps with a group: USER:GROUP. Empty: root.
+	// User is a name or ID with an optional group, as USER:GROUP. It defaults to root.
 	User    string `json:"user,omitempty"`
 	WorkDir string `json:"work_dir,omitempty"`
-	// StopSignal is what it is asked to end by; empty: SIGTERM.
+	// StopSignal is the signal that asks the app to stop. It defaults to SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty"`
-	// Mounts are where the machine's disks are, those behind the first one.
+	// Mounts lists the mount points of the disks after the boot disk, in order.
 	Mounts []Mount `json:"mounts,omitempty"`
-	// Files are such that lie on no disk.
+	// Files lists files that are kept in memory only.
 	Files []File `json:"files,omitempty"`
 }
 
-// Mount is where a disk is.
+// Mount describes where a disk is mounted.
 type Mount struct {
 	Path     string `json:"path"`
 	ReadOnly bool   `json:"read_only,omitempty"`
-	// FileSystem is what a blank one gets: ext4 or xfs; empty: ext4.
+	// FileSystem is the type that a blank disk is formatted with: ext4 (the default) or xfs.
 	FileSystem string `json:"file_system,omitempty"`
 }
 
-// File is one that only the program's user reads.
+// File is a file that only the app's user can read.
 type File struct {
 	Path string `json:"path"`
 	Data []byte `json:"data"`
 }
 
-// Where the machine's initial file system has what it needs: drivers in the order in which they are
-// loaded, those of XFS apart, and packed file systems (emptyfs), each called as large as it is, in a
-// directory for each kind.
+// Directories in the initramfs. Drivers holds kernel modules in load order, and XFSDrivers holds
+// those for XFS. EmptyFilesystems has one subdirectory per file system type, with packed templates
+// (emptyfs) named by their size.
 const (
 	Drivers    = "drivers"
 	XFSDrivers = "xfs"
 	EmptyFiles = "empty"
 )
 
-// defaultPath is where programs are looked for if nobody says.
+// defaultPath is the PATH used if neither the image nor the user sets one.
 const defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-// With is the order of an image with what a user says in its place. Arguments take the place of
-// the image's, and a command that of all the image runs.
+// With returns the image's configuration with the user's overrides applied. The user's arguments
+// replace the image's arguments, and the user's command replaces both command and arguments.
 func (o Order) With(user Order) Order {
 	switch {
 	case len(user.Command) > 0:
@@ -75,7 +75,7 @@ func (o Order) With(user Order) Order {
 	return o
 }
 
-// variables keeps the last value of each.
+// mergeEnv merges lists of environment variables, keeping the last value of each.
 func variables(lists ...[]string) []string {
 	var all []string
 	for _, v := range slices.Concat(lists...) {
@@ -86,32 +86,32 @@ func variables(lists ...[]string) []string {
 	return all
 }
 
-// mark begins user data that is an order. cloud-init leaves such data alone.
+// userDataHeader starts user data that holds a Config. cloud-init ignores such data.
 const mark = "#argon-program\n"
 
-// UserData is the order as the first boot has it.
+// UserData encodes the configuration as cloud-init user data.
 func (o Order) UserData() ([]byte, error) {
 	data, err := json.Marshal(o)
 	return append([]byte(mark), data...), err
 }
 
-// FromUserData reads it. Data that is none gives an order that changes nothing.
+// FromUserData decodes the output of UserData. Any other user data yields an empty Config.
 func FromUserData(data []byte) (o Order, err error) {
 	text, ok := bytes.CutPrefix(data, []byte(mark))
 	if !ok {
 		return o, nil
 	}
 	if err := json.Unmarshal(text, &o); err != nil {
-		return o, fmt.Errorf("reading what the machine is to run: %w", err)
+		return o, fmt.Errorf("parse app configuration: %w", err)
 	}
 	return o, nil
 }
 
-// Args are the program and its arguments.
+// Args returns the executable and its arguments.
 func (o Order) Args() ([]string, error) {
 	args := slices.Concat(o.Command, o.Arguments)
 	if len(args) == 0 {
-		return nil, errors.New("the image does not say what to run: say it behind --")
+		return nil, errors.New("the image specifies no command: pass one after --")
 	}
 	return args, nil
 }

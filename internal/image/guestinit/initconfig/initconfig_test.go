@@ -26,11 +26,12 @@ func TestWith(t *testing.T) {
 		}
 	}
 	if args, err := (initconfig.Order{}).With(initconfig.Order{}).Args(); err == nil {
-		t.Errorf("nothing to run is %q", args)
+		t.Errorf("Args() of an empty configuration = %q, want an error", args)
 	}
 }
 
-// What a user says comes to the machine as it is, and what is for cloud-init changes nothing.
+// A configuration round-trips through user data, and cloud-init's own user data yields an empty
+// one.
 func TestUserData(t *testing.T) {
 	said := initconfig.Order{Arguments: []string{"a b", "ü\n"}, Env: []string{"X=#cloud-config"}}
 	data, err := said.UserData()
@@ -41,9 +42,9 @@ func TestUserData(t *testing.T) {
 		t.Errorf("got %+v, %v", got, err)
 	}
 	if got, err := initconfig.FromUserData([]byte("#cloud-config\n{}\n")); err != nil || !reflect.DeepEqual(got, initconfig.Order{}) {
-		t.Errorf("cloud-init's data is %+v, %v", got, err)
+		t.Errorf("cloud-config data decoded as %+v, %v", got, err)
 	}
 	if _, err := initconfig.FromUserData(data[:len(data)-1]); err == nil {
-		t.Error("data that is cut off is taken")
+		t.Error("accepted truncated user data")
 	}
 }

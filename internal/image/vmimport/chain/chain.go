@@ -1,9 +1,10 @@
-// Package chain puts together disks that are in several files: qcow2 with backing files, VMDK with a
-// parent or in pieces, and VHD with or without parents.
+// Package chain flattens disks that span several files: qcow2 with backing files, VMDK with a
+// parent or several extents, and VHD with or without parents.
 //
-// What lives here: which file needs which, and making one raw disk of them. A name within a file only
-// chooses among the files that were given, and is never opened (docs/decisions/0059). What must not:
-// disks that are whole in one file, which servers check and read (internal/image).
+// It resolves the dependencies between the files and produces one raw disk. A file name found
+// inside an image only selects among the files that the user supplied, and is never opened
+// (docs/decisions/0059). Self-contained disks are validated and read by the server
+// (internal/image).
 package chain
 
 import (
@@ -22,32 +23,33 @@ import (
 
 const sector = volume.SectorSize
 
-// be is the order of bytes in qcow2 and VHD.
+// be is the byte order of qcow2 and VHD.
 var be = binary.BigEndian
 
-// File is one that was given.
+// File is an input file supplied by the user.
 type File struct {
 	// Path is absolute.
 	Path string
 	*io.SectionReader
-	// meant is the path that it was found by.
+	// referencedAs is the path by which another file referenced this one.
 	meant string
 }
 
-// Name is what messages call it.
+// Name returns the base name, for use in messages.
 func (f *File) Name() string { return filepath.Base(f.Path) }
 
-// At is n bytes of the file; fewer where it ends before, or can't be read.
+// At returns n bytes at offset off, or fewer on EOF or a read error.
 func (f *File) At(off int64, n int) []byte {
 	b := make([]byte, n)
 	n, _ = f.ReadAt(b, off)
 	return b[:n]
 }
 
-// Files are all that were given.
+// Files is the set of input files.
 type Files []*File
 
-// Find is the file that another one means by a name: the one at that path, else the only one of that name.
+// Find resolves a name referenced by another file. It returns the file at that path, or else the
+// only file with that base name.
 func (all Files) Find(name string, by *File) (*File, error) {
 	meant := strings.ReplaceAll(name, `\`, "/")
 	if !path.IsAbs(meant) {
@@ -65,46 +67,47 @@ func (all Files) Find(name string, by *File) (*File, error) {
 	}
 	switch len(named) {
 	case 0:
-		return nil, fmt.Errorf("%s needs %.200q: give that file, too", by.Name(), name)
+		return nil, fmt.Errorf("%s needs %.200q: add that file to the import", by.Name(), name)
 	case 1:
 		return named[0], named[0].standFor(meant)
 	}
-	return nil, fmt.Errorf("%s needs %.200q, and several files have that name: put the right one there", by.Name(), name)
+	return nil, fmt.Errorf("%s needs %.200q, but several files have that name: put the right one at that path", by.Name(), name)
 }
 
-// standFor refuses to take one file for two that have the same name.
+// claim records the path that f stands for. It returns an error if f already stands for a different
+// path with the same base name.
 func (f *File) standFor(meant string) error {
 	if f.meant = cmp.Or(f.meant, meant); f.meant != meant {
-		return fmt.Errorf("two disks are called %s, %.200q and %.200q: give both, at those paths", f.Name(), f.meant, meant)
+		return fmt.Errorf("two disks are named %s (%.200q and %.200q): supply both at those paths", f.Name(), f.meant, meant)
 	}
 	return nil
 }
 
-// Disk is a file with all that it needs.
+// Disk is an image file together with the files that it depends on.
 type Disk struct {
 	*File
-	// driver is QEMU's word for its format.
+	// driver is QEMU's name for the format.
 	driver string
-	// Raw: it was said to be that.
+	// Raw is set if the format was declared to be raw.
 	Raw    bool
 	parent *Disk
-	// pieces hold the data of a VMDK whose file only describes them; ids are the lines there by which it
-	// and its parent are known.
+	// extents holds the data files of a VMDK descriptor. ids holds the descriptor's CID and
+	// parentCID lines.
 	pieces []piece
 	ids    string
 	vhd    *vhd
 }
 
-// Whole reports whether a server can read the file as it is.
+// SelfContained reports whether a server can read the file as is.
 func (d *Disk) Whole() bool { return d.parent == nil && d.pieces == nil && d.vhd == nil }
 
-// Uses reports whether a file is a part of the disk.
+// Uses reports whether f is part of the disk.
 func (d *Disk) Uses(f *File) bool {
 	return d != nil && (d.File == f || d.parent.Uses(f) || slices.ContainsFunc(d.pieces, func(p piece) bool { return p.file == f }))
 }
 
-// Disks are those that are known, and then those that the other files make, in their order. Each file is a
-// part of one of them.
+// Disks returns known followed by the disks formed by the remaining files, in order. Every file
+// must belong to one of the disks.
 func (all Files) Disks(known []*Disk) ([]*Disk, error) {
 	found, failed := make([]*Disk, len(all)), make([]error, len(all))
 	for i, f := range all {
@@ -119,7 +122,7 @@ func (all Files) Disks(known []*Disk) ([]*Disk, error) {
 			return nil, failed[i]
 		}
 		if slices.ContainsFunc(known, func(d *Disk) bool { return found[i].Uses(d.File) }) {
-			return nil, fmt.Errorf("%s is newer than the disk that the description names: have that written again", f.Name())
+			return nil, fmt.Errorf("%s is newer than the disk in the machine's configuration: export the configuration again", f.Name())
 		}
 		disks = append(disks, found[i])
 	}
@@ -135,13 +138,13 @@ func anyUses(disks []*Disk, f *File) bool {
 	return slices.ContainsFunc(disks, func(d *Disk) bool { return d.Uses(f) })
 }
 
-func errCircle(f *File) error { return fmt.Errorf("%s is based on itself", f.Name()) }
+func errCircle(f *File) error { return fmt.Errorf("%s has a circular backing chain", f.Name()) }
 
-// Disk is the one that ends with a file. raw: the file is known to be that, whatever its guest has
-// written into it.
+// Disk returns the disk whose top layer is f. If raw is set, f is treated as raw regardless of what
+// the guest has written to it.
 func (all Files) Disk(f *File, raw bool) (*Disk, error) { return all.open(f, raw, 0) }
 
-// open is Disk for a file that so many are based on.
+// open implements Disk for a file at the given depth in the backing chain.
 func (all Files) open(f *File, raw bool, depth int) (*Disk, error) {
 	d := &Disk{File: f, driver: "raw", Raw: raw}
 	var on base
@@ -166,12 +169,12 @@ func (all Files) open(f *File, raw bool, depth int) (*Disk, error) {
 		return nil, err
 	}
 	if d.parent != nil && (on.driver != "" && on.driver != d.parent.driver || d.parent.vhd != nil && d.vhd == nil) {
-		return nil, fmt.Errorf("%s can't be read on top of %s: make one file of them with `qemu-img convert`", f.Name(), on.file.Name())
+		return nil, fmt.Errorf("cannot read %s on top of %s: flatten them with `qemu-img convert`", f.Name(), on.file.Name())
 	}
 	return d, nil
 }
 
-// base is what a file says that it is based on. driver may be empty.
+// backingRef is a file's reference to its backing file. driver may be empty.
 type base struct {
 	file   *File
 	driver string

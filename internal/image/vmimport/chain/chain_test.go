@@ -38,7 +38,7 @@ func fileOf(path string, b []byte) *File {
 	return &File{Path: path, SectionReader: io.NewSectionReader(bytes.NewReader(b), 0, int64(len(b)))}
 }
 
-// flatten makes the file "got" of those that are given.
+// flatten flattens the given files into the file "got".
 func flatten(t *testing.T, dir, given string) error {
 	var files Files
 	for name := range strings.FieldsSeq(given) {
@@ -49,7 +49,7 @@ func flatten(t *testing.T, dir, given string) error {
 		return err
 	}
 	if len(disks) != 1 || disks[0].Whole() {
-		t.Fatalf("%s are not one disk of several files: %+v", given, disks)
+		t.Fatalf("%s do not form one multi-file disk: %+v", given, disks)
 	}
 	to, err := os.Create(filepath.Join(dir, "got"))
 	must(t, err)
@@ -57,7 +57,7 @@ func flatten(t *testing.T, dir, given string) error {
 	return disks[0].Flatten(t.Context(), to)
 }
 
-// These make files, and "want" as QEMU reads them.
+// These scripts create the input files, and "want" with the content that QEMU reads from them.
 const (
 	random = "head -c 3M /dev/urandom >raw; cp raw want; "
 	qcow2s = random + `qemu-img create -f qcow2 -b "$PWD/raw" -F raw mid; qemu-io -c 'write -P 1 4k 1M' mid
@@ -71,26 +71,26 @@ qemu-img convert d.vmdk want; `
 
 func TestFlatten(t *testing.T) {
 	for name, c := range map[string]struct{ script, given, refused string }{
-		"qcow2":                        {qcow2s, "raw top mid", ""},
-		"qcow2, not the file it names": {qcow2s + "mkdir a,b; mv raw a,b; echo secret >raw", "top mid a,b/raw", ""},
-		"qcow2, not given":             {qcow2s, "top mid", "give that file"},
-		"qcow2, cut":                   {qcow2s + "truncate -s 512k mid", "top mid raw", "mid can't"},
-		"qcow2, last cluster cut":      {qcow2s + "truncate -s -4k mid", "top mid raw", "truncated"},
-		"qcow2, raw base cut":          {qcow2s + "rm raw; mkfs.ext4 -q raw 3M; truncate -s 2M raw", "top mid raw", "truncated"},
-		"qcow2, a circle":              {qcow2s + "qemu-img rebase -u -b top -F qcow2 mid", "top mid", "based on itself"},
-		"qcow2, a data file":           {qcow2s + "qemu-img create -f qcow2 -o data_file=raw mid 3M", "top mid", "another file"},
-		"vmdk in pieces":               {split, "d-s002.vmdk d-s001.vmdk d.vmdk", ""},
-		"vmdk, a piece is cut":         {split + "truncate -s -64k d-s002.vmdk", "d.vmdk d-s001.vmdk d-s002.vmdk", "truncated"},
-		"vmdk, a piece leads on":       {split + "dd if=/dev/zero of=d-s002.vmdk bs=1 seek=12 count=8 conv=notrunc", "d.vmdk d-s001.vmdk d-s002.vmdk", "other files"},
-		"vmdk, not given":              {flat, "d.vmdk", "give that file"},
-		"vmdk, flat and cut":           {flat + "truncate -s 1M d-flat.vmdk", "d.vmdk d-flat.vmdk", "truncated"},
-		"vmdk with a parent":           {child, "top d.vmdk d-flat.vmdk", ""},
-		"vmdk, the parent has changed": {child + "qemu-io -c 'write 0 4k' d.vmdk", "top d.vmdk d-flat.vmdk", "put together"},
-		"vmdk, no word of its parent":  {flat + "sed -i s/=ffffffff/=1234/ d.vmdk", "d.vmdk d-flat.vmdk", "has a parent"},
-		"qcow2, two bases of one name": {qcow2s + "qemu-img create -f qcow2 -u -b /other/raw -F raw more 3M", "mid more raw", "two disks"},
-		"vhd":                          {vpc, "d.vhd", ""},
-		"vhd, fixed":                   {random + "qemu-img convert -O vpc -o force_size,subformat=fixed raw d.vhd", "d.vhd", ""},
-		"vhd, cut":                     {vpc + "truncate -s 1M d.vhd", "d.vhd", "truncated"},
+		"qcow2": {qcow2s, "raw top mid", ""},
+		"qcow2, supplied file wins over the referenced path": {qcow2s + "mkdir a,b; mv raw a,b; echo secret >raw", "top mid a,b/raw", ""},
+		"qcow2, missing backing file":                        {qcow2s, "top mid", "add that file"},
+		"qcow2, truncated":                                   {qcow2s + "truncate -s 512k mid", "top mid raw", "read mid"},
+		"qcow2, last cluster truncated":                      {qcow2s + "truncate -s -4k mid", "top mid raw", "truncated"},
+		"qcow2, raw base truncated":                          {qcow2s + "rm raw; mkfs.ext4 -q raw 3M; truncate -s 2M raw", "top mid raw", "truncated"},
+		"qcow2, cycle":                                       {qcow2s + "qemu-img rebase -u -b top -F qcow2 mid", "top mid", "circular backing chain"},
+		"qcow2, a data file":                                 {qcow2s + "qemu-img create -f qcow2 -o data_file=raw mid 3M", "top mid", "another file"},
+		"vmdk, split":                                        {split, "d-s002.vmdk d-s001.vmdk d.vmdk", ""},
+		"vmdk, truncated extent":                             {split + "truncate -s -64k d-s002.vmdk", "d.vmdk d-s001.vmdk d-s002.vmdk", "truncated"},
+		"vmdk, extent references other files":                {split + "dd if=/dev/zero of=d-s002.vmdk bs=1 seek=12 count=8 conv=notrunc", "d.vmdk d-s001.vmdk d-s002.vmdk", "other files"},
+		"vmdk, missing extent":                               {flat, "d.vmdk", "add that file"},
+		"vmdk, flat and truncated":                           {flat + "truncate -s 1M d-flat.vmdk", "d.vmdk d-flat.vmdk", "truncated"},
+		"vmdk with a parent":                                 {child, "top d.vmdk d-flat.vmdk", ""},
+		"vmdk, the parent has changed":                       {child + "qemu-io -c 'write 0 4k' d.vmdk", "top d.vmdk d-flat.vmdk", "flatten top"},
+		"vmdk, unnamed parent":                               {flat + "sed -i s/=ffffffff/=1234/ d.vmdk", "d.vmdk d-flat.vmdk", "has a parent"},
+		"qcow2, two bases with the same name":                {qcow2s + "qemu-img create -f qcow2 -u -b /other/raw -F raw more 3M", "mid more raw", "two disks"},
+		"vhd":                                                {vpc, "d.vhd", ""},
+		"vhd, fixed":                                         {random + "qemu-img convert -O vpc -o force_size,subformat=fixed raw d.vhd", "d.vhd", ""},
+		"vhd, truncated":                                     {vpc + "truncate -s 1M d.vhd", "d.vhd", "truncated"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := sh(t, t.TempDir(), c.script)
@@ -104,7 +104,8 @@ func TestFlatten(t *testing.T) {
 	}
 }
 
-// QEMU makes no differencing VHD: a dynamic one is turned into one, by the specification.
+// QEMU cannot create a differencing VHD, so the test converts a dynamic one according to the
+// specification.
 func TestDifferencingVHD(t *testing.T) {
 	dir := sh(t, t.TempDir(), vpc+`qemu-img convert -O vpc -o force_size raw stranger
 qemu-img create -f vpc -o force_size top 3M; qemu-io -c 'write -P 7 0 2M' top
@@ -127,7 +128,7 @@ qemu-io -f raw -c 'write -P 7 512 512' -c 'write -P 7 1M 512' want`)
 	}
 }
 
-// No file that was given is left out without an error.
+// No input file is dropped without an error.
 func FuzzDisks(f *testing.F) {
 	dir := sh(f, f.TempDir(), `qemu-img create -f qcow2 -o cluster_size=512 -u -b d-flat.vmdk -F raw q 4k
 qemu-img create -f vmdk -o subformat=monolithicFlat d.vmdk 4k; qemu-img create -f vpc v 1M`)
@@ -139,7 +140,7 @@ qemu-img create -f vmdk -o subformat=monolithicFlat d.vmdk 4k; qemu-img create -
 		disks, err := files.Disks(nil)
 		for _, file := range files {
 			if err == nil && !slices.ContainsFunc(disks, func(d *Disk) bool { return d.Uses(file) }) {
-				t.Errorf("%s is lost", file.Path)
+				t.Errorf("%s belongs to no disk", file.Path)
 			}
 		}
 		for _, d := range disks {

@@ -30,7 +30,7 @@ func (d *Disk) Flatten(ctx context.Context, to *os.File) error {
 		return err
 	}
 	defer unmount()
-	if c.dir, err = publicDir("/tmp"); err != nil { // TMPDIR may be closed to the sandbox
+	if c.dir, err = publicDir("/tmp"); err != nil { // the sandbox may have no access to TMPDIR
 		return err
 	}
 	defer os.RemoveAll(c.dir)
@@ -43,7 +43,7 @@ func (d *Disk) Flatten(ctx context.Context, to *os.File) error {
 		return err
 	}
 	if err := c.qemuImg(ctx, "convert", "-O", "raw", top.name(), output); err != nil {
-		return fmt.Errorf("%s can't be put together: %w", d.Name(), err)
+		return fmt.Errorf("flatten %s: %w", d.Name(), err)
 	}
 	return nil
 }
@@ -114,11 +114,12 @@ func openForWriting(path string) bool {
 	return unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &lock) == nil && lock.Type != unix.F_UNLCK
 }
 
-// node is a disk as QEMU is told it: with each driver and each file, so that it guesses and follows nothing.
+// node describes a disk to QEMU. It names every driver and file explicitly, so that QEMU neither
+// probes formats nor follows references.
 type node map[string]any
 
 func (n node) name() string {
-	text, _ := json.Marshal(n) // of nothing but strings
+	text, _ := json.Marshal(n) // cannot fail for strings
 	return "json:" + string(text)
 }
 
@@ -145,7 +146,7 @@ func (c *converter) node(ctx context.Context, d *Disk) (n node, err error) {
 		}
 	}
 	if unreadable != nil {
-		return nil, fmt.Errorf("%s can't be read: %w", d.Name(), unreadable)
+		return nil, fmt.Errorf("read %s: %w", d.Name(), unreadable)
 	}
 	if err == nil && d.parent != nil {
 		n["backing"], err = c.node(ctx, d.parent)
@@ -154,12 +155,12 @@ func (c *converter) node(ctx context.Context, d *Disk) (n node, err error) {
 }
 
 func (c *converter) qemuImg(ctx context.Context, args ...string) error {
-	const onlyLeaks = 3 // of check: clusters are unused but not free
+	const onlyLeaks = 3 // qemu-img check found only leaked clusters
 	_, err := c.box.Command(ctx, "qemu-img", args...).Output()
 	var exit *exec.ExitError
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
-		return errors.New("that needs qemu-img: install qemu-utils")
+		return errors.New("qemu-img not found: install qemu-utils")
 	case ctx.Err() != nil || !errors.As(err, &exit):
 		return cmp.Or(ctx.Err(), err)
 	case exit.ExitCode() == onlyLeaks:

@@ -5,7 +5,7 @@ import "fmt"
 // readQCOW2 finds the backing file. See QEMU's docs/interop/qcow2.rst, "Header".
 func (d *Disk) readQCOW2(all Files) (on base, err error) {
 	const (
-		dataFile      = 1 << 2 // of the incompatible features
+		dataFile      = 1 << 2 // incompatible feature bit
 		backingFormat = 0xe2792aca
 		longestName   = 1023
 	)
@@ -17,7 +17,7 @@ func (d *Disk) readQCOW2(all Files) (on base, err error) {
 	extensions := head[72:]
 	if be.Uint32(head[4:]) >= 3 {
 		if be.Uint64(head[72:])&dataFile != 0 {
-			return on, fmt.Errorf("%s keeps its data in another file: make one of them with `qemu-img convert`", d.Name())
+			return on, fmt.Errorf("%s stores its data in another file: flatten it with `qemu-img convert`", d.Name())
 		}
 		extensions = head[min(len(head), int(be.Uint32(head[100:]))):]
 	}

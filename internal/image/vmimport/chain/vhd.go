@@ -10,23 +10,23 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// This file reads VHD, because QEMU takes a differencing one for a whole disk. See Microsoft's "Virtual
-// Hard Disk Image Format Specification", 1.0.
+// This file reads VHD directly, because QEMU treats a differencing VHD as a complete disk. See
+// Microsoft's "Virtual Hard Disk Image Format Specification", 1.0.
 
 const (
 	vhdMark = "conectix"
-	// The types of disks.
+	// Disk types.
 	vhdFixed, vhdDynamic, vhdDifferencing = 2, 3, 4
-	// vhdUnused is in the table for a block that the file does not have.
+	// vhdUnused is the block allocation table entry of an unallocated block.
 	vhdUnused = 1<<32 - 1
-	// vhdBlock is the usual size of a block, in bytes.
+	// vhdBlock is the default block size in bytes.
 	vhdBlock = 2 << 20
 )
 
-// vhd has sizes and places in bytes. A fixed one has no table.
+// vhd holds the disk size, block size and table offset, in bytes. A fixed disk has no table.
 type vhd struct{ size, block, table int64 }
 
-// footerOf is a VHD's; nil if the file has none.
+// footerOf returns a file's VHD footer, or nil if it has none.
 func footerOf(f *File) []byte {
 	if b := f.At(f.Size()-sector, sector); len(b) == sector && bytes.HasPrefix(b, []byte(vhdMark)) {
 		return b
@@ -34,7 +34,7 @@ func footerOf(f *File) []byte {
 	return nil
 }
 
-// vhdSum is the checksum of a footer or a header, which has it at a place.
+// vhdSum returns the checksum of a footer or header whose checksum field is at offset at.
 func vhdSum(b []byte, at int) (sum uint32) {
 	for i, c := range b {
 		if i < at || i >= at+4 {
@@ -44,7 +44,7 @@ func vhdSum(b []byte, at int) (sum uint32) {
 	return ^sum
 }
 
-// readVHD finds the parent by its id: names change when files are copied.
+// readVHD parses a VHD and finds its parent by UUID, because names change when files are copied.
 func (d *Disk) readVHD(all Files) (base, error) {
 	foot := footerOf(d.File)
 	if foot == nil || be.Uint32(foot[64:]) != vhdSum(foot, 64) || be.Uint64(foot[48:]) > volume.MaxSize {
@@ -75,10 +75,10 @@ func (d *Disk) readVHD(all Files) (base, error) {
 	for b := head[64:576]; len(b) > 0 && be.Uint16(b) != 0; b = b[2:] {
 		name = append(name, be.Uint16(b))
 	}
-	return base{}, fmt.Errorf("%s needs its parent %.200q: give that file, too", d.Name(), string(utf16.Decode(name)))
+	return base{}, fmt.Errorf("%s needs its parent %.200q: add that file to the import", d.Name(), string(utf16.Decode(name)))
 }
 
-// writeVHD writes what the parents have, and then this file's sectors over it.
+// writeVHD writes the parents' data and then overlays this file's sectors.
 func (d *Disk) writeVHD(ctx context.Context, to io.WriterAt) error {
 	if d.parent != nil {
 		if err := d.parent.writeVHD(ctx, to); err != nil {
@@ -105,7 +105,8 @@ func (d *Disk) writeVHD(ctx context.Context, to io.WriterAt) error {
 	return ctx.Err()
 }
 
-// vhdBlockAt is the block that begins at a place of the disk, and which of its sectors count.
+// vhdBlockAt returns the block at disk offset off and a function that reports which of its sectors
+// are present.
 func (d *Disk) vhdBlockAt(off int64) (data []byte, has func(sector int) bool, err error) {
 	v, at, bitmap := d.vhd, off, 0
 	if v.table != 0 {

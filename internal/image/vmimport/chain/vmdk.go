@@ -14,16 +14,18 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// This file reads a VMDK's description. See VMware's "Virtual Disk Format 5.0", "The Descriptor File".
+// This file parses VMDK descriptors. See VMware's "Virtual Disk Format 5.0", "The Descriptor File".
 
 const (
 	sparseMark    = "KDMV"
 	describedMark = "# Disk DescriptorFile"
-	// maxDescription is in bytes: enough for the pieces of the largest disk.
+	// maxDescriptor limits a descriptor's size in bytes. It is enough for the extents of the
+	// largest disk.
 	maxDescription = 4 << 20
 )
 
-// piece is an extent of so many sectors, which a flat one has from an offset on.
+// extent is a VMDK extent. sectors is its length, and offset is where a flat extent starts in its
+// file, in sectors.
 type piece struct {
 	file            *File
 	kind            string
@@ -37,7 +39,7 @@ var (
 	parentLine = regexp.MustCompile(`^parentFileNameHint\s*=\s*"(.+)"$`)
 )
 
-// readVMDK finds the parent and the pieces.
+// readVMDK resolves a VMDK's parent and extents.
 func (d *Disk) readVMDK(all Files) (on base, err error) {
 	d.driver, on.driver = "vmdk", "vmdk"
 	text := d.At(0, maxDescription)
@@ -66,7 +68,7 @@ func (d *Disk) readVMDK(all Files) (on base, err error) {
 		return on, d.damaged()
 	}
 	if ids := strings.ToLower(d.ids); on.file == nil && strings.Contains(ids, "parentcid=") && !strings.Contains(ids, "parentcid=ffffffff") {
-		return on, fmt.Errorf("%s has a parent, and does not say which", d.Name())
+		return on, fmt.Errorf("%s has a parent but does not name it", d.Name())
 	}
 	return on, nil
 }
@@ -74,7 +76,7 @@ func (d *Disk) readVMDK(all Files) (on base, err error) {
 func (d *Disk) addPiece(all Files, line string) (err error) {
 	found := extentLine.FindStringSubmatch(line)
 	if found == nil {
-		return fmt.Errorf("%s has a piece that can't be read, %.80q: export the machine as an OVA", d.Name(), line)
+		return fmt.Errorf("%s has an unsupported extent %.80q: export the machine as an OVA", d.Name(), line)
 	}
 	p := piece{kind: found[2]}
 	p.sectors, _ = strconv.ParseInt(found[1], 10, 64)
@@ -86,14 +88,15 @@ func (d *Disk) addPiece(all Files, line string) (err error) {
 
 func (p piece) flat() bool { return p.kind == "FLAT" || p.kind == "VMFS" }
 
-// check refuses a piece that is cut, which QEMU would fill up with zeros, or that leads to other files.
+// check rejects an extent that references other files or is truncated, which QEMU would pad with
+// zeros.
 func (p piece) check() error {
 	switch head := p.file.At(0, sector); {
 	case p.flat() && (p.offset+p.sectors)*sector > p.file.Size():
 		return p.file.damaged()
 	case p.flat():
 	case len(head) < sector, bytes.HasPrefix(head, []byte("COWD")) && int64(binary.LittleEndian.Uint32(head[28:]))*sector > p.file.Size():
-		return p.file.damaged() // ESXi's kind says where its next free sector is
+		return p.file.damaged() // ESXi's COWD header records the next free sector
 	case bytes.HasPrefix(head, []byte(sparseMark)):
 		if err := image.CheckVMDKPiece(p.file, p.file.Size()); err != nil {
 			return fmt.Errorf("%s: %w", p.file.Name(), err)
@@ -102,8 +105,8 @@ func (p piece) check() error {
 	return nil
 }
 
-// described is the file that QEMU may open for a VMDK. A description is written anew, below c.dir, so that
-// it names nothing but what was given.
+// vmdkPath returns the file that QEMU should open for a VMDK. A descriptor is regenerated under
+// c.dir so that it references only the supplied files.
 func (c *converter) described(d *Disk) (string, error) {
 	if d.pieces == nil {
 		return c.paths[d.File], piece{file: d.File}.check()
@@ -124,5 +127,5 @@ func (c *converter) described(d *Disk) (string, error) {
 		}
 	}
 	path := filepath.Join(dir, "disk.vmdk")
-	return path, cmp.Or(os.WriteFile(path, text, 0o600), os.Chmod(path, 0o644)) // whatever the umask
+	return path, cmp.Or(os.WriteFile(path, text, 0o600), os.Chmod(path, 0o644)) // override the umask
 }

@@ -1,7 +1,7 @@
-// Package vma reads the archives in which Proxmox VE's vzdump keeps machines. See vma_spec.txt of pve-qemu.
+// Package vma reads the VMA archives that Proxmox VE's vzdump writes. See vma_spec.txt in pve-qemu.
 //
-// What lives here: the archive's bytes, read once from first to last. What must not: what the
-// configuration in it means (internal/image/vmimport).
+// It reads an archive sequentially, in a single pass. Interpreting the machine configuration is
+// left to internal/image/vmimport.
 package vma
 
 import (
@@ -17,10 +17,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// Mark is what an archive begins with.
+// Magic is the signature at the start of an archive.
 const Mark = "VMA\x00"
 
-// Sizes, and places in the header, in bytes.
+// Sizes and header offsets, in bytes.
 const (
 	block, cluster              = 4 << 10, 64 << 10
 	extentHead                  = 512
@@ -34,30 +34,31 @@ var (
 	errTruncated = errors.New("the backup is truncated")
 )
 
-// Archive is one whose header was read.
+// Archive is a VMA archive whose header has been read.
 type Archive struct {
-	// Configs are the files that describe the machine, by their names.
+	// Configs holds the machine's configuration files by name.
 	Configs map[string]string
-	// Devices are its disks, by their numbers.
+	// Devices holds the disks by device ID.
 	Devices map[byte]*Device
 
 	from io.Reader
 	id   []byte
 }
 
-// Device is a disk.
+// Device is a disk in the archive.
 type Device struct {
 	Name string
 	Size int64 // in bytes
-	// To gets what is not zeros; nil: nobody does.
+	// To receives the non-zero data. If nil, the data is discarded.
 	To io.WriterAt
 
-	// seen has a bit for each cluster that has come, in words of 64; left is how many have not.
+	// seen is a bitmap of the clusters read so far, in 64-bit words. left counts the missing
+	// clusters.
 	seen map[int64]uint64
 	left int64
 }
 
-// Open reads the header.
+// Open reads and validates the archive header.
 func Open(from io.Reader) (*Archive, error) {
 	head := make([]byte, leastHead)
 	if err := fill(from, head); err != nil {
@@ -82,7 +83,7 @@ func Open(from io.Reader) (*Archive, error) {
 		}
 		about := head[devicesAt+32*i:]
 		if size := be.Uint64(about[8:]); size > volume.MaxSize {
-			return nil, errors.New("a disk in the backup is larger than a volume can be")
+			return nil, errors.New("a disk in the backup exceeds the maximum volume size")
 		} else if size > 0 {
 			a.Devices[byte(i)] = &Device{Name: blob(blobs, about), Size: int64(size), seen: map[int64]uint64{}, left: int64(size+cluster-1) / cluster}
 		}
@@ -90,7 +91,8 @@ func Open(from io.Reader) (*Archive, error) {
 	return a, nil
 }
 
-// blob is the text that a pointer leads to. Its length, unlike all else, is little-endian.
+// blob returns the string that a blob pointer refers to. Its length is the only little-endian field
+// in the format.
 func blob(blobs, pointer []byte) string {
 	at := int(be.Uint32(pointer))
 	if at == 0 || at+2 > len(blobs) {
@@ -100,7 +102,8 @@ func blob(blobs, pointer []byte) string {
 	return strings.TrimSuffix(string(blobs[at+2:end]), "\x00")
 }
 
-// sealed reports whether a header has its own MD5 at a place, which it clears.
+// checksumValid reports whether a header matches the MD5 digest stored at offset at. It zeroes that
+// field.
 func sealed(head []byte, at int) bool {
 	said := [md5.Size]byte(head[at:])
 	clear(head[at : at+md5.Size])
@@ -115,7 +118,8 @@ func fill(from io.Reader, b []byte) error {
 	return err
 }
 
-// Extract writes the devices. Each cluster has to come once: the archive has no mark at its end.
+// Extract writes the devices' data. Every cluster must appear exactly once, which also detects
+// truncation, since the archive has no end marker.
 func (a *Archive) Extract(ctx context.Context) error {
 	head, buffer := make([]byte, extentHead), make([]byte, block)
 	for ctx.Err() == nil {
@@ -139,7 +143,7 @@ func (a *Archive) Extract(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// copyCluster takes the blocks of one, which 8 bytes of an extent's header are about.
+// copyCluster copies the blocks of the cluster described by an 8-byte entry of an extent header.
 func (a *Archive) copyCluster(about, buffer []byte) error {
 	if about[3] == 0 {
 		return nil
@@ -169,7 +173,7 @@ func (a *Archive) copyCluster(about, buffer []byte) error {
 func (a *Archive) complete() error {
 	for _, d := range a.Devices {
 		if d.left > 0 {
-			return fmt.Errorf("%w: a part of %.40q is missing", errTruncated, d.Name)
+			return fmt.Errorf("%w: part of %.40q is missing", errTruncated, d.Name)
 		}
 	}
 	return nil
