@@ -13,10 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-const (
-	// linkPause is between two tries to listen at an address that is not there yet.
-	linkPause = time.Second
-)
+// linkPause is the delay between attempts to listen on an address that is not assigned yet.
+const linkPause = time.Second
 
 // Serve serves the data port, at the data address, too, if there is one. That may
 // come later than the server, which does not wait for it.
