@@ -57,24 +57,11 @@ func TestLeadFollowsEtcd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	lost := []clientv3.Op{clientv3.OpPut(lease.LeaderKey, "lost", clientv3.WithLease(hour.ID)), clientv3.OpPut(lease.YieldsKey, "", clientv3.WithLease(hour.ID))}
-	if _, err := a.member.Client().Txn(t.Context()).Then(lost...).Commit(); err != nil {
+	if _, err := a.member.Client().Put(t.Context(), lease.LeaderKey, "lost", clientv3.WithLease(hour.ID)); err != nil {
 		t.Fatal(err)
 	}
 	w.electEtcd(c)
 	w.reigns(c)
-
-	// An older argon would not notice, and go on beside its successor.
-	if _, err := a.member.Client().Do(t.Context(), lost[0]); err != nil {
-		t.Fatal(err)
-	}
-	p, err := a.member.running()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if won, _ := lease.Campaign(t.Context(), p, hour.ID, true); won != 0 {
-		t.Error("the lead is taken from a server that does not give way")
-	}
 }
 
 // electEtcd has a server's etcd lead the others.

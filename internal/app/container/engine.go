@@ -112,7 +112,7 @@ func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create container directory: %w", err)
 	}
-	for _, name := range []string{exitFile, socketFile, keeperLog, oldLayerDir} {
+	for _, name := range []string{exitFile, socketFile, keeperLog} {
 		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return nil, fmt.Errorf("clean container directory: %w", err)
 		}

@@ -160,12 +160,11 @@ type Exit struct {
 
 // File names in a container's directory.
 const (
-	exitFile    = "exit.json"
-	socketFile  = "shim.sock"
-	keeperLog   = "shim.log"
-	logDir      = "log"
-	oldLayerDir = "layer"      // the writable layer of earlier versions
-	usersFile   = "users.lock" // in the parent of all container directories
+	exitFile   = "exit.json"
+	socketFile = "shim.sock"
+	keeperLog  = "shim.log"
+	logDir     = "log"
+	usersFile  = "users.lock" // in the parent of all container directories
 )
 
 // writeFile atomically writes v to path as JSON.

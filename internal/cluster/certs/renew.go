@@ -58,18 +58,16 @@ const (
 
 var renewPauses = backoff.Pauses{First: 5 * time.Second, Longest: time.Hour}
 
-// goBackTime is how long a daemon keeps a certificate from before there were renewals: an
-// older argon does not know its server by a renewed one, and whoever finds a fault in this one
-// wants that one back.
-const goBackTime = 24 * time.Hour
+// skewGrace is how long after its start a daemon keeps a certificate that seems to be valid for too
+// long. The local clock may be behind, and then every new certificate would be renewed at once.
+const skewGrace = 24 * time.Hour
 
-// renewIn is how long a certificate need not be replaced; 0: it is time to. One that is
-// good for longer than any is made for now comes from an older argon, or from a server
-// whose clock was ahead. ran is how long this daemon has run.
+// renewIn returns the time until a certificate must be renewed, or 0 if it is due. A certificate that
+// outlasts the maximum lifetime indicates clock skew. ran is how long this daemon has run.
 func renewIn(expires, now time.Time, ran time.Duration) time.Duration {
 	left := expires.Sub(now)
 	if left > pki.CertificateLifetime+pki.Backdate {
-		return max(0, goBackTime-ran)
+		return max(0, skewGrace-ran)
 	}
 	return max(0, left-pki.CertificateLifetime/3)
 }

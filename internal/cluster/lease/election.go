@@ -31,14 +31,9 @@ type Election struct {
 // The one whose etcd has been elected takes it in any case: so a leader that is lost has a successor after
 // etcd's election, and not a lease later.
 
-const (
-	// LeaderKey holds the id of the server that leads, bound to its lease. It is not among the
-	// catalog's records, because no view needs it.
-	LeaderKey = "/argon-leader"
-	// YieldsKey is written with it by a leader that gives way when the lead is taken. An older argon does
-	// not look, and keeps the lead.
-	YieldsKey = LeaderKey + "/yields"
-)
+// LeaderKey holds the id of the server that leads, bound to its lease. It is not among the
+// catalog's records, because no view needs it.
+const LeaderKey = "/argon-leader"
 
 const (
 	resignTimeout = time.Second
@@ -118,25 +113,19 @@ type lead struct {
 	// serverID is empty if nobody does. since is the revision at which it has taken the lead.
 	serverID    string
 	since, asOf int64
-	yields      bool
 }
 
 // readLead asks a majority. A serializable read would be cheaper, but an etcd that has just ended panics at it.
 func readLead(ctx context.Context, p *etcd.Session) (lead, error) {
 	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
 	defer cancel()
-	res, err := p.Client.Get(ctx, LeaderKey, clientv3.WithPrefix())
+	res, err := p.Client.Get(ctx, LeaderKey)
 	if err != nil {
 		return lead{}, fmt.Errorf("ask who leads: %w", err)
 	}
 	l := lead{asOf: res.Header.Revision}
-	for _, kv := range res.Kvs { // in the order of their keys
-		switch string(kv.Key) {
-		case LeaderKey:
-			l.serverID, l.since = string(kv.Value), kv.ModRevision
-		case YieldsKey:
-			l.yields = kv.ModRevision == l.since
-		}
+	if len(res.Kvs) > 0 {
+		l.serverID, l.since = string(res.Kvs[0].Value), res.Kvs[0].ModRevision
 	}
 	return l, nil
 }
@@ -149,14 +138,14 @@ func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, clai
 		return 0, err
 	}
 	// Where this server leads, it was in an earlier run or under a lease that it has lost: that has ended.
-	if free := l.serverID == "" || l.serverID == p.Identity.ServerID; !free && !(claim && l.yields) {
+	if free := l.serverID == "" || l.serverID == p.Identity.ServerID; !free && !claim {
 		return 0, awaitChange(ctx, p, l)
 	}
 	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
 	defer cancel()
 	res, err := p.Client.Txn(ctx).
 		If(clientv3.Compare(clientv3.ModRevision(LeaderKey), "=", l.since)).
-		Then(clientv3.OpPut(LeaderKey, p.Identity.ServerID, clientv3.WithLease(lease)), clientv3.OpPut(YieldsKey, "", clientv3.WithLease(lease))).
+		Then(clientv3.OpPut(LeaderKey, p.Identity.ServerID, clientv3.WithLease(lease))).
 		Commit()
 	if err != nil {
 		return 0, fmt.Errorf("campaign for the leadership: %w", err)

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // HasOnlyInSyncReplica reports whether a server has the only replica in sync. Those of
@@ -198,7 +199,7 @@ func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 	var costs, moved, lost, fewer []string
 	local := map[string]bool{}
 	for v := range st.VolumesOn(id) {
-		if record.Home(v) != id {
+		if driver.Home(v) != id {
 			continue
 		}
 		for m := range st.MachinesOf(v.GetMeta().GetId()) {

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file turns records into what the API shows: pure functions.
@@ -186,7 +187,7 @@ func VolumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHe
 // LostLocalVolumeAdvice is what to do about a local volume whose server is gone for good; empty: that is
 // there.
 func LostLocalVolumeAdvice(st *catalog.State, v *argonv1.Volume) string {
-	if !record.Local(v) || st.Servers.Has(record.Home(v)) {
+	if driver.Of(v).Replication || st.Servers.Has(driver.Home(v)) {
 		return ""
 	}
 	return fmt.Sprintf("its server has left the cluster, and no other one has it: remove it with `argon volume rm %s`", v.GetMeta().GetName())
@@ -311,7 +312,7 @@ func Warnings(st *catalog.State) []string {
 		name := v.GetMeta().GetName()
 		if health, advice := VolumeHealth(st, v); health == degraded || health == unavailable {
 			w = append(w, fmt.Sprintf("volume %s is %s: %s", name, record.Word(health), advice))
-		} else if v.GetDesiredReplicas() == 1 && !v.GetRemoving() && !record.Local(v) {
+		} else if v.GetDesiredReplicas() == 1 && !v.GetRemoving() && driver.Of(v).Replication {
 			w = append(w, fmt.Sprintf("volume %s has one replica: it is lost with server %s", name, ops.ServerName(st, onlyServer(v))))
 		}
 		w = append(w, placeWarnings(st, v)...)

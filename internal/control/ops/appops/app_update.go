@@ -10,10 +10,10 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file validates updates of programs.
@@ -60,7 +60,7 @@ func checkVolumeChange(st *catalog.State, v *argonv1.Volume, old, want *argonv1.
 	is, size := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, want.GetSizeBytes()
 	fileSystem := want.GetFileSystem()
 	switch {
-	case want.GetLocal() != old.GetLocal() && want.GetLocal() != record.Local(v):
+	case want.GetLocal() != old.GetLocal() && want.GetLocal() == driver.Of(v).Replication:
 		return ops.Errorf(ops.ReasonUnsuitable, "%s exists, and cannot be converted between local and replicated: use a new volume", is)
 	case fileSystem != "" && fileSystem != cmp.Or(old.GetFileSystem(), "ext4"):
 		return ops.Errorf(ops.ReasonUnsuitable, "%s exists, and its file system cannot be changed to %s: use a new volume", is, fileSystem)

@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // survivability combines quorum, replicas and spare capacity into the number of server failures that
@@ -86,7 +87,7 @@ func (t *tolerance) addQuorum(voters []string, noun string) {
 }
 
 func (t *tolerance) addVolume(v *argonv1.Volume) {
-	if v.GetRemoving() || record.Local(v) || v.GetEpoch() == 0 && !record.AnyInSync(v) {
+	if v.GetRemoving() || !driver.Of(v).Replication || v.GetEpoch() == 0 && !record.AnyInSync(v) {
 		return
 	}
 	var servers []string

@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // SetMachine answers once the change is recorded. What can be changed while the
@@ -224,7 +225,7 @@ func setDisks(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 		if err := volumeops.CheckImportComplete(v); err != nil {
 			return err
 		}
-		if home, at := record.Home(v), m.GetAssignment().GetServerId(); home != "" && at != "" && home != at {
+		if home, at := driver.Home(v), m.GetAssignment().GetServerId(); home != "" && at != "" && home != at {
 			return ops.Errorf(ops.ReasonUnsuitable, "%s runs on server %s, and volume %s is local to server %s: migrate the machine there first",
 				ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, at), volume, ops.ServerName(st, home))
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
@@ -175,7 +176,7 @@ func (a adoption) checkOwner(disk *argonv1.AddDiskResponse) error {
 // plan returns a line for the operator about one replica, and the records that its adoption changes.
 func (a adoption) plan(found *argonv1.FoundReplica) (line string, changed []catalog.Record, err error) {
 	old := a.st.Volumes.Get(found.GetVolumeId())
-	if old == nil || old.GetRemoving() || record.Local(old) {
+	if old == nil || old.GetRemoving() || !driver.Of(old).DataDisks {
 		return fmt.Sprintf("volume ID %.40q is not in the catalog: its replica is left untouched on the disk", found.GetVolumeId()), nil, nil
 	}
 	v, name := proto.CloneOf(old), old.GetMeta().GetName()

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 const maxParallel = 64
@@ -114,7 +115,7 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 	for _, v := range ops.SortByName(st.VolumesOn(id)) {
 		switch {
 		case v.GetRemoving():
-		case record.Local(v):
+		case !driver.Of(v).Replication:
 			local = append(local, v.GetMeta().GetName())
 		case apiview.HasOnlyInSyncReplica(st, v, id) && !copyFits(after, v):
 			stuck = append(stuck, v.GetMeta().GetName())

@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // Servers implements the operations on the servers of a cluster and their disks.
@@ -117,7 +118,7 @@ func mayRemove(st *catalog.State, s *argonv1.Server, force bool) error {
 	for _, v := range ops.SortByName(st.VolumesOn(id)) {
 		switch {
 		case v.GetRemoving():
-		case alive && record.Home(v) == id:
+		case alive && driver.Home(v) == id:
 			local = append(local, v.GetMeta().GetName())
 		case apiview.HasOnlyInSyncReplica(st, v, id):
 			volumes = append(volumes, v.GetMeta().GetName())

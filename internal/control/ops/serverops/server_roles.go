@@ -9,6 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // SetServerRoles says what a server is for. What it has of the rest leaves it.
@@ -58,7 +59,7 @@ func staysPossible(st *catalog.State, next *argonv1.Server) error {
 		return nil
 	}
 	for v := range st.VolumesOn(next.GetMeta().GetId()) {
-		if record.Home(v) == next.GetMeta().GetId() {
+		if driver.Home(v) == next.GetMeta().GetId() {
 			return ops.Errorf(ops.ReasonUnsuitable, "%s has to keep volume %s, which is local to it: remove that first", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, v.GetMeta().GetName())
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file: growing, flattening and scrubbing volumes. Each is a wish in the
@@ -97,7 +98,7 @@ func (s Volumes) FlattenVolume(ctx context.Context, req *argonv1.FlattenVolumeRe
 func (s Volumes) ScrubVolume(ctx context.Context, req *argonv1.ScrubVolumeRequest) (*argonv1.ScrubVolumeResponse, error) {
 	var number uint64
 	view, err := s.wish(ctx, req, func(st *catalog.State, v *argonv1.Volume) error {
-		if err := mirrored(v, "scrub"); err != nil {
+		if err := requireCapability(v, driver.Of(v).Scrub, "scrub"); err != nil {
 			return err
 		}
 		if err := served(st, v, "scrub"); err != nil {

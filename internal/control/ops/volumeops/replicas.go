@@ -10,6 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file changes the replica count of volumes. Only the desired count is recorded: the controller
@@ -33,7 +34,7 @@ func recordReplicas(v *argonv1.Volume, replicas uint32) error {
 	if _, err := CheckReplicas(v.GetMeta().GetName(), replicas); err != nil || replicas == v.GetDesiredReplicas() {
 		return err
 	}
-	if err := mirrored(v, "change the replica count"); err != nil {
+	if err := requireCapability(v, driver.Of(v).Replication, "change the replica count"); err != nil {
 		return err
 	}
 	v.DesiredReplicas = replicas
@@ -67,7 +68,7 @@ func SetMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine,
 	}
 	var own []*argonv1.Volume
 	for _, volumeID := range m.GetSpec().GetVolumeIds() {
-		if v := st.Volumes.Get(volumeID); v.GetOwnerMachineId() == id && !record.Local(v) {
+		if v := st.Volumes.Get(volumeID); v.GetOwnerMachineId() == id && driver.Of(v).Replication {
 			own = append(own, v)
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 const (
@@ -188,7 +189,7 @@ func askForSnapshots(ctx context.Context, p *ops.Parts, m *argonv1.CreateSnapsho
 // CheckSnapshotPossible refuses what a holder could not carry out now.
 func CheckSnapshotPossible(st *catalog.State, v *argonv1.Volume, name string) error {
 	volume := v.GetMeta().GetName()
-	if err := mirrored(v, "snapshot "+name); err != nil {
+	if err := requireCapability(v, driver.Of(v).Snapshots, "snapshot "+name); err != nil {
 		return err
 	}
 	if snapshotOf(v, name) != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file: where volumes may lie.
@@ -70,7 +71,7 @@ func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) err
 			is, english.Plural(int(v.GetDesiredReplicas()), "server", ""), suit)
 	}
 	v.Storage = want
-	return mirrored(v, "it can't be told where to lie")
+	return requireCapability(v, driver.Of(v).DataDisks, "it can't be told where to lie")
 }
 
 // planStorage changes where a volume may lie, unless it could not get there. Its heirs are put among the others.

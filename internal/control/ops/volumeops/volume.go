@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
@@ -152,7 +153,7 @@ func PlanCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, want CreateOp
 // placeVolume gives a new volume its first replicas. Those of a clone begin where its snapshot is, and move from there.
 func placeVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.Volume, never []string) error {
 	want := placement.More(st, v, int(v.GetDesiredReplicas()))
-	if want.Never, want.OnlyMain = never, record.Local(v); record.OnlyInParent(v) {
+	if want.Never, want.OnlyMain = never, !driver.Of(v).DataDisks; record.OnlyInParent(v) {
 		want.OnlyNear, want.Storage = true, nil
 	}
 	servers, err := p.Ledgers.Of(st).PlaceReplicas(want)
@@ -172,21 +173,18 @@ func placeVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.V
 // checkStore refuses what a volume's store can't do, and fills in what was left open. It
 // returns the servers that must not keep the volume.
 func checkStore(st *catalog.State, want *CreateOptions) (never []string, err error) {
-	switch want.Store {
-	case argonv1.VolumeStore_VOLUME_STORE_UNSPECIFIED, argonv1.VolumeStore_VOLUME_STORE_MIRROR:
-		if want.on != "" {
-			return nil, ops.Invalidf("volume %s: only a local volume is made on a server that is named: the cluster chooses those for replicas", want.Name)
-		}
-		return nil, nil
-	case argonv1.VolumeStore_VOLUME_STORE_LOCAL:
-	default:
-		return nil, ops.Invalidf("volume %s: there is no store %s", want.Name, want.Store)
-	}
+	caps, known := driver.Lookup(want.Store)
 	switch {
-	case want.Replicas > 1:
+	case !known:
+		return nil, ops.Invalidf("volume %s: there is no store %s", want.Name, want.Store)
+	case caps.Replication && want.on != "":
+		return nil, ops.Invalidf("volume %s: only a local volume is made on a server that is named: the cluster chooses those for replicas", want.Name)
+	case !caps.Replication && want.Replicas > 1:
 		return nil, ops.Invalidf("volume %s: a local volume is on one server: leave --replicas out, or leave --store local out", want.Name)
-	case want.Image != "" || want.Snapshot != "":
+	case !caps.Clones && (want.Image != "" || want.Snapshot != ""):
 		return nil, ops.Invalidf("volume %s: a local volume begins empty: leave the image or the snapshot out, or --store local", want.Name)
+	case caps.Replication:
+		return nil, nil
 	}
 	want.Replicas = 1
 	if want.on == "" {
@@ -207,9 +205,9 @@ func checkStore(st *catalog.State, want *CreateOptions) (never []string, err err
 	return never, nil
 }
 
-// mirrored refuses a local volume what only replicas and their layers make possible.
-func mirrored(v *argonv1.Volume, what string) error {
-	if record.Local(v) {
+// requireCapability returns an error for the operation what unless the volume's store supports it.
+func requireCapability(v *argonv1.Volume, supported bool, what string) error {
+	if !supported {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is local: a file on one server, without other replicas and without snapshots", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
 	}
 	return nil
@@ -534,7 +532,7 @@ func promotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*argonv1
 			found = r
 		}
 	}
-	if err := mirrored(v, "promoting a replica"); err != nil {
+	if err := requireCapability(v, driver.Of(v).Replication, "promoting a replica"); err != nil {
 		return nil, nil, err
 	}
 	a := v.GetAttachment()
