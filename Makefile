@@ -53,8 +53,8 @@ deb: build ## bin/argon.deb: program, unit, kernel settings and completion
 	@scripts/deb.sh '$(VERSION)' bin/argon.deb
 
 .PHONY: demo
-demo: needs-demo build $(GUEST) $(PROGRAM) ## three servers, a machine, programs, one server killed: nothing lost
-	bin/argon demo --guest $(GUEST) --program $(PROGRAM)
+demo: needs-demo build $(GUEST) $(PROGRAM) ## three servers, a machine, apps, one server killed: nothing lost
+	bin/argon demo --guest $(GUEST) --app $(PROGRAM)
 
 .PHONY: needs-demo
 needs-demo:

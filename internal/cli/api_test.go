@@ -349,7 +349,7 @@ func TestRecordsAsTables(t *testing.T) {
 		"snapshot show db monday": {"generation", "7", "2 volumes (01G1)"},
 		"server show s1":          {"4GiB, of that 1GiB for snapshots only", "3GiB"},
 		"machine ls":              {"web", "running", "512MiB", "8080:80", "for a reason"},
-		"machine show web":        {"web", "wanted", "running"},
+		"machine show web":        {"web", "desired", "running"},
 		"network ls":              {"shop", "10.7.0.0/24", "none"},
 		"network show shop":       {"10.7.0.2 web (s1)"},
 		"firewall ls":             {"db-only", "shop", "allow in", "label:role=app", "tcp 5432,80-89", "nobody has that label"},

@@ -18,7 +18,7 @@ import (
 const applyFixtures = `
 {kind: network, name: default, spec: {overlay: {subnets: [10.7.0.0/16, "fd00:7::/64"]}}}
 ---
-{kind: network, name: office, spec: {lan: {bridge: br0}}}
+{kind: network, name: office, spec: {bridged: {bridge: br0}}}
 ---
 {kind: volume, name: data, sizeBytes: 8MiB}
 ---
@@ -84,7 +84,7 @@ func TestApplyConverges(t *testing.T) {
 	const (
 		machine = "{kind: machine, name: m, image: debian, "
 		guest   = "{kind: machine, name: m, image: app-disk, spec: {container: {imageId: app-disk}}, "
-		app     = "{kind: app, name: p, spec: {copy: {container: {imageId: app}}, "
+		app     = "{kind: app, name: p, spec: {template: {container: {imageId: app}}, "
 	)
 	size := func(name string) func(*catalog.State) any {
 		return func(st *catalog.State) any { return catalog.Named(&st.Volumes, name).GetSizeBytes() >> 20 }

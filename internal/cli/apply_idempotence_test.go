@@ -20,9 +20,9 @@ import (
 var baseDocuments = map[string][]string{
 	"network": {
 		`spec: {overlay: {}}`,
-		`spec: {lan: {bridge: sample}}`,
-		`spec: {lan: {bridge: sample, subnets: [192.0.2.0/24], range: 192.0.2.100-192.0.2.150}}`,
-		`spec: {lan: {bridge: eth0}}`,
+		`spec: {bridged: {bridge: sample}}`,
+		`spec: {bridged: {bridge: sample, subnets: [192.0.2.0/24], range: 192.0.2.100-192.0.2.150}}`,
+		`spec: {bridged: {bridge: eth0}}`,
 	},
 	"volume": {`{sizeBytes: 8MiB}`, `{sizeBytes: 8MiB, store: local}`, `{snapshotVolume: data, snapshot: sample}`},
 	"machine": {
@@ -31,10 +31,10 @@ var baseDocuments = map[string][]string{
 		`{image: app-disk, spec: {container: {imageId: app-disk}}}`,
 	},
 	"app": {
-		`spec: {copy: {container: {imageId: app}}}`,
-		`spec: {copies: 3, copy: {container: {imageId: app}}}`,
-		`spec: {job: {at: "0 3 * * *"}, copy: {container: {imageId: app}}}`,
-		`spec: {copy: {container: {bus: true}}}`,
+		`spec: {template: {container: {imageId: app}}}`,
+		`spec: {instances: 3, template: {container: {imageId: app}}}`,
+		`spec: {job: {schedule: "0 3 * * *"}, template: {container: {imageId: app}}}`,
+		`spec: {template: {container: {bus: true}}}`,
 	},
 	"firewall":    {`spec: {networkId: default, action: allow}`},
 	"floating-ip": {`spec: {networkId: office, ips: [192.0.2.7], to: {machineId: target}}`},
@@ -76,12 +76,12 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"CloudInit.network_config":            {`"version: 2"`},
 	"CloudInit.password_hash":             {`$6$salt$hash`},
 	"CloudInit.ssh_keys":                  {`[ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl]`},
-	"Health.http_path":                    {`/ready`},
+	"HealthCheck.http_path":                    {`/ready`},
 	"Job.schedule":                        {`"0 4 * * *"`},
 	"Job.time_zone":                       {`Europe/Berlin`},
-	"Lan.gateway":                         {`192.0.2.1`},
-	"Lan.range":                           {`192.0.2.10-192.0.2.20`},
-	"Lan.subnets":                         {`[192.0.2.0/23]`},
+	"Bridged.gateway":                     {`192.0.2.1`},
+	"Bridged.range":                       {`192.0.2.10-192.0.2.20`},
+	"Bridged.subnets":                     {`[192.0.2.0/23]`},
 	"Limits.disk_iops":                    {`100`},
 	"Container.pids_limit":                {`100`},
 	"Container.messaging_group":           {`subject`},
@@ -189,7 +189,7 @@ func (a *applyTester) document(kind, base string, path fieldPath, value string) 
 	}
 	last := path[len(path)-1]
 	at[last.JSONName()] = parse(value)
-	if last.FullName() == "argon.v1.Health.http_path" || last.FullName() == "argon.v1.Health.every" {
+	if last.FullName() == "argon.v1.HealthCheck.http_path" || last.FullName() == "argon.v1.HealthCheck.interval" {
 		at["port"] = 80
 	}
 	text, err := json.Marshal(root)

@@ -31,7 +31,7 @@ func TestRuleFlags(t *testing.T) {
 		create + "--allow --to db --from label:role=app,web,192.0.2.0/24,fd00::1 --port 22,80-89 --protocol tcp": `name:"x" spec:{network_id:"shop" action:FIREWALL_ACTION_ALLOW ` +
 			`from:{label:"role=app"} from:{machine_id:"web"} from:{subnet:"192.0.2.0/24"} from:{subnet:"fd00::1"} to:{machine_id:"db"} ` +
 			`protocol:FIREWALL_PROTOCOL_TCP ports:{first:22} ports:{first:80 last:89}}`,
-		create + "--deny --out --priority 5":     `name:"x" spec:{network_id:"shop" priority:5 action:FIREWALL_ACTION_DENY out:true}`,
+		create + "--deny --out --priority 5":     `name:"x" spec:{network_id:"shop" priority:5 action:FIREWALL_ACTION_DENY egress:true}`,
 		create + "--deny --allow":                "",
 		create + "--to db":                       "",
 		create + "--deny --port 9-8":             "",
@@ -40,7 +40,7 @@ func TestRuleFlags(t *testing.T) {
 		create + "--deny --protocol sctp":        "",
 		"firewall create x --deny":               "",
 		"firewall set x":                         "",
-		"firewall set x --out=false --from= ":    `name:"x" spec:{} update_mask:{paths:"from" paths:"out"}`,
+		"firewall set x --out=false --from= ":    `name:"x" spec:{} update_mask:{paths:"from" paths:"egress"}`,
 		"firewall set x --deny --port 1-1":       `name:"x" spec:{action:FIREWALL_ACTION_DENY ports:{first:1 last:1}} update_mask:{paths:"ports" paths:"action"}`,
 		"firewall set x --allow --revision 5000": `name:"x" spec:{action:FIREWALL_ACTION_ALLOW} update_mask:{paths:"action"} revision:5000`,
 	} {

@@ -51,7 +51,7 @@ func TestAddress(t *testing.T) {
 		"floating-ip set site --to db:5432": " db:5432 ",
 		"floating-ip ls":                    "192.0.2.50",
 		"floating-ip show site":             "machine web does not run",
-		"floating-ip rm site mail":          "address mail removed",
+		"floating-ip rm site mail":          "floating IP mail removed",
 	} {
 		if r := runArgon(serveFake(t, &fakeAPI{}), "", strings.Fields(command)...); r.code != 0 || !strings.Contains(r.out, want) {
 			t.Errorf("%s: %+v, want %q", command, r, want)

@@ -21,13 +21,13 @@ func (f *fakeAPI) SetNetwork(_ context.Context, r *connect.Request[argonv1.SetNe
 // TestNetworkSet: only what was said is changed, and none takes it away.
 func TestNetworkSet(t *testing.T) {
 	for line, want := range map[string]string{
-		"set office --gateway 192.0.2.1":                        `name:"office" spec:{lan:{gateway:"192.0.2.1"}} update_mask:{paths:"lan.gateway"}`,
-		"set office --gateway none --range 192.0.2.7-192.0.2.9": `name:"office" spec:{lan:{range:"192.0.2.7-192.0.2.9"}} update_mask:{paths:"lan.gateway" paths:"lan.range"}`,
-		"set office --bgp-peer 192.0.2.1 --bgp-as 64512":        `name:"office" spec:{lan:{bgp_peer:{address:"192.0.2.1" as:64512 own_as:64512}}} update_mask:{paths:"bridged.bgp_peer.address" paths:"bridged.bgp_peer.as" paths:"bridged.bgp_peer.own_as"}`,
-		"set office --bgp-peer none":                            `name:"office" spec:{lan:{}} update_mask:{paths:"bridged.bgp_peer"}`,
+		"set office --gateway 192.0.2.1":                        `name:"office" spec:{bridged:{gateway:"192.0.2.1"}} update_mask:{paths:"bridged.gateway"}`,
+		"set office --gateway none --range 192.0.2.7-192.0.2.9": `name:"office" spec:{bridged:{range:"192.0.2.7-192.0.2.9"}} update_mask:{paths:"bridged.gateway" paths:"bridged.range"}`,
+		"set office --bgp-peer 192.0.2.1 --bgp-as 64512":        `name:"office" spec:{bridged:{bgp_peer:{address:"192.0.2.1" as:64512 own_as:64512}}} update_mask:{paths:"bridged.bgp_peer.address" paths:"bridged.bgp_peer.as" paths:"bridged.bgp_peer.own_as"}`,
+		"set office --bgp-peer none":                            `name:"office" spec:{bridged:{}} update_mask:{paths:"bridged.bgp_peer"}`,
 		"rename shop store":                                     `name:"shop" new_name:"store"`,
 		"set office":                                            "",
-		"set office --bgp-hops 2":                               `name:"office" spec:{lan:{bgp_peer:{hops:2}}} update_mask:{paths:"bridged.bgp_peer.hops"}`,
+		"set office --bgp-hops 2":                               `name:"office" spec:{bridged:{bgp_peer:{hops:2}}} update_mask:{paths:"bridged.bgp_peer.hops"}`,
 		"set office --bgp-as AS64512":                           "",
 		"create office --bridge br0 --bgp-peer 192.0.2.1":       "",
 		"rename shop":                                           "",

@@ -353,7 +353,7 @@ func (o *ordeal) spaceComesBack() {
 	}
 	if c := r.newest(); c.GetMeta().GetName() == "new" {
 		if c.GetState() != cpReady {
-			if got := o.ArgonFails(s, "machine", "clone", machine, "other", "--from", "new"); !strings.Contains(got, "can't be used") {
+			if got := o.ArgonFails(s, "machine", "clone", machine, "other", "--checkpoint", "new"); !strings.Contains(got, "can't be used") {
 				o.T.Errorf("a checkpoint that is not whole: %s", got)
 			}
 		}

@@ -213,7 +213,7 @@ func TestCloneFromCheckpoint(t *testing.T) {
 	for args, says := range map[string]string{
 		"machine checkpoint " + machine + " --name then":            "exists already",
 		"machine checkpoint " + machine + " --name Then":            "use 1 to 63",
-		"machine clone " + machine + " " + machine + " --from then": "exists already",
+		"machine clone " + machine + " " + machine + " --checkpoint then": "exists already",
 		"machine resume " + machine + " --from then":                "stop it first",
 		"volume rm " + volumeOf(c, home, "then"):                    "goes with it",
 		"volume connect " + volumeOf(c, home, "then"):               "goes with it",
@@ -222,7 +222,7 @@ func TestCloneFromCheckpoint(t *testing.T) {
 			t.Errorf("argon %s: %s", args, got)
 		}
 	}
-	c.Argon(home, "machine", "clone", machine, "twin", "--from", "then")
+	c.Argon(home, "machine", "clone", machine, "twin", "--checkpoint", "then")
 	con := c.Console(home, "twin")
 	con.Say("cat /proc/sys/kernel/random/boot_id\n")
 	con.Hear(report(c, home).Boot)

@@ -42,7 +42,7 @@ n=0; while :; do n=$((n+1)); put $n /dev/vda2 40; put $n /dev/vdb 0; [ $((n % 5)
 		last = compare(t, c, first, second, last)
 	}
 	c.Argon(s, "machine", "checkpoint", machine, "--name", "then")
-	c.Argon(s, "machine", "clone", machine, "twin", "--from", "then")
+	c.Argon(s, "machine", "clone", machine, "twin", "--checkpoint", "then")
 	c.Running(s, "twin")
 	c.Argon(s, "machine", "rm", "twin", "--force", "--keep-volumes")
 	c.Argon(s, "machine", "rm", machine, "--force", "--keep-volumes", "--yes")

@@ -28,7 +28,7 @@ import (
 
 // NewCommand returns the "argon app" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("app", "Software in copies, in containers on all servers",
+	return command.Group("app", "Run and manage containerized apps",
 		`  argon app run web --image nginx:1.27 --instances 3 --publish 80:80
   argon app ls
   argon app logs web -f`,
@@ -39,7 +39,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "ls", Short: "List the programs", Example: "  argon app ls\n  argon app ls --prefix web-", Args: command.NoArgs,
+		Use: "ls", Short: "List the apps", Example: "  argon app ls\n  argon app ls --prefix web-", Args: command.NoArgs,
 	}
 	f := cliflag.AddFormat(cmd)
 	req := &argonv1.ListAppsRequest{}
@@ -56,7 +56,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show NAME", Short: "Show one program, and where its copies run", Example: "  argon app show web",
+		Use: "show NAME", Short: "Show one app, and where its instances run", Example: "  argon app show web",
 		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
 	}
 	f := cliflag.AddFormat(cmd)
@@ -77,23 +77,23 @@ func showCommand(sess *session.Session) *cobra.Command {
 func scaleCommand(sess *session.Session) *cobra.Command {
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
-		Use: "scale NAME COPIES", Short: "Have more or fewer copies of a program",
-		Long: `Has so many copies run, or one on every server with "all". If there are too
+		Use: "scale NAME INSTANCES", Short: "Have more or fewer instances of an app",
+		Long: `Has so many instances run, or one on every server with "all". If there are too
 many, the last ones go.`,
 		Example: "  argon app scale web 5\n  argon app scale agent all",
-		Args:    command.Takes("NAME", "COPIES"), ValidArgsFunction: completion.Args(sess, appNames),
+		Args:    command.Takes("NAME", "INSTANCES"), ValidArgsFunction: completion.Args(sess, appNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	var copies instancesFlag
+	var instances instancesFlag
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
-		if err := copies.Set(args[1]); err != nil {
+		if err := instances.Set(args[1]); err != nil {
 			return command.Usagef(cmd, "%v", err)
 		}
 		return nil
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		return changeApp(ctx, sess, c, args[0], wait, *f, copies.give)
+		return changeApp(ctx, sess, c, args[0], wait, *f, instances.give)
 	})
 	return cmd
 }
@@ -128,7 +128,7 @@ func setApp(ctx context.Context, c *client.Client, req *argonv1.SetAppRequest, c
 
 func historyCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "history NAME", Short: "Show what a program was", Example: "  argon app history web",
+		Use: "history NAME", Short: "Show what an app was", Example: "  argon app history web",
 		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
 	}
 	f := cliflag.AddFormat(cmd)
@@ -154,8 +154,8 @@ func rollBackCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.RollBackAppRequest{}
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
-		Use: "rollback NAME", Short: "Make a program what it was before",
-		Long:    "Replaces its copies, one after the other, by what they were. Their number stays.",
+		Use: "rollback NAME", Short: "Make an app what it was before",
+		Long:    "Replaces its instances, one after the other, by what they were. Their number stays.",
 		Example: "  argon app rollback web\n  argon app rollback web --to 3    # as 'argon app history' says",
 		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
 	}
@@ -191,21 +191,21 @@ func appVerb(sess *session.Session, verb, short, long string, call func(ctx cont
 }
 
 func startCommand(sess *session.Session) *cobra.Command {
-	return appVerb(sess, "start", "Start a program that was stopped", "", func(ctx context.Context, c *client.Client, name string) error {
+	return appVerb(sess, "start", "Start an app that was stopped", "", func(ctx context.Context, c *client.Client, name string) error {
 		_, err := client.Call(ctx, c.Apps.StartApp, &argonv1.StartAppRequest{Name: name})
 		return err
 	})
 }
 
 func stopCommand(sess *session.Session) *cobra.Command {
-	return appVerb(sess, "stop", "Stop all copies of a program", "Asks all copies to end, and ends them after their stop timeout.", func(ctx context.Context, c *client.Client, name string) error {
+	return appVerb(sess, "stop", "Stop all instances of an app", "Asks all instances to end, and ends them after their stop timeout.", func(ctx context.Context, c *client.Client, name string) error {
 		_, err := client.Call(ctx, c.Apps.StopApp, &argonv1.StopAppRequest{Name: name})
 		return err
 	})
 }
 
 func restartCommand(sess *session.Session) *cobra.Command {
-	return appVerb(sess, "restart", "Stop and start a program's copies, one after the other", "", func(ctx context.Context, c *client.Client, name string) error {
+	return appVerb(sess, "restart", "Stop and start an app's instances, one after the other", "", func(ctx context.Context, c *client.Client, name string) error {
 		_, err := client.Call(ctx, c.Apps.RestartApp, &argonv1.RestartAppRequest{Name: name})
 		return err
 	})
@@ -215,8 +215,8 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	var force bool
 	var yes confirm.Flag
 	cmd := &cobra.Command{
-		Use: "rm NAME...", Short: "Remove programs; their volumes stay",
-		Long: `Removes programs. Their volumes stay. If a program has stored keys or queues,
+		Use: "rm NAME...", Short: "Remove apps; their volumes stay",
+		Long: `Removes apps. Their volumes stay. If an app has stored keys or queues,
 it asks for confirmation. Without a terminal it then needs --yes.`,
 		Example: "  argon app rm web\n  argon app rm web --force    # although it runs",
 		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, appNames),
@@ -224,7 +224,7 @@ it asks for confirmation. Without a terminal it then needs --yes.`,
 	cmd.Flags().BoolVar(&force, "force", false, "also when it runs")
 	yes.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		return sess.ForEach(args, "program %s removed", func(name string) error {
+		return sess.ForEach(args, "app %s removed", func(name string) error {
 			return Remove(ctx, sess, c, name, force, yes)
 		})
 	})
@@ -233,7 +233,7 @@ it asks for confirmation. Without a terminal it then needs --yes.`,
 
 func Remove(ctx context.Context, sess *session.Session, c *client.Client, name string, force bool, yes confirm.Flag) error {
 	return confirm.Remove(ctx, sess, yes, "app", name, func(accepted []string) error {
-		res, err := session.CallWithProgress(ctx, sess, "removing program "+name, c.Apps.RemoveApp, &argonv1.RemoveAppRequest{Name: name, Force: force, AcceptedLosses: accepted})
+		res, err := session.CallWithProgress(ctx, sess, "removing app "+name, c.Apps.RemoveApp, &argonv1.RemoveAppRequest{Name: name, Force: force, AcceptedLosses: accepted})
 		if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {
 			fmt.Fprintf(sess.Err, "kept: volume %s (argon volume rm)\n", strings.Join(kept, ", "))
 		}
@@ -257,7 +257,7 @@ func awaitRevision(ctx context.Context, sess *session.Session, c *client.Client,
 
 // Follow looks until a program is as wanted, or there is no use in waiting.
 func Follow(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait) (*argonv1.AppView, error) {
-	p := sess.StartProgress("program " + name)
+	p := sess.StartProgress("app " + name)
 	w := &appWait{name: name, revision: revision, flags: wait, begun: time.Now(), changed: time.Now()}
 	var v *argonv1.AppView
 	err := watch.Until(ctx, c.Apps.WatchApp, &argonv1.WatchAppRequest{Name: name}, func(res *argonv1.WatchAppResponse) (bool, error) {
@@ -286,17 +286,17 @@ func (w *appWait) judge(v *argonv1.AppView, now time.Time) (bool, error) {
 	g := v.GetApp()
 	for _, r := range g.GetHistory() {
 		if r.GetFailure() != "" && r.GetRevision() == w.revision {
-			return false, fmt.Errorf("program %s: it goes back to what it was: %s (see `argon app logs %s`)", w.name, r.GetFailure(), w.name)
+			return false, fmt.Errorf("app %s: it goes back to what it was: %s (see `argon app logs %s`)", w.name, r.GetFailure(), w.name)
 		}
 	}
 	if w.flags.NoWait || !g.GetUpdating() && AtDesiredState(v) {
 		if v.GetFailed() > 0 && g.GetRunEnded() != nil {
-			return false, fmt.Errorf("program %s: %d of %d tasks have failed (see `argon app show %s`)", w.name, v.GetFailed(), v.GetDesired(), w.name)
+			return false, fmt.Errorf("app %s: %d of %d tasks have failed (see `argon app show %s`)", w.name, v.GetFailed(), v.GetDesired(), w.name)
 		}
 		return true, nil
 	}
 	if g.GetUpdatePaused() && (w.flags.Timeout == 0 || w.fails(v, now)) {
-		return false, fmt.Errorf("program %s: %s; it was not rolled back, and continues if the copy becomes healthy (see `argon app logs %[1]s`; to go back, run `argon app rollback %[1]s`)", w.name, g.GetProblem())
+		return false, fmt.Errorf("app %s: %s; it was not rolled back, and continues if the instance becomes healthy (see `argon app logs %[1]s`; to go back, run `argon app rollback %[1]s`)", w.name, g.GetProblem())
 	}
 	if looks := howAppDoes(v); looks != w.looks {
 		w.looks, w.changed = looks, now
@@ -304,9 +304,9 @@ func (w *appWait) judge(v *argonv1.AppView, now time.Time) (bool, error) {
 	why := g.GetProblem()
 	for _, m := range v.GetInstances() {
 		if s := m.GetMachine().GetStatus(); why == "" && s.GetReason() != "" && s.GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
-			why = fmt.Sprintf("copy %d is %s: %s", m.GetMachine().GetInstanceOf().GetNumber(), record.Word(s.GetState()), s.GetReason())
+			why = fmt.Sprintf("instance %d is %s: %s", m.GetMachine().GetInstanceOf().GetNumber(), record.Word(s.GetState()), s.GetReason())
 		} else if why == "" && s.GetUnhealthy() {
-			why = fmt.Sprintf("copy %d does not answer --health as it should: `argon app logs %s` says how", m.GetMachine().GetInstanceOf().GetNumber(), w.name)
+			why = fmt.Sprintf("instance %d does not answer --health as it should: `argon app logs %s` says how", m.GetMachine().GetInstanceOf().GetNumber(), w.name)
 		}
 	}
 	if !w.fails(v, now) {
@@ -316,13 +316,13 @@ func (w *appWait) judge(v *argonv1.AppView, now time.Time) (bool, error) {
 		}
 		switch {
 		case w.flags.Timeout > 0 && now.Sub(w.begun) >= w.flags.Timeout:
-			return false, fmt.Errorf("program %s: %d of %d copies run after %v: %s", w.name, v.GetHealthy(), v.GetDesired(), w.flags.Timeout, cmp.Or(why, "see `argon app show "+w.name+"`"))
+			return false, fmt.Errorf("app %s: %d of %d instances run after %v: %s", w.name, v.GetHealthy(), v.GetDesired(), w.flags.Timeout, cmp.Or(why, "see `argon app show "+w.name+"`"))
 		case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
-			return false, fmt.Errorf("program %s: %d of %d copies run, and nothing has changed for %v: %s", w.name, v.GetHealthy(), v.GetDesired(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
+			return false, fmt.Errorf("app %s: %d of %d instances run, and nothing has changed for %v: %s", w.name, v.GetHealthy(), v.GetDesired(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
 		}
 		return false, nil
 	}
-	return false, fmt.Errorf("program %s: %s (see `argon app logs %s`)", w.name, why, w.name)
+	return false, fmt.Errorf("app %s: %s (see `argon app logs %s`)", w.name, why, w.name)
 }
 
 // fails reports whether a copy has failed for so long that it will go on so.
@@ -355,9 +355,9 @@ func AtDesiredState(v *argonv1.AppView) bool {
 }
 
 func howAppDoes(v *argonv1.AppView) string {
-	line := fmt.Sprintf("program %s: %d of %d copies run", v.GetApp().GetMeta().GetName(), v.GetHealthy(), v.GetDesired())
+	line := fmt.Sprintf("app %s: %d of %d instances run", v.GetApp().GetMeta().GetName(), v.GetHealthy(), v.GetDesired())
 	if v.GetApp().GetSpec().GetJob() != nil {
-		line = fmt.Sprintf("program %s: %d of %d tasks are done, %d run, %d have failed", v.GetApp().GetMeta().GetName(), v.GetDone(), v.GetDesired(), v.GetHealthy(), v.GetFailed())
+		line = fmt.Sprintf("app %s: %d of %d tasks are done, %d run, %d have failed", v.GetApp().GetMeta().GetName(), v.GetDone(), v.GetDesired(), v.GetHealthy(), v.GetFailed())
 	}
 	if v.GetApp().GetUpdating() {
 		old := 0
@@ -446,10 +446,10 @@ var Details = []output.Column[*argonv1.AppView]{
 		}
 		return output.Plain(strings.Join(list, ", "))
 	}},
-	{Name: "shares", Value: func(v *argonv1.AppView) output.Cell {
+	{Name: "messaging group", Value: func(v *argonv1.AppView) output.Cell {
 		return output.Plain(v.GetApp().GetSpec().GetTemplate().GetContainer().GetMessagingGroup())
 	}},
-	{Name: "allows sharing", Value: func(v *argonv1.AppView) output.Cell {
+	{Name: "allows messaging", Value: func(v *argonv1.AppView) output.Cell {
 		return output.Plain(strings.Join(v.GetApp().GetSpec().GetAllowMessaging(), ", "))
 	}},
 	{Name: "secrets", Value: func(v *argonv1.AppView) output.Cell {
@@ -480,7 +480,7 @@ func InstanceSummary(v *argonv1.MachineView) output.Cell {
 	return workload.MachineState(v.GetMachine())
 }
 
-// instanceColumns are of one program's copies.
+// instanceColumns are of one program's instances.
 func instanceColumns(sess *session.Session) []output.Column[*argonv1.MachineView] {
 	type view = *argonv1.MachineView
 	return []output.Column[view]{
@@ -528,7 +528,7 @@ func revisionColumns(images map[string]string) []output.Column[*argonv1.AppRevis
 // instancesFlag is how many copies there are to be, or "all": one on every server.
 type instancesFlag struct {
 	text       string
-	copies     uint32
+	instances  uint32
 	everywhere bool
 }
 
@@ -539,10 +539,12 @@ func (c *instancesFlag) Type() string { return "N|all" }
 func (c *instancesFlag) Set(text string) error {
 	n, err := strconv.ParseUint(text, 10, 32)
 	if err != nil && text != "all" {
-		return fmt.Errorf("%q copies: give a number, or all for one on every server", text)
+		return fmt.Errorf("%q instances: give a number, or all for one on every server", text)
 	}
 	*c = instancesFlag{text, uint32(n), text == "all"}
 	return nil
 }
 
-func (c *instancesFlag) give(s *argonv1.AppSpec) { s.Instances, s.Everywhere = c.copies, c.everywhere }
+func (c *instancesFlag) give(s *argonv1.AppSpec) {
+	s.Instances, s.Everywhere = c.instances, c.everywhere
+}

@@ -35,16 +35,16 @@ func logsCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.ReadAppLogRequest{}
 	var since cliflag.Time
 	cmd := &cobra.Command{
-		Use: "logs NAME", Short: "Show what a program's copies print",
-		Long: `Shows what copies have printed, each line with its copy's number. A copy's
-server keeps the last 8 to 16 MiB; those of a lost server are gone.`,
+		Use: "logs NAME", Short: "Show what an app's instances print",
+		Long: `Shows what instances have printed, each line with its instance's number. An
+instance's server keeps the last 8 to 16 MiB; those of a lost server are gone.`,
 		Example: "  argon app logs web\n  argon app logs web -f --instance 2\n  argon app logs web --since 10m",
 		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVarP(&req.Follow, "follow", "f", false, "go on with new lines")
-	cmd.Flags().Uint32VarP(&req.Lines, "lines", "n", 100, "show the last so many of each copy; 0: all, as with --since")
-	cmd.Flags().Uint32Var(&req.Instance, "instance", 0, "only of this copy, `N`")
+	cmd.Flags().Uint32VarP(&req.Lines, "lines", "n", 100, "show the last so many of each instance; 0: all, as with --since")
+	cmd.Flags().Uint32Var(&req.Instance, "instance", 0, "only of this instance, `N`")
 	cmd.Flags().Var(&since, "since", "only what was printed after this `TIME`: how long ago, such as 1h, or a date with or without a time")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name, req.Since = args[0], since.At(sess.Now())
@@ -94,19 +94,19 @@ func printAppLine(sess *session.Session, f output.Format, l *argonv1.ReadAppLogR
 func execCommand(sess *session.Session) *cobra.Command {
 	start := &argonv1.ExecInAppRequest_Start{}
 	cmd := &cobra.Command{
-		Use: "exec NAME -- COMMAND...", Short: "Run a command in a copy of a program",
-		Long: `Runs a command beside the program, in one of its copies, and ends as that does.
+		Use: "exec NAME -- COMMAND...", Short: "Run a command in an instance of an app",
+		Long: `Runs a command beside the app, in one of its instances, and ends as that does.
 From a terminal it has one, too.`,
 		Example: "  argon app exec web -- ls /\n  argon app exec db --instance 2 -- sh",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) < 2 {
-				return command.Usagef(cmd, "give the program's NAME, and a COMMAND after --")
+				return command.Usagef(cmd, "give the app's NAME, and a COMMAND after --")
 			}
 			return nil
 		},
 		ValidArgsFunction: completion.Args(sess, appNames),
 	}
-	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "in this copy, `N` (default: any that runs)")
+	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "in this instance, `N` (default: any that runs)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		start.Name, start.Command = args[0], args[1:]
 		code, err := execInApp(ctx, sess, c, start, sess.In)
@@ -121,13 +121,13 @@ From a terminal it has one, too.`,
 func attachCommand(sess *session.Session) *cobra.Command {
 	start := &argonv1.ExecInAppRequest_Start{}
 	cmd := &cobra.Command{
-		Use: "attach NAME", Short: "Use the terminal of a program; ctrl-] leaves it",
-		Long: `Shows what a copy prints from now on, and sends it what is typed. The program
+		Use: "attach NAME", Short: "Use the terminal of an app; ctrl-] leaves it",
+		Long: `Shows what an instance prints from now on, and sends it what is typed. The app
 must have a terminal (run --terminal). It goes on when you leave with ctrl-].`,
 		Example: "  argon app run game ./game --terminal\n  argon app attach game",
 		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
 	}
-	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "of this copy, `N` (default: any that runs)")
+	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "of this instance, `N` (default: any that runs)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		ctx, leave := context.WithCancel(ctx)
 		defer leave()

@@ -36,21 +36,21 @@ func runCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.CreateAppRequest{Spec: &argonv1.AppSpec{}}
 	cmd := &cobra.Command{
 		Use:   "run NAME [FILE] [-- ARGUMENT...]",
-		Short: "Run a program in one copy or several, and keep it running",
-		Long: `Runs copies of a program in containers, on servers that the cluster chooses. One
-that ends is started again, and if its server is lost, elsewhere: of each copy
-there is never more than one.
+		Short: "Run an app in one instance or several, and keep it running",
+		Long: `Runs instances of an app in containers, on servers that the cluster chooses. One
+that ends is started again, and if its server is lost, elsewhere: of each
+instance there is never more than one.
 
 ` + workload.AppSources + `
 
-Copies are in the network "default" unless others are named. The program's name
+Instances are in the network "default" unless others are named. The app's name
 leads to all of them there, NAME-1 to the first.
 
 A volume is given as NAME:PATH[:ro|:rw], and is created if needed. After a comma
 may follow size=SIZE (10GiB), replicas=N (2), local for one that stays on its
 server, class=CLASS and only-on=KEY=VALUE for the disks and servers that may
 keep it, xfs instead of ext4, and ro for one that is only read. With {instance} in
-its name, such as data-{instance}:/data, each copy has one: it stands for the copy's
+its name, such as data-{instance}:/data, each instance has one: it stands for the instance's
 number, also in arguments and in the values of --env.`,
 		Example: `  argon app run web --image nginx:1.27 --instances 3 --publish 80:80
   argon app run counter ./counter --instances all
@@ -80,12 +80,13 @@ number, also in arguments and in the values of --env.`,
 			return err
 		}
 		req.Spec.Template.Container.ImageId = image
-		if _, err := session.CallWithProgress(ctx, sess, "making program "+req.GetName(), c.Apps.CreateApp, req); err != nil {
+		if _, err := session.CallWithProgress(ctx, sess, "making app "+req.GetName(), c.Apps.CreateApp, req); err != nil {
 			imagecmd.RemoveUnused(ctx, sess, c, imported)
 			return err
 		}
 		return awaitApp(ctx, sess, c, req.GetName(), wait, *f)
 	})
+	command.GroupFlags(cmd, flagGroups)
 	return cmd
 }
 
@@ -96,16 +97,16 @@ func updateCommand(sess *session.Session) *cobra.Command {
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use:   "update NAME [FILE] [-- ARGUMENT...]",
-		Short: "Make a program another one, copy by copy",
+		Short: "Make an app another one, instance by instance",
 		Long: `Changes the given settings and keeps the others. --volume, --publish, --network,
 --env, --secret, --env-secret and --on-label add an entry or change the entry
 with the same name; --unpublish and the --remove-* flags remove one.
 
-Copies are replaced one at a time, each after the previous one is healthy. If a
-new copy exits or misses --update-deadline, a program without volumes is rolled
-back. A program with volumes is not: its update pauses until the copy is healthy
-or you run "argon app rollback". --on-update-failure overrides this. With
---timeout, the command keeps waiting for a paused update.
+Instances are replaced one at a time, each after the previous one is healthy. If
+a new instance exits or misses --update-deadline, an app without volumes is
+rolled back. An app with volumes is not: its update pauses until the instance is
+healthy or you run "argon app rollback". --on-update-failure overrides this.
+With --timeout, the command keeps waiting for a paused update.
 
 ` + workload.AppSources,
 		Example: `  argon app update web --image nginx:1.28
@@ -164,13 +165,14 @@ or you run "argon app rollback". --on-update-failure overrides this. With
 		}
 		return output.PrintOne(sess.Out, *f, v, appColumns)
 	})
+	command.GroupFlags(cmd, flagGroups)
 	return cmd
 }
 
 // appFlags say what a program is to be.
 type appFlags struct {
 	image                   string
-	copies                  instancesFlag
+	instances               instancesFlag
 	one, readOnly, terminal bool
 	ports, networks, env    []string
 	volumes                 []string
@@ -198,40 +200,40 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	p.memory = cliflag.MemorySize(256 << 20)
 	f := cmd.Flags()
 	f.StringVar(&p.image, "image", "", "run this image, `IMAGE|FILE`")
-	f.Var(&p.copies, "instances", "how many run, or all for one on every server (default 1)")
-	f.BoolVar(&p.one, "singleton", false, "there is one copy, and never more; it is called as the program is")
-	f.StringArrayVarP(&p.ports, "publish", "p", nil, "reach the copies' `PORT` at every server's address, such as 8080:80 or 53:53/udp; repeated")
+	f.Var(&p.instances, "instances", "how many run, or all for one on every server (default 1)")
+	f.BoolVar(&p.one, "singleton", false, "there is one instance, and never more; it is called as the app is")
+	f.StringArrayVarP(&p.ports, "publish", "p", nil, "reach the instances' `PORT` at every server's address, such as 8080:80 or 53:53/udp; repeated")
 	f.StringArrayVarP(&p.env, "env", "e", nil, "set this variable for it, `NAME=VALUE`; repeated")
-	f.StringVar(&p.reloadSignal, "reload-signal", "", "tell copies by a `SIGNAL`, such as SIGHUP, when secrets in files are set anew, instead of replacing them")
+	f.StringVar(&p.reloadSignal, "reload-signal", "", "tell instances by a `SIGNAL`, such as SIGHUP, when secrets in files are set anew, instead of replacing them")
 	secret.AddFlags(cmd, &p.secrets, &p.envSecrets)
 	f.StringArrayVar(&p.volumes, "volume", nil, "mount this `VOLUME`, such as data:/var/data,size=20GiB; repeated")
 	f.StringArrayVar(&p.networks, "network", nil, "be in this network, `NAME[,ip=IP]`; repeated (default: the one called default)")
-	f.Var(&p.memory, "memory", "for each copy; one that takes more is ended")
+	f.Var(&p.memory, "memory", "for each instance; one that takes more is ended")
 	p.layer = cliflag.WholeSize{Bytes: container.DefaultLayerBytes, Bare: "GiB"}
-	f.Var(&p.layer, "writable-layer", "limit the data that each copy can write outside its volumes; 0 means the default")
-	f.Uint32Var(&p.pidsLimit, "pids-limit", container.DefaultPidsLimit, "limit each copy to `N` processes and threads, at least 32; 0 means the default")
-	f.Uint32Var(&p.cpus, "cpus", 0, "set so many processors aside for each copy, `N`")
-	f.Var(&p.cpuCap, "cpu-cap", "at most so much of the processors for each copy, such as 50% of one; 0: no limit")
+	f.Var(&p.layer, "writable-layer", "limit the data that each instance can write outside its volumes; 0 means the default")
+	f.Uint32Var(&p.pidsLimit, "pids-limit", container.DefaultPidsLimit, "limit each instance to `N` processes and threads, at least 32; 0 means the default")
+	f.Uint32Var(&p.cpus, "cpus", 0, "set so many processors aside for each instance, `N`")
+	f.Var(&p.cpuCap, "cpu-cap", "at most so much of the processors for each instance, such as 50% of one; 0: no limit")
 	f.Uint32Var(&p.cpuWeight, "cpu-weight", 0, "against others when processors are short, 1 to 10000; usual is 100")
-	f.Var(&p.networkRate, "network-rate", "at most so many bytes per second each way, for each copy; 0: no limit")
-	f.Uint32Var(&p.least, "min-available", 0, "so many copies run while others are replaced or moved, `N` (default: all but one, or but a tenth)")
+	f.Var(&p.networkRate, "network-rate", "at most so many bytes per second each way, for each instance; 0: no limit")
+	f.Uint32Var(&p.least, "min-available", 0, "so many instances run while others are replaced or moved, `N` (default: all but one, or but a tenth)")
 	f.StringVar(&p.user, "user", "", "run it as this `USER[:GROUP]` (default: the image's)")
 	f.StringVar(&p.workDir, "workdir", "", "begin in this `DIR` (default: the image's)")
 	f.BoolVar(&p.terminal, "terminal", false, "give it a terminal, which app attach leads to")
 	f.BoolVar(&p.readOnly, "read-only", false, "it may write to its volumes and /tmp only")
-	f.StringVar(&p.share, "messaging-group", "", "join the messaging group of this `PROGRAM`, which must allow that with --allow-messaging")
-	f.StringSliceVar(&p.allowShare, "allow-messaging", nil, "allow this `PROGRAM` to join the messaging group with --messaging-group; repeated")
-	f.StringSliceVar(&p.denyShare, "deny-messaging", nil, "withdraw --allow-messaging from this `PROGRAM`; repeated")
+	f.StringVar(&p.share, "messaging-group", "", "join the messaging group of this `APP`, which must allow that with --allow-messaging")
+	f.StringSliceVar(&p.allowShare, "allow-messaging", nil, "allow this `APP` to join the messaging group with --messaging-group; repeated")
+	f.StringSliceVar(&p.denyShare, "deny-messaging", nil, "withdraw --allow-messaging from this `APP`; repeated")
 	f.StringVar(&p.zone, "zone", "", "only on servers of this `ZONE`")
 	f.StringToStringVar(&p.serverLabels, "on-label", nil, "only on servers with this label, `KEY=VALUE`; repeated")
-	f.BoolVar(&p.pin, "pin", false, "never move a copy so that servers are evenly full")
-	f.BoolVar(&p.mayMove, "may-move", false, "restart copies elsewhere for that, whatever the cluster's settings say")
+	f.BoolVar(&p.pin, "pin", false, "never move an instance so that servers are evenly full")
+	f.BoolVar(&p.mayMove, "may-move", false, "restart instances elsewhere for that, whatever the cluster's settings say")
 	f.StringVar(&p.priority, "priority", workload.DefaultPriority, "what runs when there is not room for all: low, ordinary, high or highest")
-	f.StringVar(&p.health, "health", "", "ask each copy how it is: http:PORT/PATH, tcp:PORT or run:COMMAND; `QUESTION`")
+	f.StringVar(&p.health, "health", "", "ask each instance how it is: http:PORT/PATH, tcp:PORT or run:COMMAND; `QUESTION`")
 	f.DurationVar(&p.healthEvery, "health-interval", 0, "ask this often (default 5s)")
-	f.DurationVar(&p.stopWithin, "stop-timeout", 0, "how long a copy may take to end before it is ended (default 10s)")
-	f.DurationVar(&p.updateDeadline, "update-deadline", 0, "time for each new copy to become healthy during an update (default 2m)")
-	f.StringVar(&p.onUpdateFailure, "on-update-failure", "", "`ACTION` after a failed update: rollback, pause or auto (default: auto, which pauses if the program has volumes)")
+	f.DurationVar(&p.stopWithin, "stop-timeout", 0, "how long an instance may take to end before it is ended (default 10s)")
+	f.DurationVar(&p.updateDeadline, "update-deadline", 0, "time for each new instance to become healthy during an update (default 2m)")
+	f.StringVar(&p.onUpdateFailure, "on-update-failure", "", "`ACTION` after a failed update: rollback, pause or auto (default: auto, which pauses if the app has volumes)")
 	completion.Words(cmd, "on-update-failure", "auto", "rollback", "pause")
 	f.BoolVar(&p.job, "job", false, "it ends by itself: run it once, in tasks")
 	f.Uint32Var(&p.tasks.Tasks, "tasks", 1, "how many tasks a job has; each finds its number in ARGON_INSTANCE")
@@ -279,7 +281,7 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 			do()
 		}
 	}
-	set("instances", func() { p.copies.give(s) })
+	set("instances", func() { p.instances.give(s) })
 	set("singleton", func() { s.Singleton, s.Instances = p.one, 1 })
 	set("env", func() { c.Environment = mergeEnv(c.GetEnvironment(), p.env) })
 	set("memory", func() { of.MemoryBytes = p.memory.Bytes })

@@ -82,13 +82,13 @@ func editApp(cmd *cobra.Command, args []string, flags *appFlags, remove *removeF
 		n.NetworkId = cmp.Or(networks[n.GetNetworkId()], n.GetNetworkId())
 	}
 	if err := remove.apply(s); err != nil {
-		return fmt.Errorf("program %s: %w", args[0], err)
+		return fmt.Errorf("app %s: %w", args[0], err)
 	}
 	if err := flags.read(cmd, args, s); err != nil {
 		return err
 	}
 	if len(remove.networks) > 0 && len(s.GetTemplate().GetNetworks()) == 0 {
-		return fmt.Errorf("program %s needs at least one network: add another with --network", args[0])
+		return fmt.Errorf("app %s needs at least one network: add another with --network", args[0])
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE|DIR|-",
-		Short: "Have what files say: networks, volumes, programs, machines",
+		Short: "Have what files say: networks, volumes, apps, machines",
 		Long: `Makes what YAML files have and the cluster has not, and changes what is not as
 they say. Done again, it changes nothing. It removes nothing.
 
@@ -51,7 +51,7 @@ done. Of a directory, those are read that end in .yaml or .yml.`,
 		return nil
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		wanted, err := readDocuments(sess, paths)
+		desired, err := readDocuments(sess, paths)
 		if err != nil {
 			return err
 		}
@@ -59,11 +59,11 @@ done. Of a directory, those are read that end in .yaml or .yml.`,
 		if err != nil {
 			return err
 		}
-		steps, err := now.Plan(wanted)
+		steps, err := now.Plan(desired)
 		if err != nil {
 			return err
 		}
-		sess.Warn(now.ignoredFields(wanted))
+		sess.Warn(now.ignoredFields(desired))
 		for _, s := range steps {
 			fmt.Fprintln(sess.Out, s)
 		}
@@ -73,7 +73,7 @@ done. Of a directory, those are read that end in .yaml or .yml.`,
 		if dryRun {
 			return nil
 		}
-		return Execute(ctx, sess, c, wanted, steps, wait)
+		return Execute(ctx, sess, c, desired, steps, wait)
 	})
 	return cmd
 }

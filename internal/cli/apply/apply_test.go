@@ -27,7 +27,7 @@ func somewhat() *State {
 	p.add("app", meta("web"), &argonv1.CreateAppRequest{Name: "web", Spec: &argonv1.AppSpec{
 		Instances: 2, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "nginx-1-27"}},
 	}})
-	p.refer("program image", meta("nginx-1-27"), "nginx-1-27", "nginx:1.27")
+	p.refer("app image", meta("nginx-1-27"), "nginx-1-27", "nginx:1.27")
 	p.refer("image", meta("debian"), "debian")
 	return p
 }
@@ -42,23 +42,23 @@ func TestApplyPlans(t *testing.T) {
 			"kind: machine\nname: old\nimage: debian\nspec: {volumeIds: [data], networks: [{networkId: shop}], memoryBytes: 2GiB}",
 			"machine old: change spec.memoryBytes 1.0 GiB → 2.0 GiB", "",
 		},
-		{"kind: app\nname: web\nspec: {copies: 2, copy: {container: {imageId: nginx:1.27}}}", "", ""},
-		{"kind: app\nname: web\nspec: {copy: {container: {imageId: ID-nginx-1-27}}}", "", ""},
-		{"kind: app\nname: web\nspec: {copy: {container: {imageId: nginx:1.28}}}", "program web: change spec.template.container.imageId nginx-1-27 → nginx:1.28", ""},
-		{"kind: app\nname: web\nspec: {copy: {container: {imageId: ./web}}}", "", `"./web" is a file: import it first`},
-		{"kind: app\nname: web\nspec: {copy: {container: {secrets: [{name: key}]}}}", "", `spec.template.container.secrets.name: there is no secret "key": make it`},
-		{"kind: app\nname: web\nlabels: {a: b}", "program web: change labels none → a=b", ""},
+		{"kind: app\nname: web\nspec: {instances: 2, template: {container: {imageId: nginx:1.27}}}", "", ""},
+		{"kind: app\nname: web\nspec: {template: {container: {imageId: ID-nginx-1-27}}}", "", ""},
+		{"kind: app\nname: web\nspec: {template: {container: {imageId: nginx:1.28}}}", "app web: change spec.template.container.imageId nginx-1-27 → nginx:1.28", ""},
+		{"kind: app\nname: web\nspec: {template: {container: {imageId: ./web}}}", "", `"./web" is a file: import it first`},
+		{"kind: app\nname: web\nspec: {template: {container: {secrets: [{name: key}]}}}", "", `spec.template.container.secrets.name: there is no secret "key": make it`},
+		{"kind: app\nname: web\nlabels: {a: b}", "app web: change labels none → a=b", ""},
 		{"kind: machine\nname: old\nlabels: {role: db}", "", ""},
 		{"kind: machine\nname: old\nlabels: {role: web}", "machine old: change labels role=db → role=web", ""},
 		{"kind: machine\nname: new\nlabels: {role: web}\nimage: https://example.org/debian.qcow2", "machine new: create", ""},
 		{"kind: machine\nname: new\nimage: ./debian.qcow2", "", `"./debian.qcow2" is a file: import it first`},
-		{"kind: app\nname: new", "", "program new: spec.template.container.imageId: say what it runs"},
+		{"kind: app\nname: new", "", "app new: spec.template.container.imageId: say what it runs"},
 		{"kind: machine\nname: new\nimage: windows", "", `machine new: image: there is no image "windows", neither in the cluster nor in a file`},
 		{
-			"kind: floating-ip\nname: site\nspec: {networkId: office, ips: [192.0.2.7], to: {machineId: db}}\n---\nkind: app\nname: db\nspec: {one: true, copy: {container: {imageId: db:1}}}\n---\nkind: network\nname: office",
-			"network office: create\nprogram db: create\naddress site: create", "",
+			"kind: floating-ip\nname: site\nspec: {networkId: office, ips: [192.0.2.7], to: {machineId: db}}\n---\nkind: app\nname: db\nspec: {singleton: true, template: {container: {imageId: db:1}}}\n---\nkind: network\nname: office",
+			"network office: create\napp db: create\nfloating-ip site: create", "",
 		},
-		{"kind: floating-ip\nname: site\nspec: {networkId: office, to: {machineId: db}}", "", `there is no network "office", neither in the cluster nor in a file` + "\n" + `f, line 1: address site: spec.to.machineId: there is no machine "db"`},
+		{"kind: floating-ip\nname: site\nspec: {networkId: office, to: {machineId: db}}", "", `there is no network "office", neither in the cluster nor in a file` + "\n" + `f, line 1: floating-ip site: spec.to.machineId: there is no machine "db"`},
 	} {
 		list, err := apply.Read("f", []byte(tt.text), cliflag.ParseBytes)
 		if err == nil {

@@ -23,7 +23,7 @@ import (
 
 // Execute makes and changes things, and waits until programs and machines run. What leads to them
 // comes after that: a copy is there only then.
-func Execute(ctx context.Context, sess *session.Session, c *client.Client, wanted []*apply.Document, steps []Step, wait cliflag.Wait) error {
+func Execute(ctx context.Context, sess *session.Session, c *client.Client, desired []*apply.Document, steps []Step, wait cliflag.Wait) error {
 	for _, s := range steps { // what can't be fetched is found before anything is made
 		if err := fetchImage(ctx, sess, c, s); err != nil {
 			return fmt.Errorf("%s: %w", s.Where, err)
@@ -48,7 +48,7 @@ func Execute(ctx context.Context, sess *session.Session, c *client.Client, wante
 		return err
 	}
 	if !wait.NoWait {
-		if err := awaitAll(ctx, sess, c, wanted, steps, wait); err != nil {
+		if err := awaitAll(ctx, sess, c, desired, steps, wait); err != nil {
 			return err
 		}
 	}
@@ -80,8 +80,8 @@ func namesMachines(s Step) bool {
 }
 
 // awaitAll waits for all programs and machines that are to run.
-func awaitAll(ctx context.Context, sess *session.Session, c *client.Client, wanted []*apply.Document, steps []Step, wait cliflag.Wait) error {
-	for _, d := range wanted {
+func awaitAll(ctx context.Context, sess *session.Session, c *client.Client, desired []*apply.Document, steps []Step, wait cliflag.Wait) error {
+	for _, d := range desired {
 		switch d.Kind {
 		case "app":
 			now, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: d.Name})

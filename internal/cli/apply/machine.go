@@ -15,12 +15,12 @@ import (
 // want. It returns the resizes that the document asks for.
 func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes []*argonv1.ResizeVolumeRequest) {
 	// A size in a machine's document is a minimum: `argon volume resize` may have exceeded it.
-	sizeOf := func(volume string, wanted uint64) uint64 {
+	sizeOf := func(volume string, desired uint64) uint64 {
 		v, _ := p.things["volume "+volume].(*argonv1.CreateVolumeRequest)
-		if wanted > v.GetSizeBytes() {
-			resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: volume, SizeBytes: wanted})
+		if desired > v.GetSizeBytes() {
+			resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: volume, SizeBytes: desired})
 		}
-		return min(wanted, v.GetSizeBytes())
+		return min(desired, v.GetSizeBytes())
 	}
 	named := want.GetSpec().GetVolumeIds()
 	disks := slices.DeleteFunc(have.GetSpec().GetVolumeIds(), func(name string) bool { return p.auxiliary[name] && !slices.Contains(named, name) })
@@ -45,8 +45,8 @@ func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes 
 }
 
 // replicasOf returns the replica count of a volume, or 0 if the document leaves the count open.
-func (p *State) replicasOf(volume string, wanted uint32) uint32 {
-	if wanted == 0 {
+func (p *State) replicasOf(volume string, desired uint32) uint32 {
+	if desired == 0 {
 		return 0
 	}
 	v, _ := p.things["volume "+volume].(*argonv1.CreateVolumeRequest)

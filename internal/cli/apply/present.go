@@ -78,7 +78,7 @@ func (p *State) readImages(ctx context.Context, c *client.Client) error {
 	for _, i := range list {
 		kind := "image"
 		if i.GetSourceFormat() == string(image.App) {
-			kind = "program image"
+			kind = "app image"
 		}
 		words := []string{i.GetMeta().GetName(), i.GetSource()}
 		if reference, ok := strings.CutPrefix(i.GetSource(), image.Registry); ok {
@@ -194,15 +194,15 @@ func (s Step) String() string {
 
 // changeable are the fields that can be changed of what is there, with all below them.
 var changeable = map[string][]string{
-	"network": {"spec.lan.range", "spec.lan.gateway", "spec.bridged.bgp_peer"},
+	"network": {"spec.bridged.range", "spec.bridged.gateway", "spec.bridged.bgp_peer"},
 	"volume":  {"deletion_protection", "size_bytes", "replicas", "storage", "labels"},
 	"machine": {
 		"disk_bytes", "volumes.size_bytes", "replicas", "volumes.replicas",
 		"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_loss", "spec.checkpoint_interval", "spec.checkpoints_kept",
-		"spec.stop_timeout", "spec.ports", "spec.moves", "spec.priority", "spec.anti_affinity", "spec.affinity", "spec.container",
+		"spec.stop_timeout", "spec.ports", "spec.rebalance", "spec.priority", "spec.anti_affinity", "spec.affinity", "spec.container",
 	},
 	"app":         {"deletion_protection", "labels", "spec"},
-	"firewall":    {"spec.priority", "spec.action", "spec.out", "spec.from", "spec.to", "spec.protocol", "spec.ports"},
+	"firewall":    {"spec.priority", "spec.action", "spec.egress", "spec.from", "spec.to", "spec.protocol", "spec.ports"},
 	"floating-ip": {"spec.to"},
 }
 
@@ -220,9 +220,9 @@ func under(field string, fields []string) bool {
 }
 
 // Plan says what is to be done, in its order. The error names all that can't be.
-func (p *State) Plan(wanted []*apply.Document) (steps []Step, err error) {
-	for _, d := range wanted {
-		err = errors.Join(err, p.checkReferences(d, wanted))
+func (p *State) Plan(desired []*apply.Document) (steps []Step, err error) {
+	for _, d := range desired {
+		err = errors.Join(err, p.checkReferences(d, desired))
 		apply.Rename(d.Request, p.nameOf)
 		have := p.things[d.String()]
 		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && g.GetSpec().GetTemplate().GetContainer().GetImageId() == "" && !g.GetSpec().GetTemplate().GetContainer().GetBus() {
@@ -232,7 +232,7 @@ func (p *State) Plan(wanted []*apply.Document) (steps []Step, err error) {
 			err = errors.Join(err, fmt.Errorf("%s: %s: spec.container.imageId: say what it runs", d.Where, d))
 		}
 		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && startsWithoutInstances(d, g.GetSpec()) {
-			err = errors.Join(err, fmt.Errorf("%s: %s: spec.instances: a new program needs at least one copy", d.Where, d))
+			err = errors.Join(err, fmt.Errorf("%s: %s: spec.instances: a new app needs at least one instance", d.Where, d))
 		}
 		if have == nil {
 			steps = append(steps, Step{Document: d, as: d.Request})
@@ -296,18 +296,18 @@ var ofInstance = regexp.MustCompile(`-[0-9]+$`)
 func isFile(image string) bool { return strings.HasPrefix(image, ".") || strings.HasPrefix(image, "/") }
 
 // checkReferences finds what a document needs, and neither the cluster nor a document has.
-func (p *State) checkReferences(d *apply.Document, wanted []*apply.Document) (err error) {
+func (p *State) checkReferences(d *apply.Document, desired []*apply.Document) (err error) {
 	for _, r := range apply.References(d.Request) {
 		r.Name = fetch.Redact(r.Name)
 		has := func(kind, name string) bool {
-			return slices.ContainsFunc(wanted, func(d *apply.Document) bool { return d.Kind == kind && d.Name == name })
+			return slices.ContainsFunc(desired, func(d *apply.Document) bool { return d.Kind == kind && d.Name == name })
 		}
 		switch {
 		case p.names[r.Kind+" "+r.Name] != "", has(r.Kind, r.Name), r.Kind == "network" && r.Name == "":
 		case r.Kind == "machine" && (has("app", r.Name) || has("app", ofInstance.ReplaceAllString(r.Name, ""))):
-		case r.Kind == "program image" && r.Name != "" && !isFile(r.Name): // a registry may have it
+		case r.Kind == "app image" && r.Name != "" && !isFile(r.Name): // a registry may have it
 		case d.Kind == "machine" && r.Kind == "image" && strings.Contains(r.Name, "://"): // it is fetched
-		case r.Kind == "program image", r.Kind == "image" && isFile(r.Name):
+		case r.Kind == "app image", r.Kind == "image" && isFile(r.Name):
 			err = errors.Join(err, fmt.Errorf("%s: %s: %s: %q is a file: import it first, and give the image's name", d.Where, d, r.Field, r.Name))
 		case r.Kind == "secret":
 			err = errors.Join(err, fmt.Errorf("%s: %s: %s: there is no secret %q: make it with `argon secret set`", d.Where, d, r.Field, r.Name))

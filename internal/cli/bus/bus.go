@@ -26,17 +26,17 @@ import (
 
 // NewCommand returns the "argon bus" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	cmd := command.Group("bus", "What keeps programs' messages: streams, queues, objects",
+	cmd := command.Group("bus", "What keeps apps' messages: streams, queues, objects",
 		`  argon bus create
   argon bus create orders --size 100GiB
   argon bus ls`,
 		createCommand(sess), listCommand(sess), showCommand(sess), removeCommand(sess), runCommand(sess))
-	cmd.Long = `A bus keeps messages for programs on a volume. Each program reaches it at
+	cmd.Long = `A bus keeps messages for apps on a volume. Each app reaches it at
 /run/argon/nats.sock, with any client of NATS's JetStream, and sees its own
-streams only, or those of the messaging group that it has joined with --messaging-group.
-A bus runs only on servers with the vote role.
+streams only, or those of the messaging group that it has joined with
+--messaging-group. A bus runs only on servers with the vote role.
 
-A bus is a program of one copy: "argon app" has its logs, and changes its
+A bus is an app of one instance: "argon app" has its logs, and changes its
 memory.`
 	return cmd
 }
@@ -51,7 +51,7 @@ func createCommand(sess *session.Session) *cobra.Command {
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use: "create [NAME]", Short: "Make a bus",
-		Long: `Makes a bus, and a volume for it. Programs use the one called "default" without
+		Long: `Makes a bus, and a volume for it. Apps use the one called "default" without
 naming it, and others as JetStream's domain NAME: more buses keep more, and
 take more at a time.`,
 		Example: "  argon bus create\n  argon bus create orders --size 100GiB --replicas 3",
@@ -65,7 +65,7 @@ take more at a time.`,
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
 	cmd.Flags().Var(&size, "size", "how much it can keep (default 10GiB)")
-	cmd.Flags().Var(&limit, "limit", "the most that one program can store (default: two thirds of --size)")
+	cmd.Flags().Var(&limit, "limit", "the most that one app can store (default: two thirds of --size)")
 	cmd.Flags().Uint32Var(&volume.Replicas, "replicas", 2, "on so many servers, `N`")
 	cmd.Flags().Var(&memory, "memory", "for its process")
 	cmd.Flags().StringVar(&req.Spec.Zone, "zone", "", "run it only on servers of this `ZONE`")
@@ -152,7 +152,7 @@ func runCommand(sess *session.Session) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().Var(&limit, "limit", "how much one program can have")
+	cmd.Flags().Var(&limit, "limit", "how much one app can have")
 	return cmd
 }
 
@@ -175,7 +175,7 @@ func buses(ctx context.Context, c *client.Client) (list []*argonv1.AppView, err 
 func busOf(ctx context.Context, c *client.Client, name string) (*argonv1.AppView, error) {
 	res, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: name})
 	if err == nil && !isBus(res.GetApp()) {
-		err = fmt.Errorf("program %s is no bus: see `argon bus ls`", name)
+		err = fmt.Errorf("app %s is no bus: see `argon bus ls`", name)
 	}
 	return res.GetApp(), err
 }

@@ -25,7 +25,7 @@ func ReadSmallFile(flag, path string) ([]byte, error) {
 	case err != nil:
 		return nil, fmt.Errorf("%s: %w", flag, err)
 	case len(data) > mostRead:
-		return nil, fmt.Errorf("%s %s: more than %s: too much for a first boot", flag, path, output.Bytes(mostRead))
+		return nil, fmt.Errorf("%s %s: more than %s: file is too large", flag, path, output.Bytes(mostRead))
 	}
 	return data, nil
 }

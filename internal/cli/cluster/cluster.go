@@ -229,7 +229,7 @@ func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*ar
 		if set.CpuLevel, level = record.FromWord[argonv1.CpuLevel](strings.TrimPrefix(strings.TrimSuffix(s.cpu, "auto"), "x86-64-")); !level {
 			set.CpuModel = s.cpu
 		}
-		mask.Paths = append(mask.Paths, "processor", "cpu_model")
+		mask.Paths = append(mask.Paths, "cpu_level", "cpu_model")
 	}
 	if has("import-allow") {
 		set.ImportAllow = s.importAllow

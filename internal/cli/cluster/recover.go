@@ -186,7 +186,7 @@ func workloadCounts(st *catalog.State) string {
 			copies++
 		}
 	}
-	return english.Plural(st.Machines.Len()-copies, "machine", "") + ", " + english.Plural(copies, "program copy", "program copies")
+	return english.Plural(st.Machines.Len()-copies, "machine", "") + ", " + english.Plural(copies, "app instance", "")
 }
 
 // recoveryLines say what is about to happen.

@@ -13,7 +13,7 @@ func TestRecoverySummaryCountsCopiesSeparately(t *testing.T) {
 	st.Machines.Put("vm", &argonv1.Machine{})
 	st.Machines.Put("web-1", &argonv1.Machine{InstanceOf: &argonv1.InstanceOf{Number: 1}, Kind: record.KindContainer})
 	st.Machines.Put("web-2", &argonv1.Machine{InstanceOf: &argonv1.InstanceOf{Number: 2}, Kind: record.KindContainer})
-	if got, want := workloadCounts(st), "1 machine, 2 program copies"; got != want {
+	if got, want := workloadCounts(st), "1 machine, 2 app instances"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -83,7 +83,7 @@ var statusFields = []output.Column[*argonv1.StatusResponse]{
 		if s.GetInstancesTotal() == 0 {
 			return output.Plain("")
 		}
-		return output.Plain(fmt.Sprintf("%d of %d copies running", s.GetInstancesRunning(), s.GetInstancesTotal()))
+		return output.Plain(fmt.Sprintf("%d of %d instances running", s.GetInstancesRunning(), s.GetInstancesTotal()))
 	}},
 	{Name: "volumes", Value: func(s *argonv1.StatusResponse) output.Cell {
 		if d := s.GetVolumesDegraded(); d > 0 {

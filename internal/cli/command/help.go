@@ -42,9 +42,11 @@ func usageText(cmd *cobra.Command) string {
 		title = "Other"
 	}
 	section(&b, title, commandLines(cmd, ""))
-	section(&b, "Flags", flagLines(cmd.LocalFlags()))
+	for _, s := range FlagSections(cmd) {
+		section(&b, s.Title, flagLines(s.Flags))
+	}
 	if cmd.Annotations[GroupAnnotation] == "" {
-		section(&b, "Flags of every command", flagLines(cmd.InheritedFlags()))
+		section(&b, "Flags of every command", flagLines(visibleFlags(cmd.InheritedFlags())))
 	}
 	if cmd.HasAvailableSubCommands() {
 		fmt.Fprintf(&b, "\n`%s COMMAND --help` says more of one.\n", cmd.CommandPath())
@@ -73,13 +75,10 @@ func commandLines(cmd *cobra.Command, group string) []string {
 	return lines
 }
 
-func flagLines(flags *pflag.FlagSet) []string {
+func flagLines(flags []*pflag.Flag) []string {
 	var left, texts []string
 	width := 0
-	flags.VisitAll(func(f *pflag.Flag) {
-		if f.Hidden || f.Name == "help" {
-			return
-		}
+	for _, f := range flags {
 		name := "      --" + f.Name
 		if f.Shorthand != "" {
 			name = "  -" + f.Shorthand + ", --" + f.Name
@@ -88,7 +87,7 @@ func flagLines(flags *pflag.FlagSet) []string {
 		name = strings.TrimRight(name+" "+word, " ")
 		left, texts = append(left, name), append(texts, text)
 		width = max(width, len(name))
-	})
+	}
 	var lines []string
 	for i, text := range texts {
 		start := left[i]

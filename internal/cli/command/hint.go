@@ -33,7 +33,8 @@ var verbs = []hint{
 	{words: []string{"restart", "reboot"}, commands: []string{"restart"}, say: "use `argon machine stop NAME`, then `argon machine start NAME`"},
 	{words: []string{"reset"}, commands: []string{"reset"}, say: "use `argon machine stop NAME --force`, then `argon machine start NAME`"},
 	{words: []string{"rename", "mv"}, commands: []string{"rename"}, say: "names are for life"},
-	{words: []string{"copy", "cp", "clone"}, commands: []string{"copy"}, say: "use `argon machine create NAME --from MACHINE/CHECKPOINT`"},
+	{words: []string{"copy", "cp", "clone"}, commands: []string{"clone"}},
+	{words: []string{"cloudinit", "first-boot"}, commands: []string{"cloud-init"}},
 	{words: []string{"move", "relocate"}, commands: []string{"migrate"}},
 	{words: []string{"exec", "shell", "ssh", "enter", "login", "attach"}, commands: []string{"console"}},
 	{words: []string{"spice", "viewer", "display", "screen"}, commands: []string{"vnc"}},
@@ -44,7 +45,9 @@ var verbs = []hint{
 
 // nouns stand for commands of the root.
 var nouns = []hint{
-	{words: []string{"vm", "vms", "qm", "domain", "instance", "instances", "guest", "machines"}, commands: []string{"machine"}},
+	{words: []string{"vms", "qm", "domain", "instance", "instances", "guest", "machines"}, commands: []string{"machine"}},
+	{words: []string{"apps", "program", "programs", "container", "containers", "service", "deployment"}, commands: []string{"app"}},
+	{words: []string{"floating-ips", "fip", "vip", "address", "addresses"}, commands: []string{"floating-ip"}},
 	{words: []string{"disk", "disks", "storage", "volumes"}, commands: []string{"volume"}},
 	{words: []string{"node", "nodes", "host", "hosts", "member", "servers"}, commands: []string{"server"}},
 	{words: []string{"template", "iso", "images"}, commands: []string{"image"}},
@@ -80,6 +83,8 @@ var flagHints = []struct{ words, flags []string }{
 	{[]string{"y", "yes", "assume-yes"}, []string{"force"}},
 	{[]string{"wait"}, []string{"timeout"}},
 	{[]string{"replica", "r"}, []string{"replicas"}},
+	{[]string{"copies", "count", "replicas"}, []string{"instances"}},
+	{[]string{"from"}, []string{"checkpoint"}},
 }
 
 // hintFor says what stands for a word that was given to a command; "" if nothing

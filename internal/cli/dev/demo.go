@@ -31,8 +31,8 @@ func NewDemoCommand(sess *session.Session) *cobra.Command {
 	var keep bool
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "See machines and programs survive the loss of a server",
-		Long: `Starts servers on this machine, runs a machine and, as root, programs, kills a
+		Short: "See machines and apps survive the loss of a server",
+		Long: `Starts servers on this machine, runs a machine and, as root, apps, kills a
 server without warning, and proves that all run again elsewhere with every write
 that was acknowledged. Ends with exit code 0 only if all of that was seen to be
 true. ` + "`make demo`" + ` builds what it needs.`,
@@ -41,8 +41,8 @@ true. ` + "`make demo`" + ` builds what it needs.`,
 	}
 	cmd.Flags().IntVar(&d.servers, "servers", 3, "how many; at least 3, so that a majority survives")
 	cmd.Flags().StringVar(&d.guest, "guest", "build/tiny.img", "disk image, `FILE`, of the guest that counts")
-	completion.Files(cmd, "guest", "program")
-	cmd.Flags().StringVar(&d.app, "program", "build/program", "`FILE` that is run as a program")
+	completion.Files(cmd, "guest", "app")
+	cmd.Flags().StringVar(&d.app, "app", "build/program", "`FILE` with the executable that the demo runs as an app")
 	cmd.Flags().BoolVar(&keep, "keep", false, "leave the cluster up and say what to try next")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if d.servers < 3 {
@@ -105,12 +105,12 @@ func (d *demo) run(ctx context.Context) error {
 		{"import the image of a small Linux", d.importGuest},
 		{"make a machine of it, its disk on two servers", d.create},
 		{"let it write: it counts, each number fsynced, then told over HTTP", d.count},
-		{"run a program in three copies, and one that counts on a volume", d.runApps},
+		{"run an app in three instances, and one that counts on a volume", d.runApps},
 		{"kill the machine's server: SIGKILL to all its processes at once", d.kill},
 		{"wait until the machine runs on another server", d.failover},
 		{"wait until it counts again", d.countAgain},
 		{"look for lost writes", d.prove},
-		{"look for the programs, and for what they have lost", d.proveApps},
+		{"look for the apps, and for what they have lost", d.proveApps},
 	} {
 		began := d.Now()
 		p := d.StartProgress(step.what)

@@ -41,7 +41,7 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 	header := &argonv1.ImportImageRequest_Header{Name: demoWeb, Format: string(image.App)}
 	data, err := imagecmd.OpenApp(d.Session, imagecmd.FileSource(d.app), header)
 	if err != nil {
-		return "", fmt.Errorf("%w: `make demo` builds it, or name one with --program", err)
+		return "", fmt.Errorf("%w: `make demo` builds it, or name one with --app", err)
 	}
 	defer data.Close()
 	if _, err := imagecmd.Import(ctx, d.api, header, data, func(string, uint64, uint64) {}); err != nil {
@@ -72,7 +72,7 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 	}
 	d.firstRun = first.Boot
 	where, err := d.appAtDesiredState(ctx, demoWeb)
-	return fmt.Sprintf("program %s runs on %s; program %s told %d", demoWeb, where, demoDB, first.Count), err
+	return fmt.Sprintf("app %s runs on %s; app %s told %d", demoWeb, where, demoDB, first.Count), err
 }
 
 // appAtDesiredState waits until all copies run on servers that live, and says on which.
@@ -109,7 +109,7 @@ func (d *demo) proveApps(ctx context.Context) (string, error) {
 	}
 	promised = d.apps.highest(d.firstRun)
 	if now.Boot != d.firstRun && now.Found < promised {
-		return "", fmt.Errorf("LOST: program %s had told %d before the kill, and found only %d in its volume", demoDB, promised, now.Found)
+		return "", fmt.Errorf("LOST: app %s had told %d before the kill, and found only %d in its volume", demoDB, promised, now.Found)
 	}
-	return fmt.Sprintf("program %s runs on %s; program %s lost nothing: it counts on with %d", demoWeb, where, demoDB, now.Count), nil
+	return fmt.Sprintf("app %s runs on %s; app %s lost nothing: it counts on with %d", demoWeb, where, demoDB, now.Count), nil
 }

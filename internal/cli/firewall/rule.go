@@ -69,7 +69,7 @@ func (r *ruleFlags) read(cmd *cobra.Command) (*argonv1.FirewallRuleSpec, *fieldm
 		{"protocol", "protocol"},
 		{"allow", "action"},
 		{"deny", "action"},
-		{"out", "out"},
+		{"out", "egress"},
 		{"priority", "priority"},
 	} {
 		if cmd.Flags().Changed(f.flag) {

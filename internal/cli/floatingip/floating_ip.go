@@ -21,7 +21,7 @@ import (
 
 // NewCommand returns the "argon floating-ip" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("floating-ip", "Addresses outside that lead to machines, wherever those run",
+	return command.Group("floating-ip", "Manage floating IPs, external addresses that follow a machine",
 		`  argon network create office --bridge br0
   argon floating-ip create site --network office --ip 192.0.2.50 --to web
   argon floating-ip show site`,
@@ -39,7 +39,7 @@ func addTarget(sess *session.Session, cmd *cobra.Command) *string {
 func createCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create NAME",
-		Short: "Have an address outside lead to a machine",
+		Short: "Assign a floating IP to a machine",
 		Long: `Has an address of a network outside lead to a machine in a network of Argon's.
 The server that the machine runs on answers for it, and no other; so the address
 goes where the machine goes, and connections outlive a migration.
@@ -76,7 +76,7 @@ servers need addresses of their own in that network.`,
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "ls",
-		Short:   "List the addresses, and which server answers for each",
+		Short:   "List floating IPs and the server that announces each",
 		Example: "  argon floating-ip ls",
 		Args:    command.NoArgs,
 	}
@@ -96,7 +96,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
-		Short:             "Show one address, and why nobody answers for it",
+		Short:             "Show a floating IP and its status",
 		Example:           "  argon floating-ip show site",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.FloatingIPNames),
@@ -115,7 +115,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 func setCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Have an address lead elsewhere",
+		Short: "Assign a floating IP to another machine or other ports",
 		Long: `Has an address lead to another machine, or to other ports. Connections to the
 old one end.`,
 		Example:           "  argon floating-ip set site --to web2",
@@ -140,14 +140,14 @@ old one end.`,
 func removeCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "rm NAME...",
-		Short:             "Remove addresses",
-		Long:              "Removes addresses: nobody answers for them from then on. The machines stay.",
+		Short:             "Remove floating IPs",
+		Long:              "Removes floating IPs: nobody answers for them from then on. The machines stay.",
 		Example:           "  argon floating-ip rm site",
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, completion.FloatingIPNames),
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		return sess.ForEach(args, "address %s removed", func(name string) error {
+		return sess.ForEach(args, "floating IP %s removed", func(name string) error {
 			_, err := client.Call(ctx, c.FloatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: name})
 			return err
 		})
@@ -159,7 +159,7 @@ func columns(sess *session.Session) []output.Column[*argonv1.FloatingIPView] {
 	type view = *argonv1.FloatingIPView
 	return []output.Column[view]{
 		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetFloatingIp().GetMeta().GetName()) }},
-		{Name: "floating-ip", Value: func(v view) output.Cell {
+		{Name: "address", Value: func(v view) output.Cell {
 			return output.Plain(strings.Join(v.GetFloatingIp().GetSpec().GetIps(), ", "))
 		}},
 		{Name: "network", Value: func(v view) output.Cell { return output.Plain(v.GetNetwork()) }},

@@ -9,23 +9,23 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// NewShimCommand is what a server runs for each container. Nobody else needs it.
+// NewShimCommand returns the hidden "argon shim" command, which a server runs for each container.
 func NewShimCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
-		Use:     "keeper DIR",
+		Use:     "shim DIR",
 		Short:   "Run the container whose directory this is",
-		Example: "  argon keeper /var/lib/argon/containers/web-1",
+		Example: "  argon shim /var/lib/argon/containers/web-1",
 		Hidden:  true,
 		RunE:    func(_ *cobra.Command, args []string) error { return container.RunShim(args, output.Raw(sess.Err)) },
 	}
 }
 
-// NewSetupCommand is what a keeper runs at first.
+// NewSetupCommand returns the hidden "argon setup" command, which a shim runs to create its container.
 func NewSetupCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use:     "setup",
-		Short:   "Make the container that a keeper asks for",
-		Example: "  argon maker",
+		Short:   "Make the container that a shim asks for",
+		Example: "  argon setup",
 		Hidden:  true,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return setup.Run(cmd.Context(), args, output.Raw(sess.Err))

@@ -49,7 +49,7 @@ func ImportApp(ctx context.Context, sess *session.Session, c *client.Client, for
 	header := &argonv1.ImportImageRequest_Header{Format: string(format), Name: app}
 	data, err := OpenApp(sess, source, header)
 	if err != nil {
-		return "", "", fmt.Errorf("program: %w", err)
+		return "", "", fmt.Errorf("app: %w", err)
 	}
 	defer data.Close()
 	if header.GetUrl() != "" {

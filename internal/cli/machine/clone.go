@@ -15,73 +15,83 @@ import (
 )
 
 func cloneCommand(sess *session.Session) *cobra.Command {
-	req := &argonv1.CloneMachineRequest{}
-	var wait cliflag.Wait
+	var flags cloneFlags
 	cmd := &cobra.Command{
 		Use:   "clone NAME NEWNAME",
-		Short: "Make another machine that goes on from a checkpoint",
-		Long: `Makes another machine whose disks are clones of a checkpoint's, and lets it go
-on from that checkpoint's memory. It has an id and hardware addresses of its
-own; what runs in it knows of neither before it boots (docs/concepts.md).`,
-		Example:           "  argon machine clone web web-test --from before-upgrade",
+		Short: "Clone a machine from its disks or from a checkpoint",
+		Long: `Creates a machine with the same configuration and its own MAC addresses.
+
+By default the clone gets a copy of the source's disks and boots from them. The
+copy of a running machine is crash-consistent, or quiesced if its guest agent
+responds. The clone is usable at once and publishes no ports. Its data is copied
+in the background, unless --linked is given.
+
+With --checkpoint the clone's disks are linked clones of the checkpoint's disks,
+and the clone resumes from the checkpoint's memory. Until the guest reboots, it
+keeps the source's hostname and addresses.`,
+		Example: `  argon machine clone web web2
+  argon machine clone template web3 --linked --no-wait
+  argon machine clone db db-test --stopped
+  argon machine clone web web-test --checkpoint before-upgrade`,
 		Args:              command.Takes("NAME", "NEWNAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	wait.Add(cmd)
-	cmd.Flags().StringVar(&req.Checkpoint, "from", "", "from this `CHECKPOINT` of it")
-	cmd.Flags().StringVar(&req.Server, "on", "", "on this `SERVER`")
-	completion.Flag(sess, cmd, "from", completion.CheckpointNames)
-	completion.Flag(sess, cmd, "on", completion.ServerNames)
-	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
-		if req.GetCheckpoint() == "" {
-			return command.Usagef(cmd, "--from is missing: name a checkpoint")
-		}
-		return nil
-	}
+	flags.add(sess, cmd)
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error { return flags.validate(cmd) }
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Name, req.Clone = args[0], args[1]
-		res, err := session.CallWithProgress(ctx, sess, "cloning machine "+req.GetName(), c.Machines.CloneMachine, req)
-		if err != nil {
-			return err
+		name, clone := args[0], args[1]
+		if flags.checkpoint != "" {
+			req := &argonv1.CloneMachineRequest{Name: name, Clone: clone, Checkpoint: flags.checkpoint, Server: flags.server}
+			res, err := session.CallWithProgress(ctx, sess, "cloning machine "+name, c.Machines.CloneMachine, req)
+			if err != nil {
+				return err
+			}
+			sess.Warn(res.GetNotes())
+			return waitAndPrint(ctx, sess, c, clone, flags.wait, UntilRunning(), *f)
 		}
-		sess.Warn(res.GetNotes())
-		return waitAndPrint(ctx, sess, c, req.GetClone(), wait, UntilRunning(), *f)
-	})
-	return cmd
-}
-
-func copyCommand(sess *session.Session) *cobra.Command {
-	var wait cliflag.Wait
-	req := &argonv1.CopyMachineRequest{}
-	cmd := &cobra.Command{
-		Use:   "copy NAME COPY",
-		Short: "Make another machine with copies of a machine's disks",
-		Long: `Makes another machine like a machine, with copies of its disks as they are now:
-those of a machine that runs are as after a power cut, or at rest if its guest
-agent answers. The copy is there at once; its data come in the background,
-unless it is --linked. It has hardware addresses of its own and publishes no
-ports. To go on from a machine's memory, use "clone".`,
-		Example: `  argon machine copy web web2
-  argon machine copy template web3 --linked --no-wait
-  argon machine copy db db-test --stopped`,
-		Args:              command.Takes("NAME", "COPY"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
-	}
-	f := cliflag.AddFormat(cmd)
-	wait.Add(cmd)
-	cmd.Flags().BoolVar(&req.Linked, "linked", false, "keep reading from a snapshot of the other's disks, which can't be removed before")
-	cmd.Flags().BoolVar(&req.Stopped, "stopped", false, "do not start it")
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Name, req.Copy = args[0], args[1]
-		res, err := session.CallWithProgress(ctx, sess, "copying machine "+req.GetName(), c.Machines.CopyMachine, req)
+		req := &argonv1.CopyMachineRequest{Name: name, Copy: clone, Linked: flags.linked, Stopped: flags.stopped}
+		res, err := session.CallWithProgress(ctx, sess, "cloning machine "+name, c.Machines.CopyMachine, req)
 		if err != nil {
 			return err
 		}
 		for _, note := range res.GetNotes() {
 			fmt.Fprintln(sess.Err, "note: "+note)
 		}
-		return showNew(ctx, sess, c, res.GetMachine(), req.GetStopped(), wait, *f)
+		return showNew(ctx, sess, c, res.GetMachine(), flags.stopped, flags.wait, *f)
 	})
 	return cmd
+}
+
+// cloneFlags holds the flags of "argon machine clone".
+type cloneFlags struct {
+	checkpoint, server string
+	linked, stopped    bool
+	wait               cliflag.Wait
+}
+
+func (c *cloneFlags) add(sess *session.Session, cmd *cobra.Command) {
+	c.wait.Add(cmd)
+	flags := cmd.Flags()
+	flags.BoolVar(&c.linked, "linked", false, "share data with a snapshot of the source's disks instead of copying it; the snapshot cannot be removed while the clone uses it")
+	flags.BoolVar(&c.stopped, "stopped", false, "do not start the clone")
+	flags.StringVar(&c.checkpoint, "checkpoint", "", "resume the clone from the memory and disks of the checkpoint with this `NAME`")
+	flags.StringVar(&c.server, "on", "", "resume the clone on this `SERVER`; requires --checkpoint")
+	completion.Flag(sess, cmd, "checkpoint", completion.CheckpointNames)
+	completion.Flag(sess, cmd, "on", completion.ServerNames)
+}
+
+// validate rejects flags that do not apply to the selected kind of clone.
+func (c *cloneFlags) validate(cmd *cobra.Command) error {
+	switch {
+	case c.checkpoint == "" && cmd.Flags().Changed("checkpoint"):
+		return command.Usagef(cmd, "--checkpoint is empty")
+	case c.checkpoint == "" && c.server != "":
+		return command.Usagef(cmd, "--on requires --checkpoint")
+	case c.checkpoint != "" && c.linked:
+		return command.Usagef(cmd, "--linked cannot be used with --checkpoint (a clone of a checkpoint is always linked)")
+	case c.checkpoint != "" && c.stopped:
+		return command.Usagef(cmd, "--stopped cannot be used with --checkpoint (the clone resumes from the checkpoint's memory)")
+	}
+	return nil
 }

@@ -16,15 +16,15 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// bootFlags say what a guest finds at its first boot.
-type bootFlags struct {
+// cloudInitFlags say what a guest finds at its first boot.
+type cloudInitFlags struct {
 	user, hash        string
 	keys              []string
 	userData, network string // files
 	cloudInit         bool
 }
 
-func (b *bootFlags) add(cmd *cobra.Command) {
+func (b *cloudInitFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&b.user, "user", "", "the user to make at the first boot (default: the image's own)")
 	f.StringArrayVar(&b.keys, "ssh-key", nil, "public SSH key of that user, or a file with some; repeated")
@@ -36,7 +36,7 @@ func (b *bootFlags) add(cmd *cobra.Command) {
 }
 
 // cloudInit is nil if nothing was given.
-func (b *bootFlags) firstBoot() (*argonv1.CloudInit, error) {
+func (b *cloudInitFlags) read() (*argonv1.CloudInit, error) {
 	if b.user == "" && b.hash == "" && len(b.keys) == 0 && b.userData == "" && b.network == "" && !b.cloudInit {
 		return nil, nil
 	}
@@ -80,10 +80,10 @@ func readKeys(arg string) ([]string, error) {
 }
 
 func cloudInitCommand(sess *session.Session) *cobra.Command {
-	var boot bootFlags
+	var boot cloudInitFlags
 	var none bool
 	cmd := &cobra.Command{
-		Use:   "first-boot NAME",
+		Use:   "cloud-init NAME",
 		Short: "Change what cloud-init finds in a machine",
 		Long: `Changes what cloud-init finds in a machine, from the machine's next start on. It
 replaces all that was given before, and cloud-init takes the machine for a new
@@ -99,7 +99,7 @@ one: it makes users, keys and host keys again.`,
 	cmd.Flags().BoolVar(&none, "none", false, "take all of it away")
 	var given *argonv1.CloudInit
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
-		if given, err = boot.firstBoot(); err != nil {
+		if given, err = boot.read(); err != nil {
 			return command.Usagef(cmd, "%v", err)
 		}
 		if none == (given != nil) {

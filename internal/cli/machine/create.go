@@ -68,6 +68,7 @@ address, and they reach it by its published ports, at any server's address. With
 		sess.Warn(res.GetWarnings())
 		return showNew(ctx, sess, c, res.GetMachine(), req.GetStopped(), wait, *f)
 	})
+	command.GroupFlags(cmd, flagGroups)
 	return cmd
 }
 
@@ -86,7 +87,7 @@ type createFlags struct {
 	disk           cliflag.WholeSize
 	volumes, ports []string
 	networks       []string
-	boot           bootFlags
+	boot           cloudInitFlags
 }
 
 func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
@@ -138,7 +139,7 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateM
 			return nil, command.Usagef(cmd, "%v", err)
 		}
 	}
-	if req.Spec.CloudInit, err = c.boot.firstBoot(); err != nil {
+	if req.Spec.CloudInit, err = c.boot.read(); err != nil {
 		return nil, command.Usagef(cmd, "%v", err)
 	}
 	switch {

@@ -25,7 +25,7 @@ import (
 
 // NewCommand returns the "argon machine" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("machine", "Virtual machines",
+	cmd := command.Group("machine", "Virtual machines",
 		`  argon machine create web --image debian --disk 10GiB --memory 1GiB --publish 8080:80
   argon machine ls
   argon machine console web`,
@@ -33,8 +33,10 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		startCommand(sess), stopCommand(sess), snapshot.NewMachineCommand(sess), removeCommand(sess), migrateCommand(sess), consoleCommand(sess),
 		checkpointCommand(sess), suspendCommand(sess), resumeCommand(sess), cloneCommand(sess),
 		cloudInitCommand(sess), networkCommand(sess), vncCommand(sess), screenshotCommand(sess), setCommand(sess),
-		resetCommand(sess), restartCommand(sess), renameCommand(sess), copyCommand(sess),
+		resetCommand(sess), restartCommand(sess), renameCommand(sess),
 		importCommand(sess), exportCommand(sess), profileCommand(sess), cdCommand(sess), floppyCommand(sess), diskCommand(sess))
+	cmd.Aliases = []string{"vm"}
+	return cmd
 }
 
 func listCommand(sess *session.Session) *cobra.Command {
@@ -120,7 +122,7 @@ func formatNumber(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
 
 // Details are shown of a single machine only.
 var Details = []output.Column[*argonv1.MachineView]{
-	{Name: "wanted", Value: func(v *argonv1.MachineView) output.Cell {
+	{Name: "desired", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(record.Word(v.GetMachine().GetRun().GetDesired()))
 	}},
 	{Name: "busy", Value: func(v *argonv1.MachineView) output.Cell {
@@ -158,7 +160,7 @@ var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "networks", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(formatNetworks(v))
 	}},
-	{Name: "first boot", Value: func(v *argonv1.MachineView) output.Cell {
+	{Name: "cloud-init", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(formatCloudInit(v.GetMachine().GetSpec().GetCloudInit()))
 	}},
 	{Name: "hostname", Value: func(v *argonv1.MachineView) output.Cell {
@@ -170,7 +172,7 @@ var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "limits", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(formatLimits(v.GetMachine().GetSpec().GetLimits()))
 	}},
-	{Name: "not as wanted", Value: func(v *argonv1.MachineView) output.Cell {
+	{Name: "limits not applied", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(v.GetMachine().GetStatus().GetLimitsDetail())
 	}},
 	{Name: "on loss", Value: func(v *argonv1.MachineView) output.Cell {

@@ -72,6 +72,7 @@ The kernel is that of the server that is asked, which needs to have one.`,
 		sess.Warn(res.GetWarnings())
 		return showNew(ctx, sess, c, res.GetMachine(), req.GetStopped(), wait, *f)
 	})
+	command.GroupFlags(cmd, runFlagGroups)
 	return cmd
 }
 

@@ -76,6 +76,7 @@ while it is stopped. What no server could give is refused.`,
 		req.Name = args[0]
 		return setMachine(ctx, sess, c, req, *f)
 	})
+	command.GroupFlags(cmd, flagGroups)
 	return cmd
 }
 

@@ -131,17 +131,17 @@ func (s *specFlags) fields() []specField {
 			}
 			return err
 		}},
-		{"pin", "moves", put(func(m *argonv1.MachineSpec) {
+		{"pin", "rebalance", put(func(m *argonv1.MachineSpec) {
 			m.Rebalance = workload.MovesIf(s.pin, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER)
 		})},
-		{"may-move", "moves", put(func(m *argonv1.MachineSpec) {
+		{"may-move", "rebalance", put(func(m *argonv1.MachineSpec) {
 			m.Rebalance = workload.MovesIf(s.mayMove, argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS)
 		})},
 		{"priority", "priority", func(m *argonv1.MachineSpec) (err error) {
 			m.Priority, err = workload.ParsePriority(s.priority)
 			return err
 		}},
-		{"anti-affinity", "anti-affinity", put(func(m *argonv1.MachineSpec) { m.AntiAffinity = s.apart })},
+		{"anti-affinity", "anti_affinity", put(func(m *argonv1.MachineSpec) { m.AntiAffinity = s.apart })},
 		{"affinity", "affinity", put(func(m *argonv1.MachineSpec) { m.Affinity = s.together })},
 		{"keep", "checkpoints_kept", put(func(m *argonv1.MachineSpec) { m.CheckpointsKept = s.kept })},
 	}...)

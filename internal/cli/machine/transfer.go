@@ -104,6 +104,7 @@ nothing writes there any more; then the machine takes the host's place.`,
 		sess.Warn(res.GetWarnings())
 		return printMachine(sess, *f, res.GetMachine())
 	})
+	command.GroupFlags(cmd, flagGroups)
 	return cmd
 }
 

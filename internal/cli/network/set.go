@@ -47,7 +47,7 @@ again, or start anew.`,
 			return command.Usagef(cmd, "%v", err)
 		}
 		fields := maps.Clone(peerFields)
-		fields["range"], fields["gateway"] = []string{"lan.range"}, []string{"lan.gateway"}
+		fields["range"], fields["gateway"] = []string{"bridged.range"}, []string{"bridged.gateway"}
 		if lan.GetBgpPeer() == nil {
 			fields["bgp-peer"] = []string{"bridged.bgp_peer"}
 		}

@@ -25,15 +25,15 @@ import (
 
 // NewCommand returns the "argon secret" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	cmd := command.Group("secret", "Passwords and keys that programs need, and nobody reads",
+	cmd := command.Group("secret", "Passwords and keys that apps need, and nobody reads",
 		`  argon secret set db-password --file password.txt
   argon app run db --image postgres:16 --singleton \
       --env-secret POSTGRES_PASSWORD=db-password
   argon secret ls`,
 		setCommand(sess), listCommand(sess), removeCommand(sess), rotateCommand(sess))
 	cmd.Long = `Secrets are sealed in the cluster's records. The key is on every server that
-may vote, in secret-keys of its data directory, and in no copy of the records:
-keep one beside those. Only the programs that use a secret get to see what it
+may vote, in secret-keys of its data directory, and in no backup of the records:
+keep one beside those. Only the apps that use a secret get to see what it
 says.`
 	return cmd
 }
@@ -49,9 +49,9 @@ func setCommand(sess *session.Session) *cobra.Command {
 it asks, and shows nothing of what is typed. If that is one line, its end is no
 part of the secret.
 
-The copies of programs that use it are replaced, one after the other. If they do
-not become healthy, a program without volumes is rolled back to the previous
-value, and the update of a program with volumes pauses (see "argon app
+The instances of apps that use it are replaced, one after the other. If they do
+not become healthy, an app without volumes is rolled back to the previous
+value, and the update of an app with volumes pauses (see "argon app
 update --help"). Machines have the new one when they start next.`,
 		Example: `  argon secret set db-password
   argon secret set tls-key --file server.key
@@ -74,7 +74,7 @@ update --help"). Machines have the new one when they start next.`,
 		case res.GetUnchanged():
 			fmt.Fprintf(sess.Err, "secret %s says that already\n", args[0])
 		case len(users) > 0:
-			fmt.Fprintf(sess.Err, "copies are being replaced of: %s\n", strings.Join(users, ", "))
+			fmt.Fprintf(sess.Err, "instances are being replaced of: %s\n", strings.Join(users, ", "))
 		}
 		if machines := res.GetSecret().GetMachines(); !res.GetUnchanged() && len(machines) > 0 {
 			fmt.Fprintf(sess.Err, "machines that have it from their next start on: %s\n", strings.Join(machines, ", "))
@@ -161,7 +161,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 
 func removeCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
-		Use: "rm NAME...", Short: "Remove secrets that no program uses", Example: "  argon secret rm db-password",
+		Use: "rm NAME...", Short: "Remove secrets that no app uses", Example: "  argon secret rm db-password",
 		Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, secretNames),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "secret %s removed", func(name string) error {
@@ -177,13 +177,13 @@ func rotateCommand(sess *session.Session) *cobra.Command {
 		Use: "rotate-key", Short: "Seal all secrets with another key",
 		Long: `Makes a new key, brings it to all servers with the vote role, seals all secrets
 anew, and has those servers forget the old key. What secrets say stays the same,
-and programs run on.
+and apps run on.
 
 It goes on by itself once it has begun, whatever fails: this command waits for
 it, and can be given again. All servers with the vote role need the new key
 first: start those that are down, or remove them.
 
-Copies of the catalog that were taken before can only be used with the old key,
+Backups of the catalog that were taken before can only be used with the old key,
 for their secrets. Keep the new one beside those that you take from now on.`,
 		Example: "  argon secret rotate-key", Args: command.NoArgs,
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {

@@ -58,7 +58,7 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 			return err
 		}
 		if machines, copies := before.GetServer().GetMachines(), before.GetServer().GetInstances(); machines+copies > 0 {
-			what := fmt.Sprintf("what runs on server %s (machines: %d, program copies: %d) is moved while it runs; what can't be is shut down there and started elsewhere", req.GetName(), machines, copies)
+			what := fmt.Sprintf("what runs on server %s (machines: %d, app instances: %d) is moved while it runs; what can't be is shut down there and started elsewhere", req.GetName(), machines, copies)
 			if err := confirm.Ask(ctx, sess, sure, []string{what}, drainWord); err != nil {
 				return fmt.Errorf("draining server %s: %w", req.GetName(), err)
 			}

@@ -144,7 +144,7 @@ func Columns(sess *session.Session) []output.Column[*argonv1.ServerView] {
 		{Name: "zone", Value: func(v view) output.Cell { return output.Plain(v.GetServer().GetZone()) }},
 		{Name: "role", Value: func(v view) output.Cell { return output.Plain(serverRole(v)) }},
 		{Name: "machines", Value: func(v view) output.Cell { return output.Number(v.GetMachines()) }},
-		{Name: "copies", Value: func(v view) output.Cell { return output.Number(v.GetInstances()) }},
+		{Name: "instances", Value: func(v view) output.Cell { return output.Number(v.GetInstances()) }},
 		{Name: "replicas", Value: func(v view) output.Cell { return output.Number(v.GetReplicas()) }},
 		{Name: "cpus", Value: func(v view) output.Cell {
 			return output.Plain(fmt.Sprintf("%d/%d", v.GetAllocated().GetCpus(), v.GetServer().GetCapacity().GetCpus()))

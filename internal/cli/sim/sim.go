@@ -255,7 +255,7 @@ func tellTrial(sess *session.Session, r *trialResult) error {
 	}
 	fmt.Fprintln(sess.Out)
 	err = output.WriteTable(output.NewSheet(sess.Out), issues[:min(mostIssues, len(issues))], []output.Column[trialIssue]{
-		{Name: "not well", Value: func(i trialIssue) output.Cell { return output.Plain(i.Name) }},
+		{Name: "unhealthy", Value: func(i trialIssue) output.Cell { return output.Plain(i.Name) }},
 		{Name: "because", Value: func(i trialIssue) output.Cell { return output.Plain(i.Why) }},
 	})
 	if more := len(issues) - mostIssues; err == nil && more > 0 {

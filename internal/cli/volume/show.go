@@ -124,7 +124,7 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 		}},
 		{Name: "trusted", Value: trustCell},
 		{Name: "labels", Value: func(v view) output.Cell { return output.Plain(output.Labels(v.GetVolume().GetMeta().GetLabels())) }},
-		{Name: "holder", Value: func(v view) output.Cell {
+		{Name: "primary", Value: func(v view) output.Cell {
 			id := v.GetVolume().GetAttachment().GetServerId()
 			return output.Plain(cmp.Or(servers[id], id))
 		}},

@@ -28,7 +28,7 @@ func AppArgs(cmd *cobra.Command, args []string) error {
 		own = args[:at]
 	}
 	if len(own) == 0 || len(own) > 2 {
-		return command.Usagef(cmd, "give a NAME, perhaps a FILE, and what the program is to be told after --")
+		return command.Usagef(cmd, "give a NAME, perhaps a FILE, and what the app is to be told after --")
 	}
 	return nil
 }

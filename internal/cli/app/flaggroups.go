@@ -1,0 +1,16 @@
+package app
+
+import "github.com/argon-cluster/argon/internal/cli/command"
+
+// flagGroups are the headings in the help of run and update.
+var flagGroups = []command.FlagGroup{
+	{Title: "Container", Flags: []string{"image", "user", "workdir", "terminal", "read-only", "env", "remove-env"}},
+	{Title: "Instances and placement", Flags: []string{"instances", "singleton", "zone", "on-label", "remove-on-label", "priority", "pin", "may-move"}},
+	{Title: "Volumes and secrets", Flags: []string{"volume", "remove-volume", "secret", "remove-secret", "env-secret", "remove-env-secret", "reload-signal"}},
+	{Title: "Networking", Flags: []string{"network", "remove-network", "publish", "unpublish"}},
+	{Title: "Messaging", Flags: []string{"messaging-group", "allow-messaging", "deny-messaging"}},
+	{Title: "Resource limits", Flags: []string{"cpus", "cpu-cap", "cpu-weight", "memory", "pids-limit", "writable-layer", "network-rate"}},
+	{Title: "Health checks and updates", Flags: []string{"health", "health-interval", "min-available", "update-deadline", "on-update-failure"}},
+	{Title: "Jobs", Flags: []string{"job", "tasks", "parallel", "retries", "task-timeout", "schedule", "time-zone", "replace"}},
+	{Title: "Lifecycle and labels", Flags: []string{"stop-timeout", "deletion-protection", "label"}},
+}

@@ -1,0 +1,23 @@
+package machine
+
+import "github.com/argon-cluster/argon/internal/cli/command"
+
+// flagGroups are the headings in the help of create, set and import.
+var flagGroups = []command.FlagGroup{
+	{Title: "Import source", Flags: []string{"format", "ssh", "ssh-command", "sudo", "stop", "last"}},
+	{Title: "Image and disks", Flags: []string{"image", "disk", "volume", "cdrom", "floppy", "attach", "detach", "replicas", "class", "only-on"}},
+	{Title: "CPU and memory", Flags: []string{"cpus", "max-cpus", "memory", "max-memory", "acceleration"}},
+	{Title: "Networking", Flags: []string{"network", "networks", "publish", "unpublish"}},
+	{Title: "Cloud-init", Flags: []string{"cloud-init", "user", "ssh-key", "password-hash", "user-data", "network-config"}},
+	{Title: "Boot and firmware", Flags: []string{"boot", "boot-from", "boot-url", "firmware", "secure-boot", "tpm"}},
+	{Title: "Virtual hardware", Flags: []string{"hardware", "chipset", "disk-bus", "iothreads", "nic", "screen", "pointer", "keyboard", "clock"}},
+	{Title: "Resource limits", Flags: []string{"cpu-cap", "cpu-weight", "disk-iops", "disk-rate", "network-rate"}},
+	{Title: "Placement and failover", Flags: []string{"on", "affinity", "anti-affinity", "priority", "pin", "may-move", "on-loss"}},
+	{Title: "Checkpoints", Flags: []string{"checkpoint-interval", "keep"}},
+	{Title: "Lifecycle and labels", Flags: []string{"stopped", "stop-timeout", "deletion-protection", "label"}},
+}
+
+// runFlagGroups are the headings in the help of run, where --user is not a cloud-init flag.
+var runFlagGroups = append([]command.FlagGroup{
+	{Title: "Container", Flags: []string{"image", "user", "workdir", "env", "env-secret", "secret"}},
+}, flagGroups...)
