@@ -49,7 +49,7 @@ within: ## the small programs that argon has within itself
 	$(GO) build -ldflags '-s -w' -o internal/image/bootdisk/program ./cmd/guestinit
 
 .PHONY: deb
-deb: build ## bin/argon.deb: program, unit, kernel settings and completion
+deb: build ## bin/argon.deb: program, unit, kernel settings, completion and man pages
 	@scripts/deb.sh '$(VERSION)' bin/argon.deb
 
 .PHONY: demo
@@ -166,9 +166,13 @@ lint: ## formatting, vet, staticcheck
 format: ## format the Go code
 	$(TOOL) gofumpt -w $$(git ls-files '*.go' ':!*.pb.go' ':!*.connect.go')
 
+# Writes cli.md and api.md to the directory that follows.
+REFERENCE = $(BUF) build -o - | $(GO) run ./internal/cli/docgen reference /dev/stdin
+
 .PHONY: generate
-generate: ## the API's code from api/**/*.proto
+generate: ## the API's code from api/**/*.proto, and the CLI and API reference in docs/reference
 	$(BUF) generate
+	$(REFERENCE) docs/reference
 
 # The schema that clients and catalogs rely on (docs/decisions/0033).
 ACCEPTED := api/accepted.binpb.gz
@@ -178,11 +182,14 @@ proto-accept: ## from now on clients and catalogs rely on the schema as it is
 	$(BUF) build --exclude-source-info -o $(ACCEPTED)
 
 .PHONY: proto-check
-proto-check: ## lint the API, and find what breaks clients and catalogs that there are, or stale code
+proto-check: ## lint the API, and find what breaks clients and catalogs that there are, or stale generated files
 	$(BUF) lint
 	$(BUF) breaking --against $(ACCEPTED)
 	@out=$$(mktemp -d) && trap 'rm -rf "$$out"' EXIT && $(BUF) generate --output "$$out" && \
 		diff -r --exclude='*.proto' --exclude='*.binpb.gz' "$$out/api" api || { echo "proto-check: generated code is stale: run make generate" >&2; exit 1; }
+	@out=$$(mktemp -d) && trap 'rm -rf "$$out"' EXIT && $(REFERENCE) "$$out" && \
+		diff -u docs/reference/cli.md "$$out/cli.md" && diff -u docs/reference/api.md "$$out/api.md" || \
+		{ echo "proto-check: docs/reference is stale: run make generate" >&2; exit 1; }
 
 .PHONY: clean
 clean: ## remove what was built

@@ -22,6 +22,8 @@ install -D -m 755 bin/argon "$root/usr/bin/argon"
 mkdir -p "$root/lib/systemd/system" "$root/usr/share/bash-completion/completions"
 sed 's|/usr/local/bin/argon|/usr/bin/argon|' internal/host/install/argon.service >"$root/lib/systemd/system/argon.service"
 bin/argon completion bash >"$root/usr/share/bash-completion/completions/argon"
+CGO_ENABLED=0 go run -trimpath ./internal/cli/docgen man "$root/usr/share/man/man1"
+gzip -9n "$root"/usr/share/man/man1/*.1
 install -D -m 644 internal/host/install/argon.sysctl.conf "$root/usr/lib/sysctl.d/60-argon.conf"
 install -D -m 644 LICENSE "$root/usr/share/doc/argon/copyright"
 mkdir "$root/DEBIAN"

@@ -20,13 +20,22 @@ func PrintUsage(cmd *cobra.Command) error {
 	return err
 }
 
-func usageText(cmd *cobra.Command) string {
+// Synopsis returns the usage lines of a command.
+func Synopsis(cmd *cobra.Command) []string {
 	var lines []string
 	if cmd.Annotations[GroupAnnotation] == "" {
-		lines = append(lines, "  "+cmd.UseLine())
+		lines = append(lines, cmd.UseLine())
 	}
 	if cmd.HasAvailableSubCommands() {
-		lines = append(lines, "  "+cmd.CommandPath()+" COMMAND")
+		lines = append(lines, cmd.CommandPath()+" COMMAND")
+	}
+	return lines
+}
+
+func usageText(cmd *cobra.Command) string {
+	var lines []string
+	for _, line := range Synopsis(cmd) {
+		lines = append(lines, "  "+line)
 	}
 	var b strings.Builder
 	section(&b, "Usage", lines)
@@ -79,12 +88,11 @@ func flagLines(flags []*pflag.Flag) []string {
 	var left, texts []string
 	width := 0
 	for _, f := range flags {
-		name := "      --" + f.Name
-		if f.Shorthand != "" {
-			name = "  -" + f.Shorthand + ", --" + f.Name
+		syntax, text := FlagHelp(f)
+		name := "  " + syntax
+		if f.Shorthand == "" {
+			name = "    " + name
 		}
-		word, text := FlagUsage(f)
-		name = strings.TrimRight(name+" "+word, " ")
 		left, texts = append(left, name), append(texts, text)
 		width = max(width, len(name))
 	}
@@ -97,6 +105,16 @@ func flagLines(flags []*pflag.Flag) []string {
 		}
 	}
 	return lines
+}
+
+// FlagHelp returns the syntax of a flag, such as "-o, --output FORMAT", and its description.
+func FlagHelp(f *pflag.Flag) (syntax, text string) {
+	word, text := FlagUsage(f)
+	syntax = strings.TrimRight("--"+f.Name+" "+word, " ")
+	if f.Shorthand != "" {
+		syntax = "-" + f.Shorthand + ", " + syntax
+	}
+	return syntax, text
 }
 
 // FlagUsage are what stands for a flag's value, and what the flag is for. What
