@@ -155,7 +155,7 @@ func rollBackCommand(sess *session.Session) *cobra.Command {
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use: "rollback NAME", Short: "Make an app what it was before",
-		Long:    "Replaces its instances, one after the other, by what they were. Their number stays.",
+		Long:    "Replaces the instances one at a time with an earlier revision. The number of\ninstances does not change.",
 		Example: "  argon app rollback web\n  argon app rollback web --to 3    # as 'argon app history' says",
 		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
 	}

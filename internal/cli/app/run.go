@@ -49,9 +49,10 @@ leads to all of them there, NAME-1 to the first.
 A volume is given as NAME:PATH[:ro|:rw], and is created if needed. After a comma
 may follow size=SIZE (10GiB), replicas=N (2), local for one that stays on its
 server, class=CLASS and only-on=KEY=VALUE for the disks and servers that may
-keep it, xfs instead of ext4, and ro for one that is only read. With {instance} in
-its name, such as data-{instance}:/data, each instance has one: it stands for the instance's
-number, also in arguments and in the values of --env.`,
+keep it, xfs instead of ext4, and ro for one that is only read. With {instance}
+in its name, such as data-{instance}:/data, each instance has its own volume.
+{instance} stands for the instance's number, also in arguments and in the values
+of --env.`,
 		Example: `  argon app run web --image nginx:1.27 --instances 3 --publish 80:80
   argon app run counter ./counter --instances all
   argon app run db --image postgres:16 --singleton \

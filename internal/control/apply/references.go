@@ -18,7 +18,7 @@ var referring = map[protoreflect.FullName]string{
 	"argon.v1.MachineSpec.volume_ids":              "volume",
 	"argon.v1.FloatingIPTarget.machine_id":         "machine",
 	"argon.v1.FirewallPeer.machine_id":             "machine",
-	"argon.v1.Container.image_id":                  "program image",
+	"argon.v1.Container.image_id":                  "app image",
 	"argon.v1.SecretRef.name":                      "secret",
 	"argon.v1.CreateMachineRequest.image":          "image",
 	"argon.v1.CreateVolumeRequest.image":           "image",
