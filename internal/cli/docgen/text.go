@@ -29,7 +29,7 @@ func unindent(text string) string {
 	return strings.ReplaceAll("\n"+text, "\n  ", "\n")[1:]
 }
 
-var markdownEscaper = strings.NewReplacer(`\`, `\\`, "*", `\*`, "<", `\<`, "[", `\[`, "$", `\$`, "~", `\~`)
+var markdownEscaper = strings.NewReplacer(`\`, `\\`, "*", `\*`, "<", `\<`, "[", `\[`, "$", `\$`, "~", `\~`, "#", `\#`)
 
 // markdown escapes plain text for Markdown. Text in backquotes stays a code span.
 func markdown(text string) string {
