@@ -38,7 +38,7 @@ func TestStatusSaysWhatADiskWouldLeave(t *testing.T) {
 	} {
 		var out strings.Builder
 		sess := &session.Session{Out: &out, Err: &out, Now: time.Now}
-		err := printStatus(sess, &argonv1.StatusResponse{Servers: []*argonv1.ServerView{{Disks: list}, {Server: &argonv1.Server{Witness: true, Roles: record.AllRoles()}, Disks: disks{{}}}}})
+		err := printStatus(sess, &argonv1.StatusResponse{Servers: []*argonv1.ServerView{{Server: &argonv1.Server{Roles: record.AllRoles()}, Disks: list}, {Server: &argonv1.Server{Witness: true, Roles: record.AllRoles()}, Disks: disks{{}}}}})
 		if err != nil || !strings.Contains(out.String(), want) {
 			t.Errorf("want %q in:\n%s%v", want, out.String(), err)
 		}
