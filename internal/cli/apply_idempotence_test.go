@@ -76,7 +76,7 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"CloudInit.network_config":            {`"version: 2"`},
 	"CloudInit.password_hash":             {`$6$salt$hash`},
 	"CloudInit.ssh_keys":                  {`[ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl]`},
-	"HealthCheck.http_path":                    {`/ready`},
+	"HealthCheck.http_path":               {`/ready`},
 	"Job.schedule":                        {`"0 4 * * *"`},
 	"Job.time_zone":                       {`Europe/Berlin`},
 	"Bridged.gateway":                     {`192.0.2.1`},

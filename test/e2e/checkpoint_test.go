@@ -211,12 +211,12 @@ func TestCloneFromCheckpoint(t *testing.T) {
 	report(c, home) // it has booted
 	c.Argon(home, "machine", "checkpoint", machine, "--name", "then")
 	for args, says := range map[string]string{
-		"machine checkpoint " + machine + " --name then":            "exists already",
-		"machine checkpoint " + machine + " --name Then":            "use 1 to 63",
+		"machine checkpoint " + machine + " --name then":                  "exists already",
+		"machine checkpoint " + machine + " --name Then":                  "use 1 to 63",
 		"machine clone " + machine + " " + machine + " --checkpoint then": "exists already",
-		"machine resume " + machine + " --from then":                "stop it first",
-		"volume rm " + volumeOf(c, home, "then"):                    "goes with it",
-		"volume connect " + volumeOf(c, home, "then"):               "goes with it",
+		"machine resume " + machine + " --from then":                      "stop it first",
+		"volume rm " + volumeOf(c, home, "then"):                          "goes with it",
+		"volume connect " + volumeOf(c, home, "then"):                     "goes with it",
 	} {
 		if got := c.ArgonFails(home, strings.Fields(args)...); !strings.Contains(got, says) {
 			t.Errorf("argon %s: %s", args, got)
