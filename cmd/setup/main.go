@@ -1,5 +1,5 @@
 // Command maker makes what a container runs in: see maker.Run. Argon has it within itself, and
-// does the same as `argon maker`; alone, it begins much sooner.
+// does the same as `argon setup`; alone, it begins much sooner.
 package main
 
 import (

@@ -1,5 +1,5 @@
 // Command keeper runs one container: see container.Keep. Argon has it within itself, and
-// does the same as `argon keeper`; alone, it has a small part of the memory.
+// does the same as `argon shim`; alone, it has a small part of the memory.
 package main
 
 import (
