@@ -1,8 +1,8 @@
-// Package client is the Go client of Argon's API.
+// Package client is the Go client for Argon's API.
 //
-// What lives here: how to reach a server (its local unix socket, or HTTPS with
-// a client certificate) and the typed clients of every service. What must not:
-// anything about how records are shown, and anything only servers may do.
+// It connects to a server, through its local unix socket or over HTTPS with a client certificate,
+// and provides a typed client for every service. It contains no output formatting, and no
+// operations that are reserved for servers.
 package client
 
 import (
@@ -21,8 +21,8 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 )
 
-// DefaultDir is where a server keeps its data unless told otherwise, and
-// DefaultPort is the TCP port of its API.
+// DefaultDir is a server's default data directory, and DefaultPort is the default TCP port of its
+// API.
 const (
 	DefaultDir  = "/var/lib/argon"
 	DefaultPort = "7440"
@@ -30,25 +30,25 @@ const (
 
 const (
 	dialTimeout = 5 * time.Second
-	// A server that answers no ping for this long is gone: streams end
-	// instead of waiting for ever.
+	// A server that does not answer a ping in time is considered dead, so that streams fail instead
+	// of blocking forever.
 	pingAfter   = 10 * time.Second
 	pingTimeout = 5 * time.Second
 )
 
-// Options say which server to talk to: Socket, or Address with Credentials.
+// Options selects the server to connect to. Set either Socket, or Address and Credentials.
 type Options struct {
-	// Socket is the path of a server's admin socket, see [SocketPath].
+	// Socket is the path of a server's admin socket. See [SocketPath].
 	Socket string
-	// Address is "host" or "host:port" of any server of the cluster, or several,
-	// separated by commas: the first that answers is used.
+	// Address is the "host" or "host:port" of any server in the cluster. It may be a
+	// comma-separated list, in which case the first server that responds is used.
 	Address string
-	// Credentials are needed for Address.
+	// Credentials is required with Address.
 	Credentials *Credentials
 }
 
-// Client holds the typed clients of one server's API. It connects when it is
-// first used, and again after a lost connection. Safe for concurrent use.
+// Client holds the typed clients for a server's API. It connects on first use, and reconnects after
+// a lost connection. It is safe for concurrent use.
 type Client struct {
 	Cluster     argonv1connect.ClusterServiceClient
 	Servers     argonv1connect.ServerServiceClient
@@ -66,11 +66,11 @@ type Client struct {
 	Checkpoints argonv1connect.CheckpointServiceClient
 
 	transport *http.Transport
-	remote    *remote // nil: by a socket
+	remote    *remote // nil when using a socket
 }
 
-// Answered is the address of the server that answered last; empty if none has, and
-// for a socket.
+// LastServer returns the address of the server that the client last connected to. It is empty
+// before the first connection, and when using a socket.
 func (c *Client) Answered() string {
 	if c.remote == nil {
 		return ""
@@ -78,8 +78,7 @@ func (c *Client) Answered() string {
 	return c.remote.at()
 }
 
-// SocketPath is where the server with this data directory has its admin
-// socket.
+// SocketPath returns the path of the admin socket of the server with the given data directory.
 func SocketPath(dir string) string {
 	if filepath.Clean(dir) == DefaultDir {
 		return "/run/argon/admin.sock"
@@ -87,19 +86,18 @@ func SocketPath(dir string) string {
 	return filepath.Join(dir, "run", "admin.sock")
 }
 
-// Dial makes a client. It fails only if the options make no sense; whether the
-// server answers shows at the first call, as an error that is or wraps an
-// [UnreachableError].
+// Dial returns a client without connecting, and fails only if the options are invalid. If the
+// server is unreachable, the first call returns an error that is or wraps an [UnreachableError].
 func Dial(o Options) (*Client, error) {
 	switch {
 	case o.Socket != "" && o.Address != "":
-		return nil, errors.New("client: both a socket and an address given: choose one")
+		return nil, errors.New("client: specify either a socket or an address, not both")
 	case o.Socket != "":
 		return newClient(socketTransport(o.Socket), "http://argon"), nil
 	case o.Address == "":
-		return nil, errors.New("client: neither a socket nor an address given")
+		return nil, errors.New("client: no socket or address specified")
 	case o.Credentials == nil:
-		return nil, fmt.Errorf("client: server %s: a client certificate is needed: make one with `argon client create`", o.Address)
+		return nil, fmt.Errorf("client: server %s: a client certificate is required; create one with `argon client create`", o.Address)
 	}
 	config, err := o.Credentials.tlsConfig()
 	if err != nil {
@@ -107,7 +105,7 @@ func Dial(o Options) (*Client, error) {
 	}
 	r := &remote{addresses: split(o.Address), config: config}
 	if len(r.addresses) == 0 {
-		return nil, fmt.Errorf("client: %q names no server", o.Address)
+		return nil, fmt.Errorf("client: no server address in %q", o.Address)
 	}
 	c := newClient(r.transport(), "https://"+serverName)
 	c.remote = r
@@ -134,10 +132,10 @@ func newClient(transport *http.Transport, url string) *Client {
 	}
 }
 
-// Close ends idle connections. Calls under way go on.
+// Close closes idle connections. Calls in progress are not interrupted.
 func (c *Client) Close() { c.transport.CloseIdleConnections() }
 
-// Call makes one unary call without the envelopes that carry headers:
+// Call makes a unary call, without Connect's request and response wrappers:
 //
 //	res, err := client.Call(ctx, c.Cluster.Status, &argonv1.StatusRequest{})
 func Call[Req, Res any](
@@ -156,8 +154,8 @@ func http2Config() *http.HTTP2Config {
 	return &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: pingTimeout}
 }
 
-// socketTransport speaks HTTP/2 without TLS, so that streams go both ways on a
-// unix socket too.
+// socketTransport uses HTTP/2 without TLS, so that bidirectional streams also work on a unix
+// socket.
 func socketTransport(path string) *http.Transport {
 	var protocols http.Protocols
 	protocols.SetUnencryptedHTTP2(true)
@@ -175,11 +173,11 @@ func socketTransport(path string) *http.Transport {
 	}
 }
 
-// UnreachableError says that no server could be connected to.
+// UnreachableError reports that the client could not connect to any server.
 type UnreachableError struct {
-	// At is the socket's path or the address.
+	// At is the socket path or the network address.
 	At string
-	// Local: At is a socket.
+	// Local is true if At is a socket path.
 	Local bool
 	Err   error
 }
@@ -187,13 +185,13 @@ type UnreachableError struct {
 func (e *UnreachableError) Error() string {
 	switch {
 	case !e.Local:
-		return fmt.Sprintf("no argon server answers at %s (%v): check the address, or ask another server", e.At, e.Err)
+		return fmt.Sprintf("no argon server answers at %s (%v): check the address, or try another server", e.At, e.Err)
 	case errors.Is(e.Err, fs.ErrNotExist), errors.Is(e.Err, syscall.ECONNREFUSED):
 		return fmt.Sprintf("no argon server answers at %s: start it with `argon server`", e.At)
 	case errors.Is(e.Err, fs.ErrPermission):
-		return fmt.Sprintf("no permission to use %s: run this as the user that runs the server", e.At)
+		return fmt.Sprintf("no permission to use %s: run this command as the user that runs the server", e.At)
 	}
-	return fmt.Sprintf("no argon server answers at %s (%v): check that `argon server` runs", e.At, e.Err)
+	return fmt.Sprintf("no argon server answers at %s (%v): check that `argon server` is running", e.At, e.Err)
 }
 
 func (e *UnreachableError) Unwrap() error { return e.Err }

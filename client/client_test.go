@@ -32,7 +32,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(withExamples{m}) }
 
-// authority signs what the fake cluster needs.
+// testCA signs the fake cluster's certificates.
 type authority struct {
 	key  *ecdsa.PrivateKey
 	cert *x509.Certificate
@@ -81,7 +81,7 @@ func toPEM(kind string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 }
 
-// fakeCluster answers Status and signs certificates.
+// fakeCluster implements Status and signs certificates.
 type fakeCluster struct {
 	argonv1connect.UnimplementedClusterServiceHandler
 	t  *testing.T
@@ -104,7 +104,7 @@ func (f *fakeCluster) IssueClientCertificate(_ context.Context, r *connect.Reque
 	}), nil
 }
 
-// fakeMachines echoes what is typed into its console, at once.
+// fakeMachines echoes console input immediately.
 type fakeMachines struct {
 	argonv1connect.UnimplementedMachineServiceHandler
 }
@@ -124,7 +124,7 @@ func (fakeMachines) Console(_ context.Context, s *connect.BidiStream[argonv1.Con
 	}
 }
 
-// serve answers the API until the test ends.
+// serve serves the API until the test ends.
 func serve(t *testing.T, l net.Listener, ca *authority, config *tls.Config) {
 	t.Helper()
 	mux := http.NewServeMux()
@@ -161,7 +161,7 @@ func dial(t *testing.T, o client.Options) *client.Client {
 
 func onSocket(t *testing.T) (*client.Client, *authority) {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "argon") // short enough for a socket's path
+	dir, err := os.MkdirTemp("", "argon") // short enough for a socket path
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -187,7 +187,7 @@ func TestSocketCarriesCallsAndStreams(t *testing.T) {
 		if err := stream.Send(&argonv1.ConsoleRequest{Data: []byte(word)}); err != nil {
 			t.Fatal(err)
 		}
-		// The answer comes before the next word is sent: both ways at once.
+		// The reply arrives before the next word is sent, so the stream is full duplex.
 		res, err := stream.Receive()
 		if err != nil || string(res.GetData()) != word {
 			t.Fatalf("console: %q, %v; want %q", res.GetData(), err, word)
@@ -217,7 +217,7 @@ func TestRemoteClientWithRequestedCredentials(t *testing.T) {
 	if credentials, err = client.LoadCredentials(dir); err != nil {
 		t.Fatal(err)
 	}
-	// Another certificate for the same key takes the place of the first.
+	// A renewed certificate for the same key replaces the first one.
 	renewed, err := local.RenewCredentials(t.Context(), credentials)
 	if err != nil {
 		t.Fatal(err)
@@ -236,7 +236,7 @@ func TestRemoteClientWithRequestedCredentials(t *testing.T) {
 	}
 }
 
-// serveTLS demands client certificates of this authority.
+// serveTLS serves the API over TLS, and requires client certificates from ca.
 func serveTLS(t *testing.T, ca *authority) (address string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -266,7 +266,7 @@ func TestRemoteClientRefusesAnotherCA(t *testing.T) {
 	stranger := serveTLS(t, newCA(t))
 	remote := dial(t, client.Options{Address: stranger, Credentials: credentials})
 	if _, err := client.Call(t.Context(), remote.Cluster.Status, &argonv1.StatusRequest{}); err == nil {
-		t.Fatal("a server with another cluster's certificate was believed")
+		t.Fatal("trusted a server with another cluster's certificate")
 	}
 }
 
@@ -296,7 +296,7 @@ func TestDialRefusesNonsense(t *testing.T) {
 		"nothing":                 {},
 		"both":                    {Socket: "/x", Address: "y"},
 		"no certificate":          {Address: "y"},
-		"certificate is not one":  {Address: "y", Credentials: &client.Credentials{Certificate: []byte("x")}},
+		"invalid certificate":     {Address: "y", Credentials: &client.Credentials{Certificate: []byte("x")}},
 		"certificate without key": {Address: "y", Credentials: &client.Credentials{}},
 	} {
 		if _, err := client.Dial(o); err == nil {
@@ -304,7 +304,7 @@ func TestDialRefusesNonsense(t *testing.T) {
 		}
 	}
 	if _, err := client.LoadCredentials(t.TempDir()); err == nil || !strings.Contains(err.Error(), "argon client create") {
-		t.Errorf("an empty directory: %v", err)
+		t.Errorf("empty directory: unexpected error %v", err)
 	}
 }
 

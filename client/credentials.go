@@ -25,38 +25,37 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Credentials are what a remote client needs, in PEM.
+// Credentials holds the PEM-encoded certificates and key of a remote client.
 type Credentials struct {
-	CA          []byte // the cluster's certificate authority
+	CA          []byte // the cluster's CA certificate
 	Certificate []byte
 	Key         []byte
-	// Servers are the addresses of the cluster's servers, as last known; empty if
-	// they are not.
+	// Servers holds the last known addresses of the cluster's servers. It may be empty.
 	Servers []string
 }
 
-// The files of a credentials directory.
+// The files in a credentials directory.
 const (
 	caFile          = "ca.pem"
 	certificateFile = "client.pem"
 	keyFile         = "client.key"
-	serversFile     = "servers" // one in each line
+	serversFile     = "servers" // one address per line
 )
 
-// RequestCredentials makes a key, which stays here, and has the cluster sign
-// a certificate for it in this name. ttl 0 leaves the time to the cluster.
+// RequestCredentials generates a private key locally, and has the cluster sign a certificate for it
+// with the given name. A ttl of 0 selects the cluster's default.
 func (c *Client) RequestCredentials(ctx context.Context, name string, ttl time.Duration) (*Credentials, error) {
 	return c.requestCredentials(ctx, &argonv1.IssueClientCertificateRequest{Name: name, Ttl: durationpb.New(ttl)})
 }
 
-// RequestMetricsCredentials is RequestCredentials for a monitoring system: they are
-// good for GET /metrics of every server, and for nothing else.
+// RequestMetricsCredentials is like RequestCredentials, but for a monitoring system. The
+// credentials are valid only for GET /metrics, on every server.
 func (c *Client) RequestMetricsCredentials(ctx context.Context, name string, ttl time.Duration) (*Credentials, error) {
 	return c.requestCredentials(ctx, &argonv1.IssueClientCertificateRequest{Name: name, Ttl: durationpb.New(ttl), MetricsOnly: true})
 }
 
-// RenewCredentials has the cluster sign another certificate for a client's key, in its name
-// and for as long as the old one was good: by the authority of now, if that is being changed.
+// RenewCredentials has the cluster sign a new certificate for the same key, name and validity
+// period. During a CA rotation, the current CA signs it.
 func (c *Client) RenewCredentials(ctx context.Context, old *Credentials) (*Credentials, error) {
 	pair, err := tls.X509KeyPair(old.Certificate, old.Key)
 	if err != nil {
@@ -64,19 +63,19 @@ func (c *Client) RenewCredentials(ctx context.Context, old *Credentials) (*Crede
 	}
 	key, ok := pair.PrivateKey.(crypto.Signer)
 	if !ok {
-		return nil, fmt.Errorf("client certificate: a key of type %T cannot sign", pair.PrivateKey)
+		return nil, fmt.Errorf("client certificate: key of type %T cannot sign", pair.PrivateKey)
 	}
 	life := pair.Leaf.NotAfter.Sub(pair.Leaf.NotBefore) - backdate
 	return c.certify(ctx, &argonv1.IssueClientCertificateRequest{Name: pair.Leaf.Subject.CommonName, Ttl: durationpb.New(max(life, 0).Truncate(time.Second))}, key)
 }
 
-// backdate is how long before it was made a certificate is good from.
+// backdate is how long before its issue a certificate becomes valid.
 const backdate = 24 * time.Hour
 
 func (c *Client) requestCredentials(ctx context.Context, req *argonv1.IssueClientCertificateRequest) (*Credentials, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("making a key: %w", err)
+		return nil, fmt.Errorf("generate key: %w", err)
 	}
 	return c.certify(ctx, req, key)
 }
@@ -86,7 +85,7 @@ func (c *Client) certify(ctx context.Context, req *argonv1.IssueClientCertificat
 	req.CertificateRequest, err = x509.CreateCertificateRequest(rand.Reader,
 		&x509.CertificateRequest{Subject: pkix.Name{CommonName: name}}, key)
 	if err != nil {
-		return nil, fmt.Errorf("making a certificate request for %s: %w", name, err)
+		return nil, fmt.Errorf("create certificate request for %s: %w", name, err)
 	}
 	res, err := Call(ctx, c.Cluster.IssueClientCertificate, req)
 	if err != nil {
@@ -94,7 +93,7 @@ func (c *Client) certify(ctx context.Context, req *argonv1.IssueClientCertificat
 	}
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		return nil, fmt.Errorf("encoding the key of %s: %w", name, err)
+		return nil, fmt.Errorf("encode key of %s: %w", name, err)
 	}
 	return &Credentials{
 		CA:          []byte(res.CaCertificatePem),
@@ -104,7 +103,7 @@ func (c *Client) certify(ctx context.Context, req *argonv1.IssueClientCertificat
 	}, nil
 }
 
-// LoadCredentials reads what [Credentials.Save] wrote.
+// LoadCredentials reads the credentials written by [Credentials.Save].
 func LoadCredentials(dir string) (*Credentials, error) {
 	c := &Credentials{}
 	for _, f := range []struct {
@@ -113,36 +112,35 @@ func LoadCredentials(dir string) (*Credentials, error) {
 	}{{caFile, &c.CA}, {certificateFile, &c.Certificate}, {keyFile, &c.Key}} {
 		data, err := os.ReadFile(filepath.Join(dir, f.name))
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("client certificate: no %s in %s: make one with `argon client create` on a server and copy it here, or name its directory with --certs", f.name, dir)
+			return nil, fmt.Errorf("client certificate: no %s in %s: create one with `argon client create` on a server and copy it here, or set its directory with --certs", f.name, dir)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("client certificate: %w", err)
 		}
 		*f.into = data
 	}
-	// Without them the caller says which server.
+	// Without a server list, the caller must specify a server.
 	c.Servers, _ = LoadServers(dir)
 	return c, nil
 }
 
-// LoadServers reads where the servers are from a credentials directory; nothing if
-// it does not say.
+// LoadServers reads the server addresses from a credentials directory. The result is empty if the
+// directory has no list.
 func LoadServers(dir string) ([]string, error) {
 	data, err := os.ReadFile(filepath.Join(dir, serversFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("the list of servers: %w", err)
+		return nil, fmt.Errorf("read server list: %w", err)
 	}
 	return strings.Fields(string(data)), nil
 }
 
-// SaveServers writes where the servers are into a credentials directory, if it says
-// something else.
+// SaveServers writes the server addresses to a credentials directory, if they have changed.
 func SaveServers(dir string, servers []string) error {
 	if known, err := LoadServers(dir); err == nil && slices.Equal(known, servers) {
 		return nil
 	}
 	if err := renameio.WriteFile(filepath.Join(dir, serversFile), serverLines(servers), 0o644); err != nil {
-		return fmt.Errorf("the list of servers: %w", err)
+		return fmt.Errorf("write server list: %w", err)
 	}
 	return nil
 }
@@ -151,11 +149,11 @@ func serverLines(servers []string) []byte {
 	return []byte(strings.Join(append(slices.Clone(servers), ""), "\n"))
 }
 
-// Save writes the credentials into a directory, which it makes; the key is
-// readable by its owner only. It does not overwrite: fs.ErrExist.
+// Save writes the credentials to a directory, which it creates if necessary. The key is readable
+// only by its owner. Save never overwrites a file, and returns fs.ErrExist instead.
 func (c *Credentials) Save(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("saving the client certificate: %w", err)
+		return fmt.Errorf("save client certificate: %w", err)
 	}
 	for _, f := range []struct {
 		name string
@@ -163,21 +161,21 @@ func (c *Credentials) Save(dir string) error {
 		mode fs.FileMode
 	}{{keyFile, c.Key, 0o600}, {certificateFile, c.Certificate, 0o644}, {caFile, c.CA, 0o644}, {serversFile, serverLines(c.Servers), 0o644}} {
 		if err := writeNew(filepath.Join(dir, f.name), f.data, f.mode); err != nil {
-			return fmt.Errorf("saving the client certificate: %w", err)
+			return fmt.Errorf("save client certificate: %w", err)
 		}
 	}
 	return nil
 }
 
-// Replace writes renewed credentials over those in a directory. They are for the same key, and
-// at no moment does one file not fit the others.
+// Replace overwrites the credentials in a directory with renewed ones. They must be for the same
+// key. The files are consistent with each other at all times.
 func (c *Credentials) Replace(dir string) error {
 	for _, f := range []struct {
 		name string
 		data []byte
 	}{{caFile, c.CA}, {certificateFile, c.Certificate}, {serversFile, serverLines(c.Servers)}} {
 		if err := renameio.WriteFile(filepath.Join(dir, f.name), f.data, 0o644); err != nil {
-			return fmt.Errorf("saving the client certificate: %w", err)
+			return fmt.Errorf("save client certificate: %w", err)
 		}
 	}
 	return nil
@@ -192,7 +190,7 @@ func writeNew(path string, data []byte, mode fs.FileMode) error {
 	return errors.Join(err, f.Close())
 }
 
-// tlsConfig trusts the cluster's own authority and nothing else.
+// tlsConfig returns a configuration that trusts only the cluster's CA.
 func (c *Credentials) tlsConfig() (*tls.Config, error) {
 	pair, err := tls.X509KeyPair(c.Certificate, c.Key)
 	if err != nil {
@@ -200,7 +198,7 @@ func (c *Credentials) tlsConfig() (*tls.Config, error) {
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(c.CA) {
-		return nil, errors.New("client certificate: the CA's file holds no certificate")
+		return nil, errors.New("client certificate: CA file contains no certificate")
 	}
 	return &tls.Config{
 		MinVersion:   tls.VersionTLS13,

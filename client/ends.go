@@ -6,9 +6,9 @@ import (
 	"net/http"
 )
 
-// EndWithContext has every call over a transport end when its context ends. Over
-// HTTP/2 the transport alone does not for a stream that goes both ways: while it
-// waits for more to send, only closing the response ends it.
+// WithCancellation wraps a transport so that every call ends when its context is done. The HTTP/2
+// transport does not ensure that for a bidirectional stream: while it waits for more request data,
+// only closing the response body ends the call.
 func EndWithContext(t *http.Transport) http.RoundTripper { return endsWithContext{t} }
 
 type endsWithContext struct{ *http.Transport }
@@ -25,15 +25,15 @@ func (t endsWithContext) RoundTrip(req *http.Request) (*http.Response, error) {
 	return res, nil
 }
 
-// endingBody is the answer of a call, closed when its context ends.
+// cancelingBody is a response body that is closed when its context is done.
 type endingBody struct {
 	io.ReadCloser
 	ctx  context.Context
 	stop func() bool
 }
 
-// Read implements io.Reader. After the context ended, that is the error: that
-// the body was closed tells nobody why.
+// Read implements io.Reader. Once the context is done, Read returns the context's error, which is
+// more informative than that of a closed body.
 func (b *endingBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	if err != nil && err != io.EOF && b.ctx.Err() != nil {

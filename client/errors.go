@@ -8,9 +8,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// DetailOf is what a server says to programs about a call that it refused: the
-// reason, and what it is about. It is nil for other errors, such as an
-// [UnreachableError]; the reason of nil is unspecified.
+// DetailOf returns the machine-readable detail of an error from a server: the reason code, and the
+// object concerned. It returns nil for other errors, such as an [UnreachableError]. The reason of a
+// nil detail is unspecified.
 //
 //	client.DetailOf(err).GetReason() == argonv1.ErrorReason_ERROR_REASON_NOT_FOUND
 func DetailOf(err error) *argonv1.ErrorDetail {

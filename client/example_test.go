@@ -17,10 +17,10 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-// dir is the server's data directory: client.DefaultDir on most servers.
+// dir is the server's data directory, which is client.DefaultDir on most servers.
 var dir string
 
-// On a server itself its local socket is the way in.
+// On a server, connect through its local socket.
 func ExampleDial() {
 	c, err := client.Dial(client.Options{Socket: client.SocketPath(dir)})
 	if err != nil {
@@ -39,7 +39,7 @@ func ExampleDial() {
 	// web runs on s2
 }
 
-// Lists come page by page.
+// All fetches a list page by page.
 func ExampleAll() {
 	c, err := client.Dial(client.Options{Socket: client.SocketPath(dir)})
 	if err != nil {
@@ -58,8 +58,8 @@ func ExampleAll() {
 	// web
 }
 
-// From elsewhere it takes a certificate, which `argon client create` makes. The first
-// server of the list that answers is used.
+// A remote client needs a certificate, which `argon client create` issues. The first server in the
+// list that responds is used.
 func ExampleDial_remote() {
 	credentials, err := client.LoadCredentials("/home/alice/.config/argon")
 	if err != nil {
@@ -72,7 +72,7 @@ func ExampleDial_remote() {
 	defer c.Close()
 }
 
-// What the server refuses has a reason to decide by, and a message for people.
+// An error from the server has a reason code for programs, and a message for people.
 func ExampleDetailOf() {
 	c, err := client.Dial(client.Options{Socket: client.SocketPath(dir)})
 	if err != nil {
@@ -89,7 +89,7 @@ func ExampleDetailOf() {
 	// Output: there is no machine mail
 }
 
-// Streams go on until their context ends.
+// A stream runs until its context is canceled.
 func ExampleClient_events() {
 	c, err := client.Dial(client.Options{Socket: client.SocketPath(dir)})
 	if err != nil {
@@ -115,7 +115,7 @@ func ExampleClient_events() {
 	// web: runs on s2
 }
 
-// exampleCluster is what the examples talk to.
+// exampleCluster is the fake server for the examples.
 type exampleCluster struct {
 	argonv1connect.UnimplementedMachineServiceHandler
 	argonv1connect.UnimplementedEventServiceHandler
@@ -157,7 +157,7 @@ type withExamples struct{ *testing.M }
 // Run implements goleak.TestingM.
 func (m withExamples) Run() int {
 	var err error
-	if dir, err = os.MkdirTemp("", "argon"); err != nil { // short enough for a socket's path
+	if dir, err = os.MkdirTemp("", "argon"); err != nil { // short enough for a socket path
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)

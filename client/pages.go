@@ -9,17 +9,17 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// pageSize is how many things All asks for at once.
+// pageSize is the default number of items that All requests per page.
 const pageSize = 500
 
-// All lists everything that a request chooses, and asks for it page by page. items
-// takes the things out of an answer:
+// All iterates over all items that match a list request, fetching them page by page. items extracts
+// the items from a response:
 //
 //	req := &argonv1.ListMachinesRequest{Server: "s1"}
 //	for m, err := range client.All(ctx, c.Machines.ListMachines, req, (*argonv1.ListMachinesResponse).GetMachines) {
 //
-// An error is the last thing it gives. What is added or removed meanwhile may be among
-// them or not; everything else is there once.
+// An error ends the iteration. Items that are added or removed during the iteration may or may not
+// appear. Every other item appears exactly once.
 func All[Req, Res, T any, Q interface {
 	*Req
 	proto.Message

@@ -12,15 +12,15 @@ import (
 	"time"
 )
 
-// serverName is in the certificate of every server of a cluster: a client trusts
-// that it is one, whatever the address that it is reached at.
+// serverName is a DNS name in the certificate of every server in a cluster. The client verifies
+// this name, regardless of the address that it dialed.
 const serverName = "server.argon.internal"
 
-// nextAfter bounds how long one of several servers may take to answer before the
-// next one is asked.
+// failoverTimeout is how long to wait for one of several servers before trying the next.
 const nextAfter = 2 * time.Second
 
-// split takes a list of addresses apart, and adds the port where there is none.
+// splitAddresses splits a comma-separated address list, and adds the default port where it is
+// missing.
 func split(list string) []string {
 	var all []string
 	for _, address := range strings.Split(list, ",") {
@@ -35,14 +35,15 @@ func split(list string) []string {
 	return all
 }
 
-// remote connects to the first of several servers that answers, and then to the
-// same again, as long as it does. Safe for concurrent use.
+// remote connects to the first of several servers that responds, and prefers that server for as
+// long as it keeps responding. It is safe for concurrent use.
 type remote struct {
 	addresses []string
 	config    *tls.Config
 
 	mu sync.Mutex
-	// last is the one that answered last; answered: one has.
+	// last is the index of the server that responded last. It is meaningful only if connected is
+	// true.
 	last     int
 	answered bool
 }
@@ -53,7 +54,7 @@ func (r *remote) transport() *http.Transport {
 	return &http.Transport{Protocols: &protocols, HTTP2: http2Config(), DialTLSContext: r.dial}
 }
 
-// at is the server that answered last; empty if none has.
+// lastAddress returns the address of the server that responded last, or "".
 func (r *remote) at() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -91,8 +92,8 @@ func (r *remote) dial(ctx context.Context, network, _ string) (net.Conn, error) 
 	return nil, &UnreachableError{At: strings.Join(r.addresses, ", "), Err: oneLine(failures)}
 }
 
-// dialOne also shakes hands: a host that is frozen takes connections and says
-// nothing.
+// dialOne connects and completes the TLS handshake, because a frozen host accepts TCP connections
+// but never responds.
 func (r *remote) dialOne(ctx context.Context, network, address string, bound time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, bound)
 	defer cancel()
@@ -111,7 +112,7 @@ func (r *remote) dialOne(ctx context.Context, network, address string, bound tim
 	return conn, nil
 }
 
-// manyErrors says several errors in one line.
+// multiError formats several errors on one line.
 type manyErrors []error
 
 func oneLine(errs []error) error { return manyErrors(errs) }

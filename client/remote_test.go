@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-// frozen takes connections and says nothing.
+// frozen returns an address that accepts connections and never responds.
 func frozen(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -25,7 +25,7 @@ func frozen(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// closed refuses connections.
+// closed returns an address that refuses connections.
 func closed(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -45,16 +45,16 @@ func TestOneOfSeveralServers(t *testing.T) {
 	down, hung, stranger, good := closed(t), frozen(t), serveTLS(t, newCA(t)), serveTLS(t, ca)
 	c := dial(t, client.Options{Address: strings.Join([]string{down, hung, " " + stranger, good}, ","), Credentials: credentials})
 	if at := c.Answered(); at != "" {
-		t.Errorf("before the first call, %s answered", at)
+		t.Errorf("LastServer() = %s before the first call, want none", at)
 	}
 	for range 2 {
 		if _, err := client.Call(t.Context(), c.Cluster.Status, &argonv1.StatusRequest{}); err != nil {
 			t.Fatal(err)
 		}
 		if at := c.Answered(); at != good {
-			t.Errorf("%s answered, want %s", at, good)
+			t.Errorf("LastServer() = %s, want %s", at, good)
 		}
-		c.Close() // the next call connects anew
+		c.Close() // the next call reconnects
 	}
 	none := dial(t, client.Options{Address: down + "," + stranger, Credentials: credentials})
 	_, err = client.Call(t.Context(), none.Cluster.Status, &argonv1.StatusRequest{})
@@ -84,7 +84,7 @@ func TestServersOfCredentials(t *testing.T) {
 			t.Errorf("got %v, %v, want %v", c, err, servers)
 		}
 	}
-	// Those from before there was a list.
+	// Older credentials have no server list.
 	if err := os.Remove(filepath.Join(dir, "servers")); err != nil {
 		t.Fatal(err)
 	}

@@ -12,39 +12,40 @@ import (
 	"time"
 )
 
-// Socket is where a copy of a program finds the cluster.
+// Socket is the path of the services socket inside an app instance.
 const Socket = "/run/argon/cluster.sock"
 
 var (
-	// ErrNotFound: there is no such key, or no such job.
-	ErrNotFound = errors.New("it is not there")
-	// ErrChanged: the key is not at the revision that the change was to build on.
-	ErrChanged = errors.New("it has changed")
-	// ErrLost: the task was given to another worker, or the lock is another's.
-	ErrLost = errors.New("it is another's")
-	// ErrUnavailable: the cluster can't answer now; it may soon. What was to be changed may
-	// have been.
-	ErrUnavailable = errors.New("the cluster can't be reached now")
-	// ErrFull: the program keeps as much as it may.
-	ErrFull = errors.New("the program keeps as much as it may")
+	// ErrNotFound is returned when a key or job does not exist.
+	ErrNotFound = errors.New("not found")
+	// ErrChanged is returned when a key is not at the revision that a conditional write expects.
+	ErrChanged = errors.New("revision mismatch")
+	// ErrLost is returned when a task has been reassigned to another worker or a lock is held by
+	// another instance.
+	ErrLost = errors.New("held by another owner")
+	// ErrUnavailable is returned when the cluster temporarily cannot serve a request. A write that
+	// fails with it may still have been applied.
+	ErrUnavailable = errors.New("cluster temporarily unavailable")
+	// ErrFull is returned when the app has reached its storage quota.
+	ErrFull = errors.New("app storage quota exceeded")
 )
 
-// maxIdle is how many connections are kept for the next requests.
+// maxIdle is the maximum number of idle connections kept for reuse.
 const maxIdle = 16
 
-// retryPause is between two attempts of what goes on until it is told to end.
+// retryPause is the delay between attempts in loops that retry until they are canceled.
 const retryPause = 200 * time.Millisecond
 
-// Client is a copy's way to the cluster. Safe for concurrent use.
+// Client gives an app instance access to the cluster services. It is safe for concurrent use.
 type Client struct {
 	socket string
 	http   *http.Client
 }
 
-// Connect makes a client of the socket that every copy has. It connects when it is used.
+// Connect returns a client for the instance's services socket. The client connects on first use.
 func Connect() *Client { return ConnectTo(Socket) }
 
-// ConnectTo is Connect for a socket elsewhere.
+// ConnectTo is like Connect but uses the given socket path.
 func ConnectTo(socket string) *Client {
 	return &Client{socket: socket, http: &http.Client{Transport: &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -54,23 +55,24 @@ func ConnectTo(socket string) *Client {
 	}}}
 }
 
-// Close ends connections that nothing uses.
+// Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// Etcd is the endpoint for any client of etcd, which finds there an etcd of the program's
-// own: clientv3.New(clientv3.Config{Endpoints: []string{c.Etcd()}}).
+// Etcd returns an endpoint that any etcd client can use to reach the app's private keyspace:
+//
+//	clientv3.New(clientv3.Config{Endpoints: []string{c.Etcd()}})
 func (c *Client) Etcd() string { return "unix://" + c.socket }
 
-// Instance is one of the program's.
+// Instance identifies an instance of the app.
 type Instance struct {
 	Index  int    `json:"instance"`
 	Server string `json:"server"`
 	Zone   string `json:"zone"`
-	// Epoch grows each time the copy is given to a server.
+	// Epoch increases each time the instance is assigned to a server.
 	Epoch uint64 `json:"epoch"`
 }
 
-// Self is the copy that asks, and its program's name.
+// Self returns the calling instance and the name of its app.
 func (c *Client) Self(ctx context.Context) (copy Instance, app string, err error) {
 	var self struct {
 		Instance
@@ -80,10 +82,10 @@ func (c *Client) Self(ctx context.Context) (copy Instance, app string, err error
 	return self.Instance, self.App, err
 }
 
-// request is a header's name and value, if there is one.
+// header is an HTTP request header.
 type header struct{ name, value string }
 
-// do makes a request. The caller closes the answer's body.
+// do sends a request. The caller must close the response body.
 func (c *Client) do(ctx context.Context, method, path string, body []byte, headers ...header) (*http.Response, error) {
 	r, err := http.NewRequestWithContext(ctx, method, "http://argon"+path, bytes.NewReader(body))
 	if err != nil {
@@ -106,7 +108,7 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, heade
 	return nil, problem(method+" "+path, res)
 }
 
-// problem is what an answer says that is none.
+// responseError converts a non-2xx response to an error.
 func problem(request string, res *http.Response) error {
 	var said struct{ Error string }
 	if err := json.NewDecoder(res.Body).Decode(&said); err != nil {
@@ -122,7 +124,7 @@ func problem(request string, res *http.Response) error {
 	return fmt.Errorf("%s: %w: %s", request, kind, said.Error)
 }
 
-// call makes a request and decodes the answer, if to is not nil.
+// call sends a request and decodes the JSON response into to, unless to is nil.
 func (c *Client) call(ctx context.Context, method, path string, body []byte, to any, headers ...header) error {
 	res, err := c.do(ctx, method, path, body, headers...)
 	if err != nil {
@@ -135,12 +137,12 @@ func (c *Client) call(ctx context.Context, method, path string, body []byte, to 
 		err = json.NewDecoder(res.Body).Decode(to)
 	}
 	if err != nil {
-		return fmt.Errorf("%s %s: read the answer: %w", method, path, err)
+		return fmt.Errorf("%s %s: read response: %w", method, path, err)
 	}
 	return nil
 }
 
-// read makes a request and returns the answer as it is.
+// read sends a request and returns the raw response body.
 func (c *Client) read(ctx context.Context, method, path string) ([]byte, *http.Response, error) {
 	res, err := c.do(ctx, method, path, nil)
 	if err != nil {
@@ -154,8 +156,8 @@ func (c *Client) read(ctx context.Context, method, path string) ([]byte, *http.R
 	return body, res, nil
 }
 
-// follow yields one value after the other as there is news, and begins anew where the
-// answer ends, until ctx does, or there is an error that does not pass, or yield says so.
+// follow yields the values of a streaming response and reconnects whenever the stream ends. It
+// returns when ctx is done, a permanent error occurs or yield returns false.
 func follow[T any](ctx context.Context, c *Client, path func() string, yield func(T, error) bool) {
 	for ctx.Err() == nil {
 		going, err := followOnce(ctx, c, path(), yield)
@@ -191,7 +193,7 @@ func followOnce[T any](ctx context.Context, c *Client, path string, yield func(T
 		}
 		var v T
 		if err := json.Unmarshal(line, &v); err != nil {
-			return true, fmt.Errorf("%s: read the answer: %w", path, err)
+			return true, fmt.Errorf("%s: read response: %w", path, err)
 		}
 		if !yield(v, nil) {
 			return false, nil

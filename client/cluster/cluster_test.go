@@ -46,7 +46,7 @@ func TestKeys(t *testing.T) {
 		n++
 	}
 	if n != 1500 {
-		t.Errorf("%d keys", n)
+		t.Errorf("listed %d keys, want 1500", n)
 	}
 	if err := c.DeleteAll(ctx, "many"); err != nil {
 		t.Error(err)
@@ -57,7 +57,7 @@ func TestKeys(t *testing.T) {
 	}
 }
 
-// TestWatch goes on where it was when the connection ends.
+// TestWatch checks that a watch resumes where it left off when the connection ends.
 func TestWatch(t *testing.T) {
 	c := connect(t, catalogtest.Start(t), 1)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -105,7 +105,7 @@ func TestLock(t *testing.T) {
 		t.Error(err)
 	}
 	if first.Context().Err() != nil {
-		t.Error("it was lost")
+		t.Error("first lock was lost")
 	}
 	first.Unlock()
 	second, err := b.Lock(ctx, "x")
@@ -141,7 +141,8 @@ func TestFollowLeader(t *testing.T) {
 	}
 }
 
-// TestWork: every task is done, though some fail at first, and workers end.
+// TestWork checks that every task completes, even if its first attempt fails, and that the workers
+// exit.
 func TestWork(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	c := connect(t, etcd, 1)
@@ -164,7 +165,7 @@ func TestWork(t *testing.T) {
 				mu.Lock()
 				defer mu.Unlock()
 				if tried[string(task)]++; tried[string(task)] == 1 && task[0] == '1' {
-					return errors.New("the first time")
+					return errors.New("first attempt fails")
 				}
 				if done++; done == tasks {
 					time.AfterFunc(time.Second, cancel)
@@ -175,13 +176,13 @@ func TestWork(t *testing.T) {
 	}
 	workers.Wait()
 	if len(tried) != tasks || done != tasks {
-		t.Errorf("%d tasks were tried, %d done", len(tried), done)
+		t.Errorf("%d tasks attempted, %d completed", len(tried), done)
 	}
 	if _, err := q.Take(func() context.Context {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		t.Cleanup(cancel)
 		return ctx
 	}(), time.Minute); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("something is left: %v", err)
+		t.Errorf("queue is not empty: %v", err)
 	}
 }

@@ -1,12 +1,12 @@
-// Package cluster is for programs that run on an Argon cluster: keys that all copies see,
-// locks, who leads, who lives, queues and jobs.
+// Package cluster is the client library for apps that run on an Argon cluster. It provides a shared
+// key-value store, locks, leader election, membership, queues and jobs.
 //
 //	c := cluster.Connect()
 //	lock, err := c.Lock(ctx, "backup")
 //
-// Every copy finds the cluster at a socket of its own, and sees what its own program keeps,
-// and nothing else. The same socket speaks etcd's API: see [Client.Etcd].
+// Each instance reaches the cluster through its own services socket and sees only its own app's
+// data. The same socket also serves the etcd API; see [Client.Etcd].
 //
-// What lives here: the Go side of what docs/programs-contract.md describes. What must not:
-// administration, which is package client.
+// This package is the Go client for the API described in docs/programs-contract.md. For cluster
+// administration, use package client.
 package cluster

@@ -14,10 +14,11 @@ import (
 	"github.com/argon-cluster/argon/client/cluster"
 )
 
-// A counter that all copies count on: who was slower begins anew.
+// This example increments a counter shared by all instances. An instance that loses the race
+// retries.
 func ExampleClient_Swap() {
 	ctx := context.Background()
-	c := cluster.ConnectTo(socket) // cluster.Connect() in a program
+	c := cluster.ConnectTo(socket) // Use cluster.Connect() in an app.
 	defer c.Close()
 	for range 3 {
 		for {
@@ -42,7 +43,7 @@ func ExampleClient_Swap() {
 	// visitor 3
 }
 
-// Only one copy at a time does what is between Lock and Unlock.
+// Only one instance at a time runs the code between Lock and Unlock.
 func ExampleClient_Lock() {
 	ctx := context.Background()
 	c := cluster.ConnectTo(socket)
@@ -52,13 +53,13 @@ func ExampleClient_Lock() {
 		log.Fatal(err)
 	}
 	defer lock.Unlock()
-	if lock.Context().Err() == nil { // it ends if the lock is lost
-		fmt.Println("this copy writes the report")
+	if lock.Context().Err() == nil { // The context is canceled if the lock is lost.
+		fmt.Println("this instance writes the report")
 	}
-	// Output: this copy writes the report
+	// Output: this instance writes the report
 }
 
-// All copies run this; one of them leads, and another one when that ends.
+// All instances run this code. One becomes the leader, and another takes over when it exits.
 func ExampleClient_Lead() {
 	ctx := context.Background()
 	c := cluster.ConnectTo(socket)
@@ -73,10 +74,10 @@ func ExampleClient_Lead() {
 		log.Fatal(err)
 	}
 	fmt.Println("instance", leader.Index, "on", leader.Server, "leads")
-	// Output: copy 1 on s1 leads
+	// Output: instance 1 on s1 leads
 }
 
-// A task is done by one of the copies, and by another one if that dies.
+// One instance processes each task. If that instance dies, another takes the task over.
 func ExampleQueue() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -88,20 +89,20 @@ func ExampleQueue() {
 	}
 	_ = mails.Work(ctx, func(_ context.Context, mail []byte) error {
 		fmt.Println("sent", string(mail))
-		time.AfterFunc(time.Second/2, cancel) // a program would go on
+		time.AfterFunc(time.Second/2, cancel) // A real app would keep running.
 		return nil
 	})
 	// Output: sent to alice
 }
 
-// One copy wants something computed, any of them does it.
+// One instance submits a job, and any instance computes the result.
 func ExampleJobs() {
 	ctx, cancel := context.WithCancel(context.Background())
 	c := cluster.ConnectTo(socket)
 	defer c.Close()
 	squares := c.Jobs("squares")
 	done := make(chan struct{})
-	go func() { // in all copies
+	go func() { // Every instance runs a worker.
 		defer close(done)
 		_ = squares.Work(ctx, func(_ context.Context, task []byte) ([]byte, error) {
 			n, err := strconv.Atoi(string(task))
@@ -118,7 +119,7 @@ func ExampleJobs() {
 	// Output: 144
 }
 
-// Any client of etcd works, in any language.
+// Any etcd client works, in any language.
 func ExampleClient_Etcd() {
 	ctx := context.Background()
 	c := cluster.ConnectTo(socket)
@@ -131,7 +132,7 @@ func ExampleClient_Etcd() {
 	if _, err := etcd.Put(ctx, "color", "red"); err != nil {
 		log.Fatal(err)
 	}
-	color, err := c.Get(ctx, "color") // the same keys
+	color, err := c.Get(ctx, "color") // Both clients see the same keys.
 	if err != nil {
 		log.Fatal(err)
 	}

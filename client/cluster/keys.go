@@ -10,13 +10,14 @@ import (
 	"strings"
 )
 
-// Entry is a key.
+// Entry is a key-value pair.
 type Entry struct {
 	Key   string
 	Value []byte
-	// Revision is when the key was changed last: it grows with each change of any key.
+	// Revision is the store revision at which the key was last modified. The store revision
+	// increases with every change to any key.
 	Revision int64
-	// Deleted: the key is gone. Only Watch tells that.
+	// Deleted is true if the key was deleted. Only Watch sets it.
 	Deleted bool
 }
 
@@ -38,7 +39,7 @@ func (e wireEntry) entry() Entry {
 
 func keyPath(key string) string { return "/kv/" + (&url.URL{Path: key}).EscapedPath() }
 
-// Get reads a key. [ErrNotFound].
+// Get reads a key. It returns [ErrNotFound] if the key does not exist.
 func (c *Client) Get(ctx context.Context, key string) (Entry, error) {
 	value, res, err := c.read(ctx, http.MethodGet, keyPath(key))
 	if err != nil {
@@ -46,17 +47,18 @@ func (c *Client) Get(ctx context.Context, key string) (Entry, error) {
 	}
 	revision, err := strconv.ParseInt(strings.Trim(res.Header.Get("ETag"), `"`), 10, 64)
 	if err != nil {
-		return Entry{}, fmt.Errorf("key %s: its revision: %w", key, err)
+		return Entry{}, fmt.Errorf("parse revision of key %s: %w", key, err)
 	}
 	return Entry{Key: key, Value: value, Revision: revision}, nil
 }
 
-// Put writes a key, whatever it was.
+// Put writes a key unconditionally.
 func (c *Client) Put(ctx context.Context, key string, value []byte) (revision int64, err error) {
 	return c.put(ctx, key, value)
 }
 
-// Swap writes a key if it is still at a revision; 0: if there is none yet. [ErrChanged].
+// Swap writes a key only if it is still at the given revision. A revision of 0 requires that the
+// key not exist. Swap returns [ErrChanged] if the condition fails.
 func (c *Client) Swap(ctx context.Context, key string, value []byte, revision int64) (int64, error) {
 	if revision == 0 {
 		return c.put(ctx, key, value, header{"If-None-Match", "*"})
@@ -70,17 +72,17 @@ func (c *Client) put(ctx context.Context, key string, value []byte, headers ...h
 	return made.Revision, err
 }
 
-// Delete removes a key, if there is one.
+// Delete removes a key if it exists.
 func (c *Client) Delete(ctx context.Context, key string) error {
 	return c.call(ctx, http.MethodDelete, keyPath(key), nil, nil)
 }
 
-// DeleteAll removes all keys that begin so.
+// DeleteAll removes all keys with the given prefix.
 func (c *Client) DeleteAll(ctx context.Context, prefix string) error {
 	return c.call(ctx, http.MethodDelete, keyPath(prefix)+"?prefix", nil, nil)
 }
 
-// List yields the keys that begin so, in order.
+// List yields the keys with the given prefix, in order.
 func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		for after := ""; ; {
@@ -105,8 +107,8 @@ func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[Entry, error
 	}
 }
 
-// Watch yields the keys that begin so, and then each change, until ctx ends. It fails only
-// when it has missed some.
+// Watch yields the current keys with the given prefix and then every change to them, until ctx is
+// done. It fails only if it has missed changes.
 func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		since := int64(0)

@@ -11,11 +11,11 @@ import (
 	"net/url"
 )
 
-// Lock is held until it is unlocked, or lost: when the copy's server was cut off, others may
-// have it.
+// Lock is a distributed lock that is held until it is unlocked or lost. If the instance's server is
+// partitioned from the cluster, another instance may acquire the lock.
 type Lock struct {
-	// Number is higher than that of everybody who had the lock before. What the lock is for
-	// can refuse lower ones: then nothing happens if this copy goes on without knowing that
+	// Number is a fencing token, greater than that of every previous holder. A protected resource
+	// that rejects lower numbers is safe from an instance that keeps running without noticing that
 	// it has lost the lock.
 	Number int64
 	held   context.Context
@@ -23,29 +23,31 @@ type Lock struct {
 	ended  chan struct{}
 }
 
-// Context ends when the lock does.
+// Context returns a context that is canceled when the lock is released or lost.
 func (l *Lock) Context() context.Context { return l.held }
 
-// Unlock lets the next one have it.
+// Unlock releases the lock.
 func (l *Lock) Unlock() {
 	l.end()
 	<-l.ended
 }
 
-// Lock waits for a lock that one copy of the program has at a time.
+// Lock blocks until it acquires the named lock. At most one instance of the app holds a lock at a
+// time.
 func (c *Client) Lock(ctx context.Context, name string) (*Lock, error) {
 	return c.hold(ctx, "/lock/"+url.PathEscape(name))
 }
 
-// TryLock is Lock for who does not want to wait. [ErrLost]: another copy has it.
+// TryLock is like Lock but does not wait. It returns [ErrLost] if another instance holds the lock.
 func (c *Client) TryLock(ctx context.Context, name string) (*Lock, error) {
 	return c.hold(ctx, "/lock/"+url.PathEscape(name)+"?wait=0s")
 }
 
-// Lead waits until this copy leads the others, which it does for as long as it has the lock.
+// Lead blocks until this instance is elected leader. The instance remains the leader for as long as
+// it holds the returned lock.
 func (c *Client) Lead(ctx context.Context) (*Lock, error) { return c.hold(ctx, "/leader") }
 
-// hold keeps a request open, which is what holds the lock.
+// hold acquires a lock, which is held for as long as its request stays open.
 func (c *Client) hold(ctx context.Context, path string) (*Lock, error) {
 	held, end := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, end)
@@ -67,7 +69,7 @@ func (c *Client) hold(ctx context.Context, path string) (*Lock, error) {
 		defer close(l.ended)
 		defer res.Body.Close()
 		defer end()
-		_, _ = io.Copy(io.Discard, res.Body) // until it ends on either side
+		_, _ = io.Copy(io.Discard, res.Body) // Block until either side closes the request.
 	}()
 	if err != nil {
 		l.Unlock()
@@ -76,22 +78,22 @@ func (c *Client) hold(ctx context.Context, path string) (*Lock, error) {
 	return l, nil
 }
 
-// Holder is who has a lock, or leads.
+// Holder identifies a lock holder or the leader.
 type Holder struct {
 	Instance
-	// Number is that of [Lock].
+	// Number is the holder's fencing token; see [Lock].
 	Number int64 `json:"number"`
 }
 
-// Leader is who leads. [ErrNotFound]: nobody does now.
+// Leader returns the current leader, or [ErrNotFound] if there is none.
 func (c *Client) Leader(ctx context.Context) (Holder, error) {
 	var h Holder
 	err := c.call(ctx, http.MethodGet, "/leader", nil, &h)
 	return h, err
 }
 
-// FollowLeader yields who leads, nil for nobody, and again whenever that changes, until ctx
-// ends.
+// FollowLeader yields the current leader and then every leader change, until ctx is done. It yields
+// nil when there is no leader.
 func (c *Client) FollowLeader(ctx context.Context) iter.Seq2[*Holder, error] {
 	return func(yield func(*Holder, error) bool) {
 		follow(ctx, c, func() string { return "/leader?follow" }, yield)
@@ -100,14 +102,14 @@ func (c *Client) FollowLeader(ctx context.Context) iter.Seq2[*Holder, error] {
 
 type memberList struct{ Members []Instance }
 
-// Members are the program's copies that live and have used their socket, by index.
+// Members returns the app's live instances that have used their services socket, sorted by index.
 func (c *Client) Members(ctx context.Context) ([]Instance, error) {
 	var list memberList
 	err := c.call(ctx, http.MethodGet, "/members", nil, &list)
 	return list.Members, err
 }
 
-// FollowMembers yields them, and again whenever they change, until ctx ends.
+// FollowMembers yields the current members, and the new list after every change, until ctx is done.
 func (c *Client) FollowMembers(ctx context.Context) iter.Seq2[[]Instance, error] {
 	return func(yield func([]Instance, error) bool) {
 		follow(ctx, c, func() string { return "/members?follow" }, func(l memberList, err error) bool { return yield(l.Members, err) })

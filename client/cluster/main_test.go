@@ -15,7 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
 
-// socket is where the examples find the cluster: cluster.Socket in a program.
+// socket is the services socket that the examples use. A real app uses cluster.Socket.
 var socket string
 
 func TestMain(m *testing.M) {
@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// lifetime is what the examples have in the place of a test.
+// exampleTB is a minimal testing.TB for the examples, which run outside any test.
 type lifetime struct {
 	testing.TB
 	last []func()
@@ -52,7 +52,7 @@ func (l *lifetime) end() {
 	}
 }
 
-// serve serves a copy until the test ends.
+// serve runs the services socket of one instance until the test ends.
 func serve(t testing.TB, etcd *clientv3.Client, app string, index int) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), services.SocketName)

@@ -10,27 +10,28 @@ import (
 )
 
 const (
-	// workLimit is how long a worker has for a task until it says that it goes on, which
-	// Work does every workPause.
+	// workLimit is how long a worker may hold a task without extending its deadline. Work extends
+	// the deadline every extendInterval.
 	workLimit, workPause = 30 * time.Second, 10 * time.Second
-	// takeWait is how long one request waits for a task.
+	// takeWait is how long a single request waits for a task.
 	takeWait = time.Minute
-	// endTimeout bounds how long a task is given back at the end of Work.
+	// returnTimeout bounds the request with which Work returns an unfinished task to the queue.
 	endTimeout = 2 * time.Second
 )
 
-// Queue has tasks that are kept until one copy has done them.
+// Queue is a durable task queue. A task stays in the queue until an instance completes it.
 type Queue struct {
 	client *Client
 	path   string
 }
 
-// Queue is the program's queue of that name. There is one as soon as there is a task in it.
+// Queue returns the app's queue with the given name. A queue is created implicitly by its first
+// task.
 func (c *Client) Queue(name string) *Queue {
 	return &Queue{client: c, path: "/queue/" + url.PathEscape(name)}
 }
 
-// Add puts a task into the queue. Once it returns without an error, the task is not lost.
+// Add enqueues a task. The task is durable once Add returns nil.
 func (q *Queue) Add(ctx context.Context, task []byte) error {
 	_, err := q.add(ctx, task)
 	return err
@@ -42,14 +43,15 @@ func (q *Queue) add(ctx context.Context, task []byte) (id string, err error) {
 	return made.Task, err
 }
 
-// Task is what one worker has taken.
+// Task is a task that a worker has taken from a queue.
 type Task struct {
 	Body   []byte
 	client *Client
 	path   string
 }
 
-// Take waits for a task. If it is not done within the limit, another worker gets it.
+// Take blocks until a task is available. If the task is not completed within limit, it is
+// reassigned to another worker.
 func (q *Queue) Take(ctx context.Context, limit time.Duration) (*Task, error) {
 	for {
 		body, res, err := q.client.read(ctx, http.MethodPost, q.path+"/take?for="+limit.String()+"&wait="+takeWait.String())
@@ -62,22 +64,24 @@ func (q *Queue) Take(ctx context.Context, limit time.Duration) (*Task, error) {
 	}
 }
 
-// Done ends the task. [ErrLost]: too late, another worker has it or had it.
+// Done completes the task. It returns [ErrLost] if the task has already been reassigned to another
+// worker.
 func (t *Task) Done(ctx context.Context) error {
 	return t.client.call(ctx, http.MethodDelete, t.path, nil, nil)
 }
 
-// Keep gives more time, from now on. [ErrLost].
+// Keep resets the task's deadline to limit from now. It returns [ErrLost] if the task has been
+// reassigned.
 func (t *Task) Keep(ctx context.Context, limit time.Duration) error {
 	return t.client.call(ctx, http.MethodPost, t.path+"&for="+limit.String(), nil, nil)
 }
 
-// Return lets another worker have the task at once.
+// Return makes the task available to other workers immediately.
 func (t *Task) Return(ctx context.Context) error { return t.Keep(ctx, 0) }
 
-// Work does one task after the other until ctx ends. A task for which do fails is given to
-// some worker again, after a moment. do's context ends if the task is given to another
-// worker, as is done when this copy was cut off.
+// Work processes tasks one at a time until ctx is done. If do fails, the task is redelivered to
+// some worker after a short delay. The context passed to do is canceled if the task is reassigned,
+// which happens when this instance is partitioned from the cluster.
 func (q *Queue) Work(ctx context.Context, do func(ctx context.Context, task []byte) error) error {
 	return q.work(ctx, func(ctx context.Context, t *Task) error {
 		if err := do(ctx, t.Body); err != nil {
@@ -106,7 +110,7 @@ func (q *Queue) work(ctx context.Context, do func(context.Context, *Task) error)
 	return ctx.Err()
 }
 
-// work does the task, and keeps it meanwhile.
+// work runs do for the task and periodically extends the task's deadline in the meantime.
 func (t *Task) work(ctx context.Context, do func(context.Context, *Task) error) error {
 	mine, cancel := context.WithCancel(ctx)
 	var keeping sync.WaitGroup
@@ -129,25 +133,25 @@ func (t *Task) work(ctx context.Context, do func(context.Context, *Task) error) 
 	if err != nil && !errors.Is(err, ErrLost) {
 		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTimeout)
 		defer cancel()
-		_ = t.Return(ending) // else its time ends
+		_ = t.Return(ending) // If this fails, the task times out instead.
 	}
 	return err
 }
 
-// Jobs are tasks with results.
+// Jobs is a queue of tasks that produce results.
 type Jobs struct{ queue Queue }
 
-// Jobs are the program's of that name.
+// Jobs returns the app's job queue with the given name.
 func (c *Client) Jobs(name string) *Jobs {
 	return &Jobs{queue: Queue{client: c, path: "/jobs/" + url.PathEscape(name)}}
 }
 
-// Submit adds a job. Its result is kept until it is forgotten.
+// Submit adds a job. Its result is retained until Forget is called.
 func (j *Jobs) Submit(ctx context.Context, task []byte) (id string, err error) {
 	return j.queue.add(ctx, task)
 }
 
-// Result waits for a job's result. [ErrNotFound].
+// Result waits for a job's result. It returns [ErrNotFound] if the job does not exist.
 func (j *Jobs) Result(ctx context.Context, id string) ([]byte, error) {
 	for {
 		result, res, err := j.queue.client.read(ctx, http.MethodGet, j.queue.path+"/"+url.PathEscape(id)+"?wait="+takeWait.String())
@@ -157,12 +161,12 @@ func (j *Jobs) Result(ctx context.Context, id string) ([]byte, error) {
 	}
 }
 
-// Forget removes a job, whether it is done or not, and its result.
+// Forget removes a job and its result, whether or not the job has completed.
 func (j *Jobs) Forget(ctx context.Context, id string) error {
 	return j.queue.client.call(ctx, http.MethodDelete, j.queue.path+"/"+url.PathEscape(id), nil, nil)
 }
 
-// Do has a worker do a job, and returns its result.
+// Do submits a job, waits for a worker to complete it and returns the result.
 func (j *Jobs) Do(ctx context.Context, task []byte) ([]byte, error) {
 	id, err := j.Submit(ctx, task)
 	if err != nil {
@@ -175,8 +179,9 @@ func (j *Jobs) Do(ctx context.Context, task []byte) ([]byte, error) {
 	return result, j.Forget(ctx, id)
 }
 
-// Work does one job after the other until ctx ends; see [Queue.Work]. What do returns is the
-// job's result. Of several workers that believe to have a job only one can end it.
+// Work processes jobs one at a time until ctx is done; see [Queue.Work]. The value that do returns
+// becomes the job's result. If several workers believe that they hold a job, only one can complete
+// it.
 func (j *Jobs) Work(ctx context.Context, do func(ctx context.Context, task []byte) ([]byte, error)) error {
 	return j.queue.work(ctx, func(ctx context.Context, t *Task) error {
 		result, err := do(ctx, t.Body)

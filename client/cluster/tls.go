@@ -12,27 +12,27 @@ import (
 	"strings"
 )
 
-// TLS is a configuration for both ends of connections between copies. Each shows who it is, with
-// the certificate that it has then; who is of none of these programs is refused. Without names,
-// only copies of this program get in.
+// TLS returns a mutual TLS configuration for both ends of a connection between instances. Each side
+// presents its current certificate and rejects peers that do not belong to one of the named apps.
+// If no apps are named, only instances of the calling app are accepted.
 func (c *Client) TLS(apps ...string) (*tls.Config, error) {
 	dir := filepath.Dir(c.socket)
 	ca, err := os.ReadFile(filepath.Join(dir, "ca.pem"))
 	if err != nil {
-		return nil, fmt.Errorf("find the copy's credentials: %w", err)
+		return nil, fmt.Errorf("read instance CA certificate: %w", err)
 	}
 	trusted := x509.NewCertPool()
 	if !trusted.AppendCertsFromPEM(ca) {
-		return nil, errors.New("the copy's ca.pem has no certificate")
+		return nil, errors.New("no certificate in the instance's ca.pem")
 	}
-	own := func() (*tls.Certificate, error) { // it is replaced every day
+	own := func() (*tls.Certificate, error) { // The certificate is rotated daily.
 		cert, err := tls.LoadX509KeyPair(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"))
 		return &cert, err
 	}
 	if len(apps) == 0 {
 		cert, err := own()
 		if err != nil {
-			return nil, fmt.Errorf("read the copy's credentials: %w", err)
+			return nil, fmt.Errorf("load instance certificate: %w", err)
 		}
 		apps = []string{appOf(cert.Leaf)}
 	}
@@ -42,14 +42,14 @@ func (c *Client) TLS(apps ...string) (*tls.Config, error) {
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own() },
 		VerifyConnection: func(s tls.ConnectionState) error {
 			if is := appOf(s.PeerCertificates[0]); !slices.Contains(apps, is) {
-				return fmt.Errorf("the other end is program %q, and not %s", is, strings.Join(apps, " or "))
+				return fmt.Errorf("peer belongs to app %q (want %s)", is, strings.Join(apps, " or "))
 			}
 			return nil
 		},
 	}, nil
 }
 
-// appOf is whose copy a certificate is for: it says argon://program/NAME/COPY.
+// appOf returns the app name from a certificate's argon://app/NAME/INSTANCE URI.
 func appOf(cert *x509.Certificate) string {
 	i := slices.IndexFunc(cert.URIs, func(u *url.URL) bool { return u.Scheme == "argon" && u.Host == "app" })
 	if i < 0 {

@@ -14,8 +14,9 @@ import (
 	"github.com/argon-cluster/argon/internal/app/credential"
 )
 
-// Copies of a program get through to each other, also when their certificates are renewed while
-// they run; those of others and of other clusters don't, unless they are named.
+// TestTLS checks that instances of an app can connect to each other, including after their
+// certificates are renewed. Instances of other apps are rejected unless named, and so are instances
+// from other clusters.
 func TestTLS(t *testing.T) {
 	dirs := map[string]string{}
 	certify := func(secret, app string, now time.Time) *cluster.Client {
@@ -52,11 +53,11 @@ func TestTLS(t *testing.T) {
 		serving       *tls.Config
 		renewed, okay bool
 	}{
-		"expired":           {web, serving, false, false},
-		"renewed":           {web, serving, true, true},
-		"another program":   {certify("ours", "shop", now), serving, true, false},
-		"one that is named": {certify("ours", "shop", now), also, true, true},
-		"another cluster":   {certify("theirs", "web", now), also, true, false},
+		"expired":                {web, serving, false, false},
+		"renewed":                {web, serving, true, true},
+		"another app":            {certify("ours", "shop", now), serving, true, false},
+		"explicitly allowed app": {certify("ours", "shop", now), also, true, true},
+		"another cluster":        {certify("theirs", "web", now), also, true, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if at := now.Add(-100 * time.Hour); c.renewed {
@@ -92,6 +93,6 @@ func TestTLS(t *testing.T) {
 	}
 	certify("ours", "web", now)
 	if after, err := os.ReadFile(filepath.Join(dirs["oursweb"], credential.KeyFile)); string(after) != string(before) {
-		t.Errorf("its key has changed: %v", err)
+		t.Errorf("private key changed: %v", err)
 	}
 }

@@ -1,5 +1,4 @@
-// Command argon is the server and its command line in one binary: see
-// internal/cli.
+// Command argon is the Argon server and CLI in a single binary. See internal/cli.
 package main
 
 import (
@@ -8,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli"
 )
 
-// version is set by the linker (see the Makefile); otherwise the build's own
-// information is shown.
+// version is set by the linker (see the Makefile). If it is empty, the Go build info is used
+// instead.
 var version string
 
 func main() {

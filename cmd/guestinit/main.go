@@ -1,5 +1,5 @@
-// Command guestinit is the first process of a machine that runs a program's image: see
-// guestinit.Run. Argon has it within itself, and puts it on such machines' disks.
+// Command guestinit is the init process of a machine that boots an app image; see guestinit.Run. It
+// is embedded in the argon binary, which installs it on the disks of such machines.
 package main
 
 import "github.com/argon-cluster/argon/internal/image/guestinit"

@@ -12,7 +12,8 @@ import (
 )
 
 func main() {
-	// It ends with its container. Ignored signals would be so for that, too.
+	// The shim exits only when its container does. The signals are caught rather than ignored
+	// because the container would inherit an ignored disposition.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGINT, syscall.SIGTERM)
 	if err := container.RunShim(os.Args[1:], os.Stderr); err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -1,11 +1,11 @@
-// Primes counts the primes below 20 million on all servers at once.
+// Primes counts the primes below 20 million in parallel on all servers.
 //
 //	CGO_ENABLED=0 go build -o primes ./examples/primes
 //	argon app run primes ./primes --instances all
 //	argon app logs primes -f
 //
-// Every copy counts parts. One leads: it hands the parts out, and adds up. Whichever copy dies, the
-// others go on, and the sum is right.
+// Every instance is a worker that counts ranges of numbers. The leader distributes the ranges and
+// sums the results. If any instance dies, the others continue and the total is still correct.
 package main
 
 import (
@@ -25,7 +25,7 @@ import (
 const (
 	below = 20_000_000
 	part  = 50_000
-	// atOnce is how many parts are handed out at the same time.
+	// maxInFlight is the number of jobs that the leader has outstanding at a time.
 	atOnce = 32
 )
 
@@ -35,19 +35,19 @@ func main() {
 	parts := c.Jobs("parts")
 	go func() {
 		for {
-			log.Print("counting: ", parts.Work(ctx, count)) // it ends when the cluster can't answer
+			log.Print("worker: ", parts.Work(ctx, count)) // Work returns if the cluster cannot serve it.
 			time.Sleep(time.Second)
 		}
 	}()
 	for {
 		if err := lead(ctx, c, parts); err != nil {
-			log.Print("leading: ", err)
+			log.Print("leader: ", err)
 			time.Sleep(time.Second)
 		}
 	}
 }
 
-// count is one part's work: how many primes there are from a number on.
+// count is the job handler. It counts the primes in the range that starts at the number in task.
 func count(_ context.Context, task []byte) ([]byte, error) {
 	var from int
 	if err := json.Unmarshal(task, &from); err != nil {
@@ -71,7 +71,8 @@ func prime(n int) bool {
 	return true
 }
 
-// lead waits until this copy leads, and has all parts counted that are not yet.
+// lead waits until this instance is the leader and then submits a job for every range that has not
+// been counted yet.
 func lead(ctx context.Context, c *cluster.Client, parts *cluster.Jobs) error {
 	leads, err := c.Lead(ctx)
 	if err != nil {
@@ -95,11 +96,12 @@ func lead(ctx context.Context, c *cluster.Client, parts *cluster.Jobs) error {
 		total += n
 	}
 	fmt.Printf("there are %d primes below %d\n", total, below)
-	<-leads.Context().Done() // and leads on: there is nothing else to do
+	<-leads.Context().Done() // There is nothing left to do, so remain the leader.
 	return nil
 }
 
-// counted is the count of a part, which the next leader finds.
+// countPart returns the number of primes in one range. It stores the result so that the next leader
+// can reuse it.
 func counted(ctx context.Context, c *cluster.Client, parts *cluster.Jobs, from int) (int, error) {
 	key := fmt.Sprintf("counted/%d", from)
 	known, err := c.Get(ctx, key)

@@ -1,12 +1,14 @@
-// Tickets gives out numbers, as the machine in a waiting room does: none twice, whoever dies.
+// Tickets issues numbers like a ticket dispenser in a waiting room. No number is issued twice,
+// regardless of which instance dies.
 //
 //	CGO_ENABLED=0 go build -o tickets ./examples/tickets
 //	argon app run tickets ./tickets --instances 3 --publish 8080:80
 //	curl http://SERVER:8080/
 //
-// One copy leads and counts; the others ask it. It takes a hundred numbers at a time from the
-// cluster's keys, and gives them out from memory. The election only saves work: that no number is
-// given twice rests on Swap, which one of two leaders would fail at.
+// The leader issues the numbers, and the other instances forward requests to it. It reserves a
+// hundred numbers at a time in the key-value store and serves them from memory. The election is
+// only an optimization: uniqueness depends on Swap, which would fail for one of two concurrent
+// leaders.
 package main
 
 import (
@@ -24,13 +26,13 @@ import (
 	"github.com/argon-cluster/argon/client/cluster"
 )
 
-// block is how many numbers the leader takes at a time. Those that it has left when it dies are
-// never given out.
+// block is how many numbers the leader reserves at a time. Numbers that are unused when the leader
+// dies are never issued.
 const block = 100
 
 func main() {
 	c := cluster.Connect()
-	between, err := c.TLS() // only copies of this program ask each other
+	between, err := c.TLS() // Only instances of this app can connect to each other.
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -46,17 +48,17 @@ func main() {
 	log.Fatal(http.ListenAndServe(":80", http.HandlerFunc(m.ask)))
 }
 
-// machine is one copy's.
+// dispenser holds the state of one instance.
 type machine struct {
 	c      *cluster.Client
 	others http.Client
 
 	mu        sync.Mutex
 	leads     bool
-	next, end int // what is left of the block
+	next, end int // The unused part of the reserved block.
 }
 
-// lead has this copy count whenever it leads.
+// lead campaigns for leadership and enables issuing while this instance is the leader.
 func (m *machine) lead() {
 	set := func(leads bool) {
 		m.mu.Lock()
@@ -66,7 +68,7 @@ func (m *machine) lead() {
 	for {
 		lead, err := m.c.Lead(context.Background())
 		if err != nil {
-			log.Print("leading: ", err)
+			log.Print("campaign: ", err)
 			time.Sleep(time.Second)
 			continue
 		}
@@ -76,12 +78,12 @@ func (m *machine) lead() {
 	}
 }
 
-// count answers other copies with the next number.
+// issue serves the next number to another instance.
 func (m *machine) count(w http.ResponseWriter, r *http.Request) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.leads {
-		http.Error(w, "another copy leads now", http.StatusServiceUnavailable)
+		http.Error(w, "this instance is not the leader", http.StatusServiceUnavailable)
 		return
 	}
 	if m.next == m.end {
@@ -96,19 +98,19 @@ func (m *machine) count(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, m.next)
 }
 
-// take takes the next block of numbers, and returns its last.
+// reserve reserves the next block and returns its last number.
 func (m *machine) take(ctx context.Context) (int, error) {
 	taken, err := m.c.Get(ctx, "taken")
 	if err != nil && !errors.Is(err, cluster.ErrNotFound) {
 		return 0, err
 	}
-	last, _ := strconv.Atoi(string(taken.Value)) // at first there is none
+	last, _ := strconv.Atoi(string(taken.Value)) // The key does not exist at first.
 	last += block
 	_, err = m.c.Swap(ctx, "taken", []byte(strconv.Itoa(last)), taken.Revision)
 	return last, err
 }
 
-// ask answers everybody, with what the copy that leads says.
+// forward serves a client request by proxying it to the leader.
 func (m *machine) ask(w http.ResponseWriter, r *http.Request) {
 	leader, err := m.c.Leader(r.Context())
 	if err != nil {
@@ -122,5 +124,5 @@ func (m *machine) ask(w http.ResponseWriter, r *http.Request) {
 	}
 	defer res.Body.Close()
 	w.WriteHeader(res.StatusCode)
-	_, _ = io.Copy(w, res.Body) // who asked may be gone
+	_, _ = io.Copy(w, res.Body) // The client may have disconnected.
 }

@@ -28,7 +28,7 @@ type conn struct {
 	mu sync.Mutex
 	// counted is set while the connection counts against Limits.Connections.
 	counted bool
-	// held has the buffered bytes of each limited stream. It is nil after Close.
+	// held maps each limited stream to its buffered bytes. It is nil after Close.
 	held map[uint32]int
 }
 

@@ -1,9 +1,8 @@
-// Package layout says what one server has to know of the networks of machines: which of
-// them it takes part in, and who is in them where.
+// Package layout computes one server's view of the machine networks: which networks it takes part
+// in, and which members they have on which servers.
 //
-// What lives here: one function from the catalog's records to plain values, which the
-// packages beside it work from (fabric, dhcp, dns, filter), and the names that this host
-// gives to their devices. What must not: effects, and what any of them does with it.
+// It is a pure function from catalog records to the plain values that packages fabric, dhcp, dns
+// and filter consume. It also defines the names of the host's devices. It has no side effects.
 package layout
 
 import (
@@ -21,87 +20,87 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Prefix begins the names of all devices that are Argon's own on a host. Others are
-// never touched.
+// Prefix is the name prefix of all of Argon's devices on a host. Other devices are never touched.
 const Prefix = "argon"
 
-// Port is the UDP port of tunnels between servers.
+// Port is the UDP port of the VXLAN tunnels between servers.
 const Port = 7444
 
-// MTU is that of all networks: with what is put around packets between servers, by IPv6,
-// too, they fit through links of 1500 bytes, and through those of most clouds.
+// MTU is the MTU of the networks. With tunnel overhead, even over IPv6, packets fit links of 1500
+// bytes and those of most clouds.
 const MTU = 1400
 
-// Burst is how many bytes may pass at once at a rate: what was not used in the last moments,
-// and at least one of the packets that guests and their hosts divide later.
+// Burst returns the burst size in bytes for a rate in bytes per second. It covers a short period at
+// that rate, and at least one packet before segmentation offload.
 func Burst(rate uint64) uint32 { return uint32(min(max(rate/50, 128<<10), math.MaxUint32)) }
 
-// Network is a network that a server has machines in, or is about to.
+// Network is a network in which a server has machines, or is about to.
 type Network struct {
 	ID, Name string
 	Number   uint32
-	// LAN is the host's own bridge, by which its machines are in a network outside; see
-	// lan.go. Empty: it is an overlay, which the rest is about. With a VLAN it may be a
-	// network card as well.
+	// LAN is the host bridge of a bridged network (see bridged.go). With a VLAN, it may also be a
+	// NIC. It is empty for an overlay, which the remaining fields mostly concern.
 	LAN  string
 	VLAN uint32
-	// Subnets are where its addresses are from.
+	// Subnets holds the network's address ranges.
 	Subnets []netip.Prefix
-	// Router leads out of a LAN; zero: machines are told of none.
+	// Router is the default gateway of a bridged network. If it is zero, machines get none.
 	Router netip.Addr
-	// Isolated: there is no way out. NAT: what goes out has its server's address.
+	// Isolated networks have no outbound access. With NAT, outbound traffic gets the server's
+	// address.
 	Isolated, NAT bool
-	// Encrypted: servers encrypt what they send each other for it. Peers are those others.
+	// Encrypted is true if the network's traffic between servers is encrypted. Peers lists the
+	// other servers.
 	Encrypted bool
 	Peers     []Peer
-	// Members are all interfaces in it, whichever server they are on, by their hardware
-	// addresses: first those that have a device here. What Later says of one is newer, and
-	// without a machine it is gone. See All and Here.
+	// Members holds the network's interfaces on all servers: first those with a local device, then
+	// the others, each sorted by MAC address. Updates holds newer entries that override Members,
+	// and an entry without a machine marks a deletion. Use All or LocalMembers.
 	Members, Later []Member
-	// Rules are the firewall's for its members, the first that fits first.
+	// Rules holds the firewall rules in evaluation order.
 	Rules []Rule
-	// Servers are the addresses of all others, which may send what is for it.
+	// Servers holds the addresses of all other servers, which may send the network's tunnel
+	// traffic.
 	Servers []netip.Addr
 	// Underlay is the same for all networks of a server.
 	Underlay Underlay
-	// Addresses are those outside that lead to machines which are in it, and here.
+	// FloatingIPs holds the floating IPs of the network's machines on this server.
 	Addresses []Address
 }
 
 // Member is one interface in a network.
 type Member struct {
-	// Machine is its machine's name, and Program that of the program that it is a copy of.
+	// Machine is the machine's name. App is the app's name if the machine is an instance.
 	Machine   string
 	App       string
 	MAC       string
 	Addresses []netip.Addr
-	// Tap is its device on this server; empty: it has none here. It is Here if it is
-	// the one that counts: one that is on its way here has a device before that.
+	// Tap is the interface's device on this server, or empty. Local is true if the machine is
+	// assigned to this server. An incoming migration has a Tap before it is Local.
 	Tap  string
 	Here bool
-	// Rate is what its machine may send, and may be sent, in bytes per second; 0: what it can.
+	// Rate is the machine's bandwidth limit in bytes per second in each direction, or 0 for none.
 	Rate uint64
-	// BootURL is what a machine on this server loads if it boots from the network; may be empty.
+	// BootURL is the network boot URL of a machine on this server. It may be empty.
 	BootURL string
-	// At is the address of the other server that it is on, by which the network gets there;
-	// zero: none.
+	// Endpoint is the tunnel endpoint of the remote server that runs the machine, or zero if there
+	// is none.
 	At netip.Addr
 }
 
-// Bridge is the device that the interfaces of an overlay on this host are connected by, and
-// Tunnel the one that leads to other servers.
+// Bridge returns the name of the bridge that connects an overlay's interfaces on this host.
 func (n Network) Bridge() string { return fmt.Sprintf("%sb%d", Prefix, n.Number) }
 
-// Tunnel: see Bridge.
+// Tunnel returns the name of the device that connects the network to other servers.
 func (n Network) Tunnel() string { return fmt.Sprintf("%sv%d", Prefix, n.Number) }
 
-// HasIPv6 reports whether its machines have IPv6 addresses.
+// HasIPv6 reports whether the network's machines have IPv6 addresses.
 func (n Network) HasIPv6() bool {
 	return slices.ContainsFunc(n.Subnets, func(p netip.Prefix) bool { return p.Addr().Is6() })
 }
 
-// WithoutIPv6 is what a server has of the network whose kernel does without IPv6: the rest, if
-// there is any.
+// WithoutIPv6 returns the network without its IPv6 parts, for a server whose kernel has IPv6
+// disabled. An IPv6-only network is returned unchanged.
 func (n Network) WithoutIPv6() Network {
 	if !slices.ContainsFunc(n.Subnets, func(p netip.Prefix) bool { return p.Addr().Is4() }) {
 		return n
@@ -118,23 +117,23 @@ func (n Network) WithoutIPv6() Network {
 	return n
 }
 
-// IsTap reports whether a device is called as the taps are.
+// IsTap reports whether name is that of a machine's tap device.
 func IsTap(name string) bool { return strings.HasPrefix(name, tapPrefix) }
 
 const tapPrefix = Prefix + "t"
 
-// CableEnd is what the end of the cable to a container is called until that has it.
+// VethPeerName returns the name of a veth pair's container end, until the container takes it.
 func CableEnd(copyID, mac string) string {
 	return Prefix + "e" + strings.TrimPrefix(TapName(copyID, mac), tapPrefix)
 }
 
-// TapName is what a machine's interface is called on its host. Linux allows 15 bytes.
+// TapName returns the name of a machine's interface on its host. Linux allows 15 bytes.
 func TapName(machineID, mac string) string {
 	sum := sha256.Sum256([]byte(machineID + "/" + mac))
 	return tapPrefix + strings.ToLower(base32.StdEncoding.EncodeToString(sum[:])[:9])
 }
 
-// Of is what a server has to know, in the order of the networks' numbers.
+// Of returns a server's networks, sorted by number.
 func Of(st *catalog.State, serverID string) []Network {
 	if st == nil {
 		return nil
@@ -146,7 +145,7 @@ func Of(st *catalog.State, serverID string) []Network {
 	return complete(st, serverID, list)
 }
 
-// joined are the networks that a server has a part in.
+// joined returns the networks that a server takes part in.
 func joined(st *catalog.State, serverID string) (list []*argonv1.Network) {
 	seen := map[string]bool{"": true}
 	for m := range st.MachinesOn(serverID) {
@@ -161,7 +160,7 @@ func joined(st *catalog.State, serverID string) (list []*argonv1.Network) {
 	return list
 }
 
-// complete adds what does not belong to one network alone.
+// complete fills in the fields that do not depend on one network alone.
 func complete(st *catalog.State, serverID string, list []Network) []Network {
 	if len(list) == 0 {
 		return nil
@@ -213,7 +212,7 @@ func network(st *catalog.State, serverID string, n *argonv1.Network) Network {
 	return is
 }
 
-// interfaces are those that a machine has in a network.
+// interfaces returns a machine's interfaces in a network.
 func interfaces(m *argonv1.Machine, networkID string) (list []*argonv1.NetworkInterface) {
 	for _, i := range m.GetSpec().GetNetworks() {
 		if i.GetNetworkId() == networkID {

@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestOf: a server knows the networks of its machines, and of those on their way to it,
-// and everybody in them.
+// TestOf checks that a server knows the networks of its current and incoming machines, with all
+// their members.
 func TestOf(t *testing.T) {
 	st := catalog.NewState()
 	for i, id := range []string{"a", "b", "c"} {
@@ -43,12 +43,12 @@ func TestOf(t *testing.T) {
 	for _, n := range Of(st, "a") {
 		got = append(got, fmt.Sprintf("%s %v nat=%v isolated=%v:", n.Bridge(), n.Subnets, n.NAT, n.Isolated))
 		if others := fmt.Sprint(n.Servers); others != "[192.0.2.2 192.0.2.3]" {
-			t.Errorf("the other servers are %s", others)
+			t.Errorf("got other servers %s", others)
 		}
 		for _, m := range n.Members {
 			got = append(got, fmt.Sprintf("%s %v at=%v here=%v tap=%v,", m.Machine, m.Addresses, m.At, m.Here, m.Tap != ""))
 			if m.Tap != "" && (len(m.Tap) > 15 || !IsTap(m.Tap)) {
-				t.Errorf("a device can't be called %s", m.Tap)
+				t.Errorf("invalid tap name %s", m.Tap)
 			}
 		}
 	}
@@ -56,33 +56,33 @@ func TestOf(t *testing.T) {
 		"2 [10.0.0.2] at=invalid IP here=true tap=true, 3 [10.0.0.3] at=192.0.2.2 here=false tap=false, 4 [10.0.0.4] at=invalid IP here=false tap=false, " +
 		"argonb2 [10.1.0.0/16] nat=false isolated=true: 5 [10.0.0.5] at=192.0.2.3 here=false tap=true,"
 	if text := strings.Join(got, " "); text != want {
-		t.Errorf("a server knows\n%s\nwant\n%s", text, want)
+		t.Errorf("got\n%s\nwant\n%s", text, want)
 	}
 	st.Networks.Put("office", &argonv1.Network{Meta: &argonv1.Meta{Id: "office"}, Vni: 4, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}},
 	}})
 	machine("7", "office", "d", "")
 	if lan := Of(st, "d")[0]; lan.LAN != "br0" || lan.NAT {
-		t.Errorf("a LAN is %+v", lan)
+		t.Errorf("unexpected bridged network %+v", lan)
 	}
 	if n := Of(nil, "a"); n != nil {
 		t.Errorf("without a catalog: %v", n)
 	}
 }
 
-// TestWithoutIPv6: a server whose kernel does without IPv6 has the rest of a network.
+// TestWithoutIPv6 checks that a server without IPv6 keeps the IPv4 part of a network.
 func TestWithoutIPv6(t *testing.T) {
 	four, six := netip.MustParsePrefix("10.7.0.0/24"), netip.MustParsePrefix("fd07::/64")
 	member := Member{Machine: "web", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.2"), netip.MustParseAddr("fd07::2")}}
 	both := Network{Subnets: []netip.Prefix{four, six}, Members: []Member{member}}
 	rest := both.WithoutIPv6()
 	if rest.HasIPv6() || len(rest.Subnets) != 1 || len(rest.Members[0].Addresses) != 1 {
-		t.Errorf("what is left of it is %+v", rest)
+		t.Errorf("WithoutIPv6() = %+v", rest)
 	}
 	if !both.HasIPv6() || len(both.Members[0].Addresses) != 2 {
-		t.Errorf("others would see %+v", both)
+		t.Errorf("WithoutIPv6 modified its receiver: %+v", both)
 	}
 	if only := (Network{Subnets: []netip.Prefix{six}}).WithoutIPv6(); !only.HasIPv6() {
-		t.Errorf("a network that has nothing else became %+v", only)
+		t.Errorf("an IPv6-only network became %+v", only)
 	}
 }

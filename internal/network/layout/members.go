@@ -7,13 +7,13 @@ import (
 	"strings"
 )
 
-// This file has who is in a network. What changes there is noted beside what was known before, so
-// that it costs as much as has changed, however many there are.
+// This file tracks a network's members. Changes are stored as an overlay on the earlier list, so
+// their cost does not depend on the network's size.
 
-// mostLater is how many of these notes there are at most: then all is written down anew.
+// maxUpdates is the number of overlay entries above which the member list is rebuilt.
 const mostLater = 2000
 
-// All are the interfaces in the network now.
+// All iterates over the network's current interfaces.
 func (n Network) All() iter.Seq[Member] {
 	return func(yield func(Member) bool) {
 		for _, m := range n.Members {
@@ -29,7 +29,7 @@ func (n Network) All() iter.Seq[Member] {
 	}
 }
 
-// Here are those that have a device on this server.
+// LocalMembers returns the interfaces that have a device on this server.
 func (n Network) Here() (list []Member) {
 	for _, m := range n.Members[:n.far()] {
 		if _, changed := n.later(m.MAC); !changed {
@@ -44,7 +44,7 @@ func (n Network) Here() (list []Member) {
 	return list
 }
 
-// far is where those begin that have no device here.
+// firstRemote returns the index of the first member without a local device.
 func (n Network) far() int {
 	if i := slices.IndexFunc(n.Members, func(m Member) bool { return m.Tap == "" }); i >= 0 {
 		return i
@@ -54,7 +54,8 @@ func (n Network) far() int {
 
 func byMAC(m Member, mac string) int { return strings.Compare(m.MAC, mac) }
 
-// later is where Later has an interface, or would have it.
+// findUpdate returns the index at which Updates has an interface or would have it, and whether it
+// does.
 func (n Network) later(mac string) (int, bool) {
 	if len(n.Later) == 0 {
 		return 0, false
@@ -62,7 +63,8 @@ func (n Network) later(mac string) (int, bool) {
 	return slices.BinarySearchFunc(n.Later, mac, byMAC)
 }
 
-// member is what is known of an interface; without a machine there is none.
+// member returns the current entry for a MAC address. Its Machine is empty if there is no such
+// interface.
 func (n Network) member(mac string) Member {
 	if i, changed := n.later(mac); changed {
 		return n.Later[i]
@@ -76,7 +78,8 @@ func (n Network) member(mac string) Member {
 	return Member{MAC: mac}
 }
 
-// note has the network know what is new of interfaces. The value that it was made of stays as it is.
+// addUpdates records new entries for interfaces, without modifying the value that n was copied
+// from.
 func (n *Network) note(news map[string]Member) {
 	n.Later = slices.Clone(n.Later)
 	for mac, m := range news {
@@ -91,8 +94,9 @@ func (n *Network) note(news map[string]Member) {
 	}
 }
 
-// Since are the interfaces that have changed since another value of the same network, as they were
-// and as they are. ok is false if neither was made of the other: then anything may have.
+// Since returns the old and new entries of the interfaces that have changed since an earlier value
+// of the same network. ok is false if the two values do not share a member list, in which case
+// anything may have changed.
 func (n Network) Since(old Network) (were, are []Member, ok bool) {
 	if len(n.Members) == 0 || len(n.Members) != len(old.Members) || &n.Members[0] != &old.Members[0] {
 		return nil, nil, false

@@ -17,14 +17,14 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestAfter: whatever happens to machines, who follows it knows the same as who looks at all
-// records.
+// TestUpdate checks that incremental updates give the same result as a full computation, for any
+// sequence of machine changes.
 func TestAfter(t *testing.T) {
 	servers, names := []string{"", "a", "b", "c"}, []string{"m1", "m2", "m3", "m4", "m5"}
 	rapid.Check(t, func(t *rapid.T) {
 		st := busy()
 		list := Of(st, "a")
-		// Two may get each other's addresses in one step.
+		// Two machines may swap addresses in one step.
 		free := []int{2, 3, 4, 5, 6, 7, 8}
 		taken := map[string]int{}
 		for range rapid.IntRange(1, 20).Draw(t, "steps") {
@@ -57,10 +57,10 @@ func TestAfter(t *testing.T) {
 			was, before := list, told(list)
 			list = After(list, next, "a", changes)
 			if got, want := told(list), told(Of(next, "a")); got != want {
-				t.Fatalf("who follows knows\n%s\nwant\n%s", got, want)
+				t.Fatalf("incremental result:\n%s\nwant:\n%s", got, want)
 			}
 			if after := told(was); after != before {
-				t.Fatalf("what was known has become\n%s\nfrom\n%s", after, before)
+				t.Fatalf("the previous value was modified:\n%s\nwant:\n%s", after, before)
 			}
 			for i, n := range list {
 				if i < len(was) && was[i].ID == n.ID {
@@ -72,11 +72,11 @@ func TestAfter(t *testing.T) {
 	})
 }
 
-// since checks that the changes lead from one value to the other.
+// checkSince checks that applying the result of Since to one value yields the other.
 func since(t *rapid.T, from, to Network) {
 	were, are, ok := to.Since(from)
 	if !ok {
-		return // it has been written down anew
+		return // the member list was rebuilt
 	}
 	has := map[string]Member{}
 	for m := range from.All() {
@@ -84,7 +84,7 @@ func since(t *rapid.T, from, to Network) {
 	}
 	for i := range were {
 		if old := has[were[i].MAC]; fmt.Sprint(old.Addresses, old.At) != fmt.Sprint(were[i].Addresses, were[i].At) {
-			t.Fatalf("%v was %v", were[i], old)
+			t.Fatalf("Since returned old entry %v, want %v", were[i], old)
 		}
 	}
 	for _, m := range are {
@@ -93,7 +93,7 @@ func since(t *rapid.T, from, to Network) {
 		}
 	}
 	if got, want := members(maps.Values(has)), members(to.All()); got != want {
-		t.Fatalf("the changes lead to\n%s\nwant\n%s", got, want)
+		t.Fatalf("applying the changes gives\n%s\nwant\n%s", got, want)
 	}
 }
 
@@ -101,7 +101,7 @@ func members(all func(func(Member) bool)) string {
 	return fmt.Sprint(slices.SortedFunc(all, func(a, b Member) int { return cmp.Compare(a.MAC, b.MAC) }))
 }
 
-// told is what a server knows, in one order.
+// formatNetworks formats a server's networks in a canonical order.
 func told(list []Network) string {
 	var lines []string
 	for _, n := range list {
@@ -114,7 +114,8 @@ func told(list []Network) string {
 	return strings.Join(lines, "\n")
 }
 
-// busy has an encrypted network, rules that name machines and labels, and an address outside.
+// testState returns a catalog with encrypted networks, rules that select machines and labels, and a
+// floating IP.
 func busy() *catalog.State {
 	st, yes := catalog.NewState(), true
 	for i, id := range []string{"a", "b", "c"} {

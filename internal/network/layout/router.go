@@ -8,19 +8,19 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Router is one of a network outside. Servers tell it by BGP which addresses they answer for.
+// Router is a BGP peer in an external network, to which servers announce their floating IPs.
 type Router struct {
 	IP netip.Addr
-	// AS is the number of its autonomous system, and Own that of the servers'.
+	// AS is the router's autonomous system number, and LocalAS is that of the servers.
 	AS, Own uint32
-	// Password signs what is said in the session; empty: nothing does.
+	// Password authenticates the session. It may be empty.
 	Password string
-	// Hops is how far away it may be; 0: it is in that network.
+	// Hops is the maximum distance to the router. Zero means that it is directly connected.
 	Hops uint8
 }
 
-// Routers are those that a server tells, as it has a way to their networks. It may answer for
-// nothing yet: a session takes seconds to begin, and a machine may come at any time.
+// Routers returns the BGP peers of the networks that a server is connected to, even if it has no
+// floating IP yet. A session takes seconds to establish, and a machine may arrive at any time.
 func Routers(st *catalog.State, serverID string) (list []Router) {
 	server := st.Servers.Get(serverID)
 	for n := range st.Networks.Values() {
@@ -33,6 +33,6 @@ func Routers(st *catalog.State, serverID string) (list []Router) {
 
 func routerOf(n *argonv1.Network) Router {
 	peer := n.GetSpec().GetBridged().GetBgpPeer()
-	ip, _ := netip.ParseAddr(peer.GetAddress()) // checked when the network was made
+	ip, _ := netip.ParseAddr(peer.GetAddress()) // validated when the network was created
 	return Router{IP: ip, AS: peer.GetAs(), Own: peer.GetOwnAs(), Password: peer.GetPassword(), Hops: uint8(peer.GetHops())}
 }

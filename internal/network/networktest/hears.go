@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Open is a network namespace that somebody else has made and named, as ip-netns(8) does.
+// Open opens an existing named network namespace, as created by ip-netns(8).
 func Open(t testing.TB, name string) *Host {
 	t.Helper()
 	f, err := os.Open("/run/netns/" + name)
@@ -21,11 +21,11 @@ func Open(t testing.TB, name string) *Host {
 	return &Host{t: t, file: f}
 }
 
-// Hears looks for some bytes in all that passes a device of the host from now on; without a
-// name, any. heard reports whether they have.
+// Capture searches all packets that pass through a device from now on for the given bytes. An empty
+// device name means all devices. The returned function reports whether they have been seen.
 func (h *Host) Hears(device string, what []byte) (heard func() bool) {
 	h.t.Helper()
-	const everything = unix.ETH_P_ALL<<8 | unix.ETH_P_ALL>>8 // in network order
+	const everything = unix.ETH_P_ALL<<8 | unix.ETH_P_ALL>>8 // in network byte order
 	var socket *os.File
 	h.Do(func() error {
 		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, everything)

@@ -1,5 +1,5 @@
-// Package networktest gives tests network namespaces: hosts and machines without
-// processes. What they leave goes with the test's own process.
+// Package networktest provides network namespaces that simulate hosts and machines without
+// processes. They are released when the test process exits.
 package networktest
 
 import (
@@ -19,17 +19,16 @@ type Host struct {
 	file *os.File
 }
 
-// NewHost makes one with nothing but its loopback device. It skips the test of who is not
-// root.
+// NewHost creates a host with only a loopback device. It skips the test unless it runs as root.
 func NewHost(t testing.TB) *Host {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, for network namespaces")
+		t.Skip("network namespaces require root")
 	}
 	h := &Host{t: t}
 	h.on(func() {
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-			t.Errorf("a network namespace: %v", err)
+			t.Errorf("create network namespace: %v", err)
 			return
 		}
 		var err error
@@ -52,19 +51,19 @@ func NewHost(t testing.TB) *Host {
 	return h
 }
 
-// on runs f on a thread that ends with it.
+// onThread runs f on a dedicated thread that exits afterwards.
 func (h *Host) on(f func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		runtime.LockOSThread() // never unlocked: nobody else finds himself in there
+		runtime.LockOSThread() // never unlocked, so no other goroutine runs in the namespace
 		f()
 	}()
 	<-done
 }
 
-// Do runs f on the host. Sockets that it makes stay there; goroutines that it begins do
-// not.
+// Do runs f in the host's namespace, and fails the test on error. Sockets that f creates stay in
+// the namespace, but goroutines that it starts do not run there.
 func (h *Host) Do(f func() error) {
 	h.t.Helper()
 	if err := h.Try(f); err != nil {
@@ -72,7 +71,7 @@ func (h *Host) Do(f func() error) {
 	}
 }
 
-// Try is Do of what may fail.
+// Try is like Do, but returns the error.
 func (h *Host) Try(f func() error) (err error) {
 	h.on(func() {
 		if err = unix.Setns(int(h.file.Fd()), unix.CLONE_NEWNET); err == nil {
@@ -82,7 +81,7 @@ func (h *Host) Try(f func() error) (err error) {
 	return err
 }
 
-// ServeEcho sends back all that comes by connections, until the listener is closed.
+// ServeEcho echoes data on all connections until the listener is closed.
 func ServeEcho(ln net.Listener) {
 	for {
 		conn, err := ln.Accept()
@@ -96,8 +95,8 @@ func ServeEcho(ln net.Listener) {
 	}
 }
 
-// Connect puts a cable between two hosts: each end has a name, and may have a hardware
-// address and an IP address.
+// Connect joins two hosts with a veth pair. Each end has a name, and optionally a MAC address and
+// an IP address.
 func Connect(a *Host, endA End, b *Host, endB End) {
 	a.t.Helper()
 	a.Do(func() error {
@@ -109,13 +108,13 @@ func Connect(a *Host, endA End, b *Host, endB End) {
 	b.Do(endB.Up)
 }
 
-// End is one end of a cable.
+// End describes one end of a veth pair.
 type End struct {
 	Name, MAC, Address string
 	MTU                int
 }
 
-// Up gives it what it is to have.
+// Up configures the device and brings it up.
 func (e End) Up() error {
 	l, err := netlink.LinkByName(e.Name)
 	if err != nil {
@@ -139,7 +138,7 @@ func (e End) Up() error {
 		a, err := netlink.ParseAddr(e.Address)
 		if err == nil {
 			if a.IP.To4() == nil {
-				a.Flags = unix.IFA_F_NODAD // it could not be used at once
+				a.Flags = unix.IFA_F_NODAD // otherwise the address is not usable immediately
 			}
 			err = netlink.AddrAdd(l, a)
 		}

@@ -1,9 +1,8 @@
-// Package publish leads published ports from the catalog's records to the guests of a
-// server.
+// Package publish connects the published ports in the catalog to a server's guests.
 //
-// What lives here: which ports the records ask for, where this server's guests are
-// forwarded from, and which ports it can't open. What must not: listening and carrying
-// (internal/network), and which ports may be published (internal/rpc).
+// It derives the publications from the records, tracks the local address behind each guest port,
+// and records the ports that this server cannot open. Listening and forwarding belong in
+// internal/network, and internal/rpc decides which ports may be published.
 package publish
 
 import (
@@ -21,36 +20,36 @@ import (
 	"github.com/argon-cluster/argon/internal/network"
 )
 
-// Guests knows where the guests of a server are forwarded from: the agent opens, the
-// published ports look up. Safe for concurrent use.
+// Guests tracks the local address of each published port of a server's guests. The agent registers
+// guests, and the port forwarder looks them up. It is safe for concurrent use.
 type Guests struct {
 	serverID string
 
 	mu     sync.Mutex
-	guests map[string]map[network.Target]string // by guest, then target: the local address
+	guests map[string]map[network.Target]string // local address by guest ID and target
 }
 
-// NewGuests makes the one of a server; nothing is forwarded yet.
+// NewGuests returns an empty Guests for a server.
 func NewGuests(serverID string) *Guests {
 	return &Guests{serverID: serverID, guests: map[string]map[network.Target]string{}}
 }
 
-// Open says which of this server's own ports a guest's published ports are forwarded
-// from, and leads connections there. It says the same each time, also after a restart.
+// Open registers a guest's published ports, and returns the local ports that its hypervisor must
+// forward. The result is deterministic, even across restarts.
 func (g *Guests) Open(_ context.Context, m *argonv1.Machine, guestID string) ([]hypervisor.Port, error) {
 	var ports []hypervisor.Port
 	targets := map[network.Target]string{}
 	for _, p := range m.GetSpec().GetPorts() {
 		target := network.Target{MachineID: m.GetMeta().GetId(), GuestPort: uint16(p.GetGuestPort()), UDP: p.GetUdp()}
 		if targets[target] != "" {
-			continue // published under several numbers
+			continue // published under several cluster ports
 		}
 		if own := ownAddress(m); own.IsValid() {
 			targets[target] = netip.AddrPortFrom(own, target.GuestPort).String()
-			continue // this server reaches it there, without its hypervisor
+			continue // reachable directly, without the hypervisor
 		}
 		if n := m.GetSpec().GetNetworks(); len(n) > 0 && n[0].GetNetworkId() != "" {
-			continue // its hypervisor does not stand between
+			continue // the hypervisor does not forward this interface
 		}
 		at := network.LocalAddress(g.serverID, guestID, target.GuestPort)
 		targets[target] = at.String()
@@ -64,7 +63,7 @@ func (g *Guests) Open(_ context.Context, m *argonv1.Machine, guestID string) ([]
 	return ports, nil
 }
 
-// ownAddress is that of a machine's first interface, if that is in a network.
+// ownAddress returns the address of a machine's first interface, if that interface is in a network.
 func ownAddress(m *argonv1.Machine) netip.Addr {
 	if len(m.GetSpec().GetNetworks()) == 0 {
 		return netip.Addr{}
@@ -77,14 +76,14 @@ func ownAddress(m *argonv1.Machine) netip.Addr {
 	return netip.Addr{}
 }
 
-// Close ends that.
+// Close unregisters a guest.
 func (g *Guests) Close(guestID string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	delete(g.guests, guestID)
 }
 
-// Lookup finds where a guest that runs here is forwarded from (network.Options.LocalPort).
+// Lookup returns the local address of a guest's port. It implements network.Options.LocalPort.
 func (g *Guests) Lookup(t network.Target) (address string, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -96,7 +95,7 @@ func (g *Guests) Lookup(t network.Target) (address string, ok bool) {
 	return "", false
 }
 
-// Publications are the published ports that the records ask for.
+// Publications returns the published ports of all machines in the catalog.
 func Publications(st *catalog.State) []network.Publication {
 	var all []network.Publication
 	if st == nil {
@@ -117,37 +116,38 @@ func Publications(st *catalog.State) []network.Publication {
 	return all
 }
 
-// Closed are the published ports that a server can't open now. Safe for concurrent use.
+// Closed tracks the published ports that a server currently cannot open. It is safe for concurrent
+// use.
 type Closed struct {
 	server func() string
 	events *catalog.EventQueue
 
 	mu    sync.Mutex
-	ports map[string]*argonv1.ClosedPort // by record.PortWord
-	// changed has something when they have.
+	ports map[string]*argonv1.ClosedPort // keyed by record.PortWord
+	// changed is signalled when ports changes.
 	changed chan struct{}
 }
 
-// NewClosed makes an empty list. server is what users call this server.
+// NewClosed returns an empty list. server returns this server's name.
 func NewClosed(server func() string, events *catalog.EventQueue) *Closed {
 	return &Closed{server: server, events: events, ports: map[string]*argonv1.ClosedPort{}, changed: make(chan struct{}, 1)}
 }
 
-// Changed has something when the list is another than before.
+// Changed returns a channel that is signalled when the list changes.
 func (c *Closed) Changed() <-chan struct{} { return c.changed }
 
-// Busy notes, and tells, that a published port can't be opened here, or with nil that it
-// can again (network.Options.Busy).
+// Busy records that a published port cannot be opened on this server or, if err is nil, that the
+// problem has cleared, and emits an event. It implements network.Options.Busy.
 func (c *Closed) Busy(p network.Publication, err error) {
 	c.note(p, err)
 	server := c.server()
 	e := &argonv1.Event{
 		Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "machine", SubjectId: p.Target.MachineID, SubjectName: p.Machine,
-		Reason: "port-busy", Message: fmt.Sprintf("port %s can't be opened on server %s: %v; it is tried again", record.PortWord(uint32(p.Port), p.Target.UDP), server, err),
+		Reason: "port-busy", Message: fmt.Sprintf("cannot open port %s on server %s: %v; retrying", record.PortWord(uint32(p.Port), p.Target.UDP), server, err),
 	}
 	if err == nil {
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_INFO, "port-opened"
-		e.Message = fmt.Sprintf("port %s is not in the way on server %s any more", record.PortWord(uint32(p.Port), p.Target.UDP), server)
+		e.Message = fmt.Sprintf("port %s is no longer blocked on server %s", record.PortWord(uint32(p.Port), p.Target.UDP), server)
 	}
 	c.events.Put(e)
 }
@@ -166,7 +166,7 @@ func (c *Closed) note(p network.Publication, err error) {
 	}
 }
 
-// List is in the ports' order.
+// List returns the closed ports in sorted order.
 func (c *Closed) List() []*argonv1.ClosedPort {
 	c.mu.Lock()
 	defer c.mu.Unlock()

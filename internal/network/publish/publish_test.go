@@ -28,7 +28,7 @@ func TestGuests(t *testing.T) {
 	address, ok := g.Lookup(web)
 	at := netip.AddrPortFrom(netip.MustParseAddr(first[0].HostAddress), uint16(first[0].HostPort))
 	if !ok || address != at.String() || first[0].GuestPort != 80 {
-		t.Errorf("port 80 is at %q, opened %v", address, first)
+		t.Errorf("Lookup of port 80 = %q; opened ports: %v", address, first)
 	}
 	again, err := NewGuests("S").Open(t.Context(), m, "M-1")
 	if err != nil || again[0] != first[0] || again[1] != first[1] {
@@ -36,13 +36,13 @@ func TestGuests(t *testing.T) {
 	}
 	g.Close("M-1")
 	if _, ok := g.Lookup(web); ok {
-		t.Error("still led to a guest that is gone")
+		t.Error("Lookup succeeded after Close")
 	}
 }
 
 func TestPublications(t *testing.T) {
 	if got := Publications(nil); got != nil {
-		t.Errorf("of nothing: %v", got)
+		t.Errorf("Publications(nil) = %v", got)
 	}
 	st := catalog.NewState()
 	st.Machines.Put("M", &argonv1.Machine{
@@ -58,7 +58,7 @@ func TestPublications(t *testing.T) {
 	}
 }
 
-// A port that is in use is on the list until it is free, and both are told.
+// A port that is in use is listed until it is free, and both transitions emit an event.
 func TestClosed(t *testing.T) {
 	events := catalog.NewEventQueue("S", nil, slog.New(slog.DiscardHandler))
 	c := NewClosed(func() string { return "s1" }, events)
@@ -76,7 +76,7 @@ func TestClosed(t *testing.T) {
 	}
 }
 
-// A machine that has an address of its own is reached there, not through its hypervisor.
+// A machine with its own address is reached directly, not through its hypervisor.
 func TestGuestInNetwork(t *testing.T) {
 	g := NewGuests("S")
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Spec: &argonv1.MachineSpec{
@@ -86,6 +86,6 @@ func TestGuestInNetwork(t *testing.T) {
 	ports, err := g.Open(t.Context(), m, "M-1")
 	address, ok := g.Lookup(network.Target{MachineID: "M", GuestPort: 80})
 	if err != nil || len(ports) != 0 || !ok || address != "10.7.0.2:80" {
-		t.Errorf("it is at %s; its hypervisor is to forward %v, %v", address, ports, err)
+		t.Errorf("got address %s, hypervisor ports %v, err = %v", address, ports, err)
 	}
 }

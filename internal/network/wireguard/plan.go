@@ -12,13 +12,13 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file says what the device is to know: functions on values.
+// This file computes the device's desired configuration, as pure functions.
 
-// keepAlive is how often a peer hears of this server. The first time is at once, so both have
-// spoken before a machine needs it, whichever has heard of the other first.
+// keepAlive is the persistent keepalive interval. The first keepalive is sent immediately, so the
+// handshake completes before a machine needs it, whichever server learns of the other first.
 const keepAlive = 25 * time.Second
 
-// peers are those of all networks, once each.
+// peers returns the distinct peers of all networks.
 func peers(networks []layout.Network) (list []layout.Peer) {
 	for _, n := range networks {
 		for _, p := range n.Peers {
@@ -30,8 +30,8 @@ func peers(networks []layout.Network) (list []layout.Peer) {
 	return list
 }
 
-// changes make a device know this server's key and these peers, and no others; nil: there are
-// none. Sessions with the peers that stay go on.
+// changes returns the configuration that gives a device this server's key and exactly the wanted
+// peers, or nil if nothing needs to change. Sessions with unchanged peers are not interrupted.
 func changes(has *wgtypes.Device, key wgtypes.Key, wanted []layout.Peer) (*wgtypes.Config, error) {
 	c := &wgtypes.Config{}
 	if has.PrivateKey != key {
@@ -63,12 +63,12 @@ func changes(has *wgtypes.Device, key wgtypes.Key, wanted []layout.Peer) (*wgtyp
 	return c, nil
 }
 
-// peer is a server in WireGuard's words: what is for its inner address is encrypted for its
-// key, and what comes from there is taken from nobody else.
+// peer returns a server's WireGuard peer configuration. Packets to its inner address are encrypted
+// with its key, and packets from that address are accepted from no other peer.
 func peer(p layout.Peer) (wgtypes.PeerConfig, error) {
 	key, err := wgtypes.ParseKey(p.Key)
 	if err != nil {
-		return wgtypes.PeerConfig{}, fmt.Errorf("the key of the server at %s: %w", p.Address, err)
+		return wgtypes.PeerConfig{}, fmt.Errorf("parse WireGuard key of server at %s: %w", p.Address, err)
 	}
 	every := keepAlive
 	return wgtypes.PeerConfig{
@@ -82,7 +82,7 @@ func only(p layout.Peer) net.IPNet {
 	return net.IPNet{IP: p.Inner.AsSlice(), Mask: net.CIDRMask(128, 128)}
 }
 
-// knows reports whether a device has a peer as it should be.
+// peerMatches reports whether a device's peer has the desired configuration.
 func knows(h wgtypes.Peer, p layout.Peer) bool {
 	at := h.Endpoint.AddrPort()
 	own := only(p)

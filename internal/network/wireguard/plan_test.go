@@ -21,7 +21,7 @@ func newKey(t *testing.T) wgtypes.Key {
 	return key
 }
 
-// apply does to a device what it would do itself.
+// apply simulates applying a configuration to a device.
 func apply(d *wgtypes.Device, c *wgtypes.Config) {
 	if c.PrivateKey != nil {
 		d.PrivateKey = *c.PrivateKey
@@ -44,7 +44,7 @@ func apply(d *wgtypes.Device, c *wgtypes.Config) {
 	}
 }
 
-// TestChanges: a device is told what is new, and nothing that it knows.
+// TestChanges checks that a device receives only the changes to its configuration.
 func TestChanges(t *testing.T) {
 	key := newKey(t)
 	peer := func(at string) layout.Peer {
@@ -57,38 +57,38 @@ func TestChanges(t *testing.T) {
 	for _, tt := range []struct {
 		what   string
 		wanted []layout.Peer
-		told   int // of so many peers
+		told   int // the number of peer updates
 	}{
-		{"the first", []layout.Peer{a}, 1},
+		{"first peer", []layout.Peer{a}, 1},
 		{"another", []layout.Peer{a, b}, 1},
-		{"one instead of another", []layout.Peer{c, b}, 2},
-		{"one comes back", []layout.Peer{c, b, a}, 1},
-		{"one has another address", []layout.Peer{c, b, moved}, 1},
-		{"one has another key", []layout.Peer{c, renewed, moved}, 2},
+		{"peer replaced", []layout.Peer{c, b}, 2},
+		{"peer returns", []layout.Peer{c, b, a}, 1},
+		{"address changes", []layout.Peer{c, b, moved}, 1},
+		{"key changes", []layout.Peer{c, renewed, moved}, 2},
 		{"none", nil, 3},
 	} {
 		config, err := changes(d, key, tt.wanted)
 		if err != nil || config == nil || len(config.Peers) != tt.told {
-			t.Fatalf("%s: it is told %+v, %v; want %d peers", tt.what, config, err, tt.told)
+			t.Fatalf("%s: got config %+v, %v; want %d peers", tt.what, config, err, tt.told)
 		}
 		apply(d, config)
 		if again, err := changes(d, key, tt.wanted); again != nil || err != nil {
-			t.Errorf("%s: it is told again: %+v, %v", tt.what, again, err)
+			t.Errorf("%s: got further changes %+v, %v; want none", tt.what, again, err)
 		}
 		if len(d.Peers) != len(tt.wanted) || d.PrivateKey != key || d.ListenPort != layout.WireGuardPort {
-			t.Errorf("%s: it knows %+v", tt.what, d)
+			t.Errorf("%s: unexpected device state %+v", tt.what, d)
 		}
 	}
 	a.Key = "nonsense"
 	if _, err := changes(d, key, []layout.Peer{a}); err == nil || !strings.Contains(err.Error(), "192.0.2.1") {
-		t.Errorf("a key that is none: %v", err)
+		t.Errorf("invalid key: unexpected error %v", err)
 	}
 	if list := peers([]layout.Network{{Peers: []layout.Peer{b, c}}, {}, {Peers: []layout.Peer{c}}}); len(list) != 2 {
-		t.Errorf("the peers of all networks: %v", list)
+		t.Errorf("peers() = %v, want 2 distinct peers", list)
 	}
 }
 
-// TestKey: it is made once, and nobody else reads it.
+// TestKey checks that the key is generated once, and is readable only by its owner.
 func TestKey(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "key")
 	first, err := Key(path)
@@ -96,17 +96,17 @@ func TestKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again, err := Key(path); again != first || err != nil {
-		t.Errorf("the next time it is another one: %v", err)
+		t.Errorf("second call returned a different key, err = %v", err)
 	}
 	if st, err := os.Stat(path); err != nil || st.Mode() != 0o600 {
-		t.Errorf("its file is %v, %v", st.Mode(), err)
+		t.Errorf("key file mode = %v, err = %v", st.Mode(), err)
 	}
 	for _, text := range []string{"", "nonsense\n"} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := Key(path); err == nil || !strings.Contains(err.Error(), path) {
-			t.Errorf("a file with %q: %v", text, err)
+			t.Errorf("key file with %q: unexpected error %v", text, err)
 		}
 	}
 }

@@ -18,27 +18,27 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file: a process that does what the kernel does elsewhere. It belongs to the server, not
-// to the daemon that has begun it: it ends with the daemon's parent, the guard, or when its
-// device is removed. It is no guest: those may not send to other servers' tunnels, and end
-// with the lease.
+// This file runs WireGuard in a userspace process on kernels without it. The process belongs to the
+// server, not to the daemon that started it: it exits with the daemon's parent, the supervisor, or
+// when its device is removed. It does not run as a guest, because guests may not send to other
+// servers' tunnels and are fenced with the lease.
 
-// stays is the environment variable that tells the process which stays from the one that only
-// begins it, and says by its end that the device is there.
+// backgroundEnv is the environment variable that distinguishes the background process from its
+// launcher, whose exit signals that the device exists.
 const stays = "ARGON_TUNNEL_STAYS"
 
-// What the processes are handed down. The first one has only the parent.
+// Inherited file descriptors. The launcher gets only parentFD.
 const (
 	parentFD = 3 + iota
 	deviceFD
 	socketFD
 )
 
-// begin has a process make the device of that name, and encrypt what is sent to it.
+// startProcess starts a userspace WireGuard process for the named device.
 func begin(process []string, name string) error {
 	fd, err := unix.PidfdOpen(os.Getppid(), 0)
 	if err != nil {
-		return fmt.Errorf("find this server's guard: %w", err)
+		return fmt.Errorf("open pidfd of the supervisor: %w", err)
 	}
 	parent := os.NewFile(uintptr(fd), "guard")
 	defer parent.Close()
@@ -50,18 +50,19 @@ func begin(process []string, name string) error {
 	return nil
 }
 
-// Serve is that process's body. It makes the device and returns; another process stays.
+// Serve is the main function of that process. It creates the device, starts the background process
+// and returns.
 func Serve(ctx context.Context, name string) error {
 	if os.Getenv(stays) != "" {
 		return stay(ctx, name)
 	}
 	t, err := tun.CreateTUN(name, layout.InnerMTU)
 	if err != nil {
-		return fmt.Errorf("make device %s: %w", name, err)
+		return fmt.Errorf("create device %s: %w", name, err)
 	}
 	socket, err := ipc.UAPIOpen(name)
 	if err != nil {
-		return fmt.Errorf("make the socket of device %s: %w", name, err)
+		return fmt.Errorf("create control socket of device %s: %w", name, err)
 	}
 	self, err := os.Executable()
 	if err != nil {
@@ -74,7 +75,8 @@ func Serve(ctx context.Context, name string) error {
 	return cmd.Start()
 }
 
-// stay encrypts until ctx ends, the device is removed, or the server's guard is gone.
+// runBackground runs WireGuard until ctx is done, the device is removed, or the server's supervisor
+// exits.
 func stay(ctx context.Context, name string) error {
 	if err := unix.SetNonblock(deviceFD, true); err != nil {
 		return err
@@ -91,7 +93,7 @@ func stay(ctx context.Context, name string) error {
 	}
 	defer socket.Close()
 	ctx, end := context.WithCancel(ctx)
-	// These end with the process, at the latest.
+	// These goroutines return at process exit at the latest.
 	go func() {
 		defer end()
 		for {
@@ -114,7 +116,7 @@ func stay(ctx context.Context, name string) error {
 	return nil
 }
 
-// ended waits for the end of a process.
+// awaitExit waits for a process to exit.
 func ended(pidfd int32) error {
 	_, err := unix.Poll([]unix.PollFd{{Fd: pidfd, Events: unix.POLLIN}}, -1)
 	return err

@@ -1,12 +1,12 @@
-// Package wireguard encrypts what servers send each other for encrypted networks of machines.
+// Package wireguard encrypts the traffic of encrypted networks between servers.
 //
-// What lives here: this server's key, its one device of WireGuard, and which others that
-// knows. Where the kernel has no WireGuard, a process encrypts (process.go). What must not:
-// which networks and servers those are (layout), and the tunnels that lead through the device
-// (fabric), which also removes it when no network needs it.
+// It manages this server's key, its single WireGuard device, and the device's peers. If the kernel
+// lacks WireGuard, a userspace process takes over (process.go). Package layout decides which
+// networks and servers are involved. Package fabric creates the tunnels through the device, and
+// removes the device when no network needs it.
 //
-// The device outlives the daemon: the next one compares it with what it should be, and traffic
-// goes on meanwhile.
+// The device outlives the daemon. The next daemon reconciles it, and traffic continues in the
+// meantime.
 package wireguard
 
 import (
@@ -27,7 +27,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// Key reads this server's private key from a file, or makes it.
+// Key reads this server's private key from a file, creating the file if it is missing.
 func Key(path string) (wgtypes.Key, error) {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -36,7 +36,7 @@ func Key(path string) (wgtypes.Key, error) {
 			err = renameio.WriteFile(path, []byte(key.String()+"\n"), 0o600)
 		}
 		if err != nil {
-			return key, fmt.Errorf("make this server's key for encrypted networks: %w", err)
+			return key, fmt.Errorf("create WireGuard key: %w", err)
 		}
 		return key, nil
 	}
@@ -45,34 +45,34 @@ func Key(path string) (wgtypes.Key, error) {
 		key, err = wgtypes.ParseKey(string(text[:max(0, len(text)-1)]))
 	}
 	if err != nil {
-		return key, fmt.Errorf("read this server's key for encrypted networks (remove %s to have another one): %w", path, err)
+		return key, fmt.Errorf("read WireGuard key (remove %s to generate a new one): %w", path, err)
 	}
 	return key, nil
 }
 
-// Options are what a Device works with. All are required.
+// Options configures a Device. All fields are required.
 type Options struct {
 	ServerID string
-	// Key is where the private key is kept.
+	// Key is the path of the private key file.
 	Key string
-	// Process is what begins the process that encrypts where the kernel does not, but for
-	// the device's name, which is its last argument: see Serve.
+	// Process is the command that starts userspace WireGuard if the kernel lacks it. The device's
+	// name is appended as the last argument. See Serve.
 	Process []string
 }
 
-// Device is this server's. Safe for concurrent use.
+// Device is this server's WireGuard device. It is safe for concurrent use.
 type Device struct {
 	opts Options
 	name string
-	// wanted: some network needs it.
+	// wanted is true if a network needs the device.
 	wanted atomic.Bool
 }
 
-// New has a device that is made when the first network needs it.
+// New returns a Device, which is created when the first network needs it.
 func New(o Options) *Device { return &Device{opts: o, name: layout.WireGuard(o.ServerID)} }
 
-// Equal has the device be there, if one of the networks is encrypted, and speak with the
-// servers that have a part in those, and no others.
+// Reconcile creates the device if any network is encrypted, and sets its peers to exactly the
+// servers in those networks.
 func (d *Device) Equal(networks []layout.Network) error {
 	wanted := slices.ContainsFunc(networks, func(n layout.Network) bool { return n.Encrypted })
 	d.wanted.Store(wanted)
@@ -91,12 +91,12 @@ func (d *Device) Equal(networks []layout.Network) error {
 		err = d.configure(key, peers(networks))
 	}
 	if err != nil {
-		return fmt.Errorf("encrypt what goes to other servers (%s): %w", d.name, err)
+		return fmt.Errorf("configure WireGuard device %s: %w", d.name, err)
 	}
 	return nil
 }
 
-// Stands reports whether the device is there, if it is needed.
+// Installed reports whether the device is up, or is not needed.
 func (d *Device) Stands() bool {
 	if !d.wanted.Load() {
 		return true
@@ -105,7 +105,7 @@ func (d *Device) Stands() bool {
 	return err == nil && l.Attrs().Flags&net.FlagUp != 0
 }
 
-// link finds the device, or makes it.
+// link returns the device, creating it if it is missing.
 func (d *Device) link() (netlink.Link, error) {
 	l, err := netlink.LinkByName(d.name)
 	if !errors.As(err, &netlink.LinkNotFoundError{}) {
@@ -118,18 +118,18 @@ func (d *Device) link() (netlink.Link, error) {
 		err = begin(d.opts.Process, d.name)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("make the device: %w", err)
+		return nil, fmt.Errorf("create device: %w", err)
 	}
 	return netlink.LinkByName(d.name)
 }
 
-// setUp gives the device what every device of a server has, and its address.
+// setUp sets the device's alias, MTU and address, and brings it up.
 func (d *Device) setUp(l netlink.Link) error {
-	// Hosts may switch IPv6 off for all devices. This one is of use with it only.
+	// A host may disable IPv6 on all devices, but this device requires it.
 	off := "/proc/sys/net/ipv6/conf/" + d.name + "/disable_ipv6"
 	if is, err := os.ReadFile(off); err != nil || is[0] != '0' {
 		if err := os.WriteFile(off, []byte("0"), 0); err != nil {
-			return fmt.Errorf("have it speak IPv6: %w", err)
+			return fmt.Errorf("enable IPv6: %w", err)
 		}
 	}
 	inner := &netlink.Addr{
@@ -143,7 +143,7 @@ func (d *Device) setUp(l netlink.Link) error {
 		func() error { return netlink.LinkSetUp(l) },
 	} {
 		if err := step(); err != nil {
-			return fmt.Errorf("set it up: %w", err)
+			return fmt.Errorf("set up device: %w", err)
 		}
 	}
 	return nil
@@ -157,7 +157,7 @@ func (d *Device) configure(key wgtypes.Key, wanted []layout.Peer) error {
 	defer c.Close()
 	has, err := c.Device(d.name)
 	if err != nil {
-		return fmt.Errorf("ask what it knows: %w", err)
+		return fmt.Errorf("read device configuration: %w", err)
 	}
 	config, err := changes(has, key, wanted)
 	if err == nil && config != nil {

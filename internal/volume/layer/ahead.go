@@ -75,7 +75,7 @@ func (r *readAhead) passes(off, n int64) bool {
 
 // stampEnd returns the offset up to which regions are stamped for a request. A long write stream
 // stamps the regions that it is about to reach, so it waits for one sync instead of one per region.
-// An extra stamp only lengthens a later resync. The caller must hold the commit turn.
+// An extra stamp only lengthens a later resync. The caller must hold the commit lock.
 func (b *batch) stampEnd(r *request) int64 {
 	s, end := &b.f.commit.stream, r.off+r.n
 	if r.p == nil || b.c.where != nil { // with layers, stamps can wait for the next flush

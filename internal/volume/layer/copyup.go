@@ -18,7 +18,7 @@ type fetched struct {
 }
 
 // fetch reads the partial blocks at a request's ends that need a copy-up. It runs before the
-// request waits for the commit turn, so that all waiting requests read from disk concurrently. The
+// request waits for the commit lock, so that all waiting requests read from disk concurrently. The
 // data stays valid because layers below the newest group are never written. fetch does not look for
 // holes, because SEEK_HOLE scans a file up to the next hole and a full volume has none.
 func (f *Files) fetch(r *request) error {

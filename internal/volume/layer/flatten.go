@@ -101,7 +101,7 @@ func (c *chain) heldByOldest(from, to int) ([]uint16, error) {
 
 // copyDown copies ranges from the base into the oldest layer, which must not hold any of their
 // blocks. If that layer is writable, writers also copy blocks up into it, so copyDown takes the
-// commit turn.
+// commit lock.
 func (f *Files) copyDown(c *chain, spans []span) error {
 	if len(spans) == 0 {
 		return nil

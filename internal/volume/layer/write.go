@@ -8,24 +8,23 @@ import (
 	"sync"
 )
 
-// zeroStep bounds how much of a range is zeroed at once when there are layers,
-// in bytes.
+// zeroStep bounds how many bytes are zeroed at once in a layered replica.
 const zeroStep = 8 << 30
 
-// moving is blocks that Compact moves: whoever writes them waits until it is done.
+// moving is the set of blocks that compaction is moving. Writes to them wait until done is closed.
 type moving struct {
 	blocks map[int64]bool
 	done   chan struct{}
 }
 
-// Write stamps the range with a generation, 0: with none, and then writes p. The
-// disk being full fails it before or after a part was written.
+// Write stamps the range with generation, unless that is 0, and then writes p. On a full disk it
+// fails, possibly after writing part of p.
 func (f *Files) Write(p []byte, off int64, generation uint64) error {
 	return f.carryOut(&request{off: off, n: int64(len(p)), stamp: generation, p: p})
 }
 
-// WriteThin is Write, and makes holes of the pages of p that are zeros, whatever
-// was there.
+// WriteThin is like Write but punches holes for the all-zero pages of p, replacing any previous
+// data.
 func (f *Files) WriteThin(p []byte, off int64, generation uint64) error {
 	return f.carryOut(&request{off: off, n: int64(len(p)), stamp: generation, p: p, thin: true})
 }
@@ -38,7 +37,7 @@ func (f *Files) carryOut(r *request) error {
 	return f.change(r)
 }
 
-// Zero does the same with zeros, and gives the range's space back.
+// Zero is like Write with zeros, and frees the range's space.
 func (f *Files) Zero(off, n int64, generation uint64) error {
 	step := n
 	if f.chain.Load().where != nil {
@@ -57,7 +56,7 @@ func (f *Files) change(r *request) error {
 		return nil
 	}
 	if err := f.prepare(r); err != nil {
-		return fmt.Errorf("replica %s: prepare for %d bytes at %d: %w", f.dir, r.n, r.off, err)
+		return fmt.Errorf("replica %s: prepare write of %d bytes at %d: %w", f.dir, r.n, r.off, err)
 	}
 	for _, s := range r.rest {
 		var p []byte
@@ -71,7 +70,7 @@ func (f *Files) change(r *request) error {
 	return nil
 }
 
-// inPlace writes to the layers that hold the blocks; p nil: zeros.
+// inPlace writes p, or zeros if p is nil, to the layers that hold the blocks.
 func (f *Files) inPlace(s span, p []byte, thin bool) error {
 	c := f.chain.Load()
 	if c.where == nil {
@@ -103,7 +102,7 @@ func (m *moving) touches(g geometry, s span) bool {
 	return false
 }
 
-// put writes to a file; p nil: zeros.
+// put writes p to a file, or punches a hole if p is nil.
 func put(file File, s span, p []byte, thin bool) error {
 	switch {
 	case p == nil:
@@ -115,11 +114,11 @@ func put(file File, s span, p []byte, thin bool) error {
 	return err
 }
 
-// thinPage is the unit in which a thin write makes holes, in bytes: that in which
-// file systems give space.
+// thinPage is the hole granularity of a thin write in bytes. It matches the file system's
+// allocation unit.
 const thinPage = 4096
 
-// putThin writes to a file, and punches what is zeros.
+// putThin writes p to a file and punches holes for its all-zero pages.
 func putThin(file File, off int64, p []byte) error {
 	return pages(off, p, func(at, n int64, zero bool) error {
 		if zero {
@@ -130,7 +129,7 @@ func putThin(file File, off int64, p []byte) error {
 	})
 }
 
-// DataBytes is how much of p, which belongs at off, a thin write writes.
+// DataBytes returns how many bytes a thin write of p at off would write.
 func DataBytes(p []byte, off int64) (sum int64) {
 	_ = pages(off, p, func(_, n int64, zero bool) error {
 		if !zero {
@@ -141,8 +140,8 @@ func DataBytes(p []byte, off int64) (sum int64) {
 	return sum
 }
 
-// pages calls found for each stretch of p, which belongs at off, of pages that are
-// zeros, or are not.
+// pages splits p, which is to be written at off, into runs of zero and non-zero pages and calls
+// found for each.
 func pages(off int64, p []byte, found func(at, n int64, zero bool) error) error {
 	size := int64(len(p))
 	for at := int64(0); at < size; {
@@ -165,20 +164,19 @@ func pages(off int64, p []byte, found func(at, n int64, zero bool) error) error 
 	return nil
 }
 
-// noughts is a page of zeros.
 var noughts [thinPage]byte
 
-// zeros reports whether a part of a page is zeros.
+// isZero reports whether p, which is at most one page long, is all zeros.
 func zeros(p []byte) bool { return bytes.Equal(p, noughts[:len(p)]) }
 
-// Ready reports whether a write would only have to write: nothing has to be put on
-// disk before. The range is not empty.
+// Ready reports whether a write to the range could proceed immediately, without a metadata update
+// or a wait for compaction. The range must not be empty.
 func (f *Files) Ready(off, n int64, generation uint64) bool {
 	m := f.moving.Load()
 	return f.noted(off, n, generation) && (m == nil || !m.touches(f.geometry(), span{off, off + n}))
 }
 
-// noted reports whether the range has its stamps, and the newest group its blocks.
+// committed reports whether the range is stamped and the newest group holds its blocks.
 func (f *Files) noted(off, n int64, generation uint64) bool {
 	c, g := f.chain.Load(), f.geometry()
 	return f.stamped(c, g, off, n, generation) && (c.where == nil || c.held(g, off, n))
@@ -198,7 +196,7 @@ func (c *chain) held(g geometry, off, n int64) bool {
 	return true
 }
 
-// CopyUp is how many bytes have to be copied before the range can be written.
+// CopyUp returns how many bytes must be copied up before the range can be written.
 func (f *Files) CopyUp(off, n int64) int64 {
 	c, g := f.chain.Load(), f.geometry()
 	if c.where == nil || c.held(g, off, n) {
@@ -213,7 +211,7 @@ func (f *Files) CopyUp(off, n int64) int64 {
 	return sum
 }
 
-// begun reports whether the newest group holds some of a region.
+// holdsAny reports whether the newest group holds any block of a region.
 func (c *chain) begun(g geometry, region int) bool {
 	for b := range g.blocks(region) {
 		if c.writable[c.slot(b)] {
@@ -223,18 +221,18 @@ func (c *chain) begun(g geometry, region int) bool {
 	return false
 }
 
-// request is a change that has to be noted on disk before it may be made.
+// request is a change whose metadata must be committed before the change is made.
 type request struct {
 	off, n int64
 	stamp  uint64
-	p      []byte // what will be written; nil: zeros
-	thin   bool   // pages of zeros become holes
-	keep   bool   // nothing will: the blocks are only brought up
+	p      []byte // data to write; nil means zeros
+	thin   bool   // punch holes for zero pages
+	keep   bool   // write nothing; only copy the blocks up
 
-	recent *recent // in its generation; nil: not known
+	recent *recent // recent writes of the generation; nil if unknown
 
-	below []fetched // what it has to bring up
-	rest  []span    // what of the range is still to be written, when it is done
+	below []fetched // blocks fetched for copy-up
+	rest  []span    // parts of the range left to write after the commit
 	done  bool
 	err   error
 }
@@ -243,18 +241,17 @@ func (r *request) span() span { return span{r.off, r.off + r.n} }
 
 func (r *request) covers(s span) bool { return !r.keep && s.from >= r.off && s.to <= r.off+r.n }
 
-// committer notes changes: those who come while others' are being noted are
-// noted together.
+// committer implements group commit. Requests that arrive during a commit are committed together in
+// the next batch.
 type committer struct {
 	queue   sync.Mutex
 	waiting []*request
 
-	turn   sync.Mutex // one does it at a time, for all who wait
-	stream stream     // of the writes that needed a stamp; guarded by turn
+	turn   sync.Mutex // the commit lock; its holder commits for all waiting requests
+	stream stream     // writes that needed a stamp; guarded by mu
 }
 
-// prepare returns when the range has its stamps, and the newest group holds all
-// of its blocks.
+// prepare returns once the range is stamped and the newest group holds all of its blocks.
 func (f *Files) prepare(r *request) error {
 	if f.noted(r.off, r.n, r.stamp) {
 		r.rest = []span{r.span()}
@@ -284,7 +281,7 @@ func (f *Files) prepare(r *request) error {
 	return r.err
 }
 
-// batch is what several requests need together.
+// batch accumulates the metadata changes of several requests.
 type batch struct {
 	f     *Files
 	c     *chain
@@ -292,14 +289,14 @@ type batch struct {
 	into  *layerFiles
 	marks map[int]mark
 	held  map[int64]bool // blocks that into will hold
-	wants []span         // what is to be copied
+	wants []span         // ranges to copy up
 }
 
-// note writes down what the requests need, and then takes it for true: first the
-// content of the blocks that the newest group does not hold, then the rows that
-// say so, with the stamps. Where it can, it leaves both to the kernel, and to the
-// next flush; else both are put on disk, in that order. So a power cut at any
-// instant leaves each block's old content where it is found, or the new one.
+// commitBatch writes what the requests need and then updates the in-memory state. It first writes
+// the content of the blocks that the newest group lacks, and then the table rows that mark them as
+// held, along with the stamps. If possible it leaves both in the page cache until the next flush;
+// otherwise it makes them durable in that order. A power cut at any instant therefore leaves each
+// block with its old or its new content.
 func (f *Files) note(requests []*request) error {
 	c := f.chain.Load()
 	b := &batch{f: f, c: c, g: f.geometry(), into: c.layers[c.target], marks: map[int]mark{}, held: map[int64]bool{}}
@@ -323,7 +320,7 @@ func (f *Files) note(requests []*request) error {
 	return nil
 }
 
-// write writes the rows.
+// write writes the table rows.
 func (b *batch) write() error {
 	t, marks := b.into.table, sorted(b.marks)
 	if b.mayWait(marks) {
@@ -337,11 +334,10 @@ func (b *batch) write() error {
 	return t.apply(marks)
 }
 
-// mayWait reports whether the rows may wait for the next flush. If the power goes
-// before, then what was written after them is not found any more, and so they are
-// not missed: all of it is in blocks that only they say are held. Not so if the
-// newest group held blocks of a region before, which are written in place: their
-// stamp must be durable.
+// canDefer reports whether the rows can stay provisional until the next flush. If power fails
+// before then, the later writes are lost together with the rows, because they went to blocks that
+// only those rows mark as held. That does not apply to a region in which the newest group already
+// held blocks. Those are written in place, so their stamp must be durable.
 func (b *batch) mayWait(marks []mark) bool {
 	if b.into.table.old || b.into.table.boot() == 0 || b.c.where == nil {
 		return false
@@ -377,9 +373,8 @@ func (b *batch) stampRegion(region int, stamp uint64) {
 	}
 }
 
-// bringUp writes the blocks of a range that the newest group does not hold into
-// its lowest layer: what the request has for them, if it covers them, else what
-// they are now.
+// bringUp writes the blocks of a range that the newest group lacks into the group's lowest layer. A
+// block gets the request's data if the request covers it, and its current content otherwise.
 func (b *batch) bringUp(r *request) error {
 	if b.c.where == nil {
 		r.rest = []span{r.span()}

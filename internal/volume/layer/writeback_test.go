@@ -7,12 +7,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A large write is on its way to the disk when it returns: it is not left for the next flush to wait for.
+// A large write has started writeback when it returns, so the next flush does not wait for all of
+// it.
 func TestLargeWritesStartForTheDisk(t *testing.T) {
 	dir := t.TempDir()
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil || fs.Type != unix.EXT4_SUPER_MAGIC && fs.Type != unix.XFS_SUPER_MAGIC {
-		t.Skip("it needs ext4 or XFS")
+		t.Skip("needs ext4 or XFS")
 	}
 	f, err := OS{}.Open(filepath.Join(dir, "data"), true)
 	if err != nil {
@@ -25,10 +26,10 @@ func TestLargeWritesStartForTheDisk(t *testing.T) {
 	}
 	var pages unix.Cachestat_t
 	if err := unix.Cachestat(uint(f.(osFile).Fd()), &unix.CachestatRange{Off: off, Len: n}, &pages, 0); err != nil {
-		t.Skipf("the kernel does not say which pages are dirty: %v", err)
+		t.Skipf("cachestat is not supported: %v", err)
 	}
-	// The kernel passes over what somebody else has locked just then, so not all need have started.
+	// The kernel skips pages that are locked at that moment, so some may still be dirty.
 	if pages.Dirty*uint64(unix.Getpagesize()) == n {
-		t.Errorf("all pages still wait: %+v", pages)
+		t.Errorf("all pages are still dirty: %+v", pages)
 	}
 }

@@ -15,52 +15,52 @@ import (
 )
 
 const (
-	// maxInFlight is how many requests are under way at once.
+	// maxInFlight is the maximum number of concurrent requests.
 	maxInFlight = 256
-	// closeTime is how long an attachment that is given up waits for its disk.
+	// closeTimeout is how long an abandoned attachment waits for its disk.
 	closeTime = 2 * time.Second
 )
 
-// retryPauses are those between attempts at what waits for room or for the catalog.
+// retryPauses is the backoff for operations that wait for free space or the catalog.
 var retryPauses = backoff.Pauses{First: 100 * time.Millisecond, Longest: time.Second}
 
-// errAbandoned is the reason of an attachment that was given up unclean.
-var errAbandoned = errors.New("the attachment was given up")
+// errAbandoned is the error of an attachment that ended uncleanly.
+var errAbandoned = errors.New("attachment was abandoned")
 
-// attachment is a volume.Attachment. Requests that overlap may be carried out in any
-// order, as on any disk: there is no copy that they would have to reach in the same one.
+// attachment implements volume.Attachment. Overlapping requests may execute in any order, as on any
+// disk, because there is no other replica that must see the same order.
 type attachment struct {
 	store *Store
 	id    string
 	name  string
 	epoch uint64
 	size  atomic.Int64
-	slots chan struct{} // one for each request under way
+	slots chan struct{} // semaphore for in-flight requests
 
-	ctx    context.Context // ends with the attachment
+	ctx    context.Context // canceled when the attachment ends
 	cancel context.CancelFunc
-	opened chan struct{} // closed when file is set: it serves
+	opened chan struct{} // closed once file is set and requests can be served
 	ready  chan struct{}
-	// settled closes ready: it serves, or it never will.
+	// markReady closes ready, when the attachment starts serving or ends.
 	settled func()
 	done    chan struct{}
-	idle    chan struct{}  // nothing touches the file any more
-	wg      sync.WaitGroup // who touches the file, or waits for it
+	idle    chan struct{}  // closed when nothing uses the file any more
+	wg      sync.WaitGroup // goroutines that use the file or wait for it
 
 	file layer.File
-	// syncing is held from the look at failed until the outcome of a sync is in it; syncs
-	// counts those that were begun.
+	// syncing is held from checking failed until the result of a sync has been stored there. syncs
+	// counts the syncs started.
 	syncing sync.Mutex
 	syncs   atomic.Uint64
 
 	mu      sync.Mutex
-	closing bool // no more requests are taken
+	closing bool // new requests are rejected
 	over    bool
 	err     error
 	pending map[*volume.Request]bool
-	failed  error // the disk's
-	closed  error // why the file can't be opened yet
-	full    int   // requests that wait for room
+	failed  error // first disk error
+	closed  error // why the file cannot be opened yet
+	full    int   // number of requests waiting for free space
 	noted   map[string]bool
 }
 
@@ -76,8 +76,8 @@ func newAttachment(s *Store, v *argonv1.Volume) *attachment {
 	return a
 }
 
-// begin serves once nothing of an earlier attachment is under way, and then watches the
-// record until the end.
+// run waits until the previous attachment is idle, starts serving, and then watches the volume's
+// record until the attachment ends.
 func (a *attachment) begin(before *attachment, replicaID uint32, guestRuns bool) {
 	if before != nil {
 		before.end(volume.ErrDeposed)
@@ -110,7 +110,7 @@ func (a *attachment) begin(before *attachment, replicaID uint32, guestRuns bool)
 	}
 }
 
-// open opens the file, however long that takes; nil if the attachment ends before.
+// open opens the file, retrying indefinitely. It returns nil if the attachment ends first.
 func (a *attachment) open(replicaID uint32) layer.File {
 	for failures := 1; ; failures++ {
 		f, err := a.store.open(a.id, replicaID)
@@ -126,7 +126,7 @@ func (a *attachment) open(replicaID uint32) layer.File {
 	}
 }
 
-// follow does what the record asks for.
+// reconcile acts on the volume's record.
 func (a *attachment) follow(v *argonv1.Volume) error {
 	switch {
 	case v.GetEpoch() > a.epoch:
@@ -134,7 +134,7 @@ func (a *attachment) follow(v *argonv1.Volume) error {
 	case v.GetEpoch() == a.epoch && int64(v.GetDesiredSizeBytes()) > a.size.Load():
 		err := a.grow(int64(v.GetDesiredSizeBytes()))
 		if err != nil && a.ctx.Err() == nil {
-			a.note("growth-delayed", fmt.Sprintf("the volume cannot grow yet: %v", err))
+			a.note("growth-delayed", fmt.Sprintf("volume resize is delayed: %v", err))
 		}
 		return err
 	}
@@ -143,7 +143,7 @@ func (a *attachment) follow(v *argonv1.Volume) error {
 
 func (a *attachment) grow(size int64) error {
 	has, err := a.file.Size()
-	if err == nil && has < size { // it may be larger than a catalog from a backup says
+	if err == nil && has < size { // the file may be larger than a restored catalog records
 		err = a.file.Truncate(size)
 	}
 	if err == nil {
@@ -165,8 +165,8 @@ func (a *attachment) grow(size int64) error {
 	return err
 }
 
-// record changes the volume's record while this is its newest attachment, however long
-// the catalog takes.
+// record updates the volume's record as long as this is its newest attachment, retrying until ctx
+// is done.
 func (a *attachment) record(ctx context.Context, change func(*argonv1.Volume)) error {
 	for failures := 1; ; failures++ {
 		_, err := a.store.opts.Catalog.UpdateVolume(ctx, a.id, func(v *argonv1.Volume) error {
@@ -185,14 +185,14 @@ func (a *attachment) record(ctx context.Context, change func(*argonv1.Volume)) e
 	}
 }
 
-// overcome has the operator told when it happens again.
+// clearNote allows the event with this reason to be reported again.
 func (a *attachment) overcome(reason string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	delete(a.noted, reason)
 }
 
-// note tells the operator, once of each thing until it is overcome.
+// note reports an event to the operator, once per reason until clearNote is called.
 func (a *attachment) note(reason, message string) {
 	a.mu.Lock()
 	known := a.noted[reason]
@@ -232,13 +232,13 @@ func (a *attachment) Status() *argonv1.VolumeStatus {
 	case a.over:
 		st.Condition = argonv1.VolumeCondition_VOLUME_CONDITION_REFUSED
 	case a.full > 0:
-		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_FULL, "its server's disk has no room: free some space there"
+		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_FULL, "the server's disk is full: free up space on it"
 	case a.failed != nil:
-		st.Detail = "though its server's disk failed: writes are refused, and some may be lost; once the disk is well, stop what uses it and start that again"
+		st.Detail = "but the server's disk failed: writes are rejected and some may be lost; after repairing the disk, restart the workload that uses the volume"
 	case !isClosed(a.opened) && a.closed != nil:
-		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, fmt.Sprintf("for its file: %v", a.closed)
+		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, fmt.Sprintf("for the volume file: %v", a.closed)
 	case !isClosed(a.opened):
-		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, "for its server's disk, which is still busy with what it was asked for before"
+		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, "for the server's disk to finish earlier requests"
 	}
 	return st
 }
@@ -280,14 +280,14 @@ func (a *attachment) Detach(ctx context.Context) error {
 	return nil
 }
 
-// settle waits for what is under way, and puts it on the disk.
+// drain waits for in-flight requests and then syncs the file.
 func (a *attachment) settle() error {
 	select {
 	case <-a.opened:
 	case <-a.ctx.Done():
 		return a.ctx.Err()
 	}
-	for range maxInFlight { // all slots: nobody has one
+	for range maxInFlight { // acquire every slot
 		select {
 		case a.slots <- struct{}{}:
 		case <-a.ctx.Done():
@@ -300,8 +300,8 @@ func (a *attachment) settle() error {
 // Abandon implements volume.Attachment.
 func (a *attachment) Abandon() { a.end(errAbandoned) }
 
-// end ends it, once, and returns when it is over. What a disk that hangs was asked for
-// is answered, and its memory stays the disk's.
+// end ends the attachment and waits until it is done. It is idempotent. Requests stuck on a hung
+// disk are failed, and their buffers are marked as retained.
 func (a *attachment) end(err error) {
 	a.mu.Lock()
 	if a.over {
@@ -315,7 +315,7 @@ func (a *attachment) end(err error) {
 	go func() {
 		a.wg.Wait()
 		if a.file != nil {
-			_ = a.file.Close() // whoever had to know of an error has asked for a flush
+			_ = a.file.Close() // any caller that needs to see write errors has flushed
 		}
 		close(a.idle)
 	}()
@@ -331,7 +331,7 @@ func (a *attachment) end(err error) {
 	a.mu.Unlock()
 	for r := range left {
 		r.Kept = true
-		r.Done(fmt.Errorf("%w: its server's disk does not answer", volume.ErrClosed))
+		r.Done(fmt.Errorf("%w: the server's disk is not responding", volume.ErrClosed))
 	}
 	a.settled()
 	close(a.done)

@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// Submit implements volume.Device. It blocks while maxInFlight requests are under way.
+// Submit implements volume.Device. It blocks while maxInFlight requests are in flight.
 func (a *attachment) Submit(r *volume.Request) {
 	select {
 	case a.slots <- struct{}{}:
@@ -25,7 +25,7 @@ func (a *attachment) Submit(r *volume.Request) {
 		return
 	}
 	a.pending[r] = true
-	// A copy: r is its owner's again once it was answered, whatever the disk does.
+	// Use a copy, because the caller owns r again after Done, even if the disk is still hung.
 	asked := *r
 	a.wg.Go(func() {
 		err := a.carryOut(&asked)
@@ -47,13 +47,13 @@ func (a *attachment) carryOut(r *volume.Request) error {
 		return volume.ErrClosed
 	}
 	if size := a.Size(); r.Off < 0 || r.Len < 0 || (r.Off|r.Len)%volume.SectorSize != 0 || r.Off > size-r.Len {
-		return fmt.Errorf("%s of %d bytes at %d, the volume has %d: %w", r.Op, r.Len, r.Off, size, volume.ErrRange)
+		return fmt.Errorf("%s of %d bytes at %d in a volume of %d bytes: %w", r.Op, r.Len, r.Off, size, volume.ErrRange)
 	}
 	switch {
 	case r.Op == volume.OpRead:
 		_, err := a.file.ReadAt(r.Data, r.Off)
 		if err != nil {
-			a.note("disk-unreadable", fmt.Sprintf("its server's disk can't read it, and there is no other copy: %v", err))
+			a.note("disk-unreadable", fmt.Sprintf("disk read failed and the volume has no other replica: %v", err))
 		}
 		return err
 	case r.Op == volume.OpFlush:
@@ -66,7 +66,7 @@ func (a *attachment) carryOut(r *volume.Request) error {
 	return err
 }
 
-// change carries out a request that changes something, once there is room for it.
+// change executes a modifying request, waiting for free space if necessary.
 func (a *attachment) change(r *volume.Request) error {
 	for failures := 1; ; failures++ {
 		if err := a.broken(); err != nil {
@@ -80,14 +80,14 @@ func (a *attachment) change(r *volume.Request) error {
 			a.wait(1)
 			defer a.wait(-1)
 		}
-		a.note("volume-full", "its server's disk has no room: the volume waits; free space there")
+		a.note("volume-full", "the server's disk is full and writes are waiting: free up space on it")
 		if retryPauses.Wait(a.ctx, failures) != nil {
 			return volume.ErrClosed
 		}
 	}
 }
 
-// wait counts the requests that wait for room.
+// addSpaceWaiters adjusts the count of requests that wait for free space.
 func (a *attachment) wait(n int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -111,7 +111,7 @@ func (a *attachment) try(r *volume.Request) error {
 	return hadRoom(err)
 }
 
-// hadRoom is ErrNoSpace for an error that means that.
+// mapNoSpace converts a disk-full error to ErrNoSpace.
 func hadRoom(err error) error {
 	if layer.IsFull(err) {
 		return volume.ErrNoSpace
@@ -119,9 +119,9 @@ func hadRoom(err error) error {
 	return err
 }
 
-// sync puts everything that was answered on the disk. The kernel tells of what it lost
-// once only, so one sync is under way at a time: else another would find all well before
-// that is known. Who comes meanwhile shares the next one.
+// sync makes all acknowledged writes durable. The kernel reports a writeback error only once, so
+// syncs are serialized; otherwise a concurrent sync could succeed before the error is recorded.
+// Callers that arrive during a sync share the next one.
 func (a *attachment) sync() error {
 	begun := a.syncs.Load()
 	a.syncing.Lock()
@@ -133,10 +133,10 @@ func (a *attachment) sync() error {
 	return a.judge(a.file.Sync())
 }
 
-// judge remembers that the disk failed. What a failed sync has lost a later one does not
-// bring back, though it may say that all is well: so none is tried until the volume is
-// attached again, and whoever writes hears of it each time. A guest that runs on meanwhile
-// must hear of it afterwards, too: see Store.failure.
+// recordFailure records a disk error. A later sync may succeed but cannot recover the data that a
+// failed one lost. So no sync is attempted until the volume is attached again, and every write gets
+// the error. A guest that keeps running across a reattach must continue to get it; see
+// Store.failure.
 func (a *attachment) judge(err error) error {
 	if err == nil {
 		return nil
@@ -149,9 +149,9 @@ func (a *attachment) judge(err error) error {
 	a.mu.Unlock()
 	if first {
 		if merr := os.WriteFile(a.store.mark(a.id), []byte(err.Error()), 0o600); merr != nil {
-			a.store.opts.Log.Error("that a disk failed could not be noted", "volume", a.name, "err", merr)
+			a.store.opts.Log.Error("failed to record disk failure", "volume", a.name, "err", merr)
 		}
-		a.note("disk-failed", fmt.Sprintf("its server's disk failed, and there is no other copy: %v", err))
+		a.note("disk-failed", fmt.Sprintf("the server's disk failed and the volume has no other replica: %v", err))
 	}
 	return err
 }
@@ -170,7 +170,7 @@ func (a *attachment) Extents(off, length int64, found func(n int64, hole, zero b
 	for end := off + length; off < end; {
 		start, until, ok, err := a.file.NextData(off)
 		if err != nil {
-			return nil // then nothing is known
+			return nil // report no extents
 		}
 		if !ok || start > end {
 			start = end

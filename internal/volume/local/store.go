@@ -1,12 +1,11 @@
-// Package local is the store whose volumes lie in one file on one server each: for
-// scratch disks, and for data that replicates itself. See volume.Store.
+// Package local implements a volume.Store in which each volume is one file on one server. It is for
+// scratch disks and for applications that replicate their own data.
 //
-// What lives here: making, deleting and attaching such files. What must not: copies,
-// snapshots, and whatever else a mirror is for (mirror/).
+// It creates, deletes and attaches those files. Replication and snapshots belong to package mirror.
 //
-// A volume's file is DIR/<volume id>.<replica id>, sparse and of the volume's size: what
-// is in it is the content. It can be attached on its server only, which is why nobody
-// has to be fenced but earlier attachments of the same process.
+// A volume's file is DIR/<volume id>.<replica id>, a sparse raw image of the volume's size. A
+// volume can be attached only on its own server, so only earlier attachments in the same process
+// need fencing.
 package local
 
 import (
@@ -30,69 +29,69 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// Catalog is where the volumes' records are; see mirror.Catalog.
+// Catalog stores the volume records; see mirror.Catalog.
 type Catalog interface {
 	UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error)
 }
 
-// View is what is known of the records without asking; it may be behind.
+// View is a local cache of the volume records. It may be stale.
 type View interface {
-	// Volume is nil when it is not known.
+	// Volume returns a volume's record, or nil if it is unknown.
 	Volume(id string) *argonv1.Volume
-	// VolumeChanged is closed when the volume changes next, at the latest.
+	// VolumeChanged returns a channel that is closed no later than the volume's next change.
 	VolumeChanged(id string) <-chan struct{}
 }
 
-// Options are what a Store needs.
+// Options configures a Store.
 type Options struct {
 	ServerID string
 	FS       layer.FS
 	Dir      string
-	// RunDir is gone after a boot, as all guests are. It keeps whose disk failed.
+	// RunDir holds the disk failure markers. Like the guests, it does not survive a reboot.
 	RunDir string
-	// ReserveBytes of the disk are left free.
+	// ReserveBytes is the amount of disk space to leave free.
 	ReserveBytes uint64
 	Catalog      Catalog
 	View         View
-	// Note is called for what an operator should know of a volume. May be nil.
+	// Note is called for operator-visible events about a volume. It may be nil.
 	Note func(volumeID string, n volume.Note)
 	Log  *slog.Logger
 }
 
-// Store is the local volumes of one server.
+// Store manages the local volumes of one server.
 type Store struct {
 	opts Options
 
 	mu    sync.Mutex
-	files map[string][]uint32 // by volume
-	// last is the newest attachment of each volume: the next one begins once nothing
-	// of it is under way.
+	files map[string][]uint32 // replica IDs by volume
+	// last holds each volume's newest attachment. The next attachment starts only when that one is
+	// idle.
 	last map[string]*attachment
 }
 
 var _ volume.Store = (*Store)(nil)
 
-// errNotHere: there is no such file.
+// errNotHere indicates that a replica's file does not exist.
 var errNotHere = errors.New("no such replica on this server")
 
-// Open finds the files in the directory. That is made with the first one: a disk that is
-// not mounted gets nothing.
+// Open scans the directory for volume files. The directory is created only with the first volume,
+// so nothing is written to the mount point of an unmounted disk.
 func Open(opts Options) (*Store, error) {
 	s := &Store{opts: opts, files: map[string][]uint32{}, last: map[string]*attachment{}}
 	names, err := opts.FS.ReadDir(opts.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("local volumes: %w", err)
+		return nil, fmt.Errorf("list local volumes: %w", err)
 	}
 	for _, name := range names {
 		volumeID, number, _ := strings.Cut(name, ".")
 		id, err := strconv.ParseUint(number, 10, 32)
 		switch {
-		case volumeID == "": // never finished
+		case volumeID == "": // left by an interrupted Create
 			if err := opts.FS.RemoveAll(path.Join(opts.Dir, name)); err != nil {
-				return nil, fmt.Errorf("local volumes: %w", err)
+				return nil, fmt.Errorf("remove unfinished local volume: %w", err)
 			}
 		case err != nil:
-			opts.Log.Warn("not a volume; left alone", "path", path.Join(opts.Dir, name))
+			opts.Log.Warn("ignoring file that is not a volume", "path", path.Join(opts.Dir, name))
 		default:
 			s.files[volumeID] = append(s.files[volumeID], uint32(id))
 		}
@@ -124,18 +123,18 @@ func (s *Store) has(volumeID string, id uint32) bool {
 	return slices.Contains(s.files[volumeID], id)
 }
 
-// Create implements volume.Store. A volume that was attached has no second replica that
-// could be copied to this one.
+// Create implements volume.Store. It rejects a replica that would need a resync, because a local
+// volume has no second replica to copy from.
 func (s *Store) Create(spec volume.ReplicaSpec) (volume.Made, error) {
 	made := volume.Made{Incarnation: 1}
 	if s.has(spec.VolumeID, spec.ReplicaID) {
 		return made, nil
 	}
 	if spec.Base != nil || spec.Behind {
-		return made, errors.New("a local volume begins empty, and is never copied to")
+		return made, errors.New("a local volume cannot have a base or be resynced")
 	}
 	if err := s.create(spec); err != nil {
-		return made, fmt.Errorf("make the file of local volume %s: %w", spec.VolumeID, err)
+		return made, fmt.Errorf("create file of local volume %s: %w", spec.VolumeID, err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -143,7 +142,7 @@ func (s *Store) Create(spec volume.ReplicaSpec) (volume.Made, error) {
 	return made, nil
 }
 
-// create makes the file under a name that does not count, and then gives it its own.
+// create creates the file under a temporary name and then renames it.
 func (s *Store) create(spec volume.ReplicaSpec) error {
 	name := s.file(spec.VolumeID, spec.ReplicaID)
 	unfinished := path.Join(s.opts.Dir, ".new-"+path.Base(name))
@@ -167,7 +166,7 @@ func (s *Store) Remove(volumeID string, replicaID uint32) error {
 	}
 	err := s.opts.FS.RemoveAll(s.file(volumeID, replicaID))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("delete the file of local volume %s: %w", volumeID, err)
+		return fmt.Errorf("delete file of local volume %s: %w", volumeID, err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -205,13 +204,13 @@ func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.At
 		}
 		r := s.here(v)
 		if r == nil {
-			return fmt.Errorf("local volume %s does not lie on this server", v.GetMeta().GetName())
+			return fmt.Errorf("local volume %s is not on this server", v.GetMeta().GetName())
 		}
 		f, err := s.open(req.VolumeID, r.GetId())
 		if err != nil {
-			return fmt.Errorf("the file of local volume %s: %w", v.GetMeta().GetName(), err)
+			return fmt.Errorf("open file of local volume %s: %w", v.GetMeta().GetName(), err)
 		}
-		_ = f.Close() // nothing was written to it
+		_ = f.Close() // nothing was written
 		_, err = volume.Take(v, volume.Primary{ServerID: s.opts.ServerID, MachineID: req.MachineID}, time.Now())
 		return err
 	})
@@ -227,26 +226,26 @@ func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.At
 	return a, nil
 }
 
-// mark is a file that is there while a volume's disk has failed under a guest.
+// failureMarker returns the path of the file that records a disk failure under a running guest.
 func (s *Store) mark(volumeID string) string {
 	return filepath.Join(s.opts.RunDir, volumeID+".failed")
 }
 
-// failure is how a volume's disk failed under a guest that still runs, and so may rely on
-// what was lost. Whoever else begins anew.
+// failure returns the earlier disk failure of a volume whose guest is still running and may rely on
+// the lost data. For any other attachment it clears the failure.
 func (s *Store) failure(volumeID string, guestRuns bool) error {
 	if !guestRuns {
-		_ = os.Remove(s.mark(volumeID)) // most often there is none
+		_ = os.Remove(s.mark(volumeID)) // usually does not exist
 		return nil
 	}
 	why, err := os.ReadFile(s.mark(volumeID))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return errors.Join(errors.New("the disk failed before: "+string(why)), err)
+	return errors.Join(errors.New("the disk failed earlier: "+string(why)), err)
 }
 
-// here is a volume's replica on this server; nil if there is none that is whole.
+// localReplica returns the volume's in-sync replica on this server, or nil.
 func (s *Store) here(v *argonv1.Volume) *argonv1.Replica {
 	for _, r := range v.GetReplicas() {
 		if r.GetServerId() == s.opts.ServerID && record.InSync(r) {

@@ -43,17 +43,17 @@ func TestStore(t *testing.T) {
 
 const mib = 1 << 20
 
-// world has a volume V of 1 MiB.
+// fixture has one 1 MiB volume, V.
 type world struct {
 	*testing.T
 	storetest.World
 	*local.Store
-	notes chan string // their reasons
+	notes chan string // reasons of the reported events
 	// opening is called before a file is opened.
 	opening func() error
 }
 
-// fs is the world's disk.
+// fs wraps the fixture's disk.
 type fs struct {
 	*storetest.Disk
 	w *world
@@ -88,7 +88,7 @@ func (w *world) must(err error) {
 	}
 }
 
-// reopen is a restart of the server's daemon.
+// reopen simulates a daemon restart.
 func (w *world) reopen() {
 	w.Helper()
 	o := options(w.World)
@@ -123,10 +123,10 @@ func (w *world) noted(reason string) {
 	select {
 	case got := <-w.notes:
 		if got != reason {
-			w.Errorf("told of %s, want %s", got, reason)
+			w.Errorf("got event %s, want %s", got, reason)
 		}
 	case <-time.After(30 * time.Second):
-		w.Fatalf("never told of %s", reason)
+		w.Fatalf("timed out waiting for event %s", reason)
 	}
 }
 
@@ -140,28 +140,28 @@ func start(a volume.Attachment, op volume.Op) <-chan error {
 	return done
 }
 
-// A guest that runs on has written what its disk lost, so it never hears that it is there;
-// the next one begins anew.
+// A guest that keeps running has lost writes, so its flushes keep failing after a daemon restart. A
+// new guest starts clean.
 func TestFailureOutlivesTheDaemon(t *testing.T) {
 	w := newWorld(t)
 	a := w.attach(false)
 	w.must(<-start(a, volume.OpWrite))
 	w.Disk.Broken.Store(true)
 	if err := <-start(a, volume.OpFlush); err == nil {
-		t.Error("flushed to a broken disk")
+		t.Error("flush succeeded on a broken disk")
 	}
 	w.noted("disk-failed")
 	if d := a.Status().GetDetail(); !strings.Contains(d, "disk failed") {
-		t.Errorf("its status says %q", d)
+		t.Errorf("unexpected status detail %q", d)
 	}
 	w.Disk.Broken.Store(false)
 	if err := a.Detach(t.Context()); err == nil {
-		t.Error("detached clean")
+		t.Error("Detach succeeded after a disk failure")
 	}
 	w.reopen()
 	a = w.attach(true)
 	if err := <-start(a, volume.OpFlush); err == nil {
-		t.Error("the guest's next flush says that all is well")
+		t.Error("the surviving guest's next flush succeeded")
 	}
 	a.Abandon()
 	a = w.attach(false)
@@ -175,12 +175,12 @@ func TestUnreadable(t *testing.T) {
 	a := w.attach(false)
 	w.Disk.Unreadable.Store(true)
 	if err := <-start(a, volume.OpRead); err == nil {
-		t.Error("read from a disk that can't be read")
+		t.Error("read succeeded on an unreadable disk")
 	}
 	w.noted("disk-unreadable")
 }
 
-// An attempt to grow that the disk fails is a failure as any other.
+// A disk error during a resize counts as a disk failure.
 func TestGrowthOnABrokenDisk(t *testing.T) {
 	w := newWorld(t)
 	a := w.attach(false)
@@ -190,11 +190,12 @@ func TestGrowthOnABrokenDisk(t *testing.T) {
 	w.noted("disk-failed")
 	w.noted("growth-delayed")
 	if err := <-start(a, volume.OpFlush); err == nil {
-		t.Error("flushed what the disk had lost")
+		t.Error("flush succeeded after the disk lost data")
 	}
 }
 
-// A catalog that was restored may know less than the file has: that stays.
+// A restored catalog may record a smaller size than the file has. A resize must not truncate the
+// file.
 func TestGrowthCutsNothing(t *testing.T) {
 	w := newWorld(t)
 	w.change(func(v *argonv1.Volume) { v.SizeBytes, v.DesiredSizeBytes = mib/4, mib/2 })
@@ -206,17 +207,17 @@ func TestGrowthCutsNothing(t *testing.T) {
 		}
 	}
 	if fi, err := os.Stat(w.path()); err != nil || fi.Size() != mib {
-		t.Errorf("the file is %v, %v", fi, err)
+		t.Errorf("stat volume file: %v, %v", fi, err)
 	}
 }
 
-// What can't be attached is not taken from anybody, and changes no record.
+// A failed attach neither deposes the current primary nor changes the record.
 func TestNoFile(t *testing.T) {
 	w := newWorld(t)
 	w.must(os.Remove(w.path()))
 	_, err := w.Attach(t.Context(), volume.AttachRequest{VolumeID: "V"})
 	if !errors.Is(err, os.ErrNotExist) || w.Records.Volume("V").GetEpoch() != 0 {
-		t.Errorf("%v, and the record is %v", err, w.Records.Volume("V"))
+		t.Errorf("got error %v and record %v", err, w.Records.Volume("V"))
 	}
 }
 
@@ -226,7 +227,7 @@ func TestOpenedLater(t *testing.T) {
 	goOn := make(chan struct{})
 	w.opening = func() error {
 		switch opened.Add(1) {
-		case 1: // to see whether it is there
+		case 1: // the existence check in Attach
 			return nil
 		case 2:
 			return syscall.EMFILE
@@ -239,14 +240,14 @@ func TestOpenedLater(t *testing.T) {
 		time.Sleep(time.Millisecond)
 	}
 	if got := a.Status().GetCondition(); got != argonv1.VolumeCondition_VOLUME_CONDITION_WAITING {
-		t.Errorf("it is %s", got)
+		t.Errorf("condition is %s, want waiting", got)
 	}
 	close(goOn)
 	<-a.Ready()
 	w.must(<-start(a, volume.OpWrite))
 }
 
-// A disk that hangs may open the file when nobody waits for it any more.
+// A hung disk may finish opening the file after the attachment was abandoned.
 func TestOpenedTooLate(t *testing.T) {
 	w := newWorld(t)
 	var opened atomic.Int32
@@ -276,7 +277,7 @@ func TestFullAgain(t *testing.T) {
 	}
 }
 
-// What was made is there after a power cut, the directories that were made for it, too.
+// A created volume and its new parent directories survive a power cut.
 func TestMadeForGood(t *testing.T) {
 	fs := simfs.New(rand.New(rand.NewPCG(1, 1)))
 	o := local.Options{FS: fs, Dir: "volumes/local", Log: slog.New(slog.DiscardHandler)}
@@ -289,6 +290,6 @@ func TestMadeForGood(t *testing.T) {
 	}
 	fs.Crash()
 	if s, err = local.Open(o); err != nil || len(s.List()["V"]) != 1 {
-		t.Errorf("after a power cut here are %v, %v", s.List(), err)
+		t.Errorf("volumes after a power cut: %v, error %v", s.List(), err)
 	}
 }

@@ -83,7 +83,7 @@ func accessTo(v *argonv1.Volume, peer Peer, epoch uint64) (replica.Access, error
 	return replica.Access{}, fmt.Errorf("volume %s is not attached to server %s in epoch %d: %w", v.GetMeta().GetId(), peer.ServerID, epoch, replica.ErrDenied)
 }
 
-// checkSize returns an error unless the volume has a size, or is to grow to it.
+// checkSize returns an error if size exceeds both the volume's current size and its desired size.
 func (s *Store) checkSize(ctx context.Context, volumeID string, size int64) error {
 	ctx, cancel := context.WithTimeout(ctx, sizeLookupTimeout)
 	defer cancel()

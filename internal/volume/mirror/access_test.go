@@ -231,7 +231,7 @@ func TestConfinedPrimaryCannotOutgrowTheRecord(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		verb   wire.Verb
-		wanted uint64 // in the catalog; the view has not seen it
+		wanted uint64 // desired size in the catalog, which the view has not seen
 		grows  bool
 	}{
 		{"resize", wire.Resize, 0, false},

@@ -19,7 +19,7 @@ import (
 var ErrDuplicateReplica = errors.New("the same replica is still in use on another server")
 
 const (
-	// maxFoundNumber bounds the epochs and replica IDs that are believed from a disk.
+	// maxFoundNumber bounds the epochs and replica IDs that are accepted from a disk.
 	maxFoundNumber = 1 << 31
 	// maxRestarts bounds how far an incarnation may have advanced since it was recorded. Replicas start at a
 	// random 63-bit incarnation, so a replica that was recreated under the same ID is outside this range.

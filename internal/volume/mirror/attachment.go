@@ -16,102 +16,102 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Catalog is where the volume's record is.
+// Catalog stores the volume records.
 type Catalog interface {
-	// UpdateVolume reads the record, lets change alter it, and writes it back
-	// if nobody else did in between; otherwise it begins again. It returns
-	// the record as written. Errors of change come back as they are.
+	// UpdateVolume applies change to the record with compare-and-swap, retrying on conflict, and
+	// returns the record as written. An error from change is returned unwrapped.
 	UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error)
-	// GetVolume reads the newest record, from a majority.
+	// GetVolume returns the latest record, using a quorum read.
 	GetVolume(ctx context.Context, id string) (*argonv1.Volume, error)
 }
 
-// View is what is known of the cluster without asking; it may be behind.
+// View is a local cache of cluster state. It may be stale.
 type View interface {
-	// Volume is nil when it is not known.
+	// Volume returns a volume's record, or nil if it is unknown.
 	Volume(id string) *argonv1.Volume
 	// ServerAlive reports whether the server has a lease.
 	ServerAlive(id string) bool
-	// VolumeChanged is closed when the volume or a lease changes next, at the latest.
+	// VolumeChanged returns a channel that is closed no later than the next change to the volume or
+	// to a lease.
 	VolumeChanged(id string) <-chan struct{}
 }
 
-// Message is one request to a replica, in a session. Nobody else touches its data until
-// Done, or until the link's Close has said that it is free.
+// Message is one request to a replica within a session. The link owns its data until Done is
+// called, or until Link.Close reports the buffers free.
 type Message struct {
 	wire.Message
-	// Done is called exactly once. Info goes with the answer to wire.BeginSync.
-	// The error is nil, volume.ErrNoSpace, ErrDamaged or ErrNoSnapshot,
-	// wire.ErrSessionOver, after which the link's Done is closed, too, or what is
-	// wrong with the replica's disk.
+	// Done is called exactly once. The Info is set in the response to wire.BeginSync. The error is
+	// nil, volume.ErrNoSpace, ErrDamaged, ErrNoSnapshot, wire.ErrSessionOver (in which case the
+	// link's Done channel is also closed), or an error from the replica's disk.
 	Done func(wire.Info, error)
 }
 
 // Link is a session with a sealed replica.
 type Link interface {
-	// Send starts a message. now: the caller does the work, to save waking another goroutine. The disk of a
-	// replica here may then hold it up, and Done may be called before Send returns.
+	// Send starts a message. If now is set, the work runs on the caller's goroutine to avoid waking
+	// another one. A local replica's disk may then block the caller, and Done may be called before
+	// Send returns.
 	Send(m *Message, now bool)
-	// Close ends the session. clean: nothing is unflushed. free: every message's
-	// Done was called, and nothing touches a buffer. Otherwise the disk hangs, and
-	// what is under way there goes on when that does.
+	// Close ends the session. clean means that all writes have been flushed. If free is true, every
+	// message's Done has been called and no buffer is in use. Otherwise the disk is hung, and its
+	// in-flight requests will continue when it recovers.
 	Close(clean bool) (free bool)
-	// Done is closed when the session broke.
+	// Done returns a channel that is closed when the session breaks.
 	Done() <-chan struct{}
 }
 
-// Dialer reaches replicas and seals them.
+// Dialer connects to replicas and seals them.
 type Dialer interface {
-	// Dial seals the replica in the epoch. Errors: *wire.SealedError; any other
-	// means that it could not be reached now.
+	// Dial connects to a replica and seals it in the epoch. Any error other than *wire.SealedError
+	// means that the replica is currently unreachable.
 	Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica, epoch uint64) (Link, wire.Info, error)
 }
 
-// Options are what an attachment needs.
+// Options configures an attachment.
 type Options struct {
 	VolumeID string
 	Primary  volume.Primary
-	// Epoch is the record's when it was decided to attach; Attach fails with
-	// volume.ErrDeposed if somebody else was faster.
+	// Epoch is the record's epoch when the decision to attach was made. Attach fails with
+	// volume.ErrDeposed if another server attached first.
 	Epoch   uint64
 	Catalog Catalog
 	View    View
 	Dialer  Dialer
 	Config  Config
-	// RollEvery has the place of Config.RollEvery, and is asked again at each roll: the cluster may have
-	// grown. May be nil.
+	// RollEvery, if not nil, overrides Config.RollEvery. It is called again at each generation
+	// roll, because the cluster may have grown.
 	RollEvery func() time.Duration
 	Log       *slog.Logger
-	// Group lets volumes that are snapshotted together wait for each other. May
-	// be nil: then no such snapshot is taken.
+	// Group synchronizes volumes that are snapshotted together. If nil, group snapshots are not
+	// taken.
 	Group Group
-	// Note is called for what an operator should know. May be nil.
+	// Note is called for operator-visible events. It may be nil.
 	Note func(volume.Note)
 }
 
-// Group lets the holders of volumes that are snapshotted together wait until all
-// of them stand still.
+// Group is a barrier at which the primaries of a group snapshot wait until all of their volumes are
+// paused.
 type Group interface {
-	// Meet returns when size volumes have met under the name, and an error if
-	// they do not. ctx ends when this attachment does.
+	// Meet returns once size volumes have reached the named barrier, or returns an error if they do
+	// not. ctx is canceled when this attachment ends.
 	Meet(ctx context.Context, name string, size int) error
 }
 
-// tick is how often the core is told the time while something is under way.
+// tick is the interval of the core's clock ticks while it has work in progress.
 const tick = 100 * time.Millisecond
 
-// proposePauses are those between attempts to change the record.
+// proposePauses is the backoff between attempts to update the record.
 var proposePauses = backoff.Pauses{First: tick, Longest: 2 * time.Second}
 
-// ErrAbandoned is the reason of an attachment that was given up unclean.
-var ErrAbandoned = errors.New("the attachment was given up")
+// ErrAbandoned is the error of an attachment that ended uncleanly.
+var ErrAbandoned = errors.New("attachment was abandoned")
 
-// Attachment is a volume attached to this server: a volume.Device that waits
-// while too few replicas are in reach, and fails only when it is over. Safe
-// for concurrent use.
+// Attachment is a volume attached to this server. It is a volume.Device whose requests block while
+// too few replicas are reachable, and fail only after the attachment has ended. It is safe for
+// concurrent use.
 type Attachment struct {
 	opts   Options
-	volume *argonv1.Volume // as taken
+	volume *argonv1.Volume // the record as of Attach
 	start  time.Time
 	log    *slog.Logger
 	size   atomic.Int64
@@ -119,7 +119,7 @@ type Attachment struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	slots  chan struct{} // one for each request in flight
+	slots  chan struct{} // semaphore for in-flight requests
 
 	deliveries sync.Pool
 
@@ -127,21 +127,20 @@ type Attachment struct {
 	core     *Core
 	runners  map[uint32]*runner
 	sessions uint64
-	seen     int64 // newest revision of the record that the core was told
+	seen     int64 // newest record revision passed to the core
 	ready    chan struct{}
 	isReady  bool
-	// ticks come only for a roll while it dozes.
+	// While idle is set, ticks fires only for a pending generation roll.
 	ticks *time.Ticker
 	dozes bool
 
 	proposals chan Proposal
-	last      chan []Effect // the effects of the end, once
+	last      chan []Effect // receives the final effects, once
 	done      chan struct{}
 }
 
-// Attach takes the volume's next epoch and begins to serve. It returns once
-// the epoch is taken; requests wait until replicas are found. ctx bounds only
-// the taking.
+// Attach acquires the volume's next epoch and starts serving. It returns once the epoch is
+// acquired; requests wait until replicas are connected. ctx bounds only the acquisition.
 func Attach(ctx context.Context, opts Options) (*Attachment, error) {
 	var clean bool
 	v, err := opts.Catalog.UpdateVolume(ctx, opts.VolumeID, func(v *argonv1.Volume) (err error) {
@@ -186,35 +185,34 @@ func Attach(ctx context.Context, opts Options) (*Attachment, error) {
 	return a, nil
 }
 
-// Size is the volume's size in bytes. It may grow.
+// Size returns the volume's size in bytes. The size may grow.
 func (a *Attachment) Size() int64 { return a.size.Load() }
 
-// Epoch is the attachment's number.
+// Epoch returns the attachment's epoch.
 func (a *Attachment) Epoch() uint64 { return a.opts.Config.Epoch }
 
-// Submit starts a request; see volume.Device. It blocks while volume.MaxInFlight
-// requests are under way.
+// Submit implements volume.Device. It blocks while volume.MaxInFlight requests are in flight.
 func (a *Attachment) Submit(r *volume.Request) {
 	a.slots <- struct{}{}
 	a.do(r, func(now time.Duration) []Effect { return a.core.Submit(now, r) })
 }
 
-// Ready is closed when the attachment serves for the first time.
+// Ready is closed when the attachment first serves requests.
 func (a *Attachment) Ready() <-chan struct{} { return a.ready }
 
-// Done is closed when the attachment is over and nothing of it runs any more.
+// Done is closed when the attachment has ended and all of its goroutines have exited.
 func (a *Attachment) Done() <-chan struct{} { return a.done }
 
-// Err is why it is over: nil after Detach.
+// Err returns the reason that the attachment ended, or nil after Detach.
 func (a *Attachment) Err() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.core.Err()
 }
 
-// Detach ends the attachment clean: requests under way are finished, all
-// replicas flushed, the record released. When ctx ends first the attachment
-// is abandoned, and ctx's error returned.
+// Detach ends the attachment cleanly: it completes in-flight requests, flushes all replicas and
+// releases the record. If ctx is done first, Detach abandons the attachment and returns ctx's
+// error.
 func (a *Attachment) Detach(ctx context.Context) error {
 	a.run(a.core.Detach)
 	select {
@@ -226,14 +224,14 @@ func (a *Attachment) Detach(ctx context.Context) error {
 	}
 }
 
-// Abandon ends the attachment at once, as a crash would; the next one finds
-// out what is equal.
+// Abandon ends the attachment immediately, as a crash would. The next attachment determines where
+// the replicas differ.
 func (a *Attachment) Abandon() {
 	a.run(func(now time.Duration) []Effect { return a.core.Deposed(now, ErrAbandoned) })
 	<-a.done
 }
 
-// Status is what an operator sees.
+// Status returns the status shown to operators.
 func (a *Attachment) Status() *argonv1.VolumeStatus {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -242,24 +240,25 @@ func (a *Attachment) Status() *argonv1.VolumeStatus {
 	return st
 }
 
-// Counters are what has happened since it began.
+// Counters returns the attachment's cumulative statistics.
 func (a *Attachment) Counters() Counters {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.core.Counters()
 }
 
-// run lets the core make a step and carries its effects out.
+// run performs one step of the core and executes the resulting effects.
 func (a *Attachment) run(step func(time.Duration) []Effect) { a.do(nil, step) }
 
-// do is run for a step that submits a request, whose messages may be sent and even answered by this goroutine.
+// do is like run for a step that submits request r. The request's messages may be sent, and even
+// completed, on the calling goroutine.
 func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
 	quiet := r != nil && r.Lends && len(a.slots) <= few
-	// Among many, a write or a large read is better done by another core.
+	// Under load, writes and large reads are better handed to another CPU core.
 	lent := quiet || r != nil && r.Lends && r.Op == volume.OpRead && r.Len <= volume.SmallRead
 	a.mu.Lock()
 	wasEnded := a.core.Ended()
-	var usual struct { // so much needs no memory from the heap
+	var usual struct { // avoids heap allocation in the common case
 		sends [3]sending
 		rest  [1]Effect
 	}
@@ -283,7 +282,7 @@ func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
 	a.mu.Unlock()
 	sendAll(sends, quiet, lent && len(rest) == 0 && !ends)
 	if ends {
-		// Ending waits for connections, whose goroutines may be ours.
+		// Ending waits for the connections' goroutines, and this may be one of them.
 		a.last <- slices.Clone(rest)
 		return
 	}
@@ -292,8 +291,9 @@ func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
 	}
 }
 
-// sendAll sends to other servers first: that is on its way while this disk is busy. Only the very last message
-// gets a goroutine that was lent, as nothing may be left to do when a disk keeps it.
+// sendAll sends to remote replicas first, so that those messages travel while the local disk is
+// busy. Only the last message may run inline, because no work may remain if a disk blocks the
+// goroutine.
 func sendAll(sends []sending, quiet, lent bool) {
 	near := sends[:0]
 	for _, s := range sends {
@@ -331,7 +331,7 @@ func (a *Attachment) carryOut(e Effect) {
 	}
 }
 
-// meet waits for the other volumes of a group, beside all else.
+// meet waits in the background for the other volumes of a group snapshot.
 func (a *Attachment) meet(r *Rendezvous) {
 	a.wg.Go(func() {
 		err := errNoGroup
@@ -342,10 +342,10 @@ func (a *Attachment) meet(r *Rendezvous) {
 	})
 }
 
-var errNoGroup = errors.New("volumes cannot wait for each other here")
+var errNoGroup = errors.New("group snapshots are not supported by this attachment")
 
-// finish carries out the end: first every connection is closed, then what was
-// not answered is.
+// finish executes the final effects. It closes every connection and then completes the outstanding
+// requests.
 func (a *Attachment) finish() {
 	defer close(a.done)
 	rest := <-a.last
@@ -381,8 +381,8 @@ func (a *Attachment) finish() {
 	a.wg.Wait()
 }
 
-// proposeLoop carries proposals out, one at a time, until each has a definite
-// outcome. I/O that depends on one waits meanwhile.
+// proposeLoop executes proposals one at a time, retrying each until it has a definite outcome. I/O
+// that depends on a proposal waits for it.
 func (a *Attachment) proposeLoop() {
 	defer a.wg.Done()
 	for {
@@ -404,7 +404,7 @@ func (a *Attachment) propose(p Proposal) {
 		case err == nil:
 			a.run(func(now time.Duration) []Effect {
 				a.seen = max(a.seen, v.GetMeta().GetRevision())
-				if a.opts.RollEvery != nil { // a roll begins with a change of the record
+				if a.opts.RollEvery != nil { // a roll starts with a record update
 					a.core.SetRollEvery(a.opts.RollEvery())
 				}
 				return a.core.Committed(now, v)
@@ -414,14 +414,14 @@ func (a *Attachment) propose(p Proposal) {
 			a.run(func(now time.Duration) []Effect { return a.core.Deposed(now, err) })
 			return
 		}
-		a.log.Warn("the catalog does not answer; writes that need a change of the in-sync set wait", "err", err)
+		a.log.Warn("catalog update failed; writes that need an in-sync set change are blocked", "err", err)
 		if proposePauses.Wait(a.ctx, failures) != nil {
 			return
 		}
 	}
 }
 
-// watchLoop tells the core of time and of changes in the catalog.
+// watchLoop delivers clock ticks and catalog changes to the core.
 func (a *Attachment) watchLoop() {
 	defer a.wg.Done()
 	defer a.ticks.Stop()
@@ -441,7 +441,7 @@ func (a *Attachment) watchLoop() {
 	}
 }
 
-// tick is a step. The lock is held.
+// tick is the core step for a clock tick. The caller holds a.mu.
 func (a *Attachment) tick(now time.Duration) []Effect {
 	effects := a.core.Tick(now)
 	if a.core.Idle() {
@@ -470,7 +470,7 @@ func (a *Attachment) observe() {
 	}
 }
 
-// record is the newest record known here.
+// record returns the newest locally known record.
 func (a *Attachment) record() *argonv1.Volume {
 	if v := a.opts.View.Volume(a.opts.VolumeID); v != nil {
 		return v

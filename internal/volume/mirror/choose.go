@@ -10,48 +10,47 @@ import (
 
 // Errors that end an attachment.
 var (
-	// ErrCatalogBehind: a replica has seen a higher epoch than the catalog
-	// shows (rule I9).
+	// ErrCatalogBehind indicates that a replica has seen a higher epoch than the catalog records
+	// (rule I9).
 	ErrCatalogBehind = errors.New("the catalog is older than the volume")
-	// ErrReplicasLost: no replica of the in-sync set can be trusted any more.
-	ErrReplicasLost = errors.New("no replica in sync is left")
-	// ErrRestarted: every in-sync replica restarted under a living holder, so
-	// writes that were acknowledged and not flushed may be gone. What ran on
-	// the volume must start afresh, as after a power cut.
-	ErrRestarted = errors.New("every replica in sync was restarted; writes that were not flushed may be lost")
+	// ErrReplicasLost indicates that no replica in the in-sync set can be trusted.
+	ErrReplicasLost = errors.New("no in-sync replica remains")
+	// ErrRestarted indicates that every in-sync replica restarted while the primary kept running,
+	// so acknowledged but unflushed writes may be lost. The volume's workload must restart, as
+	// after a power cut.
+	ErrRestarted = errors.New("all in-sync replicas restarted; unflushed writes may be lost")
 )
 
-// answer is what is known of an in-sync replica while attaching.
+// replicaProbe is the known state of an in-sync replica during attach.
 type answer struct {
 	up   bool
 	info wire.Info
-	// gone: its server has no lease, there is no use in waiting for it.
+	// gone means that the replica's server has no lease, so waiting for it is pointless.
 	gone bool
 	near bool
 }
 
-// choice is who an attachment starts with.
+// choice is the set of replicas that an attachment starts with.
 type choice struct {
-	// wait: nothing can be decided yet.
+	// wait means that no decision is possible yet.
 	wait bool
-	// keep is the new in-sync set; its first member is the source.
+	// keep is the new in-sync set. Its first member is the resync source.
 	keep []Member
-	// afresh: writes that were acknowledged and not flushed may be gone.
+	// restarted means that acknowledged but unflushed writes may be lost.
 	afresh bool
 	err    error
 }
 
 // choose decides which of the in-sync replicas an attachment starts with.
 //
-// Only a replica of the set can be the source (I2), and only if it lost
-// nothing (I7): its incarnation is the recorded one, or the last attachment
-// ended clean, so that everything was flushed on all. If every one of them
-// restarted, all servers lost power: what was not flushed may be gone
-// everywhere, each still has every flushed write, and any one will do — but
-// just one, since they may differ.
+// Only a member of the set can be the source (I2), and only if it has lost nothing (I7). That holds
+// if its incarnation is the recorded one, or if the last attachment ended cleanly and so flushed
+// all replicas. If every member restarted, all servers lost power. Unflushed writes may then be
+// gone everywhere, but each replica has every flushed write. Any one of them can be the source, but
+// only one is kept because they may differ.
 //
-// After an unclean end the others may differ from the source in the writes
-// that were under way, so they leave the set and are copied to.
+// After an unclean end, the other replicas may differ from the source in the writes that were in
+// flight, so they leave the set and are resynced.
 func choose(set []Member, answers map[uint32]answer, clean, patient bool) choice {
 	var good, changed, failed []Member
 	near := map[uint32]bool{}
@@ -95,7 +94,7 @@ func choose(set []Member, answers map[uint32]answer, clean, patient bool) choice
 	case len(changed) == len(set):
 		return choice{keep: changed[:1], afresh: true}
 	case len(failed) > 0 && len(failed)+len(changed) == len(set):
-		return choice{err: fmt.Errorf("%d failed, %d restarted with writes not flushed: %w", len(failed), len(changed), ErrReplicasLost)}
+		return choice{err: fmt.Errorf("%d failed, %d restarted with unflushed writes: %w", len(failed), len(changed), ErrReplicasLost)}
 	}
 	return choice{wait: true}
 }

@@ -25,38 +25,38 @@ func TestChoose(t *testing.T) {
 		wait    bool
 		err     error
 	}{
-		{name: "nobody answers", set: set, patient: true, wait: true},
-		{name: "nobody answers for long", set: set, wait: true},
+		{name: "no replica responds", set: set, patient: true, wait: true},
+		{name: "no replica responds before the timeout", set: set, wait: true},
 		{
 			name: "all equal after a clean end", set: set, clean: true, patient: true,
 			answers: map[uint32]answer{1: up(5, wire.Good), 2: up(7, wire.Good)},
 			keep:    []Member{{1, 5}, {2, 7}},
 		},
 		{
-			name: "one source after a crash, the near one", set: set, patient: true,
+			name: "one source after a crash, preferring the local one", set: set, patient: true,
 			answers: map[uint32]answer{1: up(5, wire.Good), 2: near(up(7, wire.Good))},
 			keep:    []Member{{2, 7}},
 		},
 		{
-			name: "a second one may still come", set: set, patient: true,
+			name: "a second replica may still respond", set: set, patient: true,
 			answers: map[uint32]answer{1: up(5, wire.Good)}, wait: true,
 		},
 		{
-			name: "patience is over", set: set,
+			name: "timeout expired", set: set,
 			answers: map[uint32]answer{1: up(5, wire.Good)},
 			keep:    []Member{{1, 5}},
 		},
 		{
-			name: "its server is known to be gone", set: set, patient: true,
+			name: "the other server is known to be down", set: set, patient: true,
 			answers: map[uint32]answer{1: up(5, wire.Good), 2: {gone: true}},
 			keep:    []Member{{1, 5}},
 		},
 		{
-			name: "I7: a restarted one is no source while the other may have more", set: set,
+			name: "I7: a restarted replica is not the source while the other may have more", set: set,
 			answers: map[uint32]answer{1: up(6, wire.Good)}, wait: true,
 		},
 		{
-			name: "I7: nor when the other is known to be gone", set: set,
+			name: "I7: even if the other is known to be down", set: set,
 			answers: map[uint32]answer{1: up(6, wire.Good), 2: {gone: true}}, wait: true,
 		},
 		{
@@ -65,7 +65,7 @@ func TestChoose(t *testing.T) {
 			keep:    []Member{{2, 7}},
 		},
 		{
-			name: "all lost power: one of them, since they may differ", set: set, patient: true,
+			name: "all lost power: keep one, since they may differ", set: set, patient: true,
 			answers: map[uint32]answer{1: up(6, wire.Good), 2: up(8, wire.Good)},
 			keep:    []Member{{1, 6}}, afresh: true,
 		},
@@ -75,7 +75,7 @@ func TestChoose(t *testing.T) {
 			keep:    []Member{{1, 6}, {2, 8}},
 		},
 		{
-			name: "I8: a failed one is no source", set: set, patient: true,
+			name: "I8: a failed replica is not the source", set: set, patient: true,
 			answers: map[uint32]answer{1: up(5, wire.Failed), 2: up(7, wire.Good)},
 			keep:    []Member{{2, 7}},
 		},
@@ -84,11 +84,11 @@ func TestChoose(t *testing.T) {
 			answers: map[uint32]answer{1: up(5, wire.Failed), 2: up(8, wire.Good)}, err: ErrReplicasLost,
 		},
 		{
-			name: "I2: a replica outside the set is no source", set: set[:1],
+			name: "I2: a replica outside the set is not the source", set: set[:1],
 			answers: map[uint32]answer{2: up(7, wire.Good)}, wait: true,
 		},
 		{
-			name: "I5: one that was being copied to is no source", set: set, patient: true,
+			name: "I5: a replica that was resyncing is not the source", set: set, patient: true,
 			answers: map[uint32]answer{1: up(5, wire.Syncing), 2: up(7, wire.Good)},
 			keep:    []Member{{2, 7}},
 		},

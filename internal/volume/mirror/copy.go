@@ -11,61 +11,61 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file copies to replicas that are behind (I5). The order is:
+// This file resyncs replicas that are behind (I5). The steps are:
 //
-//	BeginSync   the replica is marked as not to be trusted; if it has no base it
-//	            is emptied
-//	catching    for each snapshot that it does not have, oldest first: it is
-//	            given what changed up to then, read from the snapshot, is
-//	            flushed, and makes that the snapshot's content. It receives no
-//	            new writes
-//	syncing     it receives every new write; source and replica are asked what
-//	            was written since; that is copied, region after region, each
-//	            under its lock, so that copy and writes cannot pass each other
-//	joining     nothing is acknowledged without it; what came before is answered
-//	EndSync     it is flushed and marked good
-//	proposal    the catalog takes it into the set
+//	BeginSync   the replica is marked as untrusted; if it has no resync base,
+//	            it is emptied
+//	catching    for each snapshot that the replica lacks, oldest first, the
+//	            changes up to that snapshot are copied from it; the replica is
+//	            flushed and takes the snapshot. It receives no new writes
+//	syncing     the replica receives every new write; source and replica both
+//	            report the regions written since the base; those are copied,
+//	            each under its lock, so that copies and writes are not reordered
+//	joining     no write is acknowledged without the replica; earlier requests
+//	            complete
+//	EndSync     the replica is flushed and marked good
+//	proposal    the catalog adds the replica to the in-sync set
 //
-// A snapshot that is taken meanwhile turns a syncing replica back into one that
-// catches up: what it lacks is then read from that snapshot.
+// A snapshot taken during a resync moves a syncing replica back to catching. The missing data is
+// then read from that snapshot.
 
-// copying is one copy to a replica.
+// resyncState is the state of one replica's resync.
 type copying struct {
-	// have are the snapshots that the replica has, whole.
+	// have is the set of snapshots that the replica holds completely.
 	have map[uint32]bool
-	// view is the snapshot that is copied; nil: the volume as it is.
+	// view is the snapshot being copied, or nil for the live volume.
 	view *argonv1.Snapshot
-	// What was written in base or later can differ, what lies before resumeTo
-	// only if it was written in resumeBase or later. A base of 0: everything.
+	// Data written in generation base or later can differ. Before offset resumeTo, only data
+	// written in resumeBase or later can differ. A base of 0 means that everything can differ.
 	base, resumeBase uint64
 	resumeTo         int64
-	emptied          bool // the replica holds nothing but what this copy gave it
+	emptied          bool // the replica holds only what this resync has written
 
-	todo     []byte // a bit for each grain that is still to be copied
-	going    []byte // and for each of those that is under way
+	todo     []byte // bitmap of the grains still to be copied
+	going    []byte // bitmap of the grains being copied
 	listing  bool
-	listedTo int64 // the first byte that todo says nothing of
+	listedTo int64 // first offset that todo does not cover yet
 	mark     uint64
 
-	cursor  int64 // no grain before it is to be begun
-	chunks  int   // under way
+	cursor  int64 // no grain before this offset remains to be started
+	chunks  int   // chunks in flight
 	pauseTo time.Duration
 	done    int64
 	total   int64
 	started time.Duration
 
-	// ending: what follows the last chunk is under way.
+	// ending is set while the steps after the last chunk are in progress.
 	ending bool
 }
 
-// startBase is what BeginSync says: the replica is emptied only if it does not
-// even have what an earlier copy gave it.
+// startBase returns the base for BeginSync. The replica is emptied only if it lacks even the data
+// of an earlier partial resync.
 func (cp *copying) startBase() uint64 { return cmp.Or(cp.resumeBase, cp.base) }
 
-// copied reports whether the replica is being copied to.
+// resyncing reports whether the replica is being resynced.
 func (p *peer) copied() bool { return p.role == starting || p.role == catching || p.role == syncing }
 
-// tryCopy begins copies that are due and moves those under way.
+// tryResync starts the resyncs that are due and advances those in progress.
 func (c *Core) tryCopy() {
 	for _, p := range c.peers {
 		if c.mayCopy(p) {
@@ -82,9 +82,9 @@ func (c *Core) tryCopy() {
 	}
 }
 
-// mayCopy reports whether a copy to a replica should begin. What an earlier one came
-// to must be recorded before: if this one empties the replica, whoever comes next
-// knows that by the base, and must not come with a later one.
+// mayResync reports whether a replica's resync should start. The outcome of an earlier resync must
+// be recorded first. If this resync empties the replica, the next primary detects that from the
+// base, and so must not start from a later one.
 func (c *Core) mayCopy(p *peer) bool {
 	return p.role == outside && p.behind && p.session != 0 && !p.hanging && p.owes == 0 && c.now >= p.nextCopy &&
 		!c.inSet(p.id) && !c.grow.under && !slices.ContainsFunc(c.facts, func(f fact) bool { return f.about(p.id) })
@@ -98,7 +98,7 @@ func (c *Core) beginCopy(p *peer) {
 	}
 	for _, s := range c.readySnapshots() {
 		if !slices.Contains(s.GetReplicaIds(), p.id) {
-			break // later ones have to be made again, after this one
+			break // later snapshots must be retaken after this one
 		}
 		cp.have[s.GetId()] = true
 	}
@@ -119,19 +119,18 @@ func (c *Core) copyBegun(o *op) {
 	cp := p.copy
 	p.incarnation, cp.emptied = o.info.Incarnation, o.info.Emptied
 	p.caughtUp, p.lost, p.failed = false, false, false
-	what := "what was written since it left"
+	what := "incremental"
 	if cp.emptied {
 		cp.base, cp.resumeBase, cp.resumeTo = 0, 0, 0
 		clear(cp.have)
-		what = "the whole volume"
+		what = "full"
 		c.record(fact{emptied: p.id})
 	}
-	c.note(argonv1.Severity_SEVERITY_INFO, "resync-started", fmt.Sprint(p.id), "replica %d is being copied to: %s", p.id, what)
+	c.note(argonv1.Severity_SEVERITY_INFO, "resync-started", fmt.Sprint(p.id), "resync of replica %d started (%s)", p.id, what)
 	c.nextPhase(p)
 }
 
-// nextView is the snapshot that the replica has to be given next; nil if it has
-// all.
+// nextView returns the next snapshot to copy to the replica, or nil if it has all of them.
 func (c *Core) nextView(p *peer) *argonv1.Snapshot {
 	for _, s := range c.readySnapshots() {
 		if !p.copy.have[s.GetId()] {
@@ -141,7 +140,7 @@ func (c *Core) nextView(p *peer) *argonv1.Snapshot {
 	return nil
 }
 
-// nextPhase begins to copy the next snapshot, or the volume as it is.
+// nextPhase starts copying the next snapshot, or the live volume.
 func (c *Core) nextPhase(p *peer) {
 	cp := p.copy
 	cp.todo, cp.going, cp.listing, cp.listedTo, cp.ending = nil, nil, false, 0, false
@@ -149,13 +148,13 @@ func (c *Core) nextPhase(p *peer) {
 	if cp.view = c.nextView(p); cp.view != nil {
 		p.role = catching
 		if cp.base != 0 && cp.view.GetGeneration() <= cp.base {
-			cp.base = 0 // it should have had it
+			cp.base = 0 // the replica should already have had this snapshot
 		}
 		return
 	}
 	p.role = syncing
-	// What began before it receives every write is not in its data, and not
-	// in what the source says has changed until it is done.
+	// Writes that started before this point were not sent to the replica, and appear in the
+	// source's change list only once they complete.
 	cp.mark = c.nextID
 	if c.breaks(BreakEnterEarly) {
 		cp.todo, cp.listedTo = make([]byte, wire.BitBytes(c.cfg.Size, c.cfg.Grain)), c.cfg.Size
@@ -163,7 +162,7 @@ func (c *Core) nextPhase(p *peer) {
 	}
 }
 
-// copySize is how much there is of what is copied.
+// copySize returns the size of the snapshot or volume being copied.
 func (c *Core) copySize(p *peer) int64 {
 	if v := p.copy.view; v != nil {
 		return int64(v.GetSizeBytes())
@@ -171,9 +170,8 @@ func (c *Core) copySize(p *peer) int64 {
 	return c.cfg.Size
 }
 
-// snapshotTaken turns those that receive every write into ones that catch up
-// with the snapshot: at this instant they differ from it where there is still
-// something to be copied.
+// snapshotTaken moves syncing replicas back to catching up with the new snapshot. At this instant
+// they differ from it exactly in the grains still to be copied.
 func (c *Core) snapshotTaken(s *argonv1.Snapshot) {
 	for _, p := range c.peers {
 		if p.role != syncing {
@@ -181,7 +179,7 @@ func (c *Core) snapshotTaken(s *argonv1.Snapshot) {
 		}
 		cp := p.copy
 		p.role, cp.view = catching, s
-		p.run++ // what waits for its lock would read what is written from now on
+		p.run++ // chunks waiting for their lock would read post-snapshot writes
 		c.dropBlocked(p)
 		cp.cursor, cp.chunks, cp.listing = 0, 0, false
 		if cp.listedTo < c.cfg.Size {
@@ -191,10 +189,10 @@ func (c *Core) snapshotTaken(s *argonv1.Snapshot) {
 	}
 }
 
-// maxList is how many grains are asked for at once.
+// maxList is the maximum number of grains in one change list request.
 const maxList = 1 << 18
 
-// list asks for the next part of what has changed.
+// list requests the next part of the change list.
 func (c *Core) list(p *peer) {
 	cp := p.copy
 	if cp.listing || cp.view == nil && c.changesUpTo(cp.mark) {
@@ -212,9 +210,9 @@ func (c *Core) list(p *peer) {
 	})
 }
 
-// sourceListed goes on after a member said what has changed: now the replica
-// itself is asked, unless it is empty. It may have what no member has, of
-// requests that were never answered.
+// sourceListed handles a member's change list and then requests the target replica's own, unless
+// the target was emptied. The target may have writes that no member has, from requests that were
+// never acknowledged.
 func (c *Core) sourceListed(o *op) {
 	p := o.target
 	if c.dropped(o) {
@@ -231,7 +229,7 @@ func (c *Core) sourceListed(o *op) {
 	c.send(o, p)
 }
 
-// listed goes on after the replica said what has changed.
+// listed merges the target's change list with the source's.
 func (c *Core) listed(o *op, source []byte) {
 	if !o.current() {
 		return
@@ -248,7 +246,7 @@ func (c *Core) listed(o *op, source []byte) {
 	cp.listing, cp.listedTo = false, o.off+o.len
 }
 
-// pump keeps the allowed number of chunks under way.
+// pump keeps the allowed number of chunks in flight.
 func (c *Core) pump(p *peer) {
 	cp := p.copy
 	if cp.ending {
@@ -267,7 +265,7 @@ func (c *Core) pump(p *peer) {
 		c.copyChunk(p, off, min(c.cfg.Grain, size-off))
 	}
 	if p.role == syncing && c.take.begun() {
-		return // one that joins now might miss the snapshot
+		return // a replica that joined now might miss the snapshot
 	}
 	if p.copied() && cp.chunks == 0 && !anySet(cp.todo) {
 		cp.ending = true
@@ -275,11 +273,11 @@ func (c *Core) pump(p *peer) {
 	}
 }
 
-// busy is how long after a request the volume counts as in use.
+// busyWindow is how long after a request the volume counts as busy.
 const busy = 200 * time.Millisecond
 
-// chunks is how many may be under way: few while the volume is in use, and then
-// none for as long as the last one took.
+// maxChunks returns how many chunks may be in flight. While the volume is busy it allows one at a
+// time, each followed by a pause as long as the chunk took.
 func (c *Core) chunks(cp *copying) int {
 	switch {
 	case c.lastRequest == 0 || c.now-c.lastRequest > busy:
@@ -290,7 +288,7 @@ func (c *Core) chunks(cp *copying) int {
 	return 1
 }
 
-// nextChunk is the next grain to copy; false if there is none to begin.
+// nextChunk returns the offset of the next grain to copy, or false if there is none to start.
 func (c *Core) nextChunk(cp *copying, size int64) (off int64, ok bool) {
 	for ; cp.cursor < size; cp.cursor += c.cfg.Grain {
 		if g := cp.cursor / c.cfg.Grain; has(cp.todo, g) && !has(cp.going, g) {
@@ -306,11 +304,11 @@ func (c *Core) copyChunk(p *peer, off, n int64) {
 	set(cp.going, off/c.cfg.Grain)
 	o := &op{verb: wire.ReadVerified, target: p, off: off, len: n, data: make([]byte, n), lock: exclusive, read: c.chunkRead}
 	if n < c.cfg.Grain {
-		o.verb = wire.Read // the end: a replica that grew already has more of the region
+		o.verb = wire.Read // a partial last region: a replica that has already grown has more of it
 	}
 	if cp.view != nil {
-		// It cannot change, and the replica gets no writes: nothing to lock. It
-		// is stamped as the newest of what the snapshot holds.
+		// A snapshot is immutable and the target receives no writes, so no lock is needed. The
+		// chunk is stamped with the newest generation in the snapshot.
 		o.verb, o.snapshot, o.lock, o.generation = wire.ReadVerified, cp.view.GetId(), unlocked, cp.view.GetGeneration()-1
 	}
 	begun := c.now
@@ -318,8 +316,8 @@ func (c *Core) copyChunk(p *peer, off, n int64) {
 	c.submit(o)
 }
 
-// chunkRead goes on after a chunk was read: it is written. Zeros need no data,
-// and nothing at all where the replica was emptied.
+// chunkRead writes a chunk after it has been read. A zero chunk is sent without data, or skipped if
+// the replica was emptied.
 func (c *Core) chunkRead(o *op) {
 	p := o.target
 	if c.dropped(o) {
@@ -339,8 +337,8 @@ func (c *Core) chunkRead(o *op) {
 	c.send(o, p)
 }
 
-// dropped ends an operation that read for a copy, if the copy is over, or if
-// the read failed, which ends the copy.
+// dropped finishes a resync read and returns true if the resync has ended or the read failed. A
+// failed read also ends the resync.
 func (c *Core) dropped(o *op) bool {
 	if o.current() && o.err == nil {
 		return false
@@ -354,7 +352,7 @@ func (c *Core) dropped(o *op) bool {
 	return true
 }
 
-// chunkDone is called when a chunk's operation ended.
+// chunkDone is called when a chunk's operation has finished.
 func (c *Core) chunkDone(o *op, begun time.Duration) {
 	if !o.current() {
 		return
@@ -368,7 +366,7 @@ func (c *Core) chunkDone(o *op, begun time.Duration) {
 	cp.pauseTo = c.now + (c.now - begun)
 }
 
-// copyDone goes on when nothing is left to be copied.
+// copyDone starts the next step once all grains have been copied.
 func (c *Core) copyDone(p *peer) {
 	if p.role == syncing {
 		p.role, p.copy.mark, p.copy.ending = joining, c.nextID, false
@@ -383,7 +381,7 @@ func (c *Core) copyDone(p *peer) {
 	}})
 }
 
-// snapshotCopied goes on when the replica has the snapshot, whole.
+// snapshotCopied starts the next phase once the replica has the whole snapshot.
 func (c *Core) snapshotCopied(o *op) {
 	p := o.target
 	if !o.current() {
@@ -396,9 +394,9 @@ func (c *Core) snapshotCopied(o *op) {
 	c.nextPhase(p)
 }
 
-// reachedBy is how far a copy has come for certain, once the replica was
-// flushed: what lies before that equals the source, but for what was written in
-// a generation, or later. False if that is not worth a note.
+// resyncProgress returns the progress that is certain once the replica has been flushed: before the
+// returned offset, it equals the source except for writes in the returned generation or later. ok
+// is false if there is no progress worth recording.
 func (c *Core) reachedBy(p *peer, generation uint64) (f fact, ok bool) {
 	cp := p.copy
 	if p.role != catching && p.role != syncing || cp.listing || cp.listedTo < c.copySize(p) {
@@ -408,15 +406,15 @@ func (c *Core) reachedBy(p *peer, generation uint64) (f fact, ok bool) {
 	for to < cp.listedTo && !has(cp.todo, to/c.cfg.Grain) {
 		to += c.cfg.Grain
 	}
-	to -= to % (8 * c.cfg.Grain) // lists have a bit for each grain, and begin with a byte
+	to -= to % (8 * c.cfg.Grain) // change lists have one bit per grain and must start on a byte boundary
 	if cp.view != nil {
 		generation = cp.view.GetGeneration()
 	}
 	return fact{copied: p.id, to: uint64(to), base: generation}, to > 0
 }
 
-// tryJoin ends a copy once everything sent before it was complete is answered:
-// the flush that follows must cover it.
+// tryJoin ends a resync once all requests sent before the copy finished have completed, because the
+// final flush must cover them.
 func (c *Core) tryJoin(p *peer) {
 	if p.copy.ending || p.caughtUp {
 		return
@@ -434,14 +432,14 @@ func (c *Core) tryJoin(p *peer) {
 	}})
 }
 
-// failCopy gives a copy up that cannot go on. It is tried again every second for as
-// long as that takes: the operator is told of the first time.
+// failResync aborts a resync that cannot continue. The resync is retried every second indefinitely,
+// and the operator is notified only of the first failure.
 func (c *Core) failCopy(p *peer, err error) {
-	c.note(argonv1.Severity_SEVERITY_WARNING, "resync-failed", fmt.Sprint(p.id), "copying to replica %d: %v; it is tried again", p.id, err)
+	c.note(argonv1.Severity_SEVERITY_WARNING, "resync-failed", fmt.Sprint(p.id), "resync of replica %d failed: %v; retrying", p.id, err)
 	c.abortCopy(p)
 }
 
-// abortCopy gives a copy up; tryCopy begins anew after a pause.
+// abortResync aborts a resync. tryResync restarts it after a delay.
 func (c *Core) abortCopy(p *peer) {
 	p.role, p.caughtUp, p.copy = outside, false, nil
 	p.run++
@@ -451,8 +449,8 @@ func (c *Core) abortCopy(p *peer) {
 	c.settleAll()
 }
 
-// stopCopy gives a copy up because the attachment ends. One that waits only
-// for the catalog may still enter the set.
+// stopResync aborts a resync because the attachment is ending. A replica that is waiting only for
+// the catalog may still join the in-sync set.
 func (c *Core) stopCopy(p *peer) {
 	if p.copied() || p.role == joining && !p.caughtUp {
 		c.abortCopy(p)

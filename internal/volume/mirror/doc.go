@@ -1,20 +1,18 @@
-// Package mirror attaches a replicated volume: it is the holder's half of the
-// protocol whose other half is replica/. It is primary-backup replication with
-// an outside configuration master (PacificA, Lin et al., MSR-TR-2008-25): the
-// catalog says who the holder is (epoch) and which replicas hold every
-// acknowledged write (in-sync set); the holder sends every write to all of
-// them.
+// Package mirror implements the primary's side of the volume replication protocol; package replica
+// implements the other side. The protocol is primary-backup replication with an external
+// configuration master (PacificA, Lin et al., MSR-TR-2008-25). The catalog records the primary (by
+// epoch) and the replicas that hold every acknowledged write (the in-sync set). The primary sends
+// every write to all of them.
 //
-// The protocol's decisions are in Core, a state machine without I/O,
-// goroutines or clocks: events go in, effects come out. Attachment is the thin
-// shell that runs a Core over real connections and the real catalog; sim/ runs
-// the same Core, and the same replica code, in a simulated world.
+// All protocol decisions are made in Core, a state machine without I/O, goroutines or clocks that
+// takes events and returns effects. Attachment is a thin shell that runs a Core over real
+// connections and the real catalog. Package sim runs the same Core and the same replica code in a
+// simulation.
 //
-// What lives here: attaching, reading, writing, flushing, leaving and entering
-// the in-sync set, copying to replicas that are behind, detaching. What must
-// not: files (layer/), one replica's own rules (replica/), frames (wire/), the
-// decision where replicas should be (controller, placement).
+// This package covers attaching, reads, writes, flushes, changes to the in-sync set, resync of
+// stale replicas, and detaching. It does not contain the on-disk format (layer), the rules of a
+// single replica (replica), framing (wire), or replica placement (controller, placement).
 //
-// The rules I1 to I9 are those of docs/volumes.md; comments name a rule where
-// a line exists because of it.
+// Rules I1 to I9 are defined in docs/volumes.md. Comments cite a rule where code exists because of
+// it.
 package mirror

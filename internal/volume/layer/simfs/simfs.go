@@ -1,10 +1,8 @@
-// Package simfs is a file system for simulations: in memory, deterministic,
-// and as forgetful as a real one. A crash loses what was not synced, whole,
-// in parts or torn; a failed fsync loses it for good while reads still show
-// it.
+// Package simfs is a deterministic, in-memory file system for simulations that loses data like a
+// real one. A crash drops unsynced data entirely, partly or with torn pages. A failed fsync loses
+// data permanently, even though reads still return it.
 //
-// What lives here: layer.FS and its faults. What must not: anything about what
-// is stored.
+// It implements layer.FS and its faults, and knows nothing about the stored content.
 package simfs
 
 import (
@@ -25,35 +23,35 @@ const (
 	sector = 512
 )
 
-// FS is a simulated file system. Its files and names are safe for concurrent use, its
-// faults are not.
+// FS is a simulated file system. Its file and directory operations are safe for concurrent use, but
+// its fault fields are not.
 type FS struct {
 	mu   sync.Mutex
 	rng  *rand.Rand
 	root *inode
 
-	// Full: nothing more can be written to where nothing was.
+	// Full makes writes to unallocated pages fail.
 	Full bool
 	// FailWrite and FailSync make the next such call fail with EIO.
 	FailWrite, FailSync bool
-	// Reflinks: files can share blocks.
+	// Reflinks lets files share blocks.
 	Reflinks bool
-	// Crashes counts them.
+	// Crashes is the number of calls to Crash.
 	Crashes int
 }
 
 // inode is a file or a directory.
 type inode struct {
-	// A directory's names, as they are and as a crash would leave them.
+	// A directory's current and durable entries.
 	names, synced map[string]*inode
 
-	// A file's content, the same.
+	// A file's current and durable content.
 	now, disk []byte
-	dirty     map[int]bool // pages that differ; true: never written by a sync
-	backed    map[int]bool // pages that have room on the disk
+	dirty     map[int]bool // pages that differ; true if lost by a failed sync
+	backed    map[int]bool // allocated pages
 }
 
-// New makes an empty file system. rng decides what a crash leaves.
+// New returns an empty file system. rng determines what survives a crash.
 func New(rng *rand.Rand) *FS { return &FS{rng: rng, root: newDir()} }
 
 func newDir() *inode { return &inode{names: map[string]*inode{}, synced: map[string]*inode{}} }
@@ -74,7 +72,7 @@ func (f *FS) find(name string) (*inode, error) {
 	return n, nil
 }
 
-// MkdirAll makes a directory and its parents.
+// MkdirAll creates a directory and its parents.
 func (f *FS) MkdirAll(dir string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -107,8 +105,7 @@ func (f *FS) Open(name string, create bool) (layer.File, error) {
 	return &file{fs: f, n: n}, nil
 }
 
-// Rename renames a file or directory. It takes the place of a file, or of an empty
-// directory.
+// Rename renames a file or directory, replacing any file or empty directory at the destination.
 func (f *FS) Rename(from, to string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -132,7 +129,7 @@ func (f *FS) Rename(from, to string) error {
 	return nil
 }
 
-// RemoveAll deletes a name and all below it.
+// RemoveAll deletes a name and everything below it.
 func (f *FS) RemoveAll(name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -182,7 +179,7 @@ func copyNames(m map[string]*inode) map[string]*inode {
 	return c
 }
 
-// Free is how much may be written.
+// Free returns the number of bytes that can be written.
 func (f *FS) Free(string) (uint64, error) {
 	if f.Full {
 		return 0, nil
@@ -190,7 +187,7 @@ func (f *FS) Free(string) (uint64, error) {
 	return 1 << 40, nil
 }
 
-// Rot changes a byte of a file behind everybody's back, as a disk may.
+// Rot silently corrupts one byte of a file, simulating bit rot.
 func (f *FS) Rot(name string, off int64) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -203,8 +200,7 @@ func (f *FS) Rot(name string, off int64) error {
 	return nil
 }
 
-// Crash loses power: of each thing that was not synced, chance decides what
-// is there afterwards.
+// Crash simulates a power failure. Each unsynced change survives or is lost at random.
 func (f *FS) Crash() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -246,7 +242,7 @@ func (f *FS) crashFile(n *inode) {
 				copy(n.disk[off:end], n.now[off:end])
 			}
 		}
-		// A hole that was not made yet has its room still.
+		// A page stays allocated if the hole punched in it was lost.
 		if slices.ContainsFunc(n.disk[min(p*page, len(n.disk)):min((p+1)*page, len(n.disk))], func(b byte) bool { return b != 0 }) {
 			n.backed[p] = true
 		}
@@ -289,7 +285,7 @@ func (h *file) WriteAt(p []byte, off int64) (int, error) {
 	}
 	for i := 0; h.fs.Full && i < len(p); i += sector {
 		if !h.n.backed[(int(off)+i)/page] {
-			// What came before is there.
+			// The preceding sectors are written.
 			h.put(p[:i], off)
 			return i, syscall.ENOSPC
 		}
@@ -306,8 +302,8 @@ func (h *file) put(p []byte, off int64) {
 	h.touch(off, int64(len(p)))
 }
 
-// touch marks pages as not yet on disk. Written anew, a page that a failed
-// sync lost gets its chance again.
+// touch marks pages as dirty. A page lost by a failed sync can become durable again once it is
+// rewritten.
 func (h *file) touch(off, n int64) {
 	for p := int(off / page); int64(p)*page < off+n; p++ {
 		h.n.dirty[p], h.n.backed[p] = false, true
@@ -348,7 +344,7 @@ func (h *file) NextData(off int64) (start, end int64, ok bool, err error) {
 	return start, min(end, size), true, nil
 }
 
-// Share copies: nobody can tell, but for the room it takes.
+// Share copies the range, which differs from a reflink only in space usage.
 func (h *file) Share(from layer.File, off, n int64) bool {
 	src, ok := from.(*file)
 	if !ok || !h.fs.Reflinks {
@@ -374,8 +370,8 @@ func (h *file) Used() (int64, error) {
 	return int64(len(h.n.backed)) * page, nil
 }
 
-// Sync writes everything to disk; a failure loses what was to be written, and
-// the next sync succeeds as if it were there. That is how Linux does it.
+// Sync writes all dirty pages. As on Linux, a failure loses those pages and the next sync succeeds
+// without them.
 func (h *file) Sync() error {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
