@@ -55,7 +55,7 @@ func runCluster(b *testing.B, n int) {
 	ctx, cancel := context.WithTimeout(b.Context(), 20*time.Minute)
 	defer cancel()
 	settings := &argonv1.Settings{}
-	if n > 1000 { // as docs/operations.md advises
+	if n > 1000 { // as docs/how-to/scaling.md advises
 		settings.Lease = durationpb.New(6 * time.Second)
 		spareCollections(b)
 	}

@@ -56,13 +56,13 @@ func apiExamples(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// backupExample writes the script for backups of docs/operations.md to a file, for
+// backupExample writes the script for backups of docs/how-to/snapshots.md to a file, for
 // backups in ./backup: backupdoc PAGE FILE.
 func backupExample(ts *testscript.TestScript, _ bool, args []string) {
 	page, err := os.ReadFile(args[0])
 	ts.Check(err)
-	_, script, found := strings.Cut(string(page), "    #!/bin/sh -e\n    # backup.sh VOLUME\n")
-	script, _, ends := strings.Cut(script, "\n\n")
+	_, script, found := strings.Cut(string(page), "#!/bin/sh -e\n# backup.sh VOLUME\n")
+	script, _, ends := strings.Cut(script, "\n```")
 	if !found || !ends || !strings.Contains(script, "/backup/") {
 		ts.Fatalf("%s has no backup.sh", args[0])
 	}

@@ -44,7 +44,7 @@ func checkpointed(c *harness.Cluster, s *devcluster.Server, name string) *argonv
 }
 
 // liveSaving lets guests that are confined have their memory saved while they
-// run on, as docs/operations.md says.
+// run on, as docs/how-to/checkpoints.md says.
 func liveSaving(t *testing.T) {
 	t.Helper()
 	const path = "/proc/sys/vm/unprivileged_userfaultfd"

@@ -178,7 +178,7 @@ func TestDocumentation(t *testing.T) {
 			there[name] = true
 		}
 	}
-	doc, err := os.ReadFile("../../../docs/operations.md")
+	doc, err := os.ReadFile("../../../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,13 +186,13 @@ func TestDocumentation(t *testing.T) {
 	for _, name := range metricName.FindAllString(string(doc), -1) {
 		named[name] = true
 		if !there[name] && !there[name+"_count"] {
-			t.Errorf("docs/operations.md names %s, which is not shown", name)
+			t.Errorf("docs/reference/metrics.md names %s, which is not shown", name)
 		}
 	}
 	parts := regexp.MustCompile(`_(bucket|sum|count)$`)
 	for _, name := range slices.Sorted(maps.Keys(there)) {
 		if strings.HasPrefix(name, "argon_") && !named[name] && !named[parts.ReplaceAllString(name, "")] {
-			t.Errorf("docs/operations.md does not name %s", name)
+			t.Errorf("docs/reference/metrics.md does not name %s", name)
 		}
 	}
 	if len(named) < 10 {

@@ -341,7 +341,7 @@ func (r *Recovery) Losses() []string {
 	}
 	if slices.ContainsFunc(byName(&r.State.Volumes), func(v *argonv1.Volume) bool { return len(v.GetReplicas()) > 1 }) {
 		lines = append(lines, "writes that a replica missed after these records: it still counts as in sync, and may overwrite newer replicas. "+
-			`Read "Stale replicas after a restore" in docs/operations.md before you start this server`)
+			`Read "Stale replicas after a restore" in docs/how-to/disaster-recovery.md before you start this server`)
 	}
 	if r.id == nil {
 		return append(lines, "whatever is only on servers that do not come back")
