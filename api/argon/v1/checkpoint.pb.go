@@ -156,7 +156,7 @@ type Checkpoint struct {
 	// The server and the epoch of the machine that it is taken of.
 	ServerId string `protobuf:"bytes,6,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	Epoch    uint64 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The volume that holds memory and devices (docs/checkpoints.md).
+	// The volume that holds memory and devices (docs/how-to/checkpoints.md).
 	MemoryVolumeId string `protobuf:"bytes,8,opt,name=memory_volume_id,json=memoryVolumeId,proto3" json:"memory_volume_id,omitempty"`
 	// The snapshot of each of the machine's volumes, by the volume's id.
 	Snapshots map[string]uint32 `protobuf:"bytes,9,rep,name=snapshots,proto3" json:"snapshots,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`

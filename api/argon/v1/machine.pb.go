@@ -2420,7 +2420,7 @@ type MachineRun struct {
 	// Those of its disks that its guest is to let go of. They stay its disks until
 	// the guest has, or is no more.
 	Detaching []string `protobuf:"bytes,5,rep,name=detaching,proto3" json:"detaching,omitempty"`
-	// By what its guest recognises that it is a copy (docs/operations.md): another
+	// By what its guest recognises that it is a copy (docs/how-to/checkpoints.md): another
 	// one each time that it goes on from a checkpoint. A UUID; empty: the guest has
 	// no such device.
 	GenerationId string `protobuf:"bytes,6,opt,name=generation_id,json=generationId,proto3" json:"generation_id,omitempty"`

@@ -113,7 +113,7 @@ type ClusterServiceClient interface {
 	ShowBalance(context.Context, *connect.Request[v1.ShowBalanceRequest]) (*connect.Response[v1.ShowBalanceResponse], error)
 	// Has that moved, whatever the settings say. Answers once that is recorded.
 	RunBalance(context.Context, *connect.Request[v1.RunBalanceRequest]) (*connect.Response[v1.RunBalanceResponse], error)
-	// A copy of the catalog, with the cluster's keys; see docs/operations.md.
+	// A copy of the catalog, with the cluster's keys; see docs/how-to/disaster-recovery.md.
 	BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest]) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error)
 }
 
@@ -359,7 +359,7 @@ type ClusterServiceHandler interface {
 	ShowBalance(context.Context, *connect.Request[v1.ShowBalanceRequest]) (*connect.Response[v1.ShowBalanceResponse], error)
 	// Has that moved, whatever the settings say. Answers once that is recorded.
 	RunBalance(context.Context, *connect.Request[v1.RunBalanceRequest]) (*connect.Response[v1.RunBalanceResponse], error)
-	// A copy of the catalog, with the cluster's keys; see docs/operations.md.
+	// A copy of the catalog, with the cluster's keys; see docs/how-to/disaster-recovery.md.
 	BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest], *connect.ServerStream[v1.BackupClusterResponse]) error
 }
 
