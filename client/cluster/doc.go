@@ -7,6 +7,6 @@
 // Each instance reaches the cluster through its own services socket and sees only its own app's
 // data. The same socket also serves the etcd API; see [Client.Etcd].
 //
-// This package is the Go client for the API described in docs/programs-contract.md. For cluster
+// This package is the Go client for the API described in docs/reference/cluster-services.md. For cluster
 // administration, use package client.
 package cluster

@@ -1,4 +1,4 @@
-# A web shop, its database, and a network that both are in.
+# A web shop with its database, a private network and firewall rules.
 #
 #     argon secret set db-password
 #     argon apply -f shop.yaml
@@ -9,7 +9,7 @@ kind: app
 name: shop-db
 labels: {role: db}
 spec:
-  singleton: true       # never two
+  singleton: true       # at most one instance runs at a time
   volumes:
     - {name: shop-db, path: /var/lib/postgresql/data, sizeBytes: 2GiB}
   template:
@@ -28,14 +28,14 @@ spec:
   instances: 2
   template:
     networks: [{networkId: shop}]
-    ports: [{clusterPort: 8080, guestPort: 80}]     # at every server's address
+    ports: [{clusterPort: 8080, guestPort: 80}]     # published on every server
     container:
       imageId: nginx:1.27
       environment: [DATABASE=shop-db]
-      secrets: [{name: db-password}]                # the file /run/secrets/db-password
+      secrets: [{name: db-password}]                # mounted at /run/secrets/db-password
       health: {port: 80, httpPath: /}
 ---
-# Only the shop talks to its database.
+# Allow only the web instances to connect to the database.
 kind: firewall
 name: shop-db-from-web
 spec:

@@ -35,13 +35,13 @@ func devUp(ts *testscript.TestScript, _ bool, _ []string) {
 	ts.Check(ts.Exec("argon", "dev", "up", "--servers", "1", "--dir", dir))
 }
 
-// apiExamples runs what docs/api.md says about the API on a server: apidoc PAGE.
+// apiExamples runs what docs/reference/api-conventions.md says about the API on a server: apidoc PAGE.
 func apiExamples(ts *testscript.TestScript, _ bool, args []string) {
 	page, err := os.ReadFile(args[0])
 	ts.Check(err)
 	ran := 0
 	for line := range strings.Lines(string(page)) {
-		command, ok := strings.CutPrefix(line, "    curl -sf --unix-socket /run/argon/admin.sock ")
+		command, ok := strings.CutPrefix(line, "curl -sf --unix-socket /run/argon/admin.sock ")
 		if !ok {
 			continue
 		}

@@ -4,5 +4,5 @@
 // The package defines the semantics of each request and the cleanup when an instance exits.
 // Isolation between apps belongs in internal/cluster/appetcd, and instances are started elsewhere.
 //
-// See docs/programs-contract.md for the user documentation.
+// See docs/reference/cluster-services.md for the user documentation.
 package services

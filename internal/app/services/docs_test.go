@@ -12,9 +12,9 @@ import (
 
 var shellBlock = regexp.MustCompile("(?s)```sh\n(.*?)```")
 
-// TestDocumentedCommands runs the shell examples in docs/programs-contract.md.
+// TestDocumentedCommands runs the shell examples in docs/reference/cluster-services.md.
 func TestDocumentedCommands(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/programs-contract.md")
+	text, err := os.ReadFile("../../../docs/reference/cluster-services.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +31,7 @@ func TestDocumentedCommands(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	for _, want := range []string{"red", "only this copy is here now", "mail to alice", "144", `again: {"instance":1`} {
+	for _, want := range []string{"red", "holding the lock", "mail to alice", "144", `again: {"instance":1`} {
 		if !strings.Contains(string(out), want) {
 			t.Errorf("output does not contain %q:\n%s", want, out)
 		}
