@@ -49,14 +49,14 @@ func (s *Store) importApp(ctx context.Context, id string, r Request, progress fu
 	if err != nil {
 		return nil, s.explain(err)
 	}
-	defer func() { discard(file) }()
+	defer discard(file)
 	if r.Format == AppDisk {
 		progress(Progress{Phase: "converting"})
 		archive := file
-		defer discard(archive)
 		if file, err = s.temp(); err != nil {
 			return nil, err
 		}
+		defer discard(file)
 		if err := s.apps.Disk(ctx, archive.Name(), file); err != nil {
 			return nil, s.explain(err)
 		}

@@ -58,3 +58,19 @@ func TestAppDisk(t *testing.T) {
 		}
 	}
 }
+
+// An import fails without a panic if the disk's temporary file cannot be created.
+func TestAppDiskWithoutTemporaryFile(t *testing.T) {
+	s := newStore(t, func(o *Options) { o.Apps = archives{} })
+	removeDir := func(p Progress) {
+		if p.Phase == "converting" {
+			if err := os.RemoveAll(s.dir); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+	request := Request{Data: bytes.NewReader([]byte("web")), Format: AppDisk}
+	if _, err := s.Import(t.Context(), "a", request, removeDir); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("Import returned %v, want %v", err, os.ErrNotExist)
+	}
+}
