@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -22,20 +23,22 @@ func TestExamplesAreUnderstood(t *testing.T) {
 			check(t, cmd.CommandPath(), line, true)
 		}
 	})
-	pages, err := filepath.Glob("../../docs/*.md")
-	if err != nil {
-		t.Fatal(err)
-	}
 	quoted := regexp.MustCompile("`argon [^`]+`")
 	found := 0
-	for _, page := range append(pages, "../../README.md") {
+	for _, page := range handWrittenPages(t) {
 		text, err := os.ReadFile(page)
 		if err != nil {
 			t.Fatal(err)
 		}
 		joined := strings.ReplaceAll(string(text), "\\\n", " ")
+		fence := "" // The line that opened the current code block.
 		for line := range strings.Lines(joined) {
-			if strings.HasPrefix(line, "    ") {
+			switch trimmed := strings.TrimSpace(line); {
+			case trimmed == "```" && fence != "":
+				fence = ""
+			case strings.HasPrefix(trimmed, "```"):
+				fence = trimmed
+			case fence == "```sh":
 				found += check(t, page, line, true)
 			}
 		}
@@ -46,6 +49,23 @@ func TestExamplesAreUnderstood(t *testing.T) {
 	if found < 80 {
 		t.Errorf("only %d commands found in the docs", found)
 	}
+}
+
+// handWrittenPages returns the paths of the pages whose commands must be current. It leaves out the
+// generated reference and the historical records.
+func handWrittenPages(t *testing.T) []string {
+	t.Helper()
+	var pages []string
+	for _, pattern := range []string{"README.md", "ARCHITECTURE.md", "SECURITY.md", "docs/*.md", "docs/how-to/*.md", "docs/reference/*.md", "docs/internals/replication.md"} {
+		matches, err := filepath.Glob("../../" + pattern)
+		if err != nil || len(matches) == 0 {
+			t.Fatalf("find pages %s: %d matches, error %v", pattern, len(matches), err)
+		}
+		pages = append(pages, matches...)
+	}
+	return slices.DeleteFunc(pages, func(page string) bool {
+		return strings.HasSuffix(page, "reference/cli.md") || strings.HasSuffix(page, "reference/api.md")
+	})
 }
 
 // expansion is what the shell makes flags of, or nothing.
