@@ -24,7 +24,7 @@ var quickTier = []string{
 	"TestFirewall",             // overlay networks, DNS, firewall, live migration
 	"TestLinksCut",             // fencing, failover, resync
 	"TestMachineLife",          // images, machines, console, resize
-	"TestProgram",              // containers, rolling updates, cluster services
+	"TestApp",                  // containers, rolling updates, cluster services
 	"TestServerThatNeverVotes", // joining, roles
 	"TestSnapshots",            // snapshots, export, import
 }

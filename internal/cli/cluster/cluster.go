@@ -100,7 +100,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 // caFields say how far a change of the authority is, and what it waits for.
 func caFields(waits []string) []output.Column[*argonv1.Cluster] {
 	type cluster = *argonv1.Cluster
-	fields := []output.Column[cluster]{{Name: "authority", Value: func(c cluster) output.Cell {
+	fields := []output.Column[cluster]{{Name: "ca", Value: func(c cluster) output.Cell {
 		switch change := c.GetCaRotation(); {
 		case change == nil:
 			return output.Plain("not being changed")

@@ -27,7 +27,7 @@ const (
 func appBus(_ *catalog.State, g *argonv1.App) error {
 	s, c, is := g.GetSpec(), g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
 	if c.GetMessagingGroup() != "" {
-		if err := ops.CheckName("share", c.GetMessagingGroup()); err != nil {
+		if err := ops.CheckName("messaging group", c.GetMessagingGroup()); err != nil {
 			return err
 		}
 	}
